@@ -93,7 +93,7 @@ pub use protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip};
 /// For the tool.
 #[doc(hidden)]
 pub use redis::connection::probe::finding::{Finding, Severity};
-pub use redis::{Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
+pub use redis::{AddressMap, Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
 #[cfg(feature = "tls")]
 pub use redis::{TlsError, TlsOptions};
 #[cfg(feature = "calendar")]

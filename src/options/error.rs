@@ -243,6 +243,13 @@ pub enum ConfigError {
         /// What is wrong, and what to write instead. The text does not quote the list, which may contain passwords.
         reason: &'static str,
     },
+    /// An entry of an [`AddressMap`](crate::AddressMap) cannot be used.
+    #[error("the address map cannot be used: {reason}")]
+    #[non_exhaustive]
+    AddressMap {
+        /// What is wrong, and what to write instead.
+        reason: Arc<str>,
+    },
     /// An environment variable that [`from_env`](crate::RedlockBuilder::from_env) reads is missing or invalid.
     #[error("the variable {name} {reason}")]
     #[non_exhaustive]

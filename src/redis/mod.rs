@@ -31,6 +31,7 @@ pub(crate) mod wire;
 pub(crate) use admin::registrations::registrations;
 pub use admin::registrations::{NodeList, Registrations};
 pub(crate) use config::address_book::AddressBook;
+pub use config::address_map::AddressMap;
 pub use config::credentials::{Credentials, CredentialsProvider};
 pub use config::node_config::NodeConfig;
 pub(crate) use config::rules::{Participation, Rules};

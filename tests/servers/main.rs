@@ -1,5 +1,6 @@
 //! The library on real servers. Each test starts its own, on free loopback ports.
 
+mod address_map;
 mod addresses;
 mod bad_replies;
 mod behaviour;

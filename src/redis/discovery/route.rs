@@ -1,7 +1,7 @@
 //! Chooses the address and the credentials for a new connection to a node.
 //!
 //! Every kind of connection starts from a [`Route`]. For a Sentinel group or a hash slot, a poll finds the master
-//! first. The host name is then resolved to one address, and the credentials are fetched.
+//! first. The address map translates its address, the host name is resolved to one address, and the credentials are fetched.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::poll::DiscoveryPeers;
 use crate::node::Fault;
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::wire::address::{Addresses, pinned};
+use crate::redis::wire::address::{Addresses, pinned, shown};
 use crate::redis::wire::pool::Server;
 use crate::redis::wire::socket::Connection;
 
@@ -24,10 +24,12 @@ pub(crate) struct Route {
     pub(crate) config: Config,
     /// How long the credentials are valid. `None` if they do not expire.
     pub(crate) valid_for: Option<Duration>,
-    /// The master that a majority of the sentinels or cluster masters named. `None` for a standalone server.
+    /// The master that a majority of the sentinels or cluster masters named, at its announced address. `None` for a standalone server.
     pub(crate) master: Option<Master>,
     /// Whether the node is a hash slot of a cluster.
     pub(crate) is_slot: bool,
+    /// For messages: the entry of the address map that applies to `master`, if any.
+    mapping: Option<String>,
 }
 
 impl Route {
@@ -44,16 +46,16 @@ impl Route {
         }
     }
 
-    /// Returns the route to the master that a majority of the sentinels or cluster masters has named.
+    /// Returns the route to a master that the sentinels or cluster masters have named. It leads to the reachable address,
+    /// if the address map has one.
     pub(crate) async fn to_master(node: &NodeConfig, master: Master) -> Result<Route, Fault> {
-        let ip_address = master
-            .host
-            .parse()
-            .ok()
-            .map(|ip| SocketAddr::new(ip, master.port));
+        let announced = (master.host.clone(), master.port);
+        let (host, port) = node.reachable(&announced);
+        let ip_address = host.parse().ok().map(|ip| SocketAddr::new(ip, *port));
         let mut route = Route::to(node, ip_address, Some(master)).await?;
         if route.peer.is_none() {
-            route.peer = Addresses::new(&route.config).resolve().await?;
+            let resolved = Addresses::new(&route.config).resolve().await;
+            route.peer = resolved.map_err(|fault| route.explain(fault))?;
         }
         Ok(route)
     }
@@ -66,12 +68,23 @@ impl Route {
     ) -> Result<Route, Fault> {
         let address = master.as_ref().map(|master| (master.host.clone(), master.port));
         let (config, valid_for) = node.current(address.as_ref()).await?;
+        let mut mapping = None;
+        if let Some(announced) = &address
+            && node.reachable(announced) != announced
+        {
+            mapping = Some(format!(
+                "{} is mapped to {}",
+                shown(announced),
+                shown(node.reachable(announced))
+            ));
+        }
         Ok(Route {
             peer,
             config,
             valid_for,
             master,
             is_slot: node.slot().is_some(),
+            mapping,
         })
     }
 
@@ -87,7 +100,21 @@ impl Route {
 
     /// Opens an unshared connection, and authenticates.
     pub(crate) async fn dial(&self, client_name: &str) -> Result<Connection, Fault> {
-        Connection::open(&self.config, self.peer, client_name).await
+        let opened = Connection::open(&self.config, self.peer, client_name).await;
+        opened.map_err(|fault| self.explain(fault))
+    }
+
+    /// Names the entry of the address map in a failure to connect, because the entry may be the mistake.
+    fn explain(&self, fault: Fault) -> Fault {
+        match (&self.mapping, fault) {
+            (Some(mapping), Fault::Disconnected { reason }) => {
+                Fault::disconnected(format!("{mapping}: {reason}"))
+            }
+            (Some(mapping), Fault::Tls { reason }) => Fault::Tls {
+                reason: format!("{mapping}: {reason}").into(),
+            },
+            (_, fault) => fault,
+        }
     }
 
     /// Returns the configuration for a connection that the client library, fred, opens. fred then uses the chosen

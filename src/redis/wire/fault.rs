@@ -59,7 +59,7 @@ fn explain_tls(error: &io::Error) -> Option<String> {
                 "the server's certificate is not valid yet: is the clock right?".into()
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "the server's certificate is for another name than the URL's: write that name in the URL".into()
+                "the server's certificate is for another name than the URL's: write that name in the URL, or give it to TlsOptions::server_name (--tls-server-name)".into()
             }
             // rustls has no variants for the next two errors, so match their `Debug` text. Both are common: `openssl
             // req -x509` and `openssl x509 -req` produce such certificates.

@@ -8,6 +8,7 @@
 //! | `unix.rs` | Unix socket addresses, on the systems that have them |
 //! | `tls.rs` | TLS options, and the handshake |
 //! | `pinning.rs` | accepts pinned server certificates |
+//! | `other_names.rs` | accepts the URL's name in the certificate of an announced server |
 //! | `connect_timeout.rs` | an adaptive timeout for opening a connection |
 //! | `shared_connection.rs` | multiplexes the hash slots on one cluster server over one connection |
 //! | `pool.rs` | finds the shared connection to a server |
@@ -25,6 +26,8 @@ pub(crate) mod fault;
 pub(crate) mod long_lists;
 mod long_values;
 pub(crate) mod node_url;
+#[cfg(feature = "tls")]
+mod other_names;
 #[cfg(feature = "tls")]
 mod pinning;
 pub(crate) mod pool;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use fred::types::config::TlsConnector;
 use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -21,6 +22,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::blocking::read_file;
 use super::fault;
+use super::other_names::OtherNames;
 use super::pinning::Pinning;
 use crate::node::Fault;
 use crate::protocol::timeouts::PLAIN_TEXT_CHECK_DELAY;
@@ -91,6 +93,9 @@ impl TlsOptions {
     }
 
     /// Expects this name in the servers' certificates, in place of each host's name or address. It is also sent as SNI.
+    ///
+    /// Without it, a server of a Sentinel group or a cluster may show its announced host, its host in the
+    /// [`AddressMap`](crate::AddressMap), or any host in the URL.
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
         self.server_name = Some(name.into());
         self
@@ -116,8 +121,8 @@ impl TlsOptions {
         all.any(|pem| matches!(pem, Pem::File(_)))
     }
 
-    /// Builds a connector from these options. Reads the PEM files, so it may block.
-    pub(crate) fn connector(&self) -> Result<TlsConnector, TlsError> {
+    /// Builds a client from these options. Reads the PEM files, so it may block.
+    pub(crate) fn client(&self) -> Result<TlsClient, TlsError> {
         let Some(pem) = &self.authorities else {
             return self.trusting(system_roots()?, Vec::new());
         };
@@ -129,25 +134,28 @@ impl TlsOptions {
         self.trusting(roots, trusted)
     }
 
-    /// Builds a connector that trusts the authorities in `roots`, and the `pinned` server certificates.
+    /// Builds a client that trusts the authorities in `roots`, and the `pinned` server certificates.
     pub(crate) fn trusting(
         &self,
         roots: RootCertStore,
         pinned: Vec<CertificateDer<'static>>,
-    ) -> Result<TlsConnector, TlsError> {
+    ) -> Result<TlsClient, TlsError> {
         // Name the provider: rustls has no default once another crate enables a second one.
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-        let config = if pinned.is_empty() {
+        let mut verifier: Option<Arc<dyn ServerCertVerifier>> = None;
+        // rustls builds no verifier without an authority.
+        let config = if roots.is_empty() {
             config.with_root_certificates(roots)
         } else {
             let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider)
                 .build()
                 .map_err(|error| TlsError::Rustls(error.to_string()))?;
+            let pinning = verifier.insert(Arc::new(Pinning { standard, pinned }));
             config
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(Pinning { standard, pinned }))
+                .with_custom_certificate_verifier(pinning.clone())
         };
         let config = match &self.identity {
             Some((certificate, key)) => {
@@ -160,7 +168,39 @@ impl TlsOptions {
             }
             None => config.with_no_client_auth(),
         };
-        Ok(config.into())
+        Ok(TlsClient {
+            config: Arc::new(config),
+            verifier,
+        })
+    }
+}
+
+/// The rustls configuration for some [`TlsOptions`].
+#[derive(Clone)]
+pub(crate) struct TlsClient {
+    config: Arc<ClientConfig>,
+    /// The verifier in `config`, which rustls does not hand out. `None` if no authority is trusted.
+    verifier: Option<Arc<dyn ServerCertVerifier>>,
+}
+
+impl TlsClient {
+    pub(crate) fn connector(&self) -> TlsConnector {
+        TlsConnector::Rustls(self.config.clone().into())
+    }
+
+    /// Returns a connector that also accepts a certificate for one of `hosts`.
+    pub(crate) fn also_accepting(&self, hosts: impl Iterator<Item = Arc<str>>) -> TlsConnector {
+        let Some(inner) = self.verifier.clone() else {
+            return self.connector();
+        };
+        let names = hosts
+            .filter_map(|host| ServerName::try_from(host.to_string()).ok())
+            .collect();
+        let mut config = ClientConfig::clone(&self.config);
+        config
+            .dangerous()
+            .set_certificate_verifier(Arc::new(OtherNames { inner, names }));
+        config.into()
     }
 }
 

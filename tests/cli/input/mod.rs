@@ -1,8 +1,10 @@
 //! Options, variables and the configuration file, right and wrong.
 
+mod announced;
 pub(crate) mod config;
 mod flock;
 pub(crate) mod nodes;
 pub(crate) mod options;
 pub(crate) mod settings;
 pub(crate) mod typed;
+mod zones;

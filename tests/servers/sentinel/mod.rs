@@ -1,6 +1,7 @@
 //! A Sentinel group as a node (G), on real sentinels. `behaviour` has a group among its worlds, and `tls.rs` one with TLS.
 
 mod fail_overs;
+mod passwords;
 mod urls;
 
 use std::time::Duration;

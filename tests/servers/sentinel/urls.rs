@@ -55,10 +55,6 @@ fn invalid_url_gives_hint_without_password() {
             "&node=HOST:PORT for each",
         ),
         (
-            "redis-sentinel://a?sentinelServiceName=m&sentinelUsername=u",
-            "needs sentinelPassword",
-        ),
-        (
             "redis-sentinel://a?sentinelPassword=x&s3cret",
             "a group's are sentinelServiceName",
         ),

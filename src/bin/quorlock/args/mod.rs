@@ -41,8 +41,15 @@ pub(crate) use watching::{Exporter, Leader, Top};
 use crate::exit;
 use variables::CONFIG;
 
-/// Options that conflict with `--testbed`, because they describe real nodes: their URLs, passwords and replicas.
-const CONFLICTS_WITH_TESTBED: [&str; 4] = ["node", "password_file", "credentials_command", "acknowledged_by"];
+/// Options that conflict with `--testbed`, because they describe real nodes: their addresses, passwords and replicas.
+const CONFLICTS_WITH_TESTBED: [&str; 6] = [
+    "node",
+    "address_map",
+    "password_file",
+    "sentinel_password_file",
+    "credentials_command",
+    "acknowledged_by",
+];
 
 /// Runs commands under a lock held on a quorum of independent Redis or Valkey masters (Redlock).
 #[derive(Debug, Parser)]

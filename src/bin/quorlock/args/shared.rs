@@ -8,7 +8,9 @@ use quorlock::MAX_PERMITS;
 use quorlock::typed::{self, duration};
 
 use super::times::{LockTimes, Wait};
-use super::variables::{ACKNOWLEDGED_BY, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
+use super::variables::{
+    ACKNOWLEDGED_BY, ADDRESS_MAP, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE, SENTINEL_PASSWORD_FILE,
+};
 
 /// The nodes, and how to connect to them.
 #[derive(Clone, Debug, Args)]
@@ -31,6 +33,13 @@ pub(crate) struct Nodes {
     /// say how long the password is valid, such as 15m; connections then authenticate again in time
     #[arg(long, value_name = "COMMAND", env = CREDENTIALS_COMMAND)]
     pub(crate) credentials_command: Option<String>,
+    /// Read the sentinels' password from this file, anew for each connection. The user name comes from sentinelUsername in the URL
+    #[arg(long, value_name = "FILE", env = SENTINEL_PASSWORD_FILE)]
+    pub(crate) sentinel_password_file: Option<PathBuf>,
+    /// Connect to REACHABLE where sentinels or a cluster announce ANNOUNCED, each as HOST:PORT. For forwarded ports and tunnels.
+    /// Repeat it, or separate several by commas or blanks
+    #[arg(long, value_name = "ANNOUNCED=REACHABLE", env = ADDRESS_MAP)]
+    pub(crate) address_map: Vec<String>,
     /// Connect to any node that a change of the set names, with the first node's password and TLS settings
     #[arg(long, env = "QUORLOCK_FOLLOW_CHANGES")]
     pub(crate) follow_changes: bool,

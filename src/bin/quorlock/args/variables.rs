@@ -14,6 +14,8 @@ pub(crate) const HANDLE: &str = "QUORLOCK_HANDLE";
 pub(crate) const NODES: &str = "QUORLOCK_NODES";
 pub(crate) const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
 pub(crate) const PASSWORD_FILE: &str = "QUORLOCK_PASSWORD_FILE";
+pub(crate) const SENTINEL_PASSWORD_FILE: &str = "QUORLOCK_SENTINEL_PASSWORD_FILE";
+pub(crate) const ADDRESS_MAP: &str = "QUORLOCK_ADDRESS_MAP";
 pub(crate) const CREDENTIALS_COMMAND: &str = "QUORLOCK_CREDENTIALS_COMMAND";
 
 /// The path of the configuration file.

@@ -8,13 +8,17 @@ use std::time::Duration;
 
 use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
-#[cfg(feature = "tls")]
 use quorlock::typed::bare;
-use quorlock::{ConfigError, ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder, split_urls};
+use quorlock::{
+    AddressMap, ConfigError, ConnectError, CredentialsProvider, NodeConfig, NodeStatus, Redlock,
+    RedlockBuilder, split_urls,
+};
 use tokio::time::timeout;
 
 use super::{credentials, guard};
-use crate::args::variables::{ACKNOWLEDGED_BY, CONFIG, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE};
+use crate::args::variables::{
+    ACKNOWLEDGED_BY, ADDRESS_MAP, CONFIG, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE, SENTINEL_PASSWORD_FILE,
+};
 use crate::args::{Existing, Inspected, Nodes};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
@@ -58,6 +62,11 @@ pub(crate) fn check(list: &str) -> Result<(), ConfigError> {
         NodeConfig::from_url(&url)?;
     }
     Ok(())
+}
+
+/// Parses the values of `--address-map`, each of which may list several entries.
+pub(crate) fn address_map<'a>(lists: impl Iterator<Item = &'a str>) -> Result<AddressMap, ConfigError> {
+    lists.map(bare).collect::<Vec<_>>().join(",").parse()
 }
 
 /// Returns whether a list of URLs contains a password.
@@ -121,9 +130,14 @@ pub(crate) fn builder_of(nodes: &Nodes, configs: Vec<NodeConfig>) -> RedlockBuil
         .connect_timeout(nodes.connect_timeout)
 }
 
-/// Parses node URLs, and applies the options for TLS, replica acknowledgements and passwords to each node.
+/// Parses node URLs, and applies the options for TLS, addresses, replica acknowledgements and passwords to each node.
 pub(crate) fn configs(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Failure> {
     let provider = credentials::provider(nodes);
+    let sentinel_provider = nodes
+        .sentinel_password_file
+        .as_ref()
+        .map(CredentialsProvider::file);
+    let address_map = address_map(nodes.address_map.iter().map(String::as_str)).map_err(Failure::usage)?;
     let mut configs = Vec::with_capacity(urls.len());
     for url in urls {
         let mut config = with_tls(nodes, NodeConfig::from_url(url).map_err(Failure::usage)?)?;
@@ -133,7 +147,10 @@ pub(crate) fn configs(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>,
         if let Some(provider) = &provider {
             config = config.with_credentials(provider.clone());
         }
-        configs.push(config);
+        if let Some(provider) = &sentinel_provider {
+            config = config.with_sentinel_credentials(provider.clone());
+        }
+        configs.push(config.with_address_map(address_map.clone()));
     }
     Ok(configs)
 }
@@ -311,10 +328,12 @@ pub(crate) async fn clean_up(redlock: &Redlock, limit: Duration) {
 /// Returns the environment changes that make a child `quorlock` use the testbed at `urls` instead of the
 /// configured nodes. `None` removes a variable: a testbed needs no password, and must not be sent the
 /// password of the real nodes.
-pub(crate) fn testbed_variables(urls: &str) -> [(&'static str, Option<&str>); 5] {
+pub(crate) fn testbed_variables(urls: &str) -> [(&'static str, Option<&str>); 7] {
     [
         (NODES, Some(urls)),
+        (ADDRESS_MAP, None),
         (PASSWORD_FILE, None),
+        (SENTINEL_PASSWORD_FILE, None),
         (CREDENTIALS_COMMAND, None),
         (ACKNOWLEDGED_BY, None),
         (CONFIG, Some("/dev/null")),

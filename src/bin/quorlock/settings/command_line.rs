@@ -10,7 +10,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
 use super::file::ConfigFile;
-use super::setting::{Setting, file_key, is_password_option};
+use super::setting::{SENTINEL_PASSWORD_OPTION, Setting, file_key, is_password_option};
 use super::{definition, help, layers, usage, warnings};
 use crate::args::Arguments;
 use crate::exit::Failure;
@@ -70,11 +70,9 @@ impl CommandLine {
             None => Vec::new(),
         };
         let layers = [layers::from_environment(&options), from_file];
-        let password_origin = layers
-            .iter()
-            .flatten()
-            .find(|setting| is_password_option(setting.option))
-            .map(|setting| setting.origin.clone());
+        let password_origin = origin_of(&layers, is_password_option);
+        let sentinel_password_origin =
+            origin_of(&layers, |option| option.get_id() == SENTINEL_PASSWORD_OPTION);
         let settings = layers::merge(command, explicit, layers)?;
         let is_ttl_given = is_set_by_user("ttl", &options, explicit, &settings);
         let is_wait_given = is_set_by_user("wait", &options, explicit, &settings);
@@ -88,6 +86,10 @@ impl CommandLine {
             warnings::warn_if_password_unused(&origin, &matches, report);
         }
         if let Some((_, values)) = matches.subcommand() {
+            if let Some(origin) = sentinel_password_origin {
+                warnings::warn_if_sentinel_password_unused(&origin, values, report);
+            }
+            warnings::warn_if_address_map_unused(values, report);
             warnings::warn_of_likely_mistakes(command, values, report);
         }
 
@@ -107,6 +109,15 @@ fn parse_without_variables(argv: &[OsString]) -> Result<(ArgMatches, Arguments),
     let matches = definition::without_variables().try_get_matches_from(argv)?;
     let arguments = Arguments::from_arg_matches(&matches)?;
     Ok((matches, arguments))
+}
+
+/// Returns where the strongest setting for a wanted option comes from.
+fn origin_of(layers: &[Vec<Setting<'_>>], is_wanted: fn(&Arg) -> bool) -> Option<String> {
+    let setting = layers
+        .iter()
+        .flatten()
+        .find(|setting| is_wanted(setting.option))?;
+    Some(setting.origin.clone())
 }
 
 /// Returns whether the option `id` has a value from the command line, the environment or the configuration file, rather

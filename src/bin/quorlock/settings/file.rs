@@ -18,7 +18,7 @@ use quorlock::typed;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::setting::{Setting, VARIABLE_PREFIX, all_options, file_key};
+use super::setting::{ADDRESS_MAP_OPTION, Setting, VARIABLE_PREFIX, all_options, file_key};
 use crate::args::variables::CONFIG;
 use crate::connect::nodes;
 use crate::exit::Failure;
@@ -210,6 +210,9 @@ fn unknown_key_message(cli: &Command, name: &str) -> String {
 fn expected_type(option: &Arg) -> String {
     match option.get_action() {
         ArgAction::SetTrue => "true or false".to_owned(),
+        ArgAction::Append if option.get_id() == ADDRESS_MAP_OPTION => {
+            "a list of strings, such as [\"172.18.0.2:6379=localhost:7001\"]".to_owned()
+        }
         ArgAction::Append => "a list of strings".to_owned(),
         _ => format!("a string, as for {option}"),
     }

@@ -84,13 +84,19 @@ const HELP_GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Connections",
-        &["connect-timeout", "connect-grace", "follow-changes"],
+        &[
+            "connect-timeout",
+            "connect-grace",
+            "address-map",
+            "follow-changes",
+        ],
     ),
     (
         "Passwords and TLS",
         &[
             "password-file",
             "credentials-command",
+            "sentinel-password-file",
             "tls-ca",
             "tls-server-name",
             "tls-cert",

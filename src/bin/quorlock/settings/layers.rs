@@ -7,7 +7,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use quorlock::typed;
 
-use super::setting::{Setting, is_password_option};
+use super::setting::{ADDRESS_MAP_OPTION, SENTINEL_PASSWORD_OPTION, Setting, is_password_option};
 use crate::exit::Failure;
 
 /// Returns the settings that environment variables supply for `options`. An empty variable is treated as unset.
@@ -86,7 +86,8 @@ impl Override<'_> {
             is_no_restart_guard(option) || (is_no_restart_guard(self.option) && !self.is_on_command_line);
         let is_conflict = are_in_conflict(command, self.option, option) && !can_coexist;
         // A password from a source with lower precedence was meant for other nodes than the ones that this source sets.
-        let is_password_for_other_nodes = self.option.get_id() == "node" && is_password_option(option);
+        let is_password = is_password_option(option) || option.get_id() == SENTINEL_PASSWORD_OPTION;
+        let is_password_for_other_nodes = self.option.get_id() == "node" && is_password;
         is_same || (self.is_enabled && (is_conflict || is_password_for_other_nodes))
     }
 }
@@ -104,8 +105,9 @@ fn without_overridden<'a>(
     for setting in layer {
         let option = setting.option;
         // If a source lists nodes and sets `no-restart-guard`, that unsafe flag was meant for those nodes. Drop the flag if a
-        // source with higher precedence has replaced the nodes.
-        if are_nodes_overridden && is_no_restart_guard(option) {
+        // source with higher precedence has replaced the nodes. Likewise an address map: another deployment may announce the same
+        // private addresses, and its locks would then go to the wrong servers.
+        if are_nodes_overridden && (is_no_restart_guard(option) || option.get_id() == ADDRESS_MAP_OPTION) {
             continue;
         }
         if !has_option(command, option) || overrides.iter().any(|higher| higher.discards(command, option)) {

@@ -16,6 +16,8 @@ use crate::exit::Failure;
 pub(super) const VARIABLE_PREFIX: &str = "QUORLOCK_";
 /// The clap IDs of the options that supply the nodes' password.
 pub(super) const PASSWORD_OPTIONS: [&str; 2] = ["password_file", "credentials_command"];
+pub(super) const SENTINEL_PASSWORD_OPTION: &str = "sentinel_password_file";
+pub(super) const ADDRESS_MAP_OPTION: &str = "address_map";
 
 /// The values that an environment variable or a key in the configuration file supplies for an option.
 pub(super) struct Setting<'a> {
@@ -49,6 +51,10 @@ impl Setting<'_> {
             {
                 nodes::check(urls).map_err(|error| Failure::usage(format!("{}: {error}", self.origin)))?;
             }
+        }
+        if self.option.get_id() == ADDRESS_MAP_OPTION {
+            nodes::address_map(self.values.iter().filter_map(|value| value.to_str()))
+                .map_err(|error| Failure::usage(format!("{}: {error}", self.origin)))?;
         }
         Ok(())
     }

@@ -5,7 +5,9 @@ use std::ffi::OsStr;
 use clap::{Arg, ArgMatches, Command};
 use quorlock::typed;
 
-use super::setting::{PASSWORD_OPTIONS, VARIABLE_PREFIX, all_options};
+use super::setting::{
+    ADDRESS_MAP_OPTION, PASSWORD_OPTIONS, SENTINEL_PASSWORD_OPTION, VARIABLE_PREFIX, all_options,
+};
 use crate::args::variables;
 use crate::connect::nodes;
 use crate::output::event::{Event, EventLevel};
@@ -71,6 +73,46 @@ fn has_nodes_without_password(matches: &ArgMatches) -> bool {
         .iter()
         .any(|id| command.try_contains_id(id).unwrap_or(false));
     !has_password_option && !lists.any(|list| nodes::contains_password(list))
+}
+
+/// As [`warn_if_password_unused`], for the sentinels' password. `matches` are the subcommand's.
+pub(super) fn warn_if_sentinel_password_unused(origin: &str, matches: &ArgMatches, report: &Report) {
+    let is_needed = node_lists(matches)
+        .iter()
+        .any(|list| list.contains("-sentinel://") && !list.contains("sentinelpassword="));
+    if is_needed && !matches.try_contains_id(SENTINEL_PASSWORD_OPTION).unwrap_or(false) {
+        report.event(&Event::Log {
+            weight: EventLevel::Warning,
+            text: &format!(
+                "{origin} is not used, because the node URLs come from a source with higher precedence. If their sentinels need this password, add --sentinel-password-file"
+            ),
+        });
+    }
+}
+
+/// Warns if there is an address map, but no node announces addresses. `matches` are the subcommand's.
+pub(super) fn warn_if_address_map_unused(matches: &ArgMatches, report: &Report) {
+    let lists = node_lists(matches);
+    let is_announcing = lists
+        .iter()
+        .any(|list| list.contains("-sentinel://") || list.contains("-cluster://"));
+    let has_map = matches!(matches.try_get_many::<String>(ADDRESS_MAP_OPTION), Ok(Some(_)));
+    if has_map && !lists.is_empty() && !is_announcing {
+        report.event(&Event::Log {
+            weight: EventLevel::Warning,
+            text: "the address map has no effect, because no node is a Sentinel group or a cluster: write the reachable addresses in the nodes' URLs",
+        });
+    }
+}
+
+/// Returns the values of `--node`, in lower case.
+fn node_lists(matches: &ArgMatches) -> Vec<String> {
+    let lists = matches.try_get_many::<String>("node").ok().flatten();
+    lists
+        .into_iter()
+        .flatten()
+        .map(|list| list.to_lowercase())
+        .collect()
 }
 
 /// Warns about values that are valid, but probably mistakes. `--quiet` does not suppress these warnings, because such a

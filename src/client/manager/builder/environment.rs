@@ -9,12 +9,13 @@ use std::time::Duration;
 use super::url_list::split_urls;
 use super::{RedlockBuilder, typed};
 use crate::options::ConfigError;
-use crate::redis::{CredentialsProvider, NodeConfig};
+use crate::redis::{AddressMap, CredentialsProvider, NodeConfig};
 
 #[cfg(feature = "tls")]
 const LOG_TARGET: &str = "quorlock::manager::builder::environment";
 
 const NODES: &str = "QUORLOCK_NODES";
+const ADDRESS_MAP: &str = "QUORLOCK_ADDRESS_MAP";
 const CREDENTIALS_COMMAND: &str = "QUORLOCK_CREDENTIALS_COMMAND";
 const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
 /// The default for `QUORLOCK_ACKNOWLEDGED_WITHIN`. It must match the CLI's default.
@@ -34,6 +35,8 @@ impl RedlockBuilder {
     /// | `QUORLOCK_FOLLOW_CHANGES` | [`follow_changes`](Self::follow_changes) |
     /// | `QUORLOCK_CONNECT_TIMEOUT` | [`connect_timeout`](Self::connect_timeout) |
     /// | `QUORLOCK_PASSWORD_FILE` | [`CredentialsProvider::file`] for each node |
+    /// | `QUORLOCK_SENTINEL_PASSWORD_FILE` | the same for [sentinels](NodeConfig::with_sentinel_credentials) |
+    /// | `QUORLOCK_ADDRESS_MAP` | an [`AddressMap`] for each node |
     /// | `QUORLOCK_ACKNOWLEDGED_BY`, `QUORLOCK_ACKNOWLEDGED_WITHIN` (default 1 s) | [`NodeConfig::acknowledged_by`] for each node |
     /// | `QUORLOCK_TLS_CA`, `QUORLOCK_TLS_CERT`, `QUORLOCK_TLS_KEY`, `QUORLOCK_TLS_SERVER_NAME` | `TlsOptions` for each encrypted node (feature `tls`) |
     ///
@@ -111,10 +114,14 @@ impl Environment<'_> {
             ));
         }
         let credentials = self.path("QUORLOCK_PASSWORD_FILE").map(CredentialsProvider::file);
+        let sentinel_credentials = self
+            .path("QUORLOCK_SENTINEL_PASSWORD_FILE")
+            .map(CredentialsProvider::file);
+        let address_map = self.address_map()?;
         let acknowledgement = self.acknowledgement()?;
         let mut nodes = Vec::new();
         for url in urls {
-            let mut node = NodeConfig::from_url(&url)?;
+            let mut node = NodeConfig::from_url(&url)?.with_address_map(address_map.clone());
             #[cfg(feature = "tls")]
             if let Some(options) = self.tls()? {
                 node = node
@@ -123,6 +130,9 @@ impl Environment<'_> {
             }
             if let Some(provider) = &credentials {
                 node = node.with_credentials(provider.clone());
+            }
+            if let Some(provider) = &sentinel_credentials {
+                node = node.with_sentinel_credentials(provider.clone());
             }
             if let Some((replicas, within)) = acknowledgement {
                 node = node.acknowledged_by(replicas.get(), within);
@@ -138,6 +148,14 @@ impl Environment<'_> {
             );
         }
         Ok(nodes)
+    }
+
+    fn address_map(&self) -> Result<AddressMap, ConfigError> {
+        let list = self.text(ADDRESS_MAP)?.unwrap_or_default();
+        typed::bare(&list).parse().map_err(|error| match error {
+            ConfigError::AddressMap { reason } => unusable(ADDRESS_MAP, reason),
+            other => other,
+        })
     }
 
     fn acknowledgement(&self) -> Result<Option<(NonZeroU32, Duration)>, ConfigError> {
@@ -287,6 +305,7 @@ mod tests {
             ("QUORLOCK_GUARD_WINDOW", "30"),
             ("QUORLOCK_NO_RESTART_GUARD", "maybe"),
             (ACKNOWLEDGED_BY, "0"),
+            (ADDRESS_MAP, "a:1=redis://:SECRET@b:2"),
             (CREDENTIALS_COMMAND, "echo SECRET"),
             #[cfg(feature = "tls")]
             ("QUORLOCK_TLS_KEY", "key.pem"),

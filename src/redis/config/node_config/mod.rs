@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use fred::types::config::{Config, Server, ServerConfig};
 
+use super::address_map::AddressMap;
 use super::credentials::CredentialsProvider;
 use super::slots::Slot;
 use crate::node::Fault;
@@ -19,7 +20,7 @@ use crate::redis::wire::unix;
 #[cfg(feature = "tls")]
 use crate::redis::wire::{
     blocking::on_a_thread,
-    tls::{TlsError, TlsOptions},
+    tls::{TlsClient, TlsError, TlsOptions},
 };
 
 /// How to reach one node: its address and credentials.
@@ -43,6 +44,8 @@ pub struct NodeConfig {
     config: Config,
     credentials: Option<CredentialsProvider>,
     sentinel_login: Login,
+    sentinel_credentials: Option<CredentialsProvider>,
+    address_map: AddressMap,
     /// The hash slot that acts as this node. Set only in the configurations that the method `nodes` derives from a cluster's.
     slot: Option<Slot>,
     partitions: usize,
@@ -52,6 +55,9 @@ pub struct NodeConfig {
     /// Set only if the options name files, which are read again for each connection.
     #[cfg(feature = "tls")]
     tls: Option<TlsOptions>,
+    /// What `with_tls` built from its options. `None` for a connector that came with a configuration of fred.
+    #[cfg(feature = "tls")]
+    tls_client: Option<TlsClient>,
     /// Why the system's certificate authorities could not be loaded. `check` reports this error, unless `with_tls` has
     /// supplied other authorities.
     #[cfg(feature = "tls")]
@@ -71,7 +77,8 @@ pub(crate) struct Acknowledgement {
 }
 
 impl NodeConfig {
-    /// Reads a URL. A URL with a user name and no password needs [`with_credentials`](Self::with_credentials).
+    /// Reads a URL. A URL with a user name and no password needs [`with_credentials`](Self::with_credentials), or for
+    /// sentinels [`with_sentinel_credentials`](Self::with_sentinel_credentials).
     ///
     /// # Errors
     /// [`ConfigError::Url`] with the reason, and the URL without its credentials.
@@ -99,10 +106,11 @@ impl NodeConfig {
     /// Takes a configuration of the `fred` client, for settings that a URL cannot have.
     ///
     /// Server, user, password, database, rustls connector and `tls_server_name` are used. Connections for locks ignore the rest,
-    /// for instance the version of the protocol. A connector of native-tls is refused when connecting.
+    /// for instance the version of the protocol. A connector of native-tls is refused when connecting. Sentinels get their
+    /// password from [`with_sentinel_credentials`](Self::with_sentinel_credentials).
     ///
     /// # Errors
-    /// [`ConfigError::Url`] if it names no server. Only a URL can have the sentinels' password.
+    /// [`ConfigError::Url`] if it names no server.
     pub fn from_fred(config: Config) -> Result<Self, ConfigError> {
         let name = name_of(&config).ok_or_else(|| ConfigError::Url {
             shown: "fred configuration".into(),
@@ -117,12 +125,16 @@ impl NodeConfig {
             config,
             credentials: None,
             sentinel_login: Login::default(),
+            sentinel_credentials: None,
+            address_map: AddressMap::new(),
             slot: None,
             partitions: 1,
             restart_guard: None,
             acknowledgement: None,
             #[cfg(feature = "tls")]
             tls: None,
+            #[cfg(feature = "tls")]
+            tls_client: None,
             #[cfg(feature = "tls")]
             system_roots_error: None,
             #[cfg(feature = "tls")]
@@ -134,6 +146,21 @@ impl NodeConfig {
     /// Sentinels do not get them.
     pub fn with_credentials(mut self, provider: CredentialsProvider) -> Self {
         self.credentials = Some(provider);
+        self
+    }
+
+    /// Asks the provider for credentials for each connection to a sentinel. They replace `sentinelPassword` in the URL, and
+    /// `sentinelUsername` if they have a user name. Has no effect unless the node is a Sentinel group.
+    pub fn with_sentinel_credentials(mut self, provider: CredentialsProvider) -> Self {
+        self.sentinel_credentials = Some(provider);
+        self
+    }
+
+    /// Connects to the map's reachable addresses in place of those that the sentinels or the cluster announce. This
+    /// applies to every connection, also to a server in the URL. Addresses without an entry are used as announced. Has no
+    /// effect unless the node is a Sentinel group or a cluster.
+    pub fn with_address_map(mut self, map: AddressMap) -> Self {
+        self.address_map = map;
         self
     }
 
@@ -204,6 +231,14 @@ impl NodeConfig {
             let shown = self.name;
             return Err(ConfigError::Url { shown, reason });
         }
+        let Login { username, password } = &self.sentinel_login;
+        if username.is_some() && password.is_none() && self.sentinel_credentials.is_none() {
+            return Err(ConfigError::Url {
+                shown: self.name,
+                reason: "sentinelUsername needs sentinelPassword, or NodeConfig::with_sentinel_credentials (--sentinel-password-file)"
+                    .into(),
+            });
+        }
         match (&self.config.username, &self.config.password, &self.credentials) {
             (Some(_), None, None) => Err(ConfigError::Url {
                 shown: self.name,
@@ -234,7 +269,9 @@ impl NodeConfig {
     #[cfg(feature = "tls")]
     pub fn with_tls(mut self, options: &TlsOptions) -> Result<Self, TlsError> {
         if self.uses_tls() {
-            self.config.tls = Some(options.connector()?.into());
+            let client = options.client()?;
+            self.config.tls = Some(client.connector().into());
+            self.tls_client = Some(client);
             self.system_roots_error = None;
             self.server_name = options.checked_server_name()?;
             self.tls = Some(options.clone()).filter(TlsOptions::has_files);
@@ -342,55 +379,100 @@ impl NodeConfig {
             .map(|server| host_and_port(&server))
     }
 
+    /// Returns the address at which this client reaches the sentinel or server that is `announced`.
+    pub(crate) fn reachable<'a>(&'a self, announced: &'a HostAndPort) -> &'a HostAndPort {
+        self.address_map.get(announced).unwrap_or(announced)
+    }
+
     /// Returns the configuration for a new connection, with fresh credentials and certificates, and how long the
-    /// credentials are valid. For a Sentinel group or a hash slot, pass the address of its `master`.
+    /// credentials are valid. For a Sentinel group or a hash slot, pass the announced address of its `master`; the
+    /// configuration then has the reachable one.
     pub(crate) async fn current(
         &self,
         master: Option<&HostAndPort>,
     ) -> Result<(Config, Option<Duration>), Fault> {
         let (mut config, valid_for) = self.with_current_credentials().await?;
-        if let Some((host, port)) = master {
-            config.server = ServerConfig::new_centralized(&**host, *port);
+        if let Some(announced) = master {
+            config.server = self.server_for(announced);
         }
-        Ok((self.with_current_tls(config).await?, valid_for))
+        Ok((self.with_current_tls(config, master).await?, valid_for))
     }
 
-    /// Returns the configuration for connecting to a sentinel or a cluster server, to ask it for the current master. A
-    /// sentinel gets its own credentials, and no database.
-    pub(crate) async fn for_discovery_peer(
-        &self,
-        address @ (host, port): &HostAndPort,
-    ) -> Result<Config, Fault> {
+    /// Returns the configuration for connecting to the sentinel or cluster server that is `announced`, to ask it for the
+    /// current master. A sentinel gets its own credentials, and no database.
+    pub(crate) async fn for_discovery_peer(&self, announced: &HostAndPort) -> Result<Config, Fault> {
         if self.is_on_cluster() {
-            return Ok(self.current(Some(address)).await?.0);
+            return Ok(self.current(Some(announced)).await?.0);
         }
-        let Login { username, password } = self.sentinel_login.clone();
+        let Login { username, password } = self.current_sentinel_login().await?;
         let config = Config {
-            server: ServerConfig::new_centralized(&**host, *port),
+            server: self.server_for(announced),
             username,
             password,
             database: None,
             ..self.config.clone()
         };
-        self.with_current_tls(config).await
+        self.with_current_tls(config, Some(announced)).await
     }
 
+    fn server_for(&self, announced: &HostAndPort) -> ServerConfig {
+        let (host, port) = self.reachable(announced);
+        ServerConfig::new_centralized(&**host, *port)
+    }
+
+    async fn current_sentinel_login(&self) -> Result<Login, Fault> {
+        let login = self.sentinel_login.clone();
+        let Some(provider) = &self.sentinel_credentials else {
+            return Ok(login);
+        };
+        let provided = provider
+            .provide()
+            .await
+            .map_err(|reason| Fault::disconnected(format!("no credentials for the sentinels: {reason}")))?;
+        Ok(Login {
+            username: provided.username.or(login.username),
+            password: Some(provided.password),
+        })
+    }
+
+    /// Adds the current certificates to `config`, and the names that the server's certificate may have. `announced` is
+    /// `None` for a server whose address is in the URL.
     #[cfg(feature = "tls")]
-    async fn with_current_tls(&self, mut config: Config) -> Result<Config, Fault> {
+    async fn with_current_tls(
+        &self,
+        mut config: Config,
+        announced: Option<&HostAndPort>,
+    ) -> Result<Config, Fault> {
+        let mut client = self.tls_client.clone();
         if let Some(options) = self.tls.clone() {
-            let read = on_a_thread(move || options.connector()).await;
-            let connector = read.and_then(|read| read.map_err(|error| error.to_string()));
-            let connector = connector.map_err(Fault::disconnected)?;
-            config.tls = Some(connector.into());
+            let read = on_a_thread(move || options.client()).await;
+            let read = read.and_then(|read| read.map_err(|error| error.to_string()));
+            let read = read.map_err(Fault::disconnected)?;
+            config.tls = Some(read.connector().into());
+            client = Some(read);
         }
-        if let (Some(name), ServerConfig::Centralized { server }) = (&self.server_name, &mut config.server) {
+        let ServerConfig::Centralized { server } = &mut config.server else {
+            return Ok(config);
+        };
+        if let Some(name) = &self.server_name {
             server.tls_server_name = Some(name.into());
+        } else if let Some((announced, _)) = announced {
+            let reachable: Arc<str> = (*server.host).into();
+            // Only a name can be sent as SNI, so prefer the announced host to a reachable IP address.
+            if reachable.parse::<std::net::IpAddr>().is_ok() {
+                server.tls_server_name = Some((&**announced).into());
+            }
+            if let Some(client) = client {
+                let in_url = self.seeds().map(|(host, _)| host);
+                let hosts = in_url.chain([announced.clone(), reachable]);
+                config.tls = Some(client.also_accepting(hosts).into());
+            }
         }
         Ok(config)
     }
 
     #[cfg(not(feature = "tls"))]
-    async fn with_current_tls(&self, config: Config) -> Result<Config, Fault> {
+    async fn with_current_tls(&self, config: Config, _: Option<&HostAndPort>) -> Result<Config, Fault> {
         Ok(config)
     }
 

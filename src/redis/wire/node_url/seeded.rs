@@ -118,9 +118,6 @@ pub(super) fn parse_sentinel_url(text: &str, url: &Url, uses_tls: bool) -> Resul
                 .into(),
         );
     }
-    if login.username.is_some() && login.password.is_none() {
-        return Err("sentinelUsername needs sentinelPassword".into());
-    }
     let mut config = tcp_config(text, &rest, uses_tls)?;
     config.server = ServerConfig::new_sentinel(hosts, service);
     Ok(NodeUrl {

@@ -73,6 +73,7 @@ pub(super) fn tcp_config(text: &str, url: &Url, uses_tls: bool) -> Result<Config
 fn with_tls(config: Config) -> Result<Config, String> {
     let connector = crate::redis::wire::tls::TlsOptions::default()
         .trusting(rustls::RootCertStore::empty(), Vec::new())
+        .map(|client| client.connector())
         .map_err(|error| error.to_string())?;
     Ok(Config {
         tls: Some(connector.into()),

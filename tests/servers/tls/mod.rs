@@ -1,5 +1,8 @@
 //! Encrypted connections, with the tests' own certificates.
 
+mod announced;
+mod forwarded;
+
 use std::fs;
 use std::path::PathBuf;
 use std::pin::pin;

@@ -1,0 +1,68 @@
+//! The address map: its spellings and its errors. `tls/forwarded.rs` takes it through fail-overs.
+
+use std::time::Duration;
+
+use quorlock::testbed::Testbed;
+use quorlock::{AddressMap, NodeConfig, Redlock};
+use tokio::net::TcpSocket;
+
+#[test]
+fn spellings_give_same_map() {
+    let mut wanted = AddressMap::new();
+    wanted.insert("redis_1:6379", "localhost:7001").unwrap();
+    wanted.insert("[fd00::2]:6379", "127.0.0.1:7002").unwrap();
+    for list in [
+        "redis_1:6379=localhost:7001,[fd00::2]:6379=127.0.0.1:7002",
+        " Redis_1:6379 = localhost:7001\r\n[FD00:0::2]:6379=127.0.0.1:7002, ",
+        "redis_1:6379=localhost:7001 redis_1:6379=localhost:7001 [fd00::2]:6379=127.0.0.1:7002",
+    ] {
+        assert_eq!(list.parse(), Ok(wanted.clone()), "{list}");
+    }
+}
+
+#[test]
+fn mistakes_are_named() {
+    for (list, words) in [
+        ("a:1", "write ANNOUNCED=REACHABLE"),
+        ("a:1->b:2", "write ANNOUNCED=REACHABLE"),
+        ("a:1=b:2;c:3=d:4", "commas between entries"),
+        ("a=b:2", "\"a\" has no port"),
+        ("a:1=", "has no port"),
+        ("[::1]=b:2", "has no port"),
+        ("a:0=b:2", "1 to 65535"),
+        ("a:1=b:65536", "1 to 65535"),
+        (":1=b:2", "neither a name nor an IP address"),
+        ("10.0.0.256:1=b:2", "neither a name nor an IP address"),
+        ("*:1=b:2", "neither a name nor an IP address"),
+        ("::1:6379=b:2", "needs brackets"),
+        ("a:1=b:2,A:1=b:3", "a:1 is mapped to both b:2 and b:3"),
+        ("a:1=redis://:s3cret,s3cret@b:2", "not URLs"),
+    ] {
+        let error = list.parse::<AddressMap>().unwrap_err().to_string();
+        assert!(
+            error.contains(words) && !error.contains("s3cret"),
+            "{list}: {error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn error_names_entry_that_leads_nowhere() {
+    let testbed = Testbed::builder().nodes(1).sentinels(1).start().await.unwrap();
+    let closed = TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let announced = testbed.nodes()[0].addr();
+    let reachable = closed.local_addr().unwrap();
+    let map = format!("{announced}={reachable}").parse().unwrap();
+    let node = NodeConfig::from_url(&testbed.urls()[0])
+        .unwrap()
+        .with_address_map(map);
+    let builder = Redlock::builder()
+        .node(node)
+        .connect_timeout(Duration::from_secs(3));
+    let error = builder.connect().await.unwrap_err().to_string();
+    assert!(
+        error.contains(&format!("{announced} is mapped to {reachable}")),
+        "{error}"
+    );
+}
