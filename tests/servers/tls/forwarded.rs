@@ -136,6 +136,36 @@ async fn connect(node: NodeConfig) -> Redlock {
     builder.connect_timeout(PATIENCE).connect().await.unwrap()
 }
 
+/// Promotes a cluster's replica. A lost election is repeated only after several node timeouts, so first waits until all
+/// servers know the replica's role, and agree on the epoch.
+async fn promote(replica: &TestNode, servers: &[TestNode]) {
+    let id = common::cluster::id(replica).await;
+    eventually("all servers know the replica", async || {
+        let mut epochs = BTreeSet::new();
+        for server in servers {
+            let known = tell(server, &["CLUSTER", "NODES"]).await;
+            let mut lines = known.as_str().unwrap().lines();
+            if !lines.any(|line| line.starts_with(&id) && line.contains("slave")) {
+                return false;
+            }
+            let state = tell(server, &["CLUSTER", "INFO"]).await;
+            let mut lines = state.as_str().unwrap().lines();
+            epochs.extend(
+                lines
+                    .find(|line| line.starts_with("cluster_current_epoch:"))
+                    .map(str::to_owned),
+            );
+        }
+        epochs.len() == 1
+    })
+    .await;
+    tell(replica, &["CLUSTER", "FAILOVER"]).await;
+    eventually("the replica is promoted", async || {
+        info(replica, "role").await == "master"
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn cluster_locks_through_fail_over() {
     let builder = Testbed::builder()
@@ -152,13 +182,7 @@ async fn cluster_locks_through_fail_over() {
     // With two old masters gone, a quorum needs a promoted replica.
     let nodes = forwarded.servers.testbed.nodes();
     for replica in &nodes[3..5] {
-        within(SENTINELS_TAKE, "the replica is promoted", async || {
-            // Refused by a master, and given up while the other masters do not know the replica yet.
-            let _ = replica.command(&["CLUSTER", "FAILOVER"]).await;
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            info(replica, "role").await == "master"
-        })
-        .await;
+        promote(replica, nodes).await;
     }
     for old in &nodes[..2] {
         old.kill().await.unwrap();
