@@ -39,6 +39,11 @@ pub trait Connector: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether a configured node replaces a failed master by itself, as a Sentinel group or a cluster does.
+    fn fails_over(&self) -> bool {
+        false
+    }
+
     /// Called at shutdown. Withdraws the entry in which the client announces its node list on the servers (registration), if that
     /// entry would block clients with a different list for long (M4).
     fn leave(&self) -> BoxFuture<'static, ()> {
@@ -52,6 +57,8 @@ pub(crate) struct NodeSet {
     /// The addresses that the client was configured with.
     own_list: Vec<Arc<str>>,
     pub(crate) connector: Arc<dyn Connector>,
+    /// A copy of [`Connector::fails_over`], which each acquire reads.
+    pub(crate) fails_over: bool,
     changes: ChangeCount,
     published: watch::Sender<Arc<AgreedView>>,
 }
@@ -62,6 +69,7 @@ impl NodeSet {
             own_list: nodes.view().members(),
             published: watch::Sender::new(nodes.view().clone()),
             current: Mutex::new(nodes),
+            fails_over: connector.fails_over(),
             connector,
             changes: ChangeCount::default(),
         }

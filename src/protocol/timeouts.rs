@@ -60,6 +60,9 @@ pub(crate) const MIN_PROOF_DELAY: Duration = Duration::from_millis(10);
 
 /// How long `Redlock::ready` tolerates nodes that are down, or that stay excluded for longer than announced. Covers a restart.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a wait without a limit tolerates an outage of a Sentinel group or a cluster. With Sentinel's defaults, a crash is noticed
+/// after 30 s, and a failed election is repeated after 6 minutes. A cluster's defaults need a minute and a half for the same.
+pub(crate) const FAIL_OVER_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long `Redlock::ready` waits for a reconnecting node before it estimates the wait without that node. Covers a quick reconnect.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_millis(50);
 /// How long a node that has just connected may take to store the client's node list, which its votes need in order to
@@ -78,6 +81,8 @@ pub(crate) const MIN_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_millis(50
 pub(crate) const MAX_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_secs(10);
 /// Interval and timeout of `PING`. A subscriber sends nothing else, so only a ping reveals a dead connection.
 pub(crate) const PUBSUB_PING_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the subscriptions on a cluster are repeated. Shorter than the poll of a waiter that relies on them, by default 8 s or more.
+pub(crate) const PUBSUB_RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(5);
 
 // Waiting for replicas (R6).
 

@@ -13,7 +13,9 @@ use crate::node::votes::short;
 use crate::node::{Fault, NodeState, restart_guard_remedy};
 use crate::options::ConfigError;
 use crate::protocol::quorum::quorum;
-use crate::protocol::timeouts::{FIRST_USE_DELAY, READY_TIMEOUT, RECONNECT_GRACE, REGISTRATION_TIMEOUT};
+use crate::protocol::timeouts::{
+    FAIL_OVER_TIMEOUT, FIRST_USE_DELAY, READY_TIMEOUT, RECONNECT_GRACE, REGISTRATION_TIMEOUT,
+};
 
 /// Why the nodes grant no locks. Returned by [`Redlock::ready`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -104,7 +106,7 @@ impl Redlock {
     ///
     /// # Errors
     /// [`NotReady::NoQuorum`] if too many nodes are down for ten seconds, or stay excluded ten seconds longer than expected: because they
-    /// keep evicting keys, for instance.
+    /// keep evicting keys, for instance. A Sentinel group or a cluster may be down for ten minutes, which cover its fail-over.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -125,6 +127,7 @@ impl Redlock {
         // A longer timeout, set once it is known when the excluded nodes will grant locks again. Counts from `started`, as `limit`
         // does.
         let mut extended_timeout = None;
+        let mut least_timeout = READY_TIMEOUT;
         self.wait_for_late_nodes(limit).await;
         loop {
             // A reconnect takes milliseconds, and must not turn a short wait into an error.
@@ -159,7 +162,11 @@ impl Redlock {
                 let advice = restart_guard_remedy(was_used);
                 return Err(NotReady::Guard { remaining, advice });
             }
-            let timeout = limit.min(extended_timeout.unwrap_or(READY_TIMEOUT));
+            // The longer timeout stays once the new master is up, because it grants no locks at first.
+            if context.set.fails_over && ready_in.is_none() && health.nodes().any(may_be_failing_over) {
+                least_timeout = FAIL_OVER_TIMEOUT;
+            }
+            let timeout = limit.min(extended_timeout.unwrap_or_default().max(least_timeout));
             if expected_total > timeout || waited >= timeout || context.closed.is_cancelled() {
                 return Err(NotReady::NoQuorum { faults });
             }
@@ -252,6 +259,16 @@ fn awaits_node(health: &ClientHealth, is_late: impl Fn(&NodeStatus) -> bool) -> 
         .nodes()
         .any(|node| node.left_out.as_ref().is_some_and(Fault::is_restart_guard));
     has_guarded_node && health.nodes().any(is_late) && health.ready_in() != Some(Duration::ZERO)
+}
+
+/// Returns whether the node is down for a reason that a fail-over can end, unlike a wrong password or certificate.
+fn may_be_failing_over(node: &NodeStatus) -> bool {
+    match &node.state {
+        NodeState::Up { .. } => false,
+        NodeState::Connecting => true,
+        NodeState::Down(Fault::Unfit(unfit)) => unfit.is_passing(),
+        NodeState::Down(fault) => !fault.needs_reconfiguration(),
+    }
 }
 
 fn is_connecting(node: &NodeStatus) -> bool {

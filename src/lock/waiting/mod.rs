@@ -20,5 +20,5 @@ pub(crate) use local_holder::HolderSlot;
 pub(crate) use permit_front::PermitWaiter;
 pub(crate) use queue::LocalLease;
 pub(crate) use registry::{QueueId, Queues};
-pub(crate) use retry::Retry;
+pub(crate) use retry::{Retry, outage_limit};
 pub(crate) use ticket::Ticket;

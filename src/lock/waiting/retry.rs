@@ -6,12 +6,23 @@ use tokio::time::Instant;
 
 use crate::options::Wait;
 use crate::protocol::backoff::Backoff;
+use crate::protocol::timeouts::FAIL_OVER_TIMEOUT;
 
 /// [`Wait::Forever`] outlasts every outage shorter than this.
 const SHORTEST_OUTAGE_LIMIT: Duration = Duration::from_secs(10);
 
 /// A waiter that is notified of releases still polls, slower by this factor: a notification may be lost.
 const NOTIFIED_FACTOR: u32 = 16;
+
+/// Returns how long an outage may last before [`Wait::Forever`] ends. Nodes that fail over recover without an operator, so the wait
+/// outlasts their fail-over.
+pub(crate) fn outage_limit(ttl: Duration, fails_over: bool) -> Duration {
+    if fails_over {
+        ttl.max(FAIL_OVER_TIMEOUT)
+    } else {
+        ttl.max(SHORTEST_OUTAGE_LIMIT)
+    }
+}
 
 /// The attempts of one acquire.
 #[derive(Clone)]
@@ -29,14 +40,14 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    pub(crate) fn new(wait: Wait, backoff: Backoff, ttl: Duration) -> Self {
+    pub(crate) fn new(wait: Wait, backoff: Backoff, outage_limit: Duration) -> Self {
         Retry {
             wait,
             backoff,
             started: Instant::now(),
             attempts: 0,
             failures: 0,
-            outage_limit: ttl.max(SHORTEST_OUTAGE_LIMIT),
+            outage_limit,
             out_of_reach_since: None,
             is_contended: false,
         }

@@ -202,6 +202,10 @@ impl Connector for RedisConnector {
         self.heartbeat.window.admitted()
     }
 
+    fn fails_over(&self) -> bool {
+        self.book.own.iter().any(NodeConfig::fails_over)
+    }
+
     fn leave(&self) -> BoxFuture<'static, ()> {
         if !self.heartbeat.has_to_leave() {
             return ready(()).boxed();

@@ -108,7 +108,8 @@ pub(crate) struct Locking {
     #[command(flatten)]
     pub(crate) times: LockTimes,
     /// How long to wait for the lock; if it is given, also for connections and the restart guard. A duration, or "forever"; on the
-    /// command line also a number of seconds. An outage ends "forever" after a TTL, or 10s if that is longer
+    /// command line also a number of seconds. An outage ends "forever" after a TTL, or 10s if that is longer (10m on a Sentinel
+    /// group or a cluster)
     #[arg(
         short,
         long,

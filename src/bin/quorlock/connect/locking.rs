@@ -14,10 +14,6 @@ use crate::output::report::Report;
 /// The library's default guard window: how long a node that may have lost its keys is excluded from voting.
 pub(crate) const LIBRARY_DEFAULT_GUARD_WINDOW: Duration = Duration::from_secs(30);
 
-/// With `--wait forever`, connecting waits for unreachable nodes for one TTL, but for at least this long. The
-/// library's acquire tolerates outages of the same length.
-const MIN_TOLERATED_OUTAGE: Duration = Duration::from_secs(10);
-
 /// How long a subcommand may wait before it gives up on the lock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitLimits {
@@ -37,12 +33,13 @@ pub(crate) fn builder(
     lock: &Locking,
     name: String,
 ) -> Result<RedlockBuilder, Failure> {
+    let builder = nodes::builder(nodes, urls)?;
     let tolerated_outage = match lock.wait {
         _ if lock.no_wait || !lock.is_wait_given => Duration::ZERO,
         Wait::Within(limit) => limit,
-        Wait::Forever => lock.times.ttl.max(MIN_TOLERATED_OUTAGE),
+        Wait::Forever => builder.outage_limit(lock.times.ttl),
     };
-    let builder = nodes::builder(nodes, urls)?
+    let builder = builder
         .for_resources([resource])
         .connect_within(tolerated_outage)
         .fail_when_refused(fails_when_refused(lock))

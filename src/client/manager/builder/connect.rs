@@ -19,6 +19,7 @@ use crate::client::manager::Redlock;
 use crate::client::manager::partitions::Partitions;
 use crate::error::{AcquireError, ConnectError, LossReason};
 use crate::lock::context::{Connecting, Context};
+use crate::lock::waiting::outage_limit;
 use crate::node::owner::OwnerTokens;
 use crate::node::{ClientId, Connector, Fault, LocalClient, Node, NodeSet, Nodes};
 use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, check_count};
@@ -132,6 +133,12 @@ impl RedlockBuilder {
             .runtime
             .spawn(context.closed.clone().run_until_cancelled_owned(report));
         Ok(redlock)
+    }
+
+    /// For the CLI. Returns how long an outage of these nodes may last before it ends a wait without a limit for a lock with this TTL.
+    #[doc(hidden)]
+    pub fn outage_limit(&self, ttl: Duration) -> Duration {
+        outage_limit(ttl, self.nodes.iter().flatten().any(NodeConfig::fails_over))
     }
 
     /// Validates the settings, and starts connecting in the background. Returns the manager, and a future that waits

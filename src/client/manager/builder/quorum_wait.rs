@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::error::ConnectError;
 use crate::node::health::{self, Health, NodeHealth};
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{Fault, ListConflict, NodeSet, NodeState, Nodes};
+use crate::node::{Fault, ListConflict, NodeSet, NodeState, Nodes, Unfit};
 use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::FIRST_HEARTBEAT_DELAY;
 use crate::redis::{Participation, Settings};
@@ -30,6 +30,7 @@ pub(super) async fn wait_for_quorum(
         started,
         deadline: started + settings.timeout,
         grace_deadline: None,
+        outlasts_fail_over: set.fails_over && !settings.connect_within.is_zero(),
     };
     // `connect` does not wait until restarted nodes grant locks again (restart guard), hence zero. `Some` still makes it wait for
     // the short check, on the first use of a node list, that no other client uses these servers with a different list.
@@ -64,6 +65,8 @@ struct QuorumWait<'a> {
     deadline: Instant,
     /// While a quorum is ready: until when the remaining nodes are awaited.
     grace_deadline: Option<Instant>,
+    /// Whether the nodes fail over, and the caller has asked to wait through an outage.
+    outlasts_fail_over: bool,
 }
 
 impl QuorumWait<'_> {
@@ -83,7 +86,9 @@ impl QuorumWait<'_> {
         let conflict = unknown_nodes.or_else(|| self.conflict(health));
         let is_quorum_up = self.has_quorum(health, NodeHealth::is_up);
         let is_quorum_ready = self.has_quorum(health, is_ready);
-        let is_quorum_possible = self.has_quorum(health, |node| !needs_reconfiguration(node));
+        let is_quorum_possible = self.has_quorum(health, |node| {
+            !needs_reconfiguration(node) || self.awaits_successor(node)
+        });
         if is_quorum_ready && conflict.is_none() {
             let grace = self.grace();
             self.grace_deadline.get_or_insert(now + grace);
@@ -122,6 +127,11 @@ impl QuorumWait<'_> {
             }));
         }
         None
+    }
+
+    /// Returns whether the node's master was demoted, and its sentinels or its cluster have yet to name the new one.
+    fn awaits_successor(&self, node: &NodeHealth) -> bool {
+        self.outlasts_fail_over && node.state == NodeState::Down(Fault::Unfit(Unfit::Replica))
     }
 
     fn next_deadline(&self) -> Instant {
@@ -204,17 +214,7 @@ fn has_refused(node: &NodeHealth) -> bool {
 
 /// Returns whether the node is down for a reason that waiting does not fix, such as a wrong password or certificate.
 fn needs_reconfiguration(node: &NodeHealth) -> bool {
-    matches!(
-        node.state,
-        NodeState::Down(
-            Fault::Unfit(_)
-                | Fault::OtherNodes(_)
-                | Fault::UnknownFormat { .. }
-                | Fault::Tls { .. }
-                | Fault::Auth { .. }
-                | Fault::NoPermission { .. }
-        )
-    )
+    matches!(&node.state, NodeState::Down(fault) if fault.needs_reconfiguration())
 }
 
 /// Describes the nodes that are not up, in the form that errors use.

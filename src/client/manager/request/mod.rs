@@ -17,7 +17,7 @@ use super::inner::Inner;
 use super::partitions::Partition;
 use crate::lock::acquire::Acquire;
 use crate::lock::acquire::reentry::ScopeLeases;
-use crate::lock::waiting::{QueueId, Retry};
+use crate::lock::waiting::{QueueId, Retry, outage_limit};
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
 
 /// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the manager's.
@@ -115,7 +115,8 @@ impl<R> LockRequest<R> {
     }
 
     /// Keeps trying as long as a quorum of nodes answers. An outage of more than a TTL (and more than 10 s) ends it with
-    /// [`AcquireError::NoQuorum`](crate::AcquireError::NoQuorum).
+    /// [`AcquireError::NoQuorum`](crate::AcquireError::NoQuorum). With a Sentinel group or a cluster, it also lasts at least 10
+    /// minutes, which cover a fail-over.
     ///
     /// Nodes that are waiting out the [`restart_guard`](crate::RedlockBuilder::restart_guard) do not count as an
     /// outage.
@@ -217,6 +218,7 @@ impl<R> LockRequest<R> {
         settings: LockSettings,
     ) -> Result<Acquire, ConfigError> {
         let key = options::key(&self.redlock.prefix, resource)?;
+        let fails_over = partition.context.set.fails_over;
         Ok(Acquire {
             context: partition.context.clone(),
             cleanup: partition.cleanup.clone(),
@@ -226,7 +228,11 @@ impl<R> LockRequest<R> {
             queue_id: QueueId::new(&key, &settings),
             key,
             settings,
-            retry: Retry::new(self.options.wait, self.options.backoff, settings.ttl),
+            retry: Retry::new(
+                self.options.wait,
+                self.options.backoff,
+                outage_limit(settings.ttl, fails_over),
+            ),
             caller: Span::current(),
         })
     }

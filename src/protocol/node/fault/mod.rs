@@ -350,6 +350,19 @@ impl Fault {
         matches!(self, Fault::Restarted { .. } | Fault::Replaced { .. })
     }
 
+    /// Returns whether waiting does not fix a node that is down for this reason.
+    pub(crate) fn needs_reconfiguration(&self) -> bool {
+        matches!(
+            self,
+            Fault::Unfit(_)
+                | Fault::OtherNodes(_)
+                | Fault::UnknownFormat { .. }
+                | Fault::Tls { .. }
+                | Fault::Auth { .. }
+                | Fault::NoPermission { .. }
+        )
+    }
+
     /// Returns what to do about a new or restarted node that grants no locks yet, as a clause to follow the fault's
     /// message. `None` for other faults, and for [`Evicted`](Self::Evicted), whose message has its own advice.
     #[doc(hidden)]

@@ -352,6 +352,11 @@ impl NodeConfig {
         self.config.server.is_clustered()
     }
 
+    /// Returns whether sentinels or a cluster replace the node's master when it fails.
+    pub(crate) fn fails_over(&self) -> bool {
+        self.is_on_cluster() || self.service().is_some()
+    }
+
     pub(crate) fn slot(&self) -> Option<Slot> {
         self.slot
     }

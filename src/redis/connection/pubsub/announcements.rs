@@ -12,7 +12,7 @@ use std::time::Duration;
 use fred::clients::Client;
 use fred::interfaces::{ClientLike, EventInterface, PubsubInterface};
 use fred::types::{Message, Value};
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 use tokio::sync::mpsc;
@@ -25,6 +25,7 @@ use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::{
     MAX_PUBSUB_RECONNECT_DELAY, MIN_PUBSUB_RECONNECT_DELAY, PUBSUB_IDLE_TIMEOUT, PUBSUB_PING_INTERVAL,
+    PUBSUB_RESUBSCRIBE_INTERVAL,
 };
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::pipeline::Pipeline;
@@ -230,6 +231,7 @@ impl Session {
         let mut elsewhere = pin!(addresses.wait_until_elsewhere(self.peer));
         let expires = self.subscriber.expires.unwrap_or(idle_since);
         let mut next_ping = Instant::now() + PUBSUB_PING_INTERVAL;
+        let mut next_resubscribe = Instant::now() + PUBSUB_RESUBSCRIBE_INTERVAL;
         loop {
             let is_idle = listeners.is_empty();
             tokio::select! {
@@ -271,6 +273,14 @@ impl Session {
                     let alive = confirm(self.subscriber.client.clone(), PUBSUB_PING_INTERVAL);
                     confirmations.push(alive.map(|outcome| (Vec::new(), outcome)).boxed());
                 }
+                // A master ends the subscriptions of a slot that it gives away, and fred discards the notice. If the slot returns
+                // between two heartbeats, nothing else shows that it has been away.
+                () = sleep_until(next_resubscribe), if self.is_sharded && !is_idle => {
+                    if let Err(error) = self.subscribe_sharded(&listeners.subscriptions()).await {
+                        return Some(fred_client::refusal(&error));
+                    }
+                    next_resubscribe = Instant::now() + PUBSUB_RESUBSCRIBE_INTERVAL;
+                }
                 fault = self.subscriber.ended() => return Some(fault),
                 () = sleep_until(expires), if self.subscriber.expires.is_some() => {
                     return Some(Fault::disconnected("reconnecting, because the credentials are about to expire"));
@@ -293,10 +303,10 @@ impl Session {
     /// Sends `SUBSCRIBE` and `PING`. fred does not wait for the former, so the reply to the ping serves as the confirmation. If
     /// `SUBSCRIBE` fails, fred mistakes its error for the ping's reply. All later replies would be mismatched, so the caller reconnects.
     async fn subscribe(&self, channels: Vec<Subscription>) -> Confirmation {
-        let names: Vec<String> = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
         let subscribed = if self.is_sharded {
-            self.subscriber.client.ssubscribe(names).await
+            self.subscribe_sharded(&channels).await
         } else {
+            let names: Vec<String> = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
             self.subscriber.client.subscribe(names).await
         };
         let client = self.subscriber.client.clone();
@@ -308,6 +318,17 @@ impl Session {
             };
             (channels, outcome)
         })
+    }
+
+    /// Sends one `SSUBSCRIBE` for each channel, pipelined. The server replies once for each channel, but fred expects one reply for
+    /// each command, and would give the others to later commands.
+    async fn subscribe_sharded(&self, channels: &[Subscription]) -> Result<(), fred::error::Error> {
+        let client = &self.subscriber.client;
+        let commands: Vec<_> = channels
+            .iter()
+            .map(|(name, _)| client.ssubscribe((**name).to_owned()))
+            .collect();
+        try_join_all(commands).await.map(drop)
     }
 }
 
