@@ -118,6 +118,13 @@ groups:
         annotations:
           summary: "{{ $labels.code }}{{ if $labels.node }} on {{ $labels.node }}{{ end }}"
           runbook: "`quorlock doctor` says what was seen, and what to do about it."
+      - alert: QuorlockSlotsShareShard
+        expr: quorlock_exporter_findings{code="shared_shard"} > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "hash slots of one quorum share a shard: locks stop if that shard fails"
+          runbook: "A rebalance has probably gathered them. `quorlock doctor` prints the commands that part them."
       - alert: QuorlockDoctorCannotLook
         expr: quorlock_exporter_doctor_ok == 0
         for: 5m

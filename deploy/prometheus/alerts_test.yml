@@ -219,3 +219,23 @@ tests:
               runbook: >-
                 A holder hangs, or more work arrives than one holder at a time can do. `quorlock top` shows the oldest locks. Set the
                 threshold to the wait that your work tolerates, and leave out the labels of standbys.
+
+  - interval: 1m
+    name: slots on one shard are told until they are parted, but other warnings are not
+    input_series:
+      - series: 'quorlock_exporter_findings{job="quorlock-exporter",code="shared_shard",severity="warning"}'
+        values: '2x10 stale'
+      - series: 'quorlock_exporter_findings{job="quorlock-exporter",code="same_host",severity="warning"}'
+        values: '1x20'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorlockSlotsShareShard
+      - eval_time: 6m
+        alertname: QuorlockSlotsShareShard
+        exp_alerts:
+          - exp_labels: {job: quorlock-exporter, code: shared_shard, severity: ticket}
+            exp_annotations:
+              summary: "hash slots of one quorum share a shard: locks stop if that shard fails"
+              runbook: "A rebalance has probably gathered them. `quorlock doctor` prints the commands that part them."
+      - eval_time: 12m
+        alertname: QuorlockSlotsShareShard

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::examination::{cluster, examine, metadata_slots};
 use super::judge::{Deployment, ListsInUse, LocksWithoutExpiry, NodeFacts, SetFacts, deployment, judge};
+use super::peers::ask_peers;
 use super::trial_lock;
 use crate::client::manager::builder::RedlockBuilder;
 use crate::client::manager::{NodeStatus, Redlock};
@@ -106,9 +107,10 @@ impl RedlockBuilder {
         // Close the examination's connections to the cluster.
         drop(cluster);
         // Wait for every node, not only for a quorum, because the report covers all nodes.
-        let (connected, mut registered) = tokio::join!(
+        let (connected, mut registered, peers) = tokio::join!(
             self.observe().connect_grace(limit).connect_without_quorum(),
-            registrations(&books, &prefix, limit)
+            registrations(&books, &prefix, limit),
+            ask_peers(&book.own)
         );
         let (redlock, _) = connected?;
         let writes = redlock.check_writes().await;
@@ -169,6 +171,7 @@ impl RedlockBuilder {
             nodes: nodes.collect(),
             partitions: books.len(),
             metadata_slots,
+            peers,
             ttl,
             has_restart_guard,
             prefix,

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `check_up.rs` | the entry point: collects the facts, partly through an ordinary client, and returns the findings |
 //! | `examination.rs` | queries each server directly, over a separate connection |
+//! | `peers.rs` | asks sentinels and cluster masters for their timeouts, and for the shards |
 //! | `permissions.rs` | finds the ACL permissions that the user lacks, by trying each command |
 //! | `trial_lock.rs` | acquires, renews and releases a lock on each node |
 //! | `judge/` | turns the facts into findings |
@@ -13,6 +14,7 @@
 pub(crate) mod check_up;
 mod examination;
 mod judge;
+mod peers;
 mod permissions;
 mod trial_lock;
 

@@ -16,7 +16,7 @@ use crate::support::{Group, Running, eventually, finish, free, holder, json, pro
 use crate::testbed;
 
 /// Returns the document's block of this language that contains `text`.
-fn block(language: &str, text: &str) -> String {
+pub(crate) fn block(language: &str, text: &str) -> String {
     let document = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/recipes.md")).unwrap();
     let blocks: Vec<&str> = document
         .split(&format!("```{language}\n"))

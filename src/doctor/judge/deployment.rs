@@ -68,7 +68,7 @@ pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
     Some(Deployment { kind, promise })
 }
 
-fn replicas(node: &NodeFacts) -> u64 {
+pub(super) fn replicas(node: &NodeFacts) -> u64 {
     node.info()
         .and_then(|info| info.number("connected_slaves"))
         .unwrap_or(0)

@@ -21,11 +21,29 @@ pub(crate) struct SetFacts {
     /// The hash slots that store into how many node sets (partitions) a cluster is split, each with the cluster's replies about
     /// its master. Empty if there is only one partition.
     pub(crate) metadata_slots: Vec<(Arc<str>, Count)>,
+    pub(crate) peers: PeerFacts,
     pub(crate) ttl: Duration,
     pub(crate) has_restart_guard: bool,
     pub(crate) prefix: Arc<str>,
     pub(crate) lists: ListsInUse,
     pub(crate) without_expiry: LocksWithoutExpiry,
+}
+
+/// What the sentinels or the cluster's masters report about themselves.
+#[derive(Debug, Default)]
+pub(crate) struct PeerFacts {
+    /// For each node that is a Sentinel group: the longest `down-after-milliseconds` of its sentinels.
+    pub(crate) down_after: Vec<(Arc<str>, Duration)>,
+    /// The longest `cluster-node-timeout` of the cluster's masters. `None` if none shows it.
+    pub(crate) node_timeout: Option<Duration>,
+    pub(crate) shards: Vec<Shard>,
+}
+
+/// A cluster's master that has slots.
+#[derive(Debug)]
+pub(crate) struct Shard {
+    pub(crate) id: Arc<str>,
+    pub(crate) address: (Arc<str>, u16),
 }
 
 /// The node lists that running clients have announced on the servers, so that clients with different lists can be detected.
@@ -139,6 +157,11 @@ impl NodeFacts {
     /// Returns whether the doctor could connect to the server.
     pub(crate) fn is_reachable(&self) -> bool {
         !matches!(self.server, Err(Fault::Disconnected { .. } | Fault::Tls { .. }))
+    }
+
+    /// Returns the replies about the node's master, if the node is a Sentinel group or a hash slot.
+    pub(crate) fn master_count(&self) -> Option<&Count> {
+        Some(&self.server.as_ref().ok()?.discovery.as_ref()?.count)
     }
 
     pub(crate) fn info(&self) -> Option<&Info> {

@@ -10,20 +10,25 @@
 //! | `deployment.rs` | classifies the deployment, and checks replicas, sentinels and clusters |
 //! | `set.rs` | checks the node set as a whole: size, shared hosts, clocks, conflicting node lists |
 //! | `shards.rs` | checks how a cluster's hash slots are spread over its shards |
+//! | `slot_moves.rs` | plans the moves that part slots on one shard, and writes their commands |
+//! | `fail_over_time.rs` | compares the time that a fail-over takes with the TTL |
 //! | `tests.rs` | tests all of these through `judge` |
 
 mod deployment;
 mod facts;
+mod fail_over_time;
 mod faults;
 mod node;
 mod rights;
 mod set;
 mod shards;
+mod slot_moves;
 
 pub use deployment::Deployment;
 pub(crate) use deployment::deployment;
 pub(crate) use facts::{
-    ClockOffset, DiscoveryFacts, ListsInUse, LocksWithoutExpiry, NodeFacts, ServerFacts, SetFacts,
+    ClockOffset, DiscoveryFacts, ListsInUse, LocksWithoutExpiry, NodeFacts, PeerFacts, ServerFacts, SetFacts,
+    Shard,
 };
 pub(crate) use rights::{
     CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, SELECT, TABLE_KEY,
@@ -35,6 +40,7 @@ use crate::redis::connection::probe::finding::Finding;
 /// each of these groups, errors come first.
 pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let mut findings = set::judge(facts);
+    findings.extend(fail_over_time::judge(facts));
     for node in &facts.nodes {
         let mut of_node = node::judge(node, facts.request_timeout(), &facts.prefix);
         of_node.extend(set::clock(facts, node));

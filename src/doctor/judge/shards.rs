@@ -4,14 +4,10 @@
 //! slots limits the throughput.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::facts::{NodeFacts, SetFacts};
-use crate::protocol::set::poll::Count;
+use super::slot_moves::{PlacedSlot, SlotMoves};
 use crate::redis::connection::probe::finding::Finding;
-
-/// A hash slot's name, and the cluster's replies about which server is its master.
-type PlacedSlot<'a> = (&'a Arc<str>, &'a Count);
 
 /// Returns the findings about the placement of slots. There are none for a cluster with fewer than three shards, where
 /// slots have to share a shard.
@@ -21,37 +17,39 @@ pub(super) fn judge(facts: &SetFacts) -> Vec<Finding> {
     } else {
         "there are no locks"
     };
-    let of_partitions = facts
-        .by_partition()
-        .flat_map(|nodes| shared_shards(&placed(nodes), consequence));
     let metadata_slots: Vec<_> = facts
         .metadata_slots
         .iter()
         .map(|(name, count)| (name, count))
         .collect();
-    let of_metadata_slots = shared_shards(
+    let all_slots = [placed(&facts.nodes), metadata_slots.clone()].concat();
+    let mut moves = SlotMoves::new(&facts.peers.shards, &all_slots);
+    let mut findings = Vec::new();
+    for nodes in facts.by_partition() {
+        findings.extend(shared_shards(&placed(nodes), consequence, &mut moves));
+    }
+    findings.extend(shared_shards(
         &metadata_slots,
         "no partition grants locks, because these slots store the number of partitions",
-    );
-    let uneven = if facts.partitions > 1 {
-        uneven(&placed(&facts.nodes))
-    } else {
-        None
-    };
-    of_partitions.chain(of_metadata_slots).chain(uneven).collect()
+        &mut moves,
+    ));
+    if facts.partitions > 1 {
+        findings.extend(uneven(&placed(&facts.nodes)));
+    }
+    findings
 }
 
 /// Returns the slots among `nodes` whose master is known.
 fn placed(nodes: &[NodeFacts]) -> Vec<PlacedSlot<'_>> {
     let slots = nodes.iter().filter(|node| node.is_slot);
     slots
-        .filter_map(|node| Some((&node.name, &node.server.as_ref().ok()?.discovery.as_ref()?.count)))
+        .filter_map(|node| Some((&node.name, node.master_count()?)))
         .collect()
 }
 
 /// Returns a finding for each slot that is on the same shard as an earlier one in `slots`. `consequence` describes what
 /// happens while that shard is down.
-fn shared_shards(slots: &[PlacedSlot<'_>], consequence: &str) -> Vec<Finding> {
+fn shared_shards(slots: &[PlacedSlot<'_>], consequence: &str, moves: &mut SlotMoves<'_>) -> Vec<Finding> {
     let shared = slots.iter().enumerate().filter_map(|(index, (name, count))| {
         let (other, _) = slots[..index]
             .iter()
@@ -60,7 +58,11 @@ fn shared_shards(slots: &[PlacedSlot<'_>], consequence: &str) -> Vec<Finding> {
             "{name} and {other} are both on {}: while that shard is down, {consequence}",
             count.master
         );
-        let advice = format!("move {name} to a shard without another of these slots");
+        let mut advice = format!("move {name} to a shard without another of these slots");
+        if let Some(commands) = moves.part(name, slots) {
+            advice.push_str(". Before each move, wait until `quorlock status --all` succeeds. With your options for TLS and passwords, run: ");
+            advice.push_str(&commands);
+        }
         Some(Finding::warning("shared_shard", seen, advice))
     });
     shared.collect()

@@ -48,6 +48,7 @@ fn set() -> SetFacts {
         nodes: (0..3).map(node).collect(),
         partitions: 1,
         metadata_slots: Vec::new(),
+        peers: PeerFacts::default(),
         ttl: Duration::from_secs(30),
         has_restart_guard: true,
         prefix: "p:".into(),

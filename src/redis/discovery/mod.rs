@@ -35,7 +35,7 @@ mod partition_count;
 mod peer;
 pub(crate) mod peer_connections;
 pub(crate) mod poll;
-mod question;
+pub(crate) mod question;
 pub(crate) mod route;
 mod sentinel_query;
 mod slot_map;

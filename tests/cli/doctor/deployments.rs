@@ -8,11 +8,14 @@ use tokio::net::TcpListener;
 use super::{ON_ONE_HOST, examine, finds};
 use crate::support::{eventually, finish, json, text, with};
 
+/// The sentinels of a test's group wait for an hour before a fail-over.
+const SLOW: &str = "0 slow_fail_over";
+
 #[tokio::test]
 async fn sentinel_group_passes_and_parts_suggest_its_url() {
     let group = Group::start(2).await;
     let urls = [group.url()];
-    let told = finds("a group", &urls, &[], 0, &[]).await;
+    let told = finds("a group", &urls, &[], 0, &[SLOW]).await;
     assert_eq!(told["deployment"]["kind"], "sentinel");
 
     let sentinel = &group.0.sentinels()[0];
@@ -32,7 +35,7 @@ async fn sentinel_group_passes_and_parts_suggest_its_url() {
         told["findings"][0]["advice"].as_str().unwrap().contains(&url),
         "{told:#}"
     );
-    finds("that URL", &[url], &[], 0, &[]).await;
+    finds("that URL", &[url], &[], 0, &[SLOW]).await;
 
     let master = [group.0.nodes()[0].url()];
     eventually("the sentinels listen", async || {
@@ -55,7 +58,7 @@ async fn sentinel_group_passes_and_parts_suggest_its_url() {
     )
     .await;
 
-    let unmet = ["0 too_few_replicas"];
+    let unmet = ["0 too_few_replicas", SLOW];
     finds("too few replicas", &urls, &["--acknowledged-by", "2"], 1, &unmet).await;
 
     sentinel.kill().await.unwrap();
@@ -209,7 +212,14 @@ async fn unanimous_sentinel_quorum_tolerates_no_loss() {
     for sentinel in group.0.sentinels() {
         common::tell(sentinel, &["SENTINEL", "SET", SERVICE_NAME, "quorum", "3"]).await;
     }
-    finds("quorum 3 of 3", &[group.url()], &[], 0, &["0 too_few_sentinels"]).await;
+    finds(
+        "quorum 3 of 3",
+        &[group.url()],
+        &[],
+        0,
+        &["0 too_few_sentinels", SLOW],
+    )
+    .await;
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 mod deployments;
 mod disks;
+mod fail_over_time;
 mod rights;
 mod servers;
 mod services;

@@ -3,6 +3,7 @@
 pub(crate) mod exporter;
 pub(crate) mod holders;
 mod partitions;
+mod resharding;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod window;

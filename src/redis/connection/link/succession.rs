@@ -175,7 +175,7 @@ async fn find_old_master(
     addresses.sort();
     addresses.dedup();
     let ask = async |(host, port)| {
-        let route = Route::to_master(&endpoint.node, Master { host, port, epoch: 0 })
+        let route = Route::to_master(&endpoint.node, Master::at(host, port))
             .await
             .ok()?;
         let mut connection = route.dial(&endpoint.client_name).await.ok()?;
