@@ -37,7 +37,7 @@ pub(super) async fn ask_peers(nodes: &[NodeConfig]) -> PeerFacts {
 async fn ask_group(node: &NodeConfig) -> Option<(Arc<str>, Duration)> {
     let service = node.service()?;
     let connections = PeerConnections::new(node, CLIENT_NAME);
-    let others = listed_peers(node, &connections, &Question::Service(service.into())).await;
+    let others = connections.listed_peers(&Question::Service(service.into())).await;
     let sentinels = node.seeds().chain(others.into_iter().map(|(_, address)| address));
     let command = ["SENTINEL", "MASTER", service];
     let longest = longest_timeout(
@@ -53,7 +53,7 @@ async fn ask_group(node: &NodeConfig) -> Option<(Arc<str>, Duration)> {
 async fn ask_cluster(node: &NodeConfig, slot: u16) -> PeerFacts {
     const SETTING: &str = "cluster-node-timeout";
     let connections = PeerConnections::new(node, CLIENT_NAME);
-    let masters = listed_peers(node, &connections, &Question::Slot(slot)).await;
+    let masters = connections.listed_peers(&Question::Slot(slot)).await;
     let addresses = masters.iter().map(|(_, address)| address.clone()).collect();
     PeerFacts {
         node_timeout: longest_timeout(&connections, addresses, ["CONFIG", "GET", SETTING], SETTING).await,
@@ -63,27 +63,6 @@ async fn ask_cluster(node: &NodeConfig, slot: u16) -> PeerFacts {
             .collect(),
         ..PeerFacts::default()
     }
-}
-
-/// Returns the IDs and addresses of the peers that the best-informed server of the URL lists.
-async fn listed_peers(
-    node: &NodeConfig,
-    connections: &Arc<PeerConnections>,
-    question: &Question,
-) -> Vec<(Arc<str>, HostAndPort)> {
-    let since = connections.tick();
-    let queries: Vec<_> = node
-        .seeds()
-        .map(|seed| connections.ask(seed, question.clone(), since))
-        .collect();
-    let answers = join_all(queries).await.into_iter().flatten();
-    let Some((_, answer)) = answers.max_by_key(|(_, answer)| answer.peers.len()) else {
-        return Vec::new();
-    };
-    let peers = answer.peers.iter();
-    peers
-        .filter_map(|(id, address)| Some((id.clone(), address.clone()?)))
-        .collect()
 }
 
 /// Sends `command` to each peer, and returns the largest `field` of the replies, which is a number of milliseconds.

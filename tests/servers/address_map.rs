@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use common::cluster::{Cluster, SLOTS, id};
+use common::{PATIENCE, eventually, tell};
+use quorlock::node::NodeState;
 use quorlock::testbed::Testbed;
 use quorlock::{AddressMap, NodeConfig, Redlock};
 use tokio::net::TcpSocket;
@@ -65,4 +68,26 @@ async fn error_names_entry_that_leads_nowhere() {
         error.contains(&format!("{announced} is mapped to {reachable}")),
         "{error}"
     );
+}
+
+/// The foreign server accepts every slot, as a former master does that is cut off from its cluster.
+#[tokio::test]
+async fn server_with_another_id_does_not_vote() {
+    let (cluster, foreign) = tokio::join!(Cluster::start(3, 0), Cluster::start(1, 0));
+    let misled = cluster.owner(SLOTS[0].0, 0).await.unwrap();
+    let announced = cluster.0.nodes()[misled].addr();
+    let map = format!("{announced}={}", foreign.0.nodes()[0].addr());
+    let node = NodeConfig::from_url(&cluster.url_of((misled + 1) % 3))
+        .unwrap()
+        .with_address_map(map.parse().unwrap());
+    let builder = Redlock::builder().node(node).restart_guard(false);
+    let redlock = builder.connect_timeout(PATIENCE).connect().await.unwrap();
+    let cause = format!("leads to the server {}", id(&foreign.0.nodes()[0]).await);
+    eventually(&cause, async || {
+        matches!(&redlock.nodes()[0].state, NodeState::Down(fault) if fault.to_string().contains(&cause))
+    })
+    .await;
+    let lease = redlock.lock("job").within(PATIENCE).acquire().await.unwrap();
+    assert_eq!(lease.votes().yes(), 2);
+    assert_eq!(tell(&foreign.0.nodes()[0], &["DBSIZE"]).await.as_int(), Some(0));
 }

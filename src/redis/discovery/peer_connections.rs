@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
+use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::answer::Answer;
@@ -117,7 +118,26 @@ impl PeerConnections {
         })
     }
 
-    /// Sends commands to the cluster master at `to`, and returns the reply to the last command.
+    /// Returns the IDs and addresses of the peers that the best-informed server of the URL lists. This is no poll, so use the
+    /// result only for reports.
+    pub(crate) async fn listed_peers(self: &Arc<Self>, question: &Question) -> Vec<(Arc<str>, HostAndPort)> {
+        let since = self.tick();
+        let queries: Vec<_> = self
+            .node
+            .seeds()
+            .map(|seed| self.ask(seed, question.clone(), since))
+            .collect();
+        let answers = join_all(queries).await.into_iter().flatten();
+        let Some((_, answer)) = answers.max_by_key(|(_, answer)| answer.peers.len()) else {
+            return Vec::new();
+        };
+        let peers = answer.peers.iter();
+        peers
+            .filter_map(|(id, address)| Some((id.clone(), address.clone()?)))
+            .collect()
+    }
+
+    /// Sends commands to the sentinel or cluster master at `to`, and returns the reply to the last command.
     pub(crate) fn command(
         &self,
         to: HostAndPort,

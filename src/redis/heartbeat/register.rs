@@ -12,10 +12,12 @@ use crate::protocol::node::event::Event;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::record::{MembershipRecord, NodeReading};
+use crate::protocol::set::succession::Replication;
 use crate::protocol::set::view::View;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::probe::info::Info;
+use crate::redis::connection::probe::replication::replication;
 use crate::redis::connection::probe::settings::eviction_policy;
 use crate::redis::scripts::answer::OTHER_INCARNATION;
 use crate::redis::scripts::lock::Target;
@@ -67,7 +69,8 @@ pub(super) struct Registered {
     /// no such entry.
     pub(super) registered_at_millis: i64,
     pub(super) node: NodeReading,
-    pub(super) info: Info,
+    /// The server's place in replication. `None` unless the node can fail over.
+    pub(super) replication: Option<Replication>,
     pub(super) others: Vec<OtherView>,
     /// The node's serialised Paxos state for changes of the node set (N4).
     pub(super) acceptor: String,
@@ -235,7 +238,7 @@ fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered,
     Ok(Registered {
         added: number(added)? == 1,
         is_full: false,
-        info: info.clone(),
+        replication: target.can_fail_over.then(|| replication(info)).flatten(),
         acceptor: text(acceptor)?.to_owned(),
         registered_at_millis: number(registered_at)?,
         node: NodeReading {

@@ -37,9 +37,8 @@ pub(super) fn update(
     if !registered.added {
         return;
     }
-    if target.can_fail_over
-        && let Some(command) = store_master_record(&target.prefix, record.id, &registered.info, cluster_info)
-    {
+    if let Some(server) = &registered.replication {
+        let command = store_master_record(&target.prefix, record.id, server, cluster_info);
         node.pipeline.send_and_forget(link, command);
     }
     if let Some(lead) = record.clock_lead

@@ -265,7 +265,6 @@ pub(crate) fn encode<'a>(
         },
         to,
     );
-    }
 }
 
 fn encode_alone(item: &Item<'_>, target: &Target) -> Encoded {

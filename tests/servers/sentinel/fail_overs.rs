@@ -73,6 +73,26 @@ async fn a_lease_outlives_its_master_and_a_waiter_follows() {
     assert!(next.fencing_token() > token);
 }
 
+/// The entries of idle clients expire long before the guard ends.
+#[tokio::test]
+async fn running_clients_tell_the_whole_guard_after_a_crash() {
+    let group = Group::start(2).await;
+    let long_window = || builder(&group.url()).guard_window(10 * PATIENCE);
+    let running = long_window().connect().await.unwrap();
+    let _other = long_window().connect().await.unwrap();
+    group.watch().await;
+    group.0.nodes()[0].kill().await.unwrap();
+    group.replaced(0).await;
+    eventually("the other client's entry has expired", async || {
+        let fault = left_out(&running);
+        if let Some(fault @ Fault::Replaced { remaining }) = &fault {
+            assert!(*remaining > 5 * PATIENCE, "{fault}");
+        }
+        matches!(fault, Some(Fault::Restarted { .. }))
+    })
+    .await;
+}
+
 /// The server's process and data show no change, as for an old master that is promoted before it has become a replica.
 #[tokio::test]
 async fn same_master_under_a_later_epoch_is_guarded() {

@@ -32,6 +32,21 @@ pub(super) struct Identity {
     pub(super) clock_sample: ClockSample,
 }
 
+/// Fails if the server is not the cluster master that the poll has confirmed (G2). An address may lead to another server, and a
+/// former master that is cut off still accepts its slots.
+pub(super) async fn check_cluster_id(connection: &mut Connection, confirmed: &str) -> Result<(), Fault> {
+    match connection.ask(resp::command(&["CLUSTER", "MYID"])).await {
+        Ok(id) if id.as_str() == Some(confirmed) => Ok(()),
+        Ok(id) => Err(Fault::disconnected(format!(
+            "the address leads to the server {}, not to {confirmed}",
+            id.as_str().unwrap_or_default().escape_debug()
+        ))),
+        // A managed service without this command routes each slot to its master itself.
+        Err(Fault::Server { .. }) => Ok(()),
+        Err(fault) => Err(fault),
+    }
+}
+
 /// Reads the key with the random ID of the server's data (incarnation record). Writes a new ID if the key is missing, if
 /// the server may have lost data since, or if the ID is `rejected`.
 pub(super) async fn identify(

@@ -184,6 +184,9 @@ impl Link {
         if info.text("loading") == Some("1") {
             return Err(Fault::Loading);
         }
+        if let Some(id) = route.master.as_ref().and_then(|master| master.id.as_deref()) {
+            identify::check_cluster_id(connection, id).await?;
+        }
         let identity = identify::identify(connection, endpoint, info, &process, rejected).await?;
         let mut target = Target::new(&endpoint.prefix, endpoint.database(), identity.record);
         target.can_fail_over = route.master.is_some();

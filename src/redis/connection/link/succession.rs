@@ -39,23 +39,22 @@ struct Stored {
     membership: Option<MembershipRecord>,
 }
 
-/// Returns the command that stores the master record of a server with this `INFO`. A slot also needs the reply to [`cluster_info`].
+/// Returns the command that stores the master record of `server`. A slot also needs the reply to [`cluster_info`].
 pub(crate) fn store_master_record(
     prefix: &str,
     incarnation: IncarnationId,
-    info: &Info,
+    server: &Replication,
     cluster_info: Option<&Value>,
-) -> Option<BytesMut> {
-    let server = replication(info)?;
+) -> BytesMut {
     let record = MasterRecord {
         incarnation,
-        run_id: server.run_id,
-        replication_id: server.id,
+        run_id: server.run_id.clone(),
+        replication_id: server.id.clone(),
         cluster_epoch: cluster_info
             .and_then(|reply| Info::read(reply.as_str()?).number("cluster_current_epoch")),
     };
     let key = format!("{prefix}{MASTER_SUFFIX}");
-    Some(resp::command(&["SET", &key, &record.to_string()]))
+    resp::command(&["SET", &key, &record.to_string()])
 }
 
 pub(crate) fn cluster_info() -> BytesMut {
@@ -69,12 +68,15 @@ pub(super) async fn record_successor(
     incarnation: IncarnationId,
     info: &Info,
 ) -> Result<(), Fault> {
+    let Some(server) = replication(info) else {
+        return Ok(());
+    };
     let mut cluster = None;
     if endpoint.cluster.is_some() {
         cluster = connection.exchange(vec![cluster_info()]).await?.pop();
     }
-    let command = store_master_record(&endpoint.prefix, incarnation, info, cluster.as_ref());
-    connection.exchange(Vec::from_iter(command)).await?;
+    let command = store_master_record(&endpoint.prefix, incarnation, &server, cluster.as_ref());
+    connection.exchange(vec![command]).await?;
     Ok(())
 }
 

@@ -105,15 +105,25 @@ impl State {
         self.link()?.guard_fault(&self.node.admission().guard, own_window)
     }
 
-    /// If `fault` only says that the client's node list is not announced or not yet usable, and the node also refuses locks
-    /// after a restart (restart guard), returns the latter error. It lasts longer, and may be the reason why the client has
-    /// not announced its list.
+    /// Combines `fault` with the node's refusal of locks after a restart (restart guard), so that the error tells the whole wait.
     pub(super) fn prefer_guard_fault(&self, fault: Fault, own_window: Option<Duration>) -> Fault {
-        let knows_guard = self.node.admission().fresh_until.is_some();
-        if knows_guard && matches!(fault, Fault::Unregistered | Fault::Unsettled { .. }) {
-            return self.guard_fault(own_window).unwrap_or(fault);
+        if self.node.admission().fresh_until.is_none() {
+            // No heartbeat has read the guard yet.
+            return fault;
         }
-        fault
+        match fault {
+            // The guard lasts longer, and may be the reason why the client has not announced its node list.
+            Fault::Unregistered | Fault::Unsettled { .. } => self.guard_fault(own_window).unwrap_or(fault),
+            // The kind stays, because the advice for a new node is unsafe here.
+            Fault::Replaced { remaining } => {
+                let guard = self.guard_fault(own_window);
+                let guard = guard.and_then(|guard| guard.gives_locks_in());
+                Fault::Replaced {
+                    remaining: remaining.max(guard.unwrap_or_default()),
+                }
+            }
+            other => other,
+        }
     }
 
     /// Returns whether a request may bypass the queue. One single request may be in flight, so that a release need not wait for a

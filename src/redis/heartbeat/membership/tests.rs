@@ -99,7 +99,7 @@ fn answer(number: usize) -> HeartbeatAnswer {
         registered: Registered {
             added: true,
             is_full: false,
-            info: Default::default(),
+            replication: None,
             acceptor: String::new(),
             registered_at_millis: 0,
             node: NodeReading {
