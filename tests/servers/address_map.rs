@@ -89,5 +89,6 @@ async fn server_with_another_id_does_not_vote() {
     .await;
     let lease = redlock.lock("job").within(PATIENCE).acquire().await.unwrap();
     assert_eq!(lease.votes().yes(), 2);
-    assert_eq!(tell(&foreign.0.nodes()[0], &["DBSIZE"]).await.as_int(), Some(0));
+    let keys = tell(&foreign.0.nodes()[0], &["KEYS", "*job*"]).await;
+    assert!(keys.as_array().unwrap().is_empty(), "{keys:?}");
 }

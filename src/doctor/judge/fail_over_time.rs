@@ -35,11 +35,12 @@ fn of_groups(facts: &SetFacts) -> Vec<Finding> {
             .iter()
             .any(|node| node.name == *name && replicas(node) > 0)
         {
+            let service = name.rsplit_once('@').map_or(&**name, |(service, _)| service);
             let finding = compare(
                 facts.ttl,
                 *timeout,
                 "down-after-milliseconds",
-                "on each sentinel, run SENTINEL SET NAME",
+                &format!("on each sentinel, run SENTINEL SET {service}"),
             );
             findings.extend(finding.map(|finding| finding.on(name)));
         }

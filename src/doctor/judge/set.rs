@@ -2,6 +2,7 @@
 //! an expiry, and clock offsets.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::facts::{ClockOffset, NodeFacts, SetFacts};
@@ -178,7 +179,7 @@ fn lists(facts: &SetFacts) -> Vec<Finding> {
             let seen = format!("clients use another list of nodes than this one: {other_list}");
             findings.push(Finding::error("other_list_of_nodes", seen, advice));
         }
-        None if has_several_lists => findings.push(Finding::warning(
+        None if has_several_spellings(&facts.lists.in_use) => findings.push(Finding::warning(
             "several_names",
             "clients call nodes by different names: a node that loses its data counts as two for a while",
             "use the same names in all clients; `quorlock members` shows who uses which",
@@ -284,4 +285,18 @@ pub(crate) fn clock(facts: &SetFacts, node: &NodeFacts) -> Option<Finding> {
             "run the check from a machine that is nearer to the node",
         )
     })
+}
+
+/// Returns whether the lists differ in more than the sentinel after which a group is named. Clients may list any sentinels (G3).
+fn has_several_spellings(lists: &[Vec<Arc<str>>]) -> bool {
+    let mut spellings = BTreeSet::new();
+    for list in lists {
+        let mut names: Vec<&str> = list
+            .iter()
+            .map(|name| name.rsplit_once('@').map_or(&**name, |(service, _)| service))
+            .collect();
+        names.sort_unstable();
+        spellings.insert(names);
+    }
+    spellings.len() > 1
 }

@@ -15,7 +15,7 @@ use super::incarnation::Record;
 /// earlier than any real time, so it has no effect when the latest of several events is taken. The nodes store this
 /// value, too.
 pub(crate) const NEVER: i64 = 0;
-/// The "earliest allowed time" of a request that the node may execute at any time. For this value, the lock script also
+/// The "earliest allowed time" of a request that the node may execute at any time. For this value, the client also
 /// skips its check for evictions.
 const UNRESTRICTED: i64 = 0;
 /// The "earliest allowed time" of a request that the node may execute at any time, unless it has evicted keys since the

@@ -5,6 +5,8 @@
 
 use crate::node::Fault;
 use crate::protocol::set::poll::Master;
+use crate::redis::config::node_config::NodeConfig;
+use crate::redis::wire::address::{HostAndPort, shown};
 
 const SEPARATOR: &str = ". What to do: ";
 
@@ -55,5 +57,22 @@ pub(super) fn at_server(server: &str, fault: Fault) -> Fault {
             detail: format!("{server}: {detail}").into(),
         },
         other => other,
+    }
+}
+
+/// Describes the entry of the address map that applies to `announced`, if any.
+pub(super) fn mapping(node: &NodeConfig, announced: &HostAndPort) -> Option<String> {
+    let reachable = node.reachable(announced);
+    (reachable != announced).then(|| format!("{} is mapped to {}", shown(announced), shown(reachable)))
+}
+
+/// Names the entry of the address map in a failure to connect, because the entry may be the mistake.
+pub(super) fn at_mapping(mapping: Option<&str>, fault: Fault) -> Fault {
+    match (mapping, fault) {
+        (Some(mapping), Fault::Disconnected { reason }) => {
+            Fault::disconnected(format!("{mapping}: {reason}"))
+        }
+        (Some(mapping), fault @ Fault::Tls { .. }) => at_server(mapping, fault),
+        (_, fault) => fault,
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio_util::bytes::BytesMut;
 
-use super::slot_map;
+use super::{advice, slot_map};
 use crate::node::Fault;
 use crate::protocol::timeouts::{DISCOVERY_QUERY_TIMEOUT, DISCOVERY_REUSE_TIMEOUT};
 use crate::redis::config::node_config::NodeConfig;
@@ -45,7 +45,9 @@ impl Peer {
         let open = async {
             let config = self.node.for_discovery_peer(&self.address).await?;
             let address = Addresses::new(&config).resolve().await?;
-            let mut connection = Connection::open(&config, address, &self.client_name).await?;
+            let opened = Connection::open(&config, address, &self.client_name).await;
+            let mapping = advice::mapping(&self.node, &self.address);
+            let mut connection = opened.map_err(|fault| advice::at_mapping(mapping.as_deref(), fault))?;
             if self.node.is_on_cluster() {
                 connection.decode_lists_with(slot_map::range_decoder());
             }

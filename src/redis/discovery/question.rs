@@ -23,7 +23,7 @@ impl Question {
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
         match (self, fault) {
             (Question::Service(_), Fault::Auth { .. }) => Fault::Auth {
-                code: "at a sentinel: check sentinelUsername and sentinelPassword in the URL",
+                code: "at a sentinel: check sentinelUsername and sentinelPassword in the URL, or --sentinel-password-file, which replaces that password",
             },
             (Question::Service(_), Fault::NoPermission { .. }) => Fault::NoPermission {
                 needs: SENTINEL_RIGHTS,

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use fred::types::config::Config;
 
+use super::advice;
 use super::poll::DiscoveryPeers;
 use crate::node::Fault;
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::wire::address::{Addresses, pinned, shown};
+use crate::redis::wire::address::{Addresses, pinned};
 use crate::redis::wire::pool::Server;
 use crate::redis::wire::socket::Connection;
 
@@ -68,16 +69,7 @@ impl Route {
     ) -> Result<Route, Fault> {
         let address = master.as_ref().map(|master| (master.host.clone(), master.port));
         let (config, valid_for) = node.current(address.as_ref()).await?;
-        let mut mapping = None;
-        if let Some(announced) = &address
-            && node.reachable(announced) != announced
-        {
-            mapping = Some(format!(
-                "{} is mapped to {}",
-                shown(announced),
-                shown(node.reachable(announced))
-            ));
-        }
+        let mapping = address.and_then(|announced| advice::mapping(node, &announced));
         Ok(Route {
             peer,
             config,
@@ -105,16 +97,8 @@ impl Route {
     }
 
     /// Names the entry of the address map in a failure to connect, because the entry may be the mistake.
-    fn explain(&self, fault: Fault) -> Fault {
-        match (&self.mapping, fault) {
-            (Some(mapping), Fault::Disconnected { reason }) => {
-                Fault::disconnected(format!("{mapping}: {reason}"))
-            }
-            (Some(mapping), Fault::Tls { reason }) => Fault::Tls {
-                reason: format!("{mapping}: {reason}").into(),
-            },
-            (_, fault) => fault,
-        }
+    pub(crate) fn explain(&self, fault: Fault) -> Fault {
+        advice::at_mapping(self.mapping.as_deref(), fault)
     }
 
     /// Returns the configuration for a connection that the client library, fred, opens. fred then uses the chosen

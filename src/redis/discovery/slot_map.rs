@@ -139,7 +139,11 @@ pub(super) fn own_id(nodes: &str) -> Option<Arc<str>> {
 
 /// Returns the decoder for `CLUSTER SLOTS`. A reply then takes about 5 MB at most with usual names, and 12 MB with any.
 pub(super) fn range_decoder() -> LongLists {
-    LongLists::new(MAX_RANGES, |range| shorten_range(range).unwrap_or(Value::Nil))
+    LongLists::new(MAX_RANGES, |entry| match entry {
+        // The connection also carries the replies to other commands, such as `CONFIG GET`.
+        Value::Text(text) if text.len() <= MAX_NAME_BYTES => Value::Text(text),
+        range => shorten_range(range).unwrap_or(Value::Nil),
+    })
 }
 
 /// Reduces an entry of `CLUSTER SLOTS` to its first and last slot, and its master's host, port and ID. `None` if it is malformed.

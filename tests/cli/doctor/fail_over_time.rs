@@ -30,7 +30,7 @@ async fn down_after_of_every_sentinel_must_fit_the_ttl() {
     for (sentinel, millis) in ["8000", "8000", "30000"].into_iter().enumerate() {
         set_down_after(sentinel, millis).await;
     }
-    let command = "on each sentinel, run SENTINEL SET NAME down-after-milliseconds 5000";
+    let command = &*format!("on each sentinel, run SENTINEL SET {SERVICE_NAME} down-after-milliseconds 5000");
     assert_eq!(
         advice(&url, "30s").await.unwrap(),
         format!("{command}; or use a TTL and a guard window of at least 64s")

@@ -73,24 +73,24 @@ async fn a_lease_outlives_its_master_and_a_waiter_follows() {
     assert!(next.fencing_token() > token);
 }
 
-/// The entries of idle clients expire long before the guard ends.
+/// Another client's entry for the old master expires long before the guard ends.
 #[tokio::test]
-async fn running_clients_tell_the_whole_guard_after_a_crash() {
+async fn the_whole_guard_is_told_after_a_crash() {
     let group = Group::start(2).await;
-    let long_window = || builder(&group.url()).guard_window(10 * PATIENCE);
-    let running = long_window().connect().await.unwrap();
-    let _other = long_window().connect().await.unwrap();
+    let other = builder(&group.url()).guard_window(2 * PATIENCE);
+    let other = other.connect().await.unwrap();
+    let _lease = acquire(&other).await;
     group.watch().await;
     group.0.nodes()[0].kill().await.unwrap();
+    drop(other);
     group.replaced(0).await;
-    eventually("the other client's entry has expired", async || {
-        let fault = left_out(&running);
-        if let Some(fault @ Fault::Replaced { remaining }) = &fault {
-            assert!(*remaining > 5 * PATIENCE, "{fault}");
-        }
-        matches!(fault, Some(Fault::Restarted { .. }))
-    })
-    .await;
+    let new = builder(&group.url()).guard_window(10 * PATIENCE);
+    let new = new.connect().await.unwrap();
+    let fault = left_out(&new).unwrap();
+    assert!(
+        matches!(fault, Fault::Replaced { remaining } if remaining > 5 * PATIENCE),
+        "{fault}"
+    );
 }
 
 /// The server's process and data show no change, as for an old master that is promoted before it has become a replica.

@@ -31,8 +31,8 @@ pub(crate) struct Status {
 /// Checks settings, rights, real writes, memory, disks, speed, clocks, replicas, sentinels, hosts, the lists of nodes in use, and
 /// locks that never expire. Facts that the user may not see are reported as not checked.
 ///
-/// Takes no lock, and registers no list of nodes. Writes keys that expire within ten seconds, and deletes them. Creates a node's record
-/// if there is none, which starts the restart guard of a new set.
+/// Takes only a trial lock with a random name, and registers no list of nodes. Writes keys that expire within ten seconds, and deletes
+/// them. Creates a node's record if there is none, which starts the restart guard of a new set.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::DOCTOR)]
 pub(crate) struct Doctor {

@@ -15,7 +15,7 @@ use crate::exit;
 /// with nodes, findings and locks. They show no password and no owner token.
 ///
 /// Reads the nodes on request, at most once every five seconds, and for about five seconds at most. Once a minute, runs the checks of
-/// `quorlock doctor`. Takes no lock; writes keys that expire within ten seconds. Ends with Ctrl-C or TERM; with TERM only, if a script
+/// `quorlock doctor`. Takes only its trial lock; writes keys that expire within ten seconds. Ends with Ctrl-C or TERM; with TERM only, if a script
 /// started it with `&`.
 ///
 /// On a loopback address, it answers only requests to localhost or to an IP address. This keeps web pages of other sites from reading
@@ -38,7 +38,7 @@ pub(crate) struct Exporter {
 /// and ! marks a failed write. Shows the first 200 locks that it finds within five seconds.
 ///
 /// Without a terminal, or with --json, prints the nodes and locks once. The JSON has owner tokens, with which anybody who can reach the
-/// nodes can release the locks. Takes no lock; writes keys that expire within ten seconds.
+/// nodes can release the locks. Takes only the trial lock of `doctor`; writes keys that expire within ten seconds.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::TOP)]
 pub(crate) struct Top {

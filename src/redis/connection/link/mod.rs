@@ -147,7 +147,9 @@ impl Link {
                 if previous.is_same_process(&info) && previous.master() == route.master.as_ref() =>
             {
                 let mut link = previous.clone();
+                // A cluster may announce the same master under another address.
                 link.peer = route.peer;
+                link.discovered = discovered(route);
                 (link, None)
             }
             _ => {
@@ -184,8 +186,12 @@ impl Link {
         if info.text("loading") == Some("1") {
             return Err(Fault::Loading);
         }
+        if endpoint.rules.is_guarded && !endpoint.rules.accepts_eviction {
+            settings::check_evictions_are_counted(info).map_err(Fault::Unfit)?;
+        }
         if let Some(id) = route.master.as_ref().and_then(|master| master.id.as_deref()) {
-            identify::check_cluster_id(connection, id).await?;
+            let checked = identify::check_cluster_id(connection, id).await;
+            checked.map_err(|fault| route.explain(fault))?;
         }
         let identity = identify::identify(connection, endpoint, info, &process, rejected).await?;
         let mut target = Target::new(&endpoint.prefix, endpoint.database(), identity.record);
@@ -212,10 +218,7 @@ impl Link {
         let link = Link {
             id: ConnectionId::default(),
             peer: route.peer,
-            discovered: route
-                .master
-                .clone()
-                .map(|master| Arc::new((master, Addresses::new(&route.config)))),
+            discovered: discovered(route),
             has_script: permissions.has_script,
             time: endpoint.time.clone(),
             process,
@@ -363,7 +366,8 @@ fn name_master_in_fault(route: &Route, fault: Fault) -> Fault {
     match (&route.master, &fault) {
         (Some(master), Fault::Disconnected { .. } | Fault::Tls { .. }) => advice::at_master(master, fault),
         (Some(master), Fault::Unfit(Unfit::Replica)) => {
-            Fault::disconnected(format!("{master} is still named as its master, but is a replica"))
+            let reason = format!("{master} is still named as its master, but is a replica");
+            route.explain(Fault::disconnected(reason))
         }
         (Some(_), Fault::Unfit(Unfit::ClusterMember)) if route.is_slot => Fault::slot_moving(),
         _ => fault,
@@ -378,4 +382,10 @@ async fn with_connect_timeout(
     timeout(endpoint.timeout, opening)
         .await
         .unwrap_or_else(|_| Err(too_late(endpoint.timeout)))
+}
+
+/// Returns the route's master, and the means to resolve its host name again.
+fn discovered(route: &Route) -> Option<Arc<(Master, Addresses)>> {
+    let master = route.master.clone()?;
+    Some(Arc::new((master, Addresses::new(&route.config))))
 }

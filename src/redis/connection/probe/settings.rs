@@ -5,6 +5,7 @@
 
 use super::finding::Finding;
 use super::info::Info;
+use crate::node::Unfit;
 use crate::protocol::set::incarnation::Durability;
 
 /// Returns whether every acknowledged write survives a crash of the server, and a finding if that is not certain.
@@ -63,6 +64,18 @@ pub(crate) fn eviction_policy(info: &Info) -> Option<&str> {
         .filter(|policy| *policy != "noeviction")
 }
 
+/// Fails if the server may evict, and does not count its evictions. A lost lock could then start no restart guard (M2).
+pub(crate) fn check_evictions_are_counted(info: &Info) -> Result<(), Unfit> {
+    if eviction_policy(info).is_some() && info.number("evicted_keys").is_none() {
+        let detail = "evicted_keys is missing, although the server may evict: set maxmemory-policy noeviction, or accept \
+                      the risk that a lock has two holders (accept_eviction, --accept-eviction)";
+        return Err(Unfit::Unreadable {
+            detail: detail.into(),
+        });
+    }
+    Ok(())
+}
+
 /// Returns whether the server can evict even keys without an expiry. It could then lose both copies of the record that a
 /// scheduled job has run (completion mark), and the job would run again.
 pub(crate) fn may_evict_marks(info: &Info) -> bool {
@@ -99,6 +112,21 @@ pub(crate) fn cannot_publish(command: &str, prefix: &str) -> Finding {
 mod tests {
     use super::*;
     use crate::redis::connection::probe::finding::Severity;
+
+    #[test]
+    fn evicting_server_must_count_evictions() {
+        for (info, is_fit) in [
+            ("maxmemory_policy:volatile-lru\r\n", false),
+            ("maxmemory_policy:volatile-lru\r\nevicted_keys:0\r\n", true),
+            ("maxmemory_policy:noeviction\r\n", true),
+        ] {
+            assert_eq!(
+                check_evictions_are_counted(&Info::read(info)).is_ok(),
+                is_fit,
+                "{info}"
+            );
+        }
+    }
 
     #[test]
     fn appendonly_advice_keeps_data() {

@@ -167,6 +167,8 @@ fn verdict(registrations: &Registrations, node_count: usize, partitions: usize) 
             "MORE THAN ONE LIST OF NODES IS IN USE: two lists could give one lock to two clients, so clients of the later list \
              get no locks. Let all clients use the same list"
         }
-        _ => "one set of nodes is in use, by different names: use the same names in all clients",
+        _ => {
+            "one set of nodes is in use, by different names: use the same names in all clients. Only the sentinels of a group may differ"
+        }
     }
 }
