@@ -1,6 +1,6 @@
 //! Announcements: pub/sub messages about a lock, which say that it was released or that a process is waiting for it.
 //!
-//! They let waiters retry without polling, and let processes take turns. They may be lost or forged, so safety never depends on them.
+//! They let waiters retry without polling, and in the order of their arrival. They may be lost or forged, so safety never depends on them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) enum ControlMessage {
     Stop = 1,
     /// The holder acknowledges `Stop`, and will release the lock.
     Stopping = 2,
-    /// The process that a release named as the next in turn has taken the permit (B10).
+    /// The process that a release named as the next one has taken the permit. Only version 0.2.1 sends it.
     Taken = 3,
 }
 
@@ -52,6 +52,8 @@ pub enum ReleaseKind {
     Free,
     /// Another task of the same process takes it next. If it does not, any process may.
     HandedOver,
+    /// As `HandedOver`, but nothing is published.
+    Unannounced,
     /// An attempt failed or was cancelled, so the lock was held briefly or never. Or the lock stays for its minimum hold, and expires
     /// earlier than waiters expect. A waiter asks once more, after its current back-off.
     Abandoned,
@@ -66,7 +68,49 @@ pub struct Turn {
     pub next: Option<Successor>,
 }
 
-/// The pub/sub message that a process is waiting for the lock.
+/// The pub/sub message in which a process tells its place among the waiters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StatusNotice {
+    /// The process.
+    pub from: Sender,
+    /// The occasion for the message.
+    pub event: StatusEvent,
+    /// The place of the process's oldest waiter. `None` if it has no waiter.
+    pub own: Option<Place>,
+    /// The oldest other process that the sender knows to be waiting.
+    pub oldest_peer: Option<(WaiterId, Place)>,
+}
+
+/// The occasion for a [`StatusNotice`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StatusEvent {
+    /// The sender's place has changed, or another process needs to know it.
+    Update,
+    /// The sender has just subscribed, and asks for the oldest waiter.
+    Joined,
+    /// The oldest waiter has missed its slot, so the sender asks all waiters for their places.
+    RollCall,
+    /// The lock or a permit that was released has a holder again.
+    Held {
+        /// The holder's owner token, which includes the number of a permit.
+        owner: OwnerToken,
+        /// The time until the holder's keys expire.
+        remaining: Duration,
+    },
+    /// The sender's readers hold the lock, so the next waiter may join them, or keep further readers out.
+    ReaderAdmitted,
+}
+
+/// A process's place among the waiters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// How long its oldest waiter has waited. This is a duration, so no clocks need agree.
+    pub waited: Duration,
+    /// When it is this process's turn, other processes hold back for this long.
+    pub slot: Duration,
+}
+
+/// The pub/sub message that a process is waiting for the lock, as versions 0.2.0 and 0.2.1 send and read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitNotice {
     /// The process.
@@ -97,6 +141,20 @@ pub struct Successor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaiterId(pub u64);
 
+impl WaiterId {
+    /// The upper 24 bits of the ID of a process that sends and reads [`StatusNotice`]s. Earlier versions have 64 random bits.
+    const AGE_PREFIX: u64 = 0xa6_e0_01;
+    const RANDOM_BITS: u32 = 40;
+
+    pub(crate) fn random() -> WaiterId {
+        WaiterId(Self::AGE_PREFIX << Self::RANDOM_BITS | fastrand::u64(..1 << Self::RANDOM_BITS))
+    }
+
+    pub(crate) fn announces_age(self) -> bool {
+        self.0 >> Self::RANDOM_BITS == Self::AGE_PREFIX
+    }
+}
+
 /// The longest time for which other processes hold back for the process whose turn is next.
 pub(crate) const LONGEST_SLOT: Duration = Duration::from_millis(500);
 
@@ -105,7 +163,9 @@ pub(crate) const LONGEST_SLOT: Duration = Duration::from_millis(500);
 pub enum Announcement {
     /// The lock with this owner token was released.
     Release(OwnerToken, ReleaseNotice),
-    /// A process waits for the lock.
+    /// A process tells its place among the waiters.
+    Status(StatusNotice),
+    /// A process waits for the lock. Earlier versions know only this message.
     Wait(WaitNotice),
     /// A new leader has stored its term.
     Term,
@@ -123,9 +183,7 @@ pub struct Listener {
 /// Receives all nodes' pub/sub messages about one lock.
 pub(crate) trait ReleaseSink: Send + Sync {
     fn set_subscribed(&self, node: usize, subscribed: bool);
-    fn released(&self, node: usize, owner: OwnerToken, notice: ReleaseNotice);
-    fn waits(&self, _: WaitNotice) {}
-    fn term_began(&self) {}
+    fn announced(&self, node: usize, announcement: Announcement);
 }
 
 impl Listener {
@@ -146,11 +204,7 @@ impl Listener {
 
     /// Delivers a pub/sub message that the node has published.
     pub fn announced(&self, announcement: Announcement) {
-        match announcement {
-            Announcement::Release(owner, notice) => self.sink.released(self.node, owner, notice),
-            Announcement::Wait(notice) => self.sink.waits(notice),
-            Announcement::Term => self.sink.term_began(),
-        }
+        self.sink.announced(self.node, announcement);
     }
 }
 

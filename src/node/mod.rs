@@ -36,8 +36,8 @@ pub use crate::protocol::node::machine::NodeState;
 pub(crate) use admin::Admin;
 pub(crate) use agreement::{Agreement, Export, StoredMark, Swap};
 pub(crate) use announcement::{
-    Announcement, ControlMessage, LONGEST_SLOT, ReleaseKind, ReleaseNotice, ReleaseSink, Sender, Successor,
-    Turn, WaitNotice, WaiterId,
+    Announcement, ControlMessage, LONGEST_SLOT, Place, ReleaseKind, ReleaseNotice, ReleaseSink, Sender,
+    StatusEvent, StatusNotice, Successor, Turn, WaitNotice, WaiterId,
 };
 pub(crate) use broadcast::{Broadcast, Encoded, PendingAnswer, Responder};
 pub(crate) use client::LocalClient;

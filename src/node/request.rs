@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::announcement::{ReleaseNotice, WaitNotice};
+use super::announcement::{Announcement, ReleaseNotice};
 use super::owner::OwnerToken;
 use crate::protocol::group::{Barrier, Share};
 use crate::protocol::node::fault::Fault;
@@ -151,8 +151,8 @@ pub enum Action {
         /// How long the node keeps it.
         ttl: Duration,
     },
-    /// Announce to all listeners that a process waits for the lock. The key is not read.
-    Announce(WaitNotice),
+    /// Publish a message to all listeners. The key is not read.
+    Announce(Announcement),
 }
 
 impl Action {

@@ -27,6 +27,10 @@ impl Backoff {
         }
     }
 
+    pub(crate) fn cap(&self) -> Duration {
+        self.cap
+    }
+
     /// Returns the delay before retry number `retry`, counted from 1. `random` must be uniformly distributed over
     /// `u32`.
     pub(crate) fn delay(&self, retry: u32, random: u32) -> Duration {

@@ -6,8 +6,8 @@
 pub use crate::node::admin::Admin;
 pub use crate::node::agreement::{Agreement, Export, StoredMark, Swap};
 pub use crate::node::announcement::{
-    Announcement, Listener, Listening, ReleaseKind, ReleaseNotice, Sender, Successor, Turn, WaitNotice,
-    WaiterId,
+    Announcement, Listener, Listening, Place, ReleaseKind, ReleaseNotice, Sender, StatusEvent, StatusNotice,
+    Successor, Turn, WaitNotice, WaiterId,
 };
 pub use crate::node::inspection::MarkPage;
 pub use crate::node::interface::Node;

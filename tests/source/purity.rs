@@ -46,6 +46,7 @@ const LOCK: Rows = &[
     &["acquire"],
     &["lease", "waiting"],
     &["keys", "inspect"],
+    &["failure"],
     &["round", "holders"],
     &["context"],
 ];

@@ -3,9 +3,8 @@
 //! On a Redis Cluster, locks can be spread over several partitions by a hash of the resource name. Each partition is an
 //! independent node set with its own quorum (G7). Any other deployment has exactly one partition.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
-use crate::lock::acquire::SharedFailure;
 use crate::lock::context::Context;
 use crate::lock::holders::Clients;
 use crate::lock::keys::cleanup::Cleanup;
@@ -18,14 +17,14 @@ use crate::redis::partition_of;
 pub(super) struct Partition {
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
-    pub(super) queues: Queues<Arc<SharedFailure>>,
+    pub(super) queues: Queues,
     pub(super) clients: Clients,
 }
 
 impl Partition {
     fn new(context: Context) -> Partition {
         Partition {
-            queues: Queues::new(&context.set, &context.runtime, context.closed.clone()),
+            queues: Queues::new(&context),
             clients: Clients::new(&context),
             cleanup: Cleanup::new(context.clone()),
             context,

@@ -29,8 +29,7 @@ use crate::sys::clock::Moment;
 use crate::sys::spans;
 use crate::sys::timer::timeout;
 
-use super::attempt::{kept_until, key_expiries, start_lease};
-use super::failure::SharedFailure;
+use super::attempt::{kept_until, key_expiries};
 
 /// How long an attach waits for slow nodes and for setting the key again on nodes that lack it, in addition to two round trips.
 const MAX_REPAIR_WAIT: Duration = Duration::from_millis(500);
@@ -43,7 +42,7 @@ const MIN_EXPIRED_AGE_MICROS: u64 = 4_000_000;
 pub(crate) struct Attach<'a> {
     pub(crate) context: &'a Context,
     pub(crate) cleanup: &'a Cleanup,
-    pub(crate) queues: &'a Queues<Arc<SharedFailure>>,
+    pub(crate) queues: &'a Queues,
     pub(crate) key: Arc<str>,
     pub(crate) settings: LockSettings,
     pub(crate) detached: &'a DetachedLease,
@@ -117,7 +116,9 @@ impl Attach<'_> {
         }
 
         let id = QueueId::new(&self.key, &settings);
-        let (observer, slot) = self.queues.got(id, keys.owner(), round.round_trip());
+        let observer = self
+            .queues
+            .granted(&id, keys.owner(), settings.location, round.round_trip());
         let (resource, token) = (self.detached.resource.clone(), self.detached.token);
         let mut claim = Claim::on_all_nodes(keys, Some(observer));
         claim.set_span(spans::hold(
@@ -138,7 +139,7 @@ impl Attach<'_> {
         };
         let lease = SharedLease::new(resource, settings, grant);
         lease.keep_for(min_until.since(lease.started));
-        Ok(start_lease(lease, slot))
+        Ok(Lease::start(lease))
     }
 
     fn check_max_hold(&self, max_until: Option<Moment>) -> Result<(), Lost> {

@@ -3,20 +3,17 @@
 //! The attempt sends the acquire to all nodes, waits for a quorum of grants, agrees on a fencing token, and checks that validity is
 //! left. If any step fails, dropping the claim deletes the keys that were set.
 
-use std::panic::Location;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
-use super::failure::{AttemptFailure, FailureKind, SharedFailure};
 use super::{Acquire, LOG_TARGET, certify, split_vote};
+use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::keys::claim::PendingClaim;
 use crate::lock::lease::Lease;
 use crate::lock::lease::shared::{Grant, SharedLease};
 use crate::lock::round::{Round, may_retry, wait_for_emptied};
-use crate::lock::waiting::{HolderSlot, LocalLease};
 use crate::node::OwnerToken;
 use crate::node::votes::Votes;
 use crate::protocol::expiry::Expiries;
@@ -124,7 +121,10 @@ impl Acquire {
             return Err(failure);
         }
 
-        let (observer, slot) = self.queues.got(self.queue_id(), owner, claim.round.round_trip());
+        let round_trip = claim.round.round_trip();
+        let observer = self
+            .queues
+            .granted(&self.queue_id, owner, settings.location, round_trip);
         let (mut claim, late_grants) = claim.win(token, observer);
         if !settings.min_hold.is_zero() {
             claim.keep_for(settings.min_hold);
@@ -145,10 +145,11 @@ impl Acquire {
             attempts: self.retry.attempts() + 1,
             waited: self.retry.waited(),
         };
-        Ok(start_lease(
-            SharedLease::new(self.resource.clone(), *settings, grant),
-            slot,
-        ))
+        Ok(Lease::start(SharedLease::new(
+            self.resource.clone(),
+            *settings,
+            grant,
+        )))
     }
 
     /// Classifies an attempt that got no quorum of grants. If this client's own keys from an earlier attempt or lease were in the
@@ -216,27 +217,4 @@ fn log_attempt(span: &Span, outcome: &Result<Lease, AttemptFailure>, label: Labe
     }
     let _entered = span.enter();
     tracing::trace!(target: LOG_TARGET, outcome, yes = votes.yes(), no = votes.no(), faults = votes.faults(), %votes, "attempt ended");
-}
-
-/// Starts the lease, and registers it as the holder in this process's queue for the lock.
-pub(super) fn start_lease(shared: Arc<SharedLease>, slot: HolderSlot<Arc<SharedFailure>>) -> Lease {
-    let lease = Lease::start(shared);
-    let holder: Weak<SharedLease> = Arc::downgrade(lease.shared());
-    slot.set_lease(holder);
-    lease
-}
-
-impl LocalLease for SharedLease {
-    fn until(&self) -> Instant {
-        // This differs from the deadline for a lease that has ended early.
-        self.instant(self.now() + self.remaining())
-    }
-
-    fn location(&self) -> Option<&'static Location<'static>> {
-        if self.is_held() {
-            self.settings().location
-        } else {
-            None
-        }
-    }
 }

@@ -1,14 +1,13 @@
 //! Acquires locks: makes attempts (A1 to A6), and waits between them (W1, W2).
 //!
-//! [`Acquire::run`] is the entry point. This file has the retry loop. Tasks of one process that want the same lock form a queue, and only
-//! the head of the queue sends requests. This folder connects `keys/` and `lease/` with `waiting/`.
+//! [`Acquire::run`] is the entry point. This folder connects `keys/` and `lease/` with `waiting/`.
 //!
 //! | file | job |
 //! |---|---|
 //! | `attempt.rs` | one attempt, from the request to the lease |
 //! | `split_vote.rs` | waits for the attempt's verdict, and breaks ties between contenders |
 //! | `certify.rs` | agrees on the attempt's fencing token |
-//! | `failure.rs` | why an attempt failed |
+//! | `queued.rs` | makes attempts whenever the queue allows one |
 //! | `permit.rs` | acquires a permit of a semaphore |
 //! | `several.rs` | acquires a multi-lock: several resources, all or nothing |
 //! | `reentry.rs` | acquires through a scope, which makes locks re-entrant |
@@ -17,35 +16,30 @@
 pub(crate) mod attach;
 mod attempt;
 mod certify;
-mod failure;
 mod permit;
+mod queued;
 pub(crate) mod reentry;
 pub(crate) mod several;
 mod split_vote;
 
-use std::ops::ControlFlow;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use crate::error::AcquireError;
 use crate::lock::context::Context;
+use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::holders::Clients;
 use crate::lock::keys::cleanup::Cleanup;
-use crate::lock::keys::reservation::Reservation;
 use crate::lock::lease::Lease;
-use crate::lock::waiting::{FrontWaiter, QueueId, Queues, Retry, Ticket};
-use crate::node::{Holder, Nodes, OwnerToken};
+use crate::lock::waiting::{QueueId, Queues, Retry};
+use crate::node::{Holder, OwnerToken};
 use crate::options::LockSettings;
-use crate::protocol::group::{Barrier, Kind};
-use crate::sys::metrics::{self, GaugeGuard, OutcomeGuard};
+use crate::protocol::group::Barrier;
+use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::{millis, spans};
-pub(crate) use failure::SharedFailure;
-use failure::{AttemptFailure, FailureKind};
 
 const LOG_TARGET: &str = "quorlock::acquire";
 
@@ -54,7 +48,7 @@ const LOG_TARGET: &str = "quorlock::acquire";
 pub(crate) struct Acquire {
     pub(crate) context: Context,
     pub(crate) cleanup: Cleanup,
-    pub(crate) queues: Queues<Arc<SharedFailure>>,
+    pub(crate) queues: Queues,
     pub(crate) clients: Clients,
     pub(crate) resource: Arc<str>,
     pub(crate) key: Arc<str>,
@@ -94,220 +88,6 @@ impl Acquire {
         Err(self.failed(failure))
     }
 
-    /// Waits for the lock in this process's queue. Only the head of the queue sends requests (W1).
-    async fn queued(&mut self) -> Result<Lease, AcquireError> {
-        // Readers and permits can be granted concurrently, so they skip the queue unless somebody is known to be waiting.
-        if self.settings.kind != Kind::Exclusive && !self.queues.is_busy(&self.queue_id) {
-            match Box::pin(self.attempt()).await {
-                Ok(lease) => return Ok(lease),
-                Err(failure) => drop(self.record_failure(failure)?),
-            }
-        }
-        let mut ticket = self.queues.enter(self.queue_id());
-        if self.settings.kind == Kind::Exclusive && ticket.take_front_if_uncontended() {
-            let nodes = self.context.nodes();
-            return match self.attempt().await {
-                Ok(lease) => {
-                    forget_outage(&ticket);
-                    Ok(lease)
-                }
-                Err(failure) => Box::pin(self.retry_after(&ticket, nodes, failure)).await,
-            };
-        }
-        let entered = ticket.entered();
-        let mut waiter_gauge = None;
-        let is_head = {
-            let runtime = self.context.runtime.clone();
-            let mut turn = pin!(ticket.wait_for_front(self.retry.end(), &runtime));
-            match turn.as_mut().now_or_never() {
-                Some(is_head) => is_head,
-                None => {
-                    self.contended();
-                    waiter_gauge = Some(GaugeGuard::waiter(self.settings.label));
-                    match &entered {
-                        None => turn.await,
-                        Some(entered) => match Box::pin(self.follow(entered, turn)).await {
-                            ControlFlow::Break(lease) => return Ok(lease),
-                            ControlFlow::Continue(is_head) => is_head,
-                        },
-                    }
-                }
-            }
-        };
-        // Boxed, so that the futures of the waiters behind the head are small.
-        if is_head {
-            Box::pin(self.retry_as_head(&ticket, waiter_gauge)).await
-        } else {
-            Box::pin(self.final_attempt(&ticket)).await
-        }
-    }
-
-    /// Waits until this reader reaches the head of this process's queue (`turn`). Whenever the reader at the head gets the lock,
-    /// this reader makes an attempt, too, without losing its place (B8).
-    async fn follow(
-        &self,
-        entered: &Notify,
-        mut turn: Pin<&mut impl Future<Output = bool>>,
-    ) -> ControlFlow<Lease, bool> {
-        loop {
-            tokio::select! {
-                biased;
-                is_head = &mut turn => return ControlFlow::Continue(is_head),
-                () = entered.notified() => if let Ok(lease) = self.attempt().await {
-                    return ControlFlow::Break(lease);
-                },
-            }
-        }
-    }
-
-    /// Makes attempts as the head of the queue, until one succeeds or the time is up. `waiter_gauge` is set if this task has already
-    /// waited.
-    async fn retry_as_head(
-        &mut self,
-        ticket: &Ticket<Arc<SharedFailure>>,
-        mut waiter_gauge: Option<GaugeGuard>,
-    ) -> Result<Lease, AcquireError> {
-        let context = self.context.clone();
-        if let Some(shared) = self.recent_failure(ticket) {
-            // Another waiter made an attempt during this wait, so its result also serves as this waiter's last attempt.
-            if self.retry.is_over() {
-                return Err(self.failed(shared.failure_now()));
-            }
-            self.retry.learn(shared.unreachable_since);
-        }
-        if self.settings.kind.limit().is_some() {
-            waiter_gauge.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
-            return Box::pin(self.wait_for_permit(ticket)).await;
-        }
-        let mut head = FrontWaiter::new(ticket, &context, context.nodes());
-        let has_answer = ticket.shared_failure().is_some();
-        if let Some(wait) = head.wait_to_begin(has_answer, &mut self.retry) {
-            waiter_gauge.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
-            wait.await;
-        }
-        match self.attempt_as_head(ticket, &mut head).await {
-            Ok(lease) => Ok(lease),
-            Err(failure) => self.keep_trying(ticket, &mut head, failure, waiter_gauge).await,
-        }
-    }
-
-    /// Goes on as the head of the queue after a first attempt, which was sent to `nodes`, has failed.
-    async fn retry_after(
-        &mut self,
-        ticket: &Ticket<Arc<SharedFailure>>,
-        nodes: Nodes,
-        failure: AttemptFailure,
-    ) -> Result<Lease, AcquireError> {
-        let context = self.context.clone();
-        let mut head = FrontWaiter::new(ticket, &context, nodes);
-        self.keep_trying(ticket, &mut head, failure, None).await
-    }
-
-    async fn attempt_as_head(
-        &self,
-        ticket: &Ticket<Arc<SharedFailure>>,
-        head: &mut FrontWaiter<'_, Arc<SharedFailure>>,
-    ) -> Result<Lease, AttemptFailure> {
-        head.attempt_starts();
-        let lease = self.attempt().await?;
-        forget_outage(ticket);
-        if let Some(entered) = ticket.entered() {
-            entered.notify_waiters();
-        }
-        Ok(lease)
-    }
-
-    /// The retry loop of the head of the queue: shares each failure, waits, and makes the next attempt.
-    async fn keep_trying(
-        &mut self,
-        ticket: &Ticket<Arc<SharedFailure>>,
-        head: &mut FrontWaiter<'_, Arc<SharedFailure>>,
-        mut failure: AttemptFailure,
-        mut waiter_gauge: Option<GaugeGuard>,
-    ) -> Result<Lease, AcquireError> {
-        let mut reservation = None;
-        loop {
-            let retry_at = self.next_attempt(&failure);
-            self.share(ticket, &failure);
-            if failure.is_held() {
-                self.contended();
-            }
-            let Some(retry_at) = retry_at else {
-                return Err(self.failed(failure));
-            };
-            waiter_gauge.get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
-            if failure.votes.barrier() == Some(Barrier::Readers) {
-                // Keep new readers out, so that they cannot starve this writer (B7).
-                reservation
-                    .get_or_insert_with(|| {
-                        Box::new(Reservation::new(
-                            &self.context,
-                            &self.cleanup,
-                            self.key.clone(),
-                            &self.settings,
-                        ))
-                    })
-                    .renew();
-            }
-            head.refused(&failure.votes, failure.round_trip);
-            head.wait(retry_at, &mut self.retry).await;
-            failure = match self.attempt_as_head(ticket, head).await {
-                Ok(lease) => return Ok(lease),
-                Err(failure) => failure,
-            };
-        }
-    }
-
-    /// Makes the last attempt of a waiter whose time ran out behind the head of the queue. Such waiters go one at a time and share
-    /// the result, so that many timeouts cause only one request.
-    async fn final_attempt(&mut self, ticket: &Ticket<Arc<SharedFailure>>) -> Result<Lease, AcquireError> {
-        if let Some(shared) = self.reusable_failure(ticket) {
-            return Err(self.failed(shared.failure_now()));
-        }
-        let _exclusive = ticket
-            .final_attempt(self.settings.node_budget, &self.context.runtime)
-            .await;
-        if let Some(shared) = self.reusable_failure(ticket) {
-            return Err(self.failed(shared.failure_now()));
-        }
-        let failure = match self.attempt().await {
-            Ok(lease) => {
-                forget_outage(ticket);
-                return Ok(lease);
-            }
-            Err(failure) => failure,
-        };
-        let _ = self.retry.next_attempt(failure.quorum_reachable(), 0);
-        self.share(ticket, &failure);
-        Err(self.failed(failure))
-    }
-
-    /// Returns another waiter's failure if it makes an attempt unnecessary: it happened during this acquire, or it found the lock held
-    /// and a task of this process still holds it.
-    fn reusable_failure(&self, ticket: &Ticket<Arc<SharedFailure>>) -> Option<Arc<SharedFailure>> {
-        if let Some(shared) = self.recent_failure(ticket) {
-            return Some(shared);
-        }
-        let shared = ticket.shared_failure()?;
-        (shared.failure.is_held() && ticket.held_here().is_some()).then_some(shared)
-    }
-
-    /// Returns the latest failure of any waiter in this queue, if it happened after this acquire began.
-    fn recent_failure(&self, ticket: &Ticket<Arc<SharedFailure>>) -> Option<Arc<SharedFailure>> {
-        ticket
-            .shared_failure()
-            .filter(|shared| shared.at >= self.retry.started())
-    }
-
-    /// Publishes a failure to the other waiters in the queue.
-    fn share(&self, ticket: &Ticket<Arc<SharedFailure>>, failure: &AttemptFailure) {
-        ticket.share(Some(Arc::new(SharedFailure {
-            at: Instant::now(),
-            failure: failure.clone(),
-            unreachable_since: self.retry.out_of_reach_since(),
-        })));
-    }
-
     /// Counts an attempt that failed outside of a queue. Returns when to retry, or the caller's error if the acquire gives up.
     fn record_failure(&mut self, failure: AttemptFailure) -> Result<Instant, AcquireError> {
         if failure.is_held() {
@@ -333,10 +113,6 @@ impl Acquire {
         if self.retry.mark_contended() {
             metrics::contended(self.settings.label);
         }
-    }
-
-    fn queue_id(&self) -> QueueId {
-        self.queue_id.clone()
     }
 
     fn holder(&self, token: OwnerToken) -> Option<Holder> {
@@ -394,15 +170,6 @@ impl Acquire {
             },
         }
     }
-}
-
-/// Clears the queue's shared failure if it reports an outage.
-fn forget_outage(ticket: &Ticket<Arc<SharedFailure>>) {
-    ticket.share(
-        ticket
-            .shared_failure()
-            .filter(|shared| shared.failure.quorum_reachable()),
-    );
 }
 
 /// Logs and counts the outcome of an acquire. Call it in the acquire's span.

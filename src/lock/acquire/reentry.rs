@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, Weak};
 use futures_util::future::join_all;
 
 use super::Acquire;
-use super::failure::AttemptFailure;
 use super::several::{AcquireAll, finalise, too_late};
 use crate::error::AcquireError;
+use crate::lock::failure::AttemptFailure;
 use crate::lock::lease::Lease;
 use crate::lock::lease::shared::SharedLease;
 use crate::options::ConfigError;

@@ -12,10 +12,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use super::failure::{AttemptFailure, FailureKind};
 use super::{Acquire, log_acquired, report};
 use crate::error::AcquireError;
 use crate::lock::context::Context;
+use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::Retry;
 use crate::node::{Nodes, begin_in_one_call, in_one_call};

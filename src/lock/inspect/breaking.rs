@@ -15,7 +15,7 @@ use super::inspector::{Inspector, REQUEST_TIMEOUT};
 use crate::MAX_TTL;
 use crate::lock::round::Round;
 use crate::node::{
-    ControlMessage, Listening, Nodes, Operation, OwnerToken, ReleaseNotice, ReleaseSink, Reply, listen_to_all,
+    Announcement, ControlMessage, Listening, Nodes, Operation, OwnerToken, ReleaseSink, Reply, listen_to_all,
 };
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::timeout;
@@ -50,7 +50,10 @@ impl ReleaseSink for OwnerSink {
             .send_modify(|events| events.subscriptions += usize::from(is_subscribed));
     }
 
-    fn released(&self, _: usize, owner: OwnerToken, notice: ReleaseNotice) {
+    fn announced(&self, _: usize, announcement: Announcement) {
+        let Announcement::Release(owner, notice) = announcement else {
+            return;
+        };
         if owner != self.owner {
             return;
         }

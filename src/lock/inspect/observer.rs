@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
-use crate::node::{Fault, Holder, KeyState, KeyValue, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all};
+use crate::node::{Announcement, Fault, Holder, KeyState, KeyValue, OwnerToken, ReleaseSink, listen_to_all};
 use crate::options::{MAX_TTL, TERM_SUFFIX};
 use crate::protocol::format::later_format;
 use crate::protocol::quorum::quorum;
@@ -276,11 +276,9 @@ impl ReleaseSink for Changes {
         self.0.notify_one();
     }
 
-    fn released(&self, _: usize, _: OwnerToken, _: ReleaseNotice) {
-        self.0.notify_one();
-    }
-
-    fn term_began(&self) {
-        self.0.notify_one();
+    fn announced(&self, _: usize, announcement: Announcement) {
+        if matches!(announcement, Announcement::Release(..) | Announcement::Term) {
+            self.0.notify_one();
+        }
     }
 }

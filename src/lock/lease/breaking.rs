@@ -11,7 +11,7 @@ use super::LeaseHandle;
 use super::shared::SharedLease;
 use crate::lock::inspect::breaking::listen;
 use crate::node::{
-    ControlMessage, Listening, Operation, OwnerToken, ReleaseNotice, ReleaseSink, listen_to_all,
+    Announcement, ControlMessage, Listening, Operation, OwnerToken, ReleaseSink, listen_to_all,
 };
 use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
@@ -117,8 +117,8 @@ impl ReleaseSink for DeletionSink {
         }
     }
 
-    fn released(&self, _: usize, owner: OwnerToken, _: ReleaseNotice) {
-        if owner == self.owner {
+    fn announced(&self, _: usize, announcement: Announcement) {
+        if matches!(announcement, Announcement::Release(owner, _) if owner == self.owner) {
             self.deletion.notify_one();
         }
     }

@@ -1,24 +1,24 @@
-//! Waiting for a lock: the queue of one process, and what it knows of other processes that wait.
+//! Waiting for a lock, a shared lock or a permit, in the order of arrival (`docs/design/waiting.md`).
 //!
-//! Entry points: [`Queues::enter`] returns a `Ticket`; [`FrontWaiter`] decides when the first waiter asks the nodes. For a
-//! semaphore, [`PermitWaiter`] does, from the released permits in `offers.rs`.
-//! Nothing here sets or deletes a key. No lock depends on this folder to be safe. Rules: W1, W2, W4, B8 to B10.
+//! Nothing here sets or deletes a key, and no lock depends on this folder to be safe. Start with `queue/mod.rs`.
+//!
+//! | entry | job |
+//! |---|---|
+//! | `ticket.rs` | a waiting task's access to its queue |
+//! | `holder.rs` | a holder's access to its queue |
+//! | `registry.rs` | finds the queue for a lock |
+//! | `driver.rs` | a queue's mutex, timer and subscriptions |
+//! | `queue/` | the state machine, which decides who asks the nodes, and when |
+//! | `retry.rs` | the back-off and the time limit of one acquire |
 
-mod fairness;
-mod front;
-mod local_holder;
-mod offers;
-mod permit_front;
+mod driver;
+mod holder;
 mod queue;
 mod registry;
-mod releases;
 mod retry;
 mod ticket;
 
-pub(crate) use front::FrontWaiter;
-pub(crate) use local_holder::HolderSlot;
-pub(crate) use permit_front::PermitWaiter;
-pub(crate) use queue::LocalLease;
+pub(crate) use queue::Attempt;
 pub(crate) use registry::{QueueId, Queues};
 pub(crate) use retry::{Retry, outage_limit};
 pub(crate) use ticket::Ticket;

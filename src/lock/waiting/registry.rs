@@ -1,38 +1,28 @@
-//! The queues of one manager. A queue lives as long as a task uses it, and a moment longer if later waiters need it.
+//! The queues of one manager. A queue lives as long as a waiter, a holder or its driver uses it.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
-use std::ops::Deref;
 use std::panic::Location;
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, LazyLock, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use crate::node::NodeSet;
+use super::driver::SharedQueue;
+use super::queue::Queue;
+use crate::lock::context::Context;
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;
-use crate::sys::runtime::Runtime;
-use crate::sys::timer::sleep_until;
 
-use super::queue::{Queue, REMEMBERED};
-use super::releases::ReleaseWatch;
+/// The queues of one manager. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Queues(Arc<Registry>);
 
-/// The queues of one manager. `T` is the last failure that the waiters of a queue share.
-pub(crate) struct Queues<T>(Arc<Registry<T>>);
-
-pub(crate) struct Registry<T> {
-    by_id: Mutex<ById<T>>,
-    set: Arc<NodeSet>,
-    pub(super) runtime: Runtime,
-    /// Once cancelled, no queue is kept for later waiters.
-    pub(super) closed: CancellationToken,
+struct Registry {
+    context: Context,
+    by_id: Mutex<HashMap<QueueId, Weak<SharedQueue>, BuildHasherDefault<Prehashed>>>,
 }
-
-type ById<T> = HashMap<QueueId, Weak<Entry<T>>, BuildHasherDefault<Prehashed>>;
 
 /// Has a random seed, because the names of locks may come from untrusted input.
 static KEY_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
@@ -43,7 +33,7 @@ static KEY_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 pub(crate) struct QueueId {
     /// Computed once, because each acquire looks its queue up several times.
     hash: u64,
-    pub(super) key: Arc<str>,
+    key: Arc<str>,
     ttl: Duration,
     node_budget: Duration,
     fencing: bool,
@@ -90,80 +80,59 @@ impl Hasher for Prehashed {
     }
 }
 
-impl<T: Send + 'static> Queues<T> {
-    pub(crate) fn new(set: &Arc<NodeSet>, runtime: &Runtime, closed: CancellationToken) -> Self {
+impl Queues {
+    pub(crate) fn new(context: &Context) -> Queues {
         Queues(Arc::new(Registry {
+            context: context.clone(),
             by_id: Mutex::default(),
-            set: set.clone(),
-            runtime: runtime.clone(),
-            closed,
         }))
     }
 
     /// Returns whether a new waiter would have to wait, as far as this process knows.
     pub(crate) fn is_busy(&self, id: &QueueId) -> bool {
-        let entry = lock(&self.by_id).get(id).and_then(Weak::upgrade);
-        entry.is_some_and(|entry| entry.queue.is_busy())
+        let shared = lock(&self.0.by_id).get(id).and_then(Weak::upgrade);
+        shared.is_some_and(|shared| shared.read(|state| state.queue.is_busy(Instant::now())))
     }
 
     /// Returns where the holder in this process has requested the lock. Searches all queues, so it is for debug builds.
     pub(crate) fn holder_location(&self, key: &str) -> Option<&'static Location<'static>> {
-        let entries: Vec<_> = lock(&self.by_id)
+        let queues: Vec<_> = lock(&self.0.by_id)
             .iter()
             .filter(|(id, _)| *id.key == *key)
-            .filter_map(|(_, entry)| entry.upgrade())
+            .filter_map(|(_, shared)| shared.upgrade())
             .collect();
-        let mut leases = entries
+        queues
             .iter()
-            .flat_map(|entry| lock(&entry.queue.state).leases.clone());
-        leases.find_map(|(_, lease)| lease.upgrade()?.location())
+            .find_map(|shared| shared.read(|state| state.queue.holder_location()))
     }
 
-    pub(super) fn queue(&self, id: QueueId) -> QueueRef<T> {
-        let mut by_id = lock(&self.by_id);
+    pub(super) fn get_or_create(&self, id: &QueueId) -> Arc<SharedQueue> {
+        let mut by_id = lock(&self.0.by_id);
         let known = by_id.entry(id.clone()).or_default();
-        if let Some(entry) = known.upgrade() {
-            return QueueRef(entry);
+        if let Some(shared) = known.upgrade() {
+            return shared;
         }
-        let entry = Arc::new(Entry {
-            queues: self.clone(),
-            queue: Queue::new(id.kind),
-            id,
+        let registration = Box::new(Registration {
+            registry: self.0.clone(),
+            id: id.clone(),
         });
-        *known = Arc::downgrade(&entry);
-        QueueRef(entry)
-    }
-
-    #[cfg(test)]
-    pub(super) fn len(&self) -> usize {
-        lock(&self.by_id).len()
+        let queue = Queue::new(id.kind, id.ttl, Instant::now());
+        let shared = SharedQueue::new(self.0.context.clone(), id.key.clone(), queue, registration);
+        let shared = Arc::new(shared);
+        *known = Arc::downgrade(&shared);
+        shared
     }
 }
 
-impl<T> Clone for Queues<T> {
-    fn clone(&self) -> Self {
-        Queues(self.0.clone())
-    }
+/// Dropping it locks the registry, to remove the queue.
+struct Registration {
+    registry: Arc<Registry>,
+    id: QueueId,
 }
 
-impl<T> Deref for Queues<T> {
-    type Target = Registry<T>;
-
-    fn deref(&self) -> &Registry<T> {
-        &self.0
-    }
-}
-
-/// A queue in the registry. Dropping it locks the registry, to remove the queue.
-pub(super) struct Entry<T> {
-    pub(super) queues: Queues<T>,
-    pub(super) id: QueueId,
-    pub(super) queue: Queue<T>,
-}
-
-impl<T> Drop for Entry<T> {
+impl Drop for Registration {
     fn drop(&mut self) {
-        let mut by_id = lock(&self.queues.by_id);
+        let mut by_id = lock(&self.registry.by_id);
         // Another thread may have made a new queue with this ID in the meantime.
         if let Some((id, newer)) = by_id.remove_entry(&self.id)
             && newer.strong_count() > 0
@@ -173,101 +142,40 @@ impl<T> Drop for Entry<T> {
     }
 }
 
-/// Keeps a queue in existence.
-pub(super) struct QueueRef<T>(Arc<Entry<T>>);
+#[cfg(test)]
+mod tests {
+    use tokio_util::sync::CancellationToken;
 
-impl<T> Clone for QueueRef<T> {
-    fn clone(&self) -> Self {
-        QueueRef(self.0.clone())
-    }
-}
+    use super::*;
+    use crate::node::{ClientId, NodeSet, Nodes, OwnerToken};
+    use crate::options::LockOptions;
+    use crate::sys::clock::Clock;
+    use crate::sys::runtime::Runtime;
 
-impl<T> Deref for QueueRef<T> {
-    type Target = Entry<T>;
-
-    fn deref(&self) -> &Entry<T> {
-        &self.0
-    }
-}
-
-impl<T: Send + 'static> QueueRef<T> {
-    /// Starts to listen to the nodes, if the queue does not yet.
-    pub(super) fn listen(&self) {
-        let (nodes, runtime) = (&self.queues.set.current(), &self.queues.runtime);
-        let mut state = lock(&self.queue.state);
-        if state
-            .releases
-            .as_ref()
-            .is_none_or(|releases| releases.version < nodes.version())
-        {
-            let releases = ReleaseWatch::of(
-                &self.id.key,
-                nodes,
-                runtime,
-                &self.queue.fairness,
-                self.queue.offers.clone(),
-            );
-            (state.releases, state.waited) = (Some(Arc::new(releases)), Some(Instant::now()));
+    #[tokio::test]
+    async fn queue_that_two_threads_drop_at_once_is_removed() {
+        let set = NodeSet::new(Nodes::initial(Vec::new()), Arc::new(Vec::new()));
+        let queues = Queues::new(&Context::new(
+            Runtime::current().unwrap(),
+            Clock::new(Arc::new(|| Duration::ZERO)),
+            CancellationToken::new(),
+            Arc::new(set),
+            ClientId::random(),
+            Arc::new(OwnerToken::random),
+        ));
+        let id = QueueId::new(&"job".into(), &LockOptions::default().settings().unwrap());
+        let barrier = std::sync::Barrier::new(2);
+        for _ in 0..2_000 {
+            std::thread::scope(|threads| {
+                for shared in [queues.get_or_create(&id), queues.get_or_create(&id)] {
+                    let barrier = &barrier;
+                    threads.spawn(move || {
+                        barrier.wait();
+                        drop(shared);
+                    });
+                }
+            });
+            assert!(lock(&queues.0.by_id).is_empty());
         }
-    }
-
-    /// Starts to listen, because another process may wait.
-    pub(super) fn listen_soon(&self) {
-        if lock(&self.queue.state).releases.is_some() {
-            return;
-        }
-        let queue_ref = self.clone();
-        // As a task: this may be called where no runtime can be entered.
-        self.queues.runtime.spawn(async move {
-            queue_ref.listen();
-            queue_ref.linger();
-        });
-    }
-
-    /// Keeps the queue for a while, if later waiters need it. Called by each task that leaves.
-    pub(super) fn linger(&self) {
-        if !self.queue.is_of_use() || std::mem::replace(&mut lock(&self.queue.state).lingers, true) {
-            return;
-        }
-        let linger = Linger(self.clone());
-        // If the runtime has ended, this drops the task at once.
-        self.queues.runtime.spawn(linger.linger_until_unused());
-    }
-}
-
-/// Keeps a queue for later waiters.
-struct Linger<T: Send + 'static>(QueueRef<T>);
-
-impl<T: Send + 'static> Linger<T> {
-    /// Returns when no waiter needs the queue, or the manager takes no new locks.
-    async fn linger_until_unused(self) {
-        let Entry { queues, queue, .. } = &*self.0;
-        loop {
-            let until = Instant::now() + REMEMBERED;
-            tokio::select! {
-                biased;
-                () = queues.closed.cancelled() => return,
-                () = sleep_until(&queues.runtime, until) => {}
-            }
-            drop(queue.unused_releases());
-            if !queue.is_of_use() {
-                return;
-            }
-        }
-    }
-}
-
-impl<T: Send + 'static> Drop for Linger<T> {
-    fn drop(&mut self) {
-        let queue = &self.0.queue;
-        let mut state = lock(&queue.state);
-        state.lingers = false;
-        // Needed if the manager is closed, or its runtime has ended.
-        let unused = match queue.waiting.load(SeqCst) {
-            0 => state.releases.take(),
-            _ => None,
-        };
-        drop(state);
-        drop(unused);
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::queue::Delays;
 use crate::options::Wait;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::FAIL_OVER_TIMEOUT;
@@ -90,15 +91,14 @@ impl Retry {
         self.failures = 0;
     }
 
-    /// Returns the delay until the next attempt without a reason.
-    pub(crate) fn delay(&self, random: u32) -> Duration {
-        self.backoff.delay(self.failures, random)
-    }
-
-    /// Returns the delay of a waiter that is notified of releases, in place of `delay`.
-    pub(crate) fn poll_delay_when_notified(&self, delay: Duration) -> Duration {
-        let longest = self.backoff.delay(u32::MAX, u32::MAX);
-        longest.saturating_add(delay).saturating_mul(NOTIFIED_FACTOR)
+    /// Returns the delays until the next attempt without a reason.
+    pub(super) fn delays(&self, random: u32) -> Delays {
+        let backoff = self.backoff.delay(self.failures, random);
+        let longest = self.backoff.cap().saturating_add(backoff);
+        Delays {
+            backoff,
+            longest: longest.saturating_mul(NOTIFIED_FACTOR),
+        }
     }
 
     /// Records a failed attempt; `quorum` tells whether a quorum of nodes answered. Returns when to try again; `None`
@@ -114,7 +114,7 @@ impl Retry {
         } else {
             self.out_of_reach_since.or(Some(now))
         };
-        let next = now + self.delay(random);
+        let next = now + self.backoff.delay(self.failures, random);
         match self.wait {
             Wait::Try => None,
             Wait::Within(limit) => match self.started.checked_add(limit) {

@@ -6,36 +6,81 @@ use std::time::Duration;
 use tokio_util::bytes::{BufMut, BytesMut};
 
 use crate::node::{
-    Announcement, LONGEST_SLOT, OwnerToken, ReleaseKind, ReleaseNotice, Sender, Successor, Turn, WaitNotice,
-    WaiterId,
+    Announcement, LONGEST_SLOT, OwnerToken, Place, ReleaseKind, ReleaseNotice, Sender, StatusEvent,
+    StatusNotice, Successor, Turn, WaitNotice, WaiterId,
 };
+
+/// Stands for a place that is missing.
+const NOBODY: &str = ".";
+/// The largest number of 12 hexadecimal digits. In microseconds, that is almost nine years.
+const MAX_MICROS: u64 = (1 << 48) - 1;
+
+pub(super) fn write(announcement: Announcement, to: &mut BytesMut) {
+    match announcement {
+        Announcement::Release(owner, notice) => write_release(&owner.text(), notice, to),
+        Announcement::Status(status) => write_status(status, to),
+        Announcement::Wait(WaitNotice { from, slot }) => {
+            to.put_u8(b'w');
+            sender(from, to);
+            write_slot(slot, to);
+        }
+        Announcement::Term => to.put_u8(b't'),
+    }
+}
 
 /// Appends the announcement that `owner` has released a lock.
 pub(super) fn write_release(owner: &[u8], ReleaseNotice { kind, turn }: ReleaseNotice, to: &mut BytesMut) {
-    to.put_u8(letter(kind));
+    to.put_u8(match kind {
+        ReleaseKind::Free => b'f',
+        ReleaseKind::HandedOver => b'p',
+        ReleaseKind::Abandoned => b'g',
+        ReleaseKind::Unannounced => return,
+    });
     to.extend_from_slice(owner);
     if let Some(Turn { from, next }) = turn {
         sender(from, to);
         if let Some(Successor { id, slot }) = next {
             hexadecimal::<16>(id.0, to);
-            let _ = write!(to, "{:03}", slot_millis(slot));
+            write_slot(slot, to);
         }
     }
 }
 
-/// Appends the announcement that a process waits.
-pub(super) fn write_wait(WaitNotice { from, slot }: WaitNotice, to: &mut BytesMut) {
-    to.put_u8(b'w');
-    sender(from, to);
-    let _ = write!(to, "{:03}", slot_millis(slot));
+fn write_status(status: StatusNotice, to: &mut BytesMut) {
+    to.put_u8(b's');
+    sender(status.from, to);
+    match status.event {
+        StatusEvent::Update => to.put_u8(b'u'),
+        StatusEvent::Joined => to.put_u8(b'j'),
+        StatusEvent::RollCall => to.put_u8(b'r'),
+        StatusEvent::ReaderAdmitted => to.put_u8(b'a'),
+        StatusEvent::Held { owner, remaining } => {
+            to.put_u8(b'h');
+            to.extend_from_slice(&owner.text());
+            write_duration(remaining, to);
+        }
+    }
+    match status.own {
+        Some(place) => write_place(place, to),
+        None => to.extend_from_slice(NOBODY.as_bytes()),
+    }
+    match status.oldest_peer {
+        Some((id, place)) => {
+            hexadecimal::<16>(id.0, to);
+            write_place(place, to);
+        }
+        None => to.extend_from_slice(NOBODY.as_bytes()),
+    }
 }
 
-fn letter(kind: ReleaseKind) -> u8 {
-    match kind {
-        ReleaseKind::Free => b'f',
-        ReleaseKind::HandedOver => b'p',
-        ReleaseKind::Abandoned => b'g',
-    }
+fn write_place(Place { waited, slot }: Place, to: &mut BytesMut) {
+    write_duration(waited, to);
+    write_slot(slot, to);
+}
+
+fn write_duration(duration: Duration, to: &mut BytesMut) {
+    let micros = u64::try_from(duration.as_micros()).unwrap_or(MAX_MICROS);
+    hexadecimal::<12>(micros.min(MAX_MICROS), to);
 }
 
 /// Appends the publishing process: its ID in 16 hexadecimal digits, and its count of published messages in 8.
@@ -51,8 +96,8 @@ fn hexadecimal<const N: usize>(number: u64, to: &mut BytesMut) {
     to.extend_from_slice(&digits);
 }
 
-fn slot_millis(slot: Duration) -> u128 {
-    slot.min(LONGEST_SLOT).as_millis()
+fn write_slot(slot: Duration, to: &mut BytesMut) {
+    let _ = write!(to, "{:03}", slot.min(LONGEST_SLOT).as_millis());
 }
 
 /// Returns the pub/sub channel for a lock's messages. Its name includes the database, because all databases share the channels.
@@ -75,6 +120,10 @@ pub(crate) fn announced(text: &str) -> Option<Announcement> {
         "p" => ReleaseKind::HandedOver,
         "g" => ReleaseKind::Abandoned,
         "t" => return rest.is_empty().then_some(Announcement::Term),
+        "s" => {
+            let status = read_status(&mut rest)?;
+            return rest.is_empty().then_some(Announcement::Status(status));
+        }
         "w" => {
             let (from, slot) = (read_sender(&mut rest)?, read_slot(&mut rest)?);
             return rest
@@ -99,6 +148,57 @@ fn field<'a>(rest: &mut &'a str, length: usize) -> Option<&'a str> {
     let (field, behind) = rest.split_at_checked(length)?;
     *rest = behind;
     Some(field)
+}
+
+fn read_status(rest: &mut &str) -> Option<StatusNotice> {
+    let from = read_sender(rest)?;
+    let event = match field(rest, 1)? {
+        "u" => StatusEvent::Update,
+        "j" => StatusEvent::Joined,
+        "r" => StatusEvent::RollCall,
+        "a" => StatusEvent::ReaderAdmitted,
+        "h" => StatusEvent::Held {
+            owner: OwnerToken::from_value(field(rest, 36)?)?,
+            remaining: read_duration(rest)?,
+        },
+        _ => return None,
+    };
+    let own = if skip_nobody(rest) {
+        None
+    } else {
+        Some(read_place(rest)?)
+    };
+    let oldest_peer = if skip_nobody(rest) {
+        None
+    } else {
+        Some((read_id(rest)?, read_place(rest)?))
+    };
+    Some(StatusNotice {
+        from,
+        event,
+        own,
+        oldest_peer,
+    })
+}
+
+/// Removes the sign for a missing place. Returns whether it was there.
+fn skip_nobody(rest: &mut &str) -> bool {
+    let Some(behind) = rest.strip_prefix(NOBODY) else {
+        return false;
+    };
+    *rest = behind;
+    true
+}
+
+fn read_place(rest: &mut &str) -> Option<Place> {
+    Some(Place {
+        waited: read_duration(rest)?,
+        slot: read_slot(rest)?,
+    })
+}
+
+fn read_duration(rest: &mut &str) -> Option<Duration> {
+    number(field(rest, 12)?, 16).map(Duration::from_micros)
 }
 
 fn read_turn(rest: &mut &str) -> Option<Turn> {

@@ -348,9 +348,9 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             end_of_text(0, to);
             numbers([term.get()], to);
         }
-        Action::Announce(notice) => {
+        Action::Announce(announced) => {
             head(b'w', &owner, to);
-            announcement::write_wait(notice, to);
+            announcement::write(announced, to);
             end_of_text(0, to);
         }
     }

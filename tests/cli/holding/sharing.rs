@@ -138,6 +138,27 @@ async fn each_run_has_a_permit_of_its_own() {
 }
 
 #[tokio::test]
+async fn jobs_that_each_wait_for_a_second_permit_are_told() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let urls = &testbed.urls();
+    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
+    let tool = env!("CARGO_BIN_EXE_quorlock");
+    let script = "echo held; cat; \"$0\" run --permits 2 --wait forever x -- echo nested 2>&1";
+    let job = ["run", "--permits", "2", "x", "--", "sh", "-c", script, tool];
+    let [mut first, mut second] = [(); 2].map(|()| Running::start(with(urls, &job)));
+    assert_eq!([first.line().await, second.line().await], ["held", "held"]);
+    // The second job may still end by itself, so the first one only warns.
+    first.close_input();
+    while !first.line().await.contains("If all holders wait") {}
+    second.close_input();
+    while !second.line().await.contains("deadlock: each permit of x") {}
+    assert_eq!(second.end().await.0, Some(75));
+    while first.line().await != "nested" {}
+    assert_eq!(first.end().await.0, Some(0));
+    assert!(!text(&finish(with(urls, &["locks"])).await.stdout).contains("wanted-inside"));
+}
+
+#[tokio::test]
 async fn a_nested_run_never_waits_for_its_caller() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = &testbed.urls();

@@ -5,6 +5,7 @@
 
 pub(crate) mod acquire;
 pub(crate) mod nested;
+mod nested_permits;
 pub(crate) mod ready;
 pub(crate) mod release;
 pub(crate) mod supervise;

@@ -3,11 +3,16 @@
 //! Each `quorlock` adds its client ID to the environment variable [`HOLDERS`] of the command that it runs. An
 //! inner `quorlock` compares those IDs with the lock's current holders.
 
-use futures_util::FutureExt;
-use quorlock::node::OwnerToken;
-use quorlock::{Inspection, LeaseHandle, LockStatus, Redlock, Share};
-use serde_json::json;
+use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use quorlock::node::ClientId;
+use quorlock::{Inspection, Lease, LeaseHandle, LockStatus, Redlock, Share};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::nested_permits::{all_holders_wait, holders_of_permits, mark_waiting};
 use crate::args::Wait;
 use crate::args::variables::HOLDERS;
 use crate::exit::{self, Failure};
@@ -15,6 +20,9 @@ use crate::output::event::{Event, EventLevel};
 use crate::output::format::millis;
 use crate::output::holder;
 use crate::output::report::Report;
+
+/// A nested request for a permit that takes longer than this is taken to be waiting.
+const WAITING_AFTER: Duration = Duration::from_millis(250);
 
 /// The kind of lock that this process requests. The default is an exclusive lock.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,8 +55,12 @@ pub(crate) async fn refuse<T>(
     acquiring: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let deadlock = detect_deadlock(redlock, resource, wanted).shared();
+    let mut markers = Vec::new();
     let early_failure = async {
-        let failure = deadlock.clone().await?;
+        let Some(failure) = deadlock.clone().await else {
+            return detect_permit_deadlock(redlock, resource, wanted.permits?, wait?, report, &mut markers)
+                .await;
+        };
         if let Some(Wait::Within(_)) = wait {
             let text = &format!(
                 "{resource} is held by the quorlock that runs this command, and will not be free until that outer quorlock has exited"
@@ -61,13 +73,53 @@ pub(crate) async fn refuse<T>(
     };
     let acquired = tokio::select! {
         biased;
-        Some(failure) = early_failure => return Err(failure),
+        Some(failure) = early_failure => Err(failure),
         acquired = acquiring => acquired,
     };
+    // Other nested requests must not take this process for a waiter once it has exited.
+    join_all(markers.into_iter().map(Lease::release)).await;
     match acquired {
         Err(failure) if failure.code == exit::HELD => Err(deadlock.await.unwrap_or(failure)),
         acquired => acquired,
     }
+}
+
+/// Warns if this process waits for a permit while an enclosing one holds another. Returns the failure to report if all holders do so
+/// without a time limit. `markers` gets the leases that tell other processes of this wait.
+async fn detect_permit_deadlock(
+    redlock: &Redlock,
+    resource: &str,
+    limit: usize,
+    wait: Wait,
+    report: &Report,
+    markers: &mut Vec<Lease>,
+) -> Option<Failure> {
+    let listed = std::env::var(HOLDERS).ok()?;
+    sleep(WAITING_AFTER).await;
+    let semaphore = redlock.inspect(resource).await.ok()?;
+    let mut enclosing = holders_of_permits(&semaphore, limit);
+    enclosing.retain(|client| is_listed(&listed, Some(*client)));
+    if enclosing.is_empty() {
+        return None;
+    }
+    let advice =
+        "leave out the inner quorlock, give it a semaphore of its own, or take a lock around the outer one";
+    if wait == Wait::Forever {
+        *markers = mark_waiting(redlock, resource, &enclosing).await;
+        if all_holders_wait(redlock, resource, limit).await {
+            let message = format!(
+                "deadlock: each permit of {resource} is held by a quorlock whose command waits for a further one: {advice}"
+            );
+            return Some(held(resource, &semaphore, message));
+        }
+    }
+    let text = &format!(
+        "the quorlock that runs this command holds a permit of {resource}, too. If all holders wait for a further permit, none gets \
+         one: {advice}"
+    );
+    let weight = EventLevel::Warning;
+    report.event(&Event::Log { weight, text });
+    None
 }
 
 /// Returns whether an enclosing `quorlock` holds the lock in shared mode. If so, this process must be allowed
@@ -95,19 +147,21 @@ impl EnclosingHolds {
 
         let sharers = lock
             .holding_sharers()
-            .filter(|sharer| is_listed(&holders, sharer.owner));
+            .filter(|sharer| is_listed(&holders, sharer.owner.client()));
         Some(EnclosingHolds {
             shares: sharers.map(|sharer| sharer.share).collect(),
             has_exclusive_lock: lock.status == LockStatus::Held
-                && lock.owner().is_some_and(|owner| is_listed(&holders, owner)),
+                && lock
+                    .owner()
+                    .is_some_and(|owner| is_listed(&holders, owner.client())),
             lock,
         })
     }
 }
 
-/// Returns whether the client that created `owner` is in `holders`, a space-separated list of client IDs.
-fn is_listed(holders: &str, owner: OwnerToken) -> bool {
-    let client = owner.client().map(|client| client.to_string());
+/// Returns whether `client` is in `holders`, a space-separated list of client IDs.
+fn is_listed(holders: &str, client: Option<ClientId>) -> bool {
+    let client = client.map(|client| client.to_string());
     holders.split(' ').any(|holder| Some(holder) == client.as_deref())
 }
 
@@ -136,16 +190,21 @@ async fn detect_deadlock(redlock: &Redlock, resource: &str, wanted: Wanted) -> O
         }
         _ => return None,
     };
-    Some(Failure {
+    let message = format!(
+        "{resource} is held{how} by the quorlock that runs this command, so it would wait for itself: leave out the inner \
+         quorlock, or {advice}"
+    );
+    Some(held(resource, &lock, message))
+}
+
+fn held(resource: &str, lock: &Inspection, message: String) -> Failure {
+    Failure {
         is_contention: false,
         code: exit::HELD,
-        message: format!(
-            "{resource} is held{how} by the quorlock that runs this command, so it would wait for itself: leave out the inner \
-             quorlock, or {advice}"
-        ),
+        message,
         details: json!({
             "resource": resource, "holder": lock.holder.as_ref().map(holder::document),
             "remaining_ms": lock.remaining().map(millis),
         }),
-    })
+    }
 }

@@ -158,8 +158,7 @@ impl Claim {
         if let Some(acquires) = self.slow_acquires.take() {
             acquires.detach();
         }
-        // For the waiters in this process, the local holder is gone, as after a release. The notice itself is never published.
-        self.release_notice();
+        // For the waiters in this process, the local holder is gone, as after a release.
         if let Some(observer) = &self.observer {
             observer.freed();
         }

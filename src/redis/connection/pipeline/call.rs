@@ -75,7 +75,13 @@ impl PendingRequest {
 
     /// Returns whether this is a release that passes the lock to a task of this process, whose acquire follows at once (W1).
     pub(super) fn hands_lock_over(&self) -> bool {
-        matches!(self.request().action, Action::Release { notice: Some(notice), .. } if notice.kind == ReleaseKind::HandedOver)
+        let Action::Release {
+            notice: Some(notice), ..
+        } = self.request().action
+        else {
+            return false;
+        };
+        matches!(notice.kind, ReleaseKind::HandedOver | ReleaseKind::Unannounced)
     }
 }
 

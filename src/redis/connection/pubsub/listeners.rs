@@ -155,7 +155,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::node::{OwnerToken, ReleaseNotice, ReleaseSink, WaitNotice};
+    use crate::node::{Announcement, ReleaseSink};
 
     #[derive(Default)]
     struct Notes(Mutex<Vec<bool>>);
@@ -165,9 +165,7 @@ mod tests {
             self.0.lock().unwrap().push(subscribed);
         }
 
-        fn released(&self, _: usize, _: OwnerToken, _: ReleaseNotice) {}
-
-        fn waits(&self, _: WaitNotice) {}
+        fn announced(&self, _: usize, _: Announcement) {}
     }
 
     impl Notes {

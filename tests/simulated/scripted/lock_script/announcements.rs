@@ -1,7 +1,7 @@
 //! Tests of announcements: the messages that the lock script publishes, and how subscribers decode them (W2).
 
 use quorlock::simulation::lock_script::Announcement;
-use quorlock::simulation::{Sender, Successor, Turn, WaitNotice, WaiterId};
+use quorlock::simulation::{Place, Sender, StatusEvent, StatusNotice, Successor, Turn, WaitNotice, WaiterId};
 
 use super::*;
 
@@ -26,6 +26,31 @@ fn turns() -> Vec<Option<Turn>> {
             next: Some(next),
         }),
     ]
+}
+
+fn statuses() -> [StatusNotice; 5] {
+    let place = Place {
+        waited: ms(86_400_001),
+        slot: ms(23),
+    };
+    let held = StatusEvent::Held {
+        owner: owner(2),
+        remaining: TTL,
+    };
+    let peer = Some((WaiterId(9), place));
+    [
+        (StatusEvent::Update, None, None),
+        (StatusEvent::Joined, Some(place), None),
+        (StatusEvent::RollCall, Some(place), peer),
+        (StatusEvent::ReaderAdmitted, None, peer),
+        (held, Some(place), peer),
+    ]
+    .map(|(event, own, oldest_peer)| StatusNotice {
+        from: sender(3, 4),
+        event,
+        own,
+        oldest_peer,
+    })
 }
 
 fn published(script: &mut Script) -> String {
@@ -54,13 +79,37 @@ fn all() -> Vec<(Announcement, String)> {
             }
         }
     }
+    for status in statuses().map(Announcement::Status) {
+        let mut script = Script::held("5");
+        assert_eq!(script.ask(Action::Announce(status)), Ok(Reply::Announced));
+        all.push((status, published(&mut script)));
+    }
     for (from, slot) in [(sender(0, 0), ms(0)), (sender(u64::MAX, u32::MAX), ms(500))] {
         let notice = WaitNotice { from, slot };
         let mut script = Script::held("5");
-        assert_eq!(script.ask(Action::Announce(notice)), Ok(Reply::Announced));
+        assert_eq!(
+            script.ask(Action::Announce(Announcement::Wait(notice))),
+            Ok(Reply::Announced)
+        );
         all.push((Announcement::Wait(notice), published(&mut script)));
     }
     all
+}
+
+#[test]
+fn unannounced_hand_over_publishes_nothing() {
+    let mut script = Script::held("5");
+    let release = Action::Release {
+        counter: None,
+        notice: Some(ReleaseNotice {
+            kind: ReleaseKind::Unannounced,
+            turn: None,
+        }),
+        keep_until: None,
+    };
+    assert_eq!(script.ask(release), Ok(Reply::Released { notified: false }));
+    assert_eq!(script.state(), (None, Some("5")));
+    assert!(script.keyspace.effects.published.is_empty());
 }
 
 #[test]
@@ -125,7 +174,10 @@ fn without_the_right_to_publish_requests_succeed() {
     let mut script = Script::held("5");
     script.keyspace.trouble = Trouble::Forbidden("PUBLISH");
     script.keyspace.subscribers = [(lock_script::channel(KEY), 3)].into();
-    assert_eq!(script.ask(Action::Announce(*notice)), Ok(Reply::Announced));
+    assert_eq!(
+        script.ask(Action::Announce(Announcement::Wait(*notice))),
+        Ok(Reply::Announced)
+    );
     assert_eq!(script.state(), (Some(&*owner(1).value()), Some("5")));
     assert!(script.keyspace.effects.published.is_empty());
 }

@@ -114,8 +114,7 @@ async fn waiters_do_not_ask_while_their_process_holds_the_lock() {
         let _ = lease.release().await;
     });
     join_all(works).await;
-    // One for each grant, and one that was refused.
-    assert_eq!(asked(&servers), 5 * 51);
+    assert_eq!(asked(&servers), 5 * 50);
 }
 
 #[tokio::test(start_paused = true)]
@@ -151,6 +150,7 @@ async fn a_minority_of_nodes_makes_no_waiter_ask() {
     for _ in 0..100 {
         servers[3].say(KEY, released(ReleaseKind::Free));
         servers[4].say(KEY, released(ReleaseKind::HandedOver));
+        servers[4].say(KEY, released(ReleaseKind::Free));
         sleep(ms(30)).await;
     }
     assert_eq!(asked(&servers), before);
@@ -379,17 +379,17 @@ async fn hand_overs(servers: &[Arc<Server>], times: usize, dead: u64, slot: u64)
 const AT_ONCE: Duration = ms(4 * ONE_WAY + 8);
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_process_costs_a_slot_once_and_a_crowd_of_them_hardly_more() {
+async fn a_dead_process_costs_a_slot_once_and_a_crowd_of_them_no_more() {
     // The last case has more processes than a list holds.
     for (dead, slot) in [(1, 500), (20, 500), (200, 5), (200, 500), (300, 500)] {
         let waits = hand_overs(&servers(5), 40, dead, slot).await;
         let late: Vec<&Duration> = waits.iter().filter(|wait| **wait > AT_ONCE).collect();
         let longest = waits.iter().max().unwrap();
         println!("{dead} dead, {slot} ms: {} late, {longest:?} at most", late.len());
-        // One slot, and the requests after it.
-        assert!(*longest < ms(slot) + ms(8 * ONE_WAY), "{dead}: {longest:?}");
-        let long = late.iter().filter(|wait| ***wait > ms(100)).count();
-        assert!(long <= 1, "{dead}: {late:?}");
+        // One slot and one roll call, each of at least 20 ms and a round trip.
+        let most = AT_ONCE + ms(slot.max(20) + 2 * ONE_WAY) + ms(20 + 2 * ONE_WAY);
+        assert!(*longest < most, "{dead}: {longest:?}");
+        assert!(late.len() <= 1, "{dead}: {late:?}");
     }
 }
 

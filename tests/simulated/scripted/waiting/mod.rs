@@ -3,6 +3,7 @@
 pub(crate) mod announcing;
 pub(crate) mod contention;
 pub(crate) mod crowd;
+mod order;
 pub(crate) mod queueing;
 pub(crate) mod sharing;
 mod turns;

@@ -10,15 +10,15 @@ use crate::node::votes::Votes;
 
 /// The latest failure in a queue of waiters. The other waiters report it if they time out without an attempt of their own.
 pub(crate) struct SharedFailure {
-    pub(super) at: Instant,
-    pub(super) failure: AttemptFailure,
+    pub(crate) at: Instant,
+    pub(crate) failure: AttemptFailure,
     /// Since when no quorum has been reachable, if that is the case.
-    pub(super) unreachable_since: Option<Instant>,
+    pub(crate) unreachable_since: Option<Instant>,
 }
 
 impl SharedFailure {
     /// Returns the failure, with the remaining TTLs in its votes reduced by the time that has passed.
-    pub(super) fn failure_now(&self) -> AttemptFailure {
+    pub(crate) fn failure_now(&self) -> AttemptFailure {
         AttemptFailure {
             votes: self.failure.votes.aged(self.at.elapsed()),
             ..self.failure
@@ -28,15 +28,15 @@ impl SharedFailure {
 
 /// A failed attempt.
 #[derive(Clone)]
-pub(super) struct AttemptFailure {
-    pub(super) kind: FailureKind,
-    pub(super) votes: Votes,
+pub(crate) struct AttemptFailure {
+    pub(crate) kind: FailureKind,
+    pub(crate) votes: Votes,
     /// How long the latest answer took.
-    pub(super) round_trip: Duration,
+    pub(crate) round_trip: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FailureKind {
+pub(crate) enum FailureKind {
     /// A quorum of nodes replied, but too few granted the lock.
     Held,
     /// Too few nodes replied.
@@ -52,11 +52,11 @@ pub(super) enum FailureKind {
 }
 
 impl FailureKind {
-    pub(super) fn is_held(self) -> bool {
+    pub(crate) fn is_held(self) -> bool {
         matches!(self, FailureKind::Held | FailureKind::BlockedByOwnReader)
     }
 
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             FailureKind::Held | FailureKind::BlockedByOwnReader => "held",
             FailureKind::NoQuorum => "no_quorum",
@@ -68,7 +68,7 @@ impl FailureKind {
 }
 
 impl AttemptFailure {
-    pub(super) fn new(kind: FailureKind, votes: Votes, round: &Round) -> AttemptFailure {
+    pub(crate) fn new(kind: FailureKind, votes: Votes, round: &Round) -> AttemptFailure {
         AttemptFailure {
             kind,
             votes,
@@ -77,7 +77,7 @@ impl AttemptFailure {
     }
 
     /// Returns a failure that happened after the lock was granted, for example while the rest of a multi-lock was acquired.
-    pub(super) fn after(kind: FailureKind, votes: &Votes) -> AttemptFailure {
+    pub(crate) fn after(kind: FailureKind, votes: &Votes) -> AttemptFailure {
         AttemptFailure {
             kind,
             votes: votes.clone(),
@@ -86,19 +86,19 @@ impl AttemptFailure {
     }
 
     /// Converts the error of a renewal that an acquire depended on. `granted` are the votes with which the lease was acquired.
-    pub(super) fn of_renewal(error: ExtendError, granted: &Votes) -> AttemptFailure {
+    pub(crate) fn of_renewal(error: ExtendError, granted: &Votes) -> AttemptFailure {
         match error {
             ExtendError::NoQuorum { votes } => AttemptFailure::after(FailureKind::NoQuorum, &votes),
             _ => AttemptFailure::after(FailureKind::TooLate, granted),
         }
     }
 
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.kind.is_held()
     }
 
     /// Returns `false` if the failure is an outage: so many nodes have failed that no quorum is left.
-    pub(super) fn quorum_reachable(&self) -> bool {
+    pub(crate) fn quorum_reachable(&self) -> bool {
         self.kind != FailureKind::NoQuorum || !self.votes.out_of_reach()
     }
 }

@@ -1,0 +1,58 @@
+//! Detects a deadlock between jobs that each hold a permit of a semaphore, and wait for a further one in a nested `quorlock`.
+//!
+//! No process sees such a deadlock alone. So a nested `quorlock` that waits without a limit first takes a shared *marker lock* for each
+//! enclosing holder, and then looks for the markers of all other holders. The last process to arrive finds them all, and gives up.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorlock::node::ClientId;
+use quorlock::{Inspection, Lease, Redlock, Share};
+
+/// The TTL of a marker lock. For this long, a killed process still seems to wait.
+const MARKER_TTL: Duration = Duration::from_secs(5);
+
+/// Takes the marker locks of the `enclosing` holders. A marker that fails is left out, so a deadlock may go unnoticed.
+pub(super) async fn mark_waiting(redlock: &Redlock, resource: &str, enclosing: &[ClientId]) -> Vec<Lease> {
+    let markers = enclosing.iter().map(|holder| {
+        let marker = redlock.lock(marker_name(resource, *holder));
+        marker.shared().ttl(MARKER_TTL).fencing(false).try_acquire()
+    });
+    join_all(markers).await.into_iter().flatten().collect()
+}
+
+/// Returns whether every permit is held by a job that waits for a further one.
+pub(super) async fn all_holders_wait(redlock: &Redlock, resource: &str, limit: usize) -> bool {
+    let Ok(semaphore) = redlock.inspect(resource).await else {
+        return false;
+    };
+    let holders = holders_of_permits(&semaphore, limit);
+    if holders.len() < limit {
+        return false;
+    }
+    let names = holders.iter().map(|holder| marker_name(resource, *holder));
+    let markers = join_all(names.map(|name| async move { redlock.inspect(&name).await })).await;
+    markers.iter().all(|marker| {
+        marker
+            .as_ref()
+            .is_ok_and(|marker| marker.holding_sharers().next().is_some())
+    })
+}
+
+/// Returns the client of each permit whose number is below `limit`.
+pub(super) fn holders_of_permits(semaphore: &Inspection, limit: usize) -> Vec<ClientId> {
+    semaphore
+        .holding_sharers()
+        .filter(|sharer| matches!(sharer.share, Share::Permit { number, .. } if usize::from(number) < limit))
+        .filter_map(|sharer| sharer.owner.client())
+        .collect()
+}
+
+fn marker_name(resource: &str, holder: ClientId) -> String {
+    // A hash tag keeps the marker in the semaphore's partition of a cluster.
+    if resource.contains('{') {
+        format!("{resource}:wanted-inside:{holder}")
+    } else {
+        format!("{{{resource}}}:wanted-inside:{holder}")
+    }
+}

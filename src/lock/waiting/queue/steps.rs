@@ -1,0 +1,205 @@
+//! Decides what the head of the queue does next, and when (W1, W2, W5).
+
+use std::task::Waker;
+
+use tokio::time::Instant;
+
+use super::state::Queue;
+use super::timing::{ANNOUNCEMENT_DELAY, LINGER, SUBSCRIBE_AFTER};
+use super::vacancies::Vacancy;
+use super::waiters::{Attempt, InFlight, Position, Role};
+use crate::node::StatusEvent;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Ask(Attempt),
+    Announce(StatusEvent),
+    Subscribe,
+}
+
+impl Queue {
+    /// Takes this waiter's steps that are due. Returns its attempt, or `None` if `waker` is woken for the next step.
+    ///
+    /// The head announces itself from its own task, so a task that is no longer polled drops out with the next roll call.
+    pub(crate) fn poll(&mut self, position: Position, waker: &Waker, now: Instant) -> Option<Attempt> {
+        if self.waiters.role(position) == Some(Role::Admitted) {
+            self.waiters.set_role(position, Role::Following);
+            return Some(Attempt::Follow);
+        }
+        while self.waiters.head() == Some(position)
+            && let Some((at, step)) = self.next_step(position, now)
+            && at <= now
+        {
+            match step {
+                Step::Ask(attempt) => {
+                    self.begin_attempt(position, attempt);
+                    return Some(attempt);
+                }
+                Step::Announce(event) => self.announce(event, now),
+                Step::Subscribe => self.subscriptions.keep_until(now + LINGER),
+            }
+        }
+        self.waiters.set_waker(position, waker);
+        None
+    }
+
+    /// Returns the tasks that have something to do, and when [`handle_timeout`](Self::handle_timeout) is due next. Call it after each
+    /// event.
+    pub(crate) fn take_wake_ups(&mut self, now: Instant) -> (Vec<Waker>, Option<Instant>) {
+        let mut next_step = None;
+        if let Some(head) = self.waiters.head()
+            && let Some((at, _)) = self.next_step(head, now)
+        {
+            if at <= now {
+                self.waiters.wake(head);
+            } else {
+                next_step = Some(at);
+            }
+        }
+        let timeouts = [
+            next_step,
+            self.next_delayed_announcement(now),
+            self.unsubscribes_at(),
+        ];
+        (self.waiters.take_woken(), timeouts.into_iter().flatten().min())
+    }
+
+    /// Does the work that needs no waiter. An early call has no effect.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        self.announce_delayed(now);
+        if self.unsubscribes_at().is_some_and(|at| at <= now) {
+            self.subscriptions = Default::default();
+            self.forget_peers(now);
+        }
+    }
+
+    pub(crate) fn wants_subscriptions(&self) -> bool {
+        self.subscriptions.are_wanted()
+    }
+
+    /// Returns whether the queue needs no timer until the next task joins.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.waiters.is_empty() && self.outbox.delayed.is_empty() && !self.wants_subscriptions()
+    }
+
+    fn unsubscribes_at(&self) -> Option<Instant> {
+        let until = self.subscriptions.wanted_until()?;
+        let will_name_successor = !self.holders.is_empty() && self.peers.oldest().is_some();
+        (self.waiters.is_empty() && !will_name_successor).then_some(until)
+    }
+
+    /// Returns the head's next step, and its time. Among steps that are due, the first in this list goes first.
+    fn next_step(&self, head: Position, now: Instant) -> Option<(Instant, Step)> {
+        if self.awaits_answer() {
+            return None;
+        }
+        let is_full = self.is_full(now);
+        let steps = [
+            self.outbox
+                .is_newcomer
+                .then_some((now, Step::Announce(StatusEvent::Joined))),
+            self.next_for_vacancies(head, now),
+            self.roll_call_due
+                .map(|at| (at, Step::Announce(StatusEvent::RollCall))),
+            self.next_poll(head, is_full, now)
+                .map(|at| (at, Step::Ask(Attempt::Poll))),
+            self.next_update(head, is_full, now)
+                .map(|at| (at, Step::Announce(StatusEvent::Update))),
+            (is_full && !self.wants_subscriptions()).then(|| (head.since + SUBSCRIBE_AFTER, Step::Subscribe)),
+        ];
+        steps.into_iter().flatten().min_by_key(|(at, _)| now.max(*at))
+    }
+
+    /// Returns whether an attempt in flight answers for the head, too. Only claims of different permits go side by side.
+    pub(super) fn awaits_answer(&self) -> bool {
+        let mut in_flight = self.waiters.in_flight().iter();
+        in_flight.any(|asked| asked.attempt == Attempt::Poll || !self.is_semaphore())
+    }
+
+    fn next_for_vacancies(&self, head: Position, now: Instant) -> Option<(Instant, Step)> {
+        self.vacancies
+            .open()
+            .map(|(permit, opens, vacancy)| self.next_for_vacancy(head, permit, opens, vacancy))
+            .min_by_key(|(at, step)| (now.max(*at), !matches!(step, Step::Ask(_))))
+    }
+
+    /// The order of arrival: the process that is next claims the permit at once. Any other process waits for that process's slot,
+    /// calls the roll, and waits for the slot of the oldest peer that has answered.
+    fn next_for_vacancy(
+        &self,
+        head: Position,
+        permit: u16,
+        opens: Instant,
+        vacancy: &Vacancy,
+    ) -> (Instant, Step) {
+        let claim = Step::Ask(Attempt::Claim(permit));
+        if vacancy.named == Some(self.own_id()) {
+            return (opens, claim);
+        }
+        let settled = self.roll_call_ends().map_or(opens, |end| end.max(opens));
+        let named = vacancy.named.and_then(|id| self.peers.waiting(id));
+        let Some(next) = named.or_else(|| self.peer_before(head)) else {
+            return (settled, claim);
+        };
+        let slot_ends = settled + self.slot_of(next);
+        if self.roll_called_at.is_some_and(|at| at > opens) {
+            (slot_ends, claim)
+        } else {
+            (slot_ends, Step::Announce(StatusEvent::RollCall))
+        }
+    }
+
+    fn next_poll(&self, head: Position, is_full: bool, now: Instant) -> Option<Instant> {
+        if is_full {
+            return self
+                .holders
+                .iter()
+                .map(|holder| holder.until)
+                .filter(|until| *until > now)
+                .min();
+        }
+        let latest = self.polls.latest();
+        // A poll could take a vacancy from an older waiter, and each vacancy ends with an attempt anyway.
+        if self.vacancies.open().next().is_some() {
+            return Some(latest);
+        }
+        let Some(mut due) = self.polls.due(self.subscriptions.have_quorum()) else {
+            return Some(latest);
+        };
+        if let Some(peer) = self.peer_before(head) {
+            due += self.slot_of(peer);
+        }
+        Some(due.min(latest))
+    }
+
+    /// Returns when the head announces its place. Without subscriptions it does not, because it would not hear of its turn.
+    fn next_update(&self, head: Position, is_full: bool, now: Instant) -> Option<Instant> {
+        let outbox = &self.outbox;
+        if !self.subscriptions.have_quorum() {
+            return None;
+        }
+        // While this process holds everything, no peer decides who is next.
+        let is_outdated = outbox.announced != Some(head) && !is_full;
+        if is_outdated && outbox.announced.is_none() {
+            return Some(now);
+        }
+        let earliest = outbox.announced_at.map_or(now, |at| at + ANNOUNCEMENT_DELAY);
+        (is_outdated || outbox.owes_answer).then_some(earliest)
+    }
+
+    fn begin_attempt(&mut self, position: Position, attempt: Attempt) {
+        let covered = match attempt {
+            Attempt::Claim(permit) => self.vacancies.remove(permit),
+            _ if self.is_semaphore() => None,
+            _ => self.vacancies.remove(0),
+        };
+        if attempt == Attempt::Poll || !self.is_semaphore() {
+            self.polls.asked();
+        }
+        self.waiters.begin_attempt(InFlight {
+            position,
+            attempt,
+            run_began: covered.and_then(|vacancy| vacancy.run_began),
+        });
+    }
+}

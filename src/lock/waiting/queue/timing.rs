@@ -1,0 +1,29 @@
+//! The delays of a queue.
+
+use std::time::Duration;
+
+use crate::node::LONGEST_SLOT;
+
+/// The slot of a process with a round trip of zero. It covers the scheduling delays of a busy host.
+pub(super) const BASE_SLOT: Duration = Duration::from_millis(20);
+/// Announcements that are not urgent wait this long, so that a short hold needs none, and several causes share one. Less than any
+/// slot.
+pub(super) const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(10);
+/// A refused waiter announces itself again if its last announcement is this old, in case that one was lost.
+pub(super) const REPEAT_AFTER: Duration = Duration::from_secs(1);
+/// A task that waits for a holder in its own process subscribes after this time, to learn of older waiters elsewhere.
+pub(super) const SUBSCRIBE_AFTER: Duration = Duration::from_millis(100);
+/// Subscriptions outlast the last contention by this time, because a task often asks again soon.
+pub(super) const LINGER: Duration = Duration::from_millis(300);
+/// An earlier version does not announce that a hand-over within its process has failed. Waiters poll this long after one.
+pub(super) const EARLIER_HAND_OVER: Duration = Duration::from_millis(600);
+/// The resolution of expiries.
+pub(super) const TICK: Duration = Duration::from_millis(1);
+
+/// Returns how long a process needs from a release until the others have heard of its grant. That is one round trip for the two
+/// announcements, and up to two for the attempt.
+pub(super) fn slot(round_trip: Duration) -> Duration {
+    BASE_SLOT
+        .saturating_add(round_trip.saturating_mul(3))
+        .min(LONGEST_SLOT)
+}

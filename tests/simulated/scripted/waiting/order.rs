@@ -1,0 +1,273 @@
+//! The oldest waiter is next, among tasks and among processes (W5).
+
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorlock::simulation::Node;
+use quorlock::{LockRequest, Redlock};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::scripted::nodes::{Line, Server, ms, seeded};
+
+const WAITERS: usize = 32;
+
+/// What becomes of a waiter before it is served.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fate {
+    Waits,
+    /// Reaches its time limit after this many milliseconds.
+    GivesUp(u64),
+    /// Stops without a word after this many milliseconds.
+    IsKilled(u64),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Scene {
+    seed: u64,
+    permits: Option<usize>,
+    /// One node does not answer.
+    has_hung_node: bool,
+    has_losses: bool,
+    /// The number of long-lived processes that the waiters are spread over. Otherwise each waiter has a short-lived one.
+    processes: Option<usize>,
+    /// In milliseconds.
+    hold: u64,
+}
+
+const PLAIN: Scene = Scene {
+    seed: 0,
+    permits: None,
+    has_hung_node: false,
+    has_losses: false,
+    processes: None,
+    hold: 60,
+};
+
+fn servers() -> Vec<Arc<Server>> {
+    (0..5).map(|number| Server::new(number, || ms(1))).collect()
+}
+
+impl Scene {
+    /// Returns a process whose messages take 1 to 3 ms, so that the nodes see them in different orders.
+    fn process(&self, servers: &[Arc<Server>]) -> Redlock {
+        let lines = servers
+            .iter()
+            .enumerate()
+            .map(|(number, server)| -> Arc<dyn Node> {
+                if self.has_hung_node && number == 0 {
+                    Line::at(server, || ms(1_000_000))
+                } else {
+                    Line::at(server, || ms(fastrand::u64(1..=3)))
+                }
+            });
+        seeded().custom_nodes(lines.collect()).unwrap()
+    }
+
+    fn request(&self, process: &Redlock) -> LockRequest {
+        match self.permits {
+            Some(limit) => process.semaphore("job", limit).forever(),
+            None => process.lock("job").forever(),
+        }
+    }
+
+    /// Lets the waiters arrive 50 ms apart while the lock is held. Asserts that they are served in that order, and returns how long
+    /// that takes after the first release.
+    async fn assert_order(self) -> Duration {
+        fastrand::seed(self.seed);
+        let servers = servers();
+        let mut held = Vec::new();
+        for _ in 0..self.permits.unwrap_or(1) {
+            held.push(self.request(&self.process(&servers)).acquire().await.unwrap());
+        }
+        let processes = Vec::from_iter((0..self.processes.unwrap_or(0)).map(|_| self.process(&servers)));
+        let (served, mut expected) = (Arc::new(Mutex::new(Vec::new())), Vec::new());
+        let (mut living, mut killed) = (JoinSet::new(), JoinSet::new());
+        for number in 0..WAITERS {
+            let process = match self.processes {
+                Some(count) => processes[fastrand::usize(..count)].clone(),
+                None => self.process(&servers),
+            };
+            // All losses happen before the first release.
+            let before_release = fastrand::u64(30..50 * (WAITERS - number) as u64 + 100);
+            let fate = match fastrand::u8(..4) {
+                0 if self.has_losses => Fate::GivesUp(before_release),
+                1 if self.has_losses => Fate::IsKilled(before_release),
+                _ => Fate::Waits,
+            };
+            let (request, served) = (self.request(&process), served.clone());
+            match fate {
+                Fate::Waits => {
+                    expected.push(number);
+                    living.spawn(async move {
+                        let lease = request.acquire().await.unwrap();
+                        served.lock().unwrap().push(number);
+                        sleep(ms(self.hold)).await;
+                        let _ = lease.release().await;
+                        drop(process);
+                    });
+                }
+                Fate::GivesUp(after) => drop(living.spawn(async move {
+                    assert!(request.within(ms(after)).acquire().await.unwrap_err().is_held());
+                })),
+                Fate::IsKilled(after) => drop(killed.spawn(async move {
+                    let mut waiting = Box::pin(request.acquire());
+                    timeout(ms(after), &mut waiting).await.unwrap_err();
+                    pending::<()>().await;
+                })),
+            }
+            sleep(ms(50)).await;
+        }
+        sleep(ms(200)).await;
+        let began = Instant::now();
+        // Permits that are released together are granted side by side, so their grants have no order.
+        let apart = ms(self.hold) / held.len() as u32;
+        for lease in held {
+            drop(tokio::spawn(lease.release()));
+            sleep(apart).await;
+        }
+        living.join_all().await;
+        assert_eq!(*served.lock().unwrap(), expected, "{self:?}");
+        began.elapsed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_lived_processes_are_served_in_order() {
+    for seed in 0..3 {
+        for (permits, hold) in [(None, 1), (None, 60), (Some(1), 1), (Some(1), 60), (Some(3), 300)] {
+            for (has_hung_node, has_losses) in [(false, false), (true, false), (false, true), (true, true)] {
+                let scene = Scene {
+                    seed,
+                    permits,
+                    has_hung_node,
+                    has_losses,
+                    hold,
+                    ..PLAIN
+                };
+                let took = scene.assert_order().await;
+                // No waiter has had to poll.
+                assert!(
+                    took < ms(hold + 30) * WAITERS as u32 + ms(200),
+                    "{scene:?}: {took:?}"
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tasks_of_several_processes_are_served_in_order() {
+    for seed in 0..5 {
+        for (permits, hold) in [(None, 60), (Some(3), 300)] {
+            let scene = Scene {
+                seed,
+                permits,
+                hold,
+                processes: Some(4),
+                ..PLAIN
+            };
+            scene.assert_order().await;
+        }
+    }
+}
+
+/// The holder's process has never been refused, so it has had no reason to listen.
+#[tokio::test(start_paused = true)]
+async fn task_of_the_holders_process_does_not_pass_an_older_process() {
+    let servers = servers();
+    let (holder, other) = (PLAIN.process(&servers), PLAIN.process(&servers));
+    let lease = holder.lock("job").acquire().await.unwrap();
+    let older = tokio::spawn(other.lock("job").acquire());
+    sleep(ms(200)).await;
+    let younger = tokio::spawn(holder.lock("job").acquire());
+    sleep(ms(200)).await;
+    let _ = lease.release().await;
+    let _lease = timeout(ms(20), older).await.unwrap().unwrap().unwrap();
+    assert!(!younger.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn oldest_waiter_follows_a_holder_that_died() {
+    for seed in 0..10 {
+        fastrand::seed(seed);
+        let servers = servers();
+        let holder = PLAIN.process(&servers).lock("job").ttl(ms(3_000)).watchdog(false);
+        std::mem::forget(holder.acquire().await.unwrap());
+        let mut waiters = JoinSet::new();
+        for number in 0..8 {
+            let request = PLAIN.request(&PLAIN.process(&servers));
+            waiters.spawn(async move {
+                let _ = request.acquire().await.unwrap().release().await;
+                number
+            });
+            sleep(ms(50)).await;
+        }
+        assert_eq!(waiters.join_all().await, Vec::from_iter(0..8), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_waits_for_an_older_writer_and_goes_before_a_younger_one() {
+    for seed in 0..10 {
+        fastrand::seed(seed);
+        let servers = servers();
+        let held = PLAIN.process(&servers).lock("job").acquire().await.unwrap();
+        let (served, mut waiters) = (Arc::new(Mutex::new(String::new())), JoinSet::new());
+        let arrivals = "wrrwrwwr";
+        for kind in arrivals.chars() {
+            let (request, served) = (PLAIN.request(&PLAIN.process(&servers)), served.clone());
+            let request = if kind == 'r' { request.shared() } else { request };
+            waiters.spawn(async move {
+                let lease = request.acquire().await.unwrap();
+                served.lock().unwrap().push(kind);
+                sleep(ms(100)).await;
+                let _ = lease.release().await;
+            });
+            sleep(ms(50)).await;
+        }
+        let _ = held.release().await;
+        timeout(ms(1_000), waiters.join_all()).await.unwrap();
+        assert_eq!(*served.lock().unwrap(), arrivals, "seed {seed}");
+    }
+}
+
+/// Each hold outlasts many slots, and yet only the next waiter asks the nodes.
+#[tokio::test(start_paused = true)]
+async fn hand_over_costs_one_attempt_however_many_wait() {
+    fastrand::seed(7);
+    let servers = servers();
+    let held = PLAIN.process(&servers).lock("job").acquire().await.unwrap();
+    let mut waiters = JoinSet::new();
+    for _ in 0..WAITERS {
+        let process = PLAIN.process(&servers);
+        waiters.spawn(async move {
+            let lease = PLAIN.request(&process).acquire().await.unwrap();
+            sleep(ms(150)).await;
+            let _ = lease.release().await;
+        });
+        sleep(ms(50)).await;
+    }
+    let before = servers[0].acquires();
+    let _ = held.release().await;
+    waiters.join_all().await;
+    // A node is asked again if the release had not reached it.
+    let asked = servers[0].acquires() - before;
+    assert!((WAITERS..WAITERS + 4).contains(&asked), "{asked}");
+}
+
+/// The hand-over was not announced, so the other process depends on the holder's process to say that it has failed.
+#[tokio::test(start_paused = true)]
+async fn lock_passes_on_if_the_task_it_was_kept_for_is_cancelled() {
+    let servers = servers();
+    let (holder, other) = (PLAIN.process(&servers), PLAIN.process(&servers));
+    let lease = holder.lock("job").acquire().await.unwrap();
+    let mut local = Box::pin(holder.lock("job").acquire());
+    timeout(ms(10), &mut local).await.unwrap_err();
+    let remote = tokio::spawn(other.lock("job").acquire());
+    sleep(ms(500)).await;
+    let _ = lease.release().await;
+    drop(local);
+    drop(timeout(ms(20), remote).await.unwrap().unwrap().unwrap());
+}
