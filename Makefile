@@ -147,6 +147,7 @@ simulate: setup-nextest
 
 fairness: setup-nextest
 	$(SIMULATED) --profile longest --no-capture --run-ignored only figures_of_many_worlds
+	$(TRIAL) --test cli --run-ignored only holding::order
 
 # The hand-written mutants of the Lua scripts and of src/protocol/.
 mutants: setup-tests

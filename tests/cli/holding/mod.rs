@@ -6,6 +6,7 @@ mod init;
 pub(crate) mod leading;
 mod marks;
 pub(crate) mod occurrences;
+mod order;
 pub(crate) mod outages;
 mod periods;
 mod quick_start;

@@ -45,9 +45,9 @@ impl LockRequest<One> {
 
     /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
-    /// Tasks that wait for one resource through one manager (or its clones) get the lock in order of arrival. Only the first task asks
-    /// the nodes, so `attempts` in an error counts only that acquire's attempts. The nodes notify waiters of releases by other
-    /// processes, so waiters do not poll. Processes take turns.
+    /// Waiters get the lock in the order of their arrival, also across processes. Of one manager's waiters, only the oldest asks the
+    /// nodes, so `attempts` in an error counts only that acquire's attempts. The nodes notify waiters of releases, so waiters do not
+    /// poll.
     ///
     /// # Errors
     /// [`AcquireError::Held`] if the lock is held, [`AcquireError::NoQuorum`] if too few nodes vote: both have every node's

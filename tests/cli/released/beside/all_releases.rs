@@ -1,5 +1,7 @@
 //! What every release since 0.2.0 does together with today's tool.
 
+use std::cell::Cell;
+
 use quorlock::testbed::Testbed;
 use serde_json::json;
 
@@ -28,6 +30,7 @@ macro_rules! for_each_release {
 for_each_release![
     releases_exclude_each_other_and_tokens_rise,
     holders_and_release_announcements_are_compatible,
+    no_release_starves_the_other,
     marks_handles_and_terms_are_compatible,
     releases_reject_each_others_conflicting_lists,
     node_set_changes_are_compatible,
@@ -51,6 +54,34 @@ async fn releases_exclude_each_other_and_tokens_rise(release: Release) {
             tokens.len() == 40 && tokens.is_sorted_by(|a, b| a < b),
             "{tokens:?}"
         );
+    })
+    .await;
+}
+
+/// Three processes of one version always want the lock or the permit. A waiter of the other version gets it within a few grants.
+async fn no_release_starves_the_other(release: Release) {
+    let kinds: &[&str] = match release {
+        Release::V0_2_0 => &["job"],
+        Release::V0_2_1 => &["job", "--permits 1 pool"],
+    };
+    both_ways(release, 3, async |one, other, _| {
+        for kind in kinds {
+            let (grants, is_served) = (Cell::new(0), Cell::new(false));
+            let busy = async || {
+                while !is_served.get() {
+                    one.ends(&format!("run --wait forever {kind} -- sleep 0.2"), 0)
+                        .await;
+                    grants.set(grants.get() + 1);
+                    assert!(grants.get() < 40, "{} starves for {kind}", other.path);
+                }
+            };
+            let visitor = async {
+                eventually("the lock is busy", async || grants.get() > 1).await;
+                other.ends(&format!("run --wait forever {kind} -- true"), 0).await;
+                is_served.set(true);
+            };
+            tokio::join!(busy(), busy(), busy(), visitor);
+        }
     })
     .await;
 }
