@@ -53,7 +53,8 @@ struct DriverPlan {
 /// What an event requires once the mutex is unlocked.
 struct Effects {
     wakers: Vec<Waker>,
-    announcements: Vec<Announcement>,
+    /// Each with the numbers of the nodes that publish it, or `None` for all.
+    announcements: Vec<(Announcement, Option<Vec<usize>>)>,
     starts_driver: bool,
     wakes_driver: bool,
 }
@@ -95,8 +96,8 @@ impl SharedQueue {
     }
 
     fn carry_out(self: &Arc<Self>, effects: Effects) {
-        for announcement in effects.announcements {
-            self.publish(announcement);
+        for (announcement, chosen) in effects.announcements {
+            self.publish(announcement, chosen);
         }
         for waker in effects.wakers {
             waker.wake();
@@ -113,7 +114,7 @@ impl SharedQueue {
         }
     }
 
-    fn publish(&self, announcement: Announcement) {
+    fn publish(&self, announcement: Announcement, chosen: Option<Vec<usize>>) {
         let (context, nodes) = (&self.context, self.context.nodes());
         // An announcement concerns no lease.
         let request = Request::new(
@@ -121,7 +122,10 @@ impl SharedQueue {
             OwnerToken::from(0),
             Action::Announce(announcement),
         );
-        let members = nodes.lists().members();
+        let members = nodes
+            .lists()
+            .members()
+            .filter(|node| chosen.as_ref().is_none_or(|chosen| chosen.contains(node)));
         let calls = members.map(|node| ask(&nodes, node, request.clone(), REQUEST_TIMEOUT, context));
         context.in_background(REQUEST_TIMEOUT, join_all(calls));
     }
@@ -169,7 +173,7 @@ impl SharedQueue {
         state.driver = plan;
         let effects = Effects {
             wakers,
-            announcements: state.queue.take_announcements(),
+            announcements: state.take_announcements(),
             starts_driver: false,
             wakes_driver: false,
         };
@@ -195,6 +199,16 @@ impl SharedQueue {
 }
 
 impl State {
+    fn take_announcements(&mut self) -> Vec<(Announcement, Option<Vec<usize>>)> {
+        let announcements = self.queue.take_announcements().into_iter();
+        announcements
+            .map(|announcement| match announcement {
+                Announcement::Status(_) => (announcement, self.queue.nodes_for_status()),
+                _ => (announcement, None),
+            })
+            .collect()
+    }
+
     fn effects(&mut self, now: Instant) -> Effects {
         let (wakers, timer) = self.queue.take_wake_ups(now);
         let is_subscribed = self.queue.wants_subscriptions();
@@ -209,7 +223,7 @@ impl State {
         }
         Effects {
             wakers,
-            announcements: self.queue.take_announcements(),
+            announcements: self.take_announcements(),
             starts_driver,
             wakes_driver,
         }

@@ -20,7 +20,7 @@
 --                                                                                              the node may evict (L7)
 --   t  term      if the owner has the key, store the owner token and the term;  TTL            the term
 --                announce that if it is new
---   w  wait      announce that a process waits                                  announcement
+--   w  wait      publish a waiter's announcement                                announcement
 --
 -- "window" is two times, in microseconds of the node's clock: latest, earliest. After "latest", the request has timed out. Before
 -- "earliest" (the restart guard), no key is set, and an extension is not confirmed. "counting" is the proposed time, the end of the
@@ -59,7 +59,7 @@
 local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_INCARNATION, TOO_EARLY = 1, 0, -1, -2, -3, -4, -5
 local DONE_MARK, TERM = '#done', '#term'
 
--- Returns the error for all requests but releases if the client expects another incarnation or an outdated node set, else false (M1, N2).
+-- Returns the error for all requests but releases and announcements if the client expects another incarnation or an outdated node set, else false (M1, N2).
 local function refusal_of_call()
   local record = try('GET', KEYS[last])
   if type(record) ~= 'string' or record:sub(1, 34) ~= ARGV[last]:sub(1, 34) then return OTHER_INCARNATION end
@@ -243,7 +243,7 @@ local refusal
 local function execute(key, operation, token, text, first, latest, ...)
   local has_window = OPERATIONS[operation:lower()] == acquire or operation == 'e'
   if has_window then now = now or read_time() end
-  if operation ~= 'r' and operation ~= 'k' then
+  if operation ~= 'r' and operation ~= 'k' and operation ~= 'w' then
     if refusal == nil then refusal = refusal_of_call() end
     if refusal then return refusal end
   end

@@ -12,6 +12,12 @@ impl Queue {
         std::mem::take(&mut self.outbox.ready)
     }
 
+    /// Returns the nodes that suffice for a status: every subscriber hears a quorum, and each further copy costs all of them time.
+    /// `None` if all nodes are needed.
+    pub(crate) fn nodes_for_status(&self) -> Option<Vec<usize>> {
+        self.subscriptions.active_quorum()
+    }
+
     /// Announces `event`, the place of this process's head, and the oldest peer. So every waiter learns who is next.
     pub(super) fn announce(&mut self, event: StatusEvent, now: Instant) {
         if event == StatusEvent::RollCall {

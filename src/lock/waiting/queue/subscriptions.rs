@@ -45,6 +45,13 @@ impl Subscriptions {
         self.nodes.iter().filter(|state| **state == State::Active).count() >= self.quorum()
     }
 
+    /// Returns a quorum of the nodes that this queue hears, or `None` if it hears fewer.
+    pub(super) fn active_quorum(&self) -> Option<Vec<usize>> {
+        let active = (0..self.nodes.len()).filter(|node| self.nodes[*node] == State::Active);
+        let chosen: Vec<usize> = active.take(self.quorum()).collect();
+        (chosen.len() == self.quorum()).then_some(chosen)
+    }
+
     /// Records a change on one node. Returns whether that node's subscription has been restored after an interruption.
     pub(super) fn set(&mut self, node: usize, is_subscribed: bool) -> bool {
         let Some(state) = self.nodes.get_mut(node) else {

@@ -73,6 +73,11 @@ impl PendingRequest {
         self.responder.answer(answer);
     }
 
+    /// Returns whether this is the release of a lease, and not the clean-up of an attempt.
+    pub(super) fn ends_hold(&self) -> bool {
+        matches!(self.request().action, Action::Release { notice: Some(notice), .. } if notice.kind != ReleaseKind::Abandoned)
+    }
+
     /// Returns whether this is a release that passes the lock to a task of this process, whose acquire follows at once (W1).
     pub(super) fn hands_lock_over(&self) -> bool {
         let Action::Release {

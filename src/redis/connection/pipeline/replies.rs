@@ -105,9 +105,12 @@ impl Pipeline {
         // A caller gives up its acquire before it sends the deletion. So under this mutex, no acquire is repeated behind its deletion (A6).
         let mut state = self.state();
         for (mut pending, outcome) in undecided {
-            state
-                .scripted_cells
-                .insert(link.target(), &pending.request().key, now);
+            state.scripted_cells.insert(
+                link.target(),
+                &pending.request().key,
+                outcome == Outcome::NotSet,
+                now,
+            );
             if outcome == Outcome::Void {
                 state.unchecked.insert_void(pending.request());
                 requests.push(undo(&pending, now));

@@ -1,6 +1,6 @@
 //! Remembers which locks have recently needed the script, so that a busy lock does not try plain commands each time (A10).
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 
 use tokio::time::Instant;
 
@@ -8,15 +8,33 @@ use crate::protocol::timeouts::SCRIPT_PREFERENCE;
 use crate::redis::scripts::lock::Target;
 use crate::redis::scripts::table::Cell;
 
-/// The cells whose locks have recently needed the script, each with the time until which its acquires go there directly. Cells stand in
-/// for the locks' names, so that the size is bounded.
+/// The cells whose locks have recently needed the script, so that their acquires go there directly. Cells stand in for the
+/// locks' names, so that the size is bounded.
 #[derive(Default)]
-pub(super) struct ScriptedCells(BTreeMap<Cell, Instant>);
+pub(super) struct ScriptedCells(BTreeMap<Cell, Preference>);
+
+struct Preference {
+    until: Instant,
+    /// Whether the lock was merely held. Otherwise a check has failed, and would probably fail again.
+    was_held: bool,
+}
 
 impl ScriptedCells {
-    pub(super) fn insert(&mut self, target: &Target, key: &str, now: Instant) {
+    pub(super) fn insert(&mut self, target: &Target, key: &str, was_held: bool, now: Instant) {
+        let until = now + SCRIPT_PREFERENCE;
         self.0
-            .insert(Cell::of(&target.prefix, key), now + SCRIPT_PREFERENCE);
+            .insert(Cell::of(&target.prefix, key), Preference { until, was_held });
+    }
+
+    /// Records that this client has released the lock. Its next attempt probably finds the lock free, because a waiter asks only in
+    /// its turn.
+    pub(super) fn released(&mut self, target: &Target, key: &str) {
+        if !self.0.is_empty()
+            && let Entry::Occupied(entry) = self.0.entry(Cell::of(&target.prefix, key))
+            && entry.get().was_held
+        {
+            entry.remove();
+        }
     }
 
     pub(super) fn contains(&self, target: &Target, key: &str) -> bool {
@@ -24,6 +42,6 @@ impl ScriptedCells {
     }
 
     pub(super) fn forget_expired(&mut self, now: Instant) {
-        self.0.retain(|_, until| now < *until);
+        self.0.retain(|_, preference| now < preference.until);
     }
 }

@@ -40,6 +40,13 @@ impl Pipeline {
         debug_assert!(state.socket.is_some());
         let now = Instant::now();
         state.is_batching = requests.len() > 1;
+        if let Some((link, _)) = &state.socket {
+            for release in requests.iter().filter(|pending| pending.ends_hold()) {
+                state
+                    .scripted_cells
+                    .released(link.target(), &release.request().key);
+            }
+        }
         let (scripted, plain) = self.split(state, requests, now);
         let Some((link, writer)) = &mut state.socket else {
             // Answering here could deadlock, so the requests wait for the next change of connection.
