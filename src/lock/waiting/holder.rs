@@ -56,7 +56,7 @@ impl ReleaseObserver for Holder {
         self.shared.update(|state, now| {
             state.queue.released(self.number, now);
             // A short-lived process may exit before its driver runs again.
-            state.queue.handle_timeout(now);
+            state.queue.announce_delayed(now);
         });
     }
 

@@ -29,14 +29,25 @@ end
 
 local function millis() return math.floor(micros() / 1000) end
 
+-- The value that this call has stored last, and its group. A call often has several requests for one semaphore, and parsing is most of
+-- their cost.
+local written_value, written_group
+
 -- Parses a group, without its expired entries. Returns nothing if the value has any other format, such as a later version's.
 local function read_group(value)
   if type(value) ~= 'string' or sub(value, 1, #GROUP) ~= GROUP then return end
+  if value == written_value and #value > #GROUP then
+    -- The caller may change the group, and fail to store it.
+    written_value = nil
+    return written_group
+  end
   local group, length, time = {}, #GROUP, millis()
-  for owner, share, expires in value:gmatch(' ([%x-]+):([%drw/]+):(%d+)') do
+  for text, owner, share, expires in value:gmatch(' (([%x-]+):([%drw/]+):(%d+))') do
     length = length + 39 + #share + #expires
-    if expires + 0 >= time then
-      group[#group + 1] = { owner = owner, share = share, expires = expires + 0 }
+    expires = expires + 0
+    if expires >= time then
+      -- `text` is the stored entry, and stays valid while `expires` equals `stored`.
+      group[#group + 1] = { owner = owner, share = share, expires = expires, stored = expires, text = text }
       group[owner] = group[#group]
     end
   end
@@ -45,14 +56,23 @@ end
 
 -- Stores the group. Returns an error's text, or false. Writes even if nothing changes, so that a read-only replica returns an error.
 local function write_group(key, group)
-  local parts, latest = { GROUP }, 0
-  for _, entry in ipairs(group) do
+  local parts, kept, latest = { GROUP }, 0, 0
+  for place = 1, #group do
+    local entry = group[place]
+    group[place] = nil
     if entry.expires > 0 then
-      parts[#parts + 1] = ('%s:%s:%.0f'):format(entry.owner, entry.share, entry.expires)
+      if entry.expires ~= entry.stored then
+        entry.stored, entry.text = entry.expires, ('%s:%s:%.0f'):format(entry.owner, entry.share, entry.expires)
+      end
+      kept = kept + 1
+      group[kept], parts[kept + 1] = entry, entry.text
       latest = math.max(latest, entry.expires)
+    else
+      group[entry.owner] = nil
     end
   end
-  return failed(latest == 0 and try('DEL', key) or try('SET', key, table.concat(parts, ' '), 'PXAT', digits(latest)))
+  written_value, written_group = table.concat(parts, ' '), group
+  return failed(latest == 0 and try('DEL', key) or try('SET', key, written_value, 'PXAT', digits(latest)))
 end
 
 -- Finds the entries whose share matches `pattern`. Returns the refusal {ms until the last one expires, the first owner, why}, or nil if

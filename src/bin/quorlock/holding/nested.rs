@@ -105,7 +105,7 @@ async fn detect_permit_deadlock(
     let advice =
         "leave out the inner quorlock, give it a semaphore of its own, or take a lock around the outer one";
     if wait == Wait::Forever {
-        *markers = mark_waiting(redlock, resource, &enclosing).await;
+        *markers = mark_waiting(redlock, resource, limit, &enclosing).await;
         if all_holders_wait(redlock, resource, limit).await {
             let message = format!(
                 "deadlock: each permit of {resource} is held by a quorlock whose command waits for a further one: {advice}"

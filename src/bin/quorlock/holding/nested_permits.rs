@@ -13,9 +13,14 @@ use quorlock::{Inspection, Lease, Redlock, Share};
 const MARKER_TTL: Duration = Duration::from_secs(5);
 
 /// Takes the marker locks of the `enclosing` holders. A marker that fails is left out, so a deadlock may go unnoticed.
-pub(super) async fn mark_waiting(redlock: &Redlock, resource: &str, enclosing: &[ClientId]) -> Vec<Lease> {
+pub(super) async fn mark_waiting(
+    redlock: &Redlock,
+    resource: &str,
+    limit: usize,
+    enclosing: &[ClientId],
+) -> Vec<Lease> {
     let markers = enclosing.iter().map(|holder| {
-        let marker = redlock.lock(marker_name(resource, *holder));
+        let marker = redlock.lock(marker_name(resource, limit, *holder));
         marker.shared().ttl(MARKER_TTL).fencing(false).try_acquire()
     });
     join_all(markers).await.into_iter().flatten().collect()
@@ -30,7 +35,7 @@ pub(super) async fn all_holders_wait(redlock: &Redlock, resource: &str, limit: u
     if holders.len() < limit {
         return false;
     }
-    let names = holders.iter().map(|holder| marker_name(resource, *holder));
+    let names = holders.iter().map(|holder| marker_name(resource, limit, *holder));
     let markers = join_all(names.map(|name| async move { redlock.inspect(&name).await })).await;
     markers.iter().all(|marker| {
         marker
@@ -48,11 +53,12 @@ pub(super) fn holders_of_permits(semaphore: &Inspection, limit: usize) -> Vec<Cl
         .collect()
 }
 
-fn marker_name(resource: &str, holder: ClientId) -> String {
+/// The name includes the limit, because a waiter with a larger one has further permits to hope for.
+fn marker_name(resource: &str, limit: usize, holder: ClientId) -> String {
     // A hash tag keeps the marker in the semaphore's partition of a cluster.
     if resource.contains('{') {
-        format!("{resource}:wanted-inside:{holder}")
+        format!("{resource}:{limit}:wanted-inside:{holder}")
     } else {
-        format!("{{{resource}}}:wanted-inside:{holder}")
+        format!("{{{resource}}}:{limit}:wanted-inside:{holder}")
     }
 }

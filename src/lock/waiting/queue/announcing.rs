@@ -74,7 +74,7 @@ impl Queue {
         Some(if is_urgent { now } else { due })
     }
 
-    pub(super) fn announce_delayed(&mut self, now: Instant) {
+    pub(crate) fn announce_delayed(&mut self, now: Instant) {
         if self.next_delayed_announcement(now).is_some_and(|at| at <= now) {
             for (_, event) in std::mem::take(&mut self.outbox.delayed) {
                 self.announce(event, now);

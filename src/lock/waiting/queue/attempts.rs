@@ -8,9 +8,9 @@ use super::polls::{self, Delays};
 use super::state::Queue;
 use super::timing::{LINGER, REPEAT_AFTER};
 use super::vacancies::Vacancy;
-use super::waiters::{Attempt, Position, Role};
+use super::waiters::{Attempt, InFlight, Position, Role};
 use crate::lock::failure::AttemptFailure;
-use crate::node::{Announcement, OwnerToken, ReleaseKind, ReleaseNotice, StatusEvent, Turn};
+use crate::node::{Announcement, ReleaseKind, ReleaseNotice, StatusEvent};
 use crate::protocol::group::{Barrier, Kind};
 
 impl Queue {
@@ -33,7 +33,7 @@ impl Queue {
         delays: Delays,
         now: Instant,
     ) {
-        let Some(attempt) = self.waiters.end_attempt(position) else {
+        let Some(InFlight { attempt, .. }) = self.waiters.end_attempt(position) else {
             // A reader that has followed keeps its place.
             return self.waiters.set_role(position, Role::InLine);
         };
@@ -75,16 +75,28 @@ impl Queue {
 
     /// Removes a waiter that was served, has given up, or was cancelled.
     pub(crate) fn leave(&mut self, position: Position, is_served: bool, now: Instant) {
-        let attempt = self.waiters.end_attempt(position);
+        let in_flight = self.waiters.end_attempt(position);
         self.waiters.leave(position);
-        match attempt {
-            Some(_) if !is_served => self.polls.request(now),
+        match in_flight {
+            Some(cancelled) if !is_served => self.cancelled(cancelled, now),
             Some(_) if self.kind == Kind::Reader => self.admit_readers(now),
             // The search has stopped at the first free permit, and there may be more.
-            Some(Attempt::Poll) if self.is_semaphore() => self.polls.answered(false, Some(now), now),
+            Some(served) if served.attempt == Attempt::Poll && self.is_semaphore() => {
+                self.polls.answered(false, Some(now), now);
+            }
             _ => {}
         }
         self.withdraw_if_empty(now);
+    }
+
+    /// Leaves the reason for a cancelled attempt to the next waiter. The attempt may never have been sent.
+    fn cancelled(&mut self, in_flight: InFlight, now: Instant) {
+        match (in_flight.attempt, in_flight.vacancy) {
+            (Attempt::Claim(permit), Some(vacancy)) if self.vacancies.get(permit).is_none() => {
+                self.vacancies.replace(permit, vacancy);
+            }
+            _ => self.polls.request(now),
+        }
     }
 
     /// Lets the other readers of this queue follow the head. The lock stays open to readers, so it is the next process's turn (B8).
@@ -112,6 +124,14 @@ impl Queue {
         }
         self.roll_call_due = None;
         self.outbox.owes_answer = false;
+        self.give_up_hand_overs(now);
+        if self.outbox.announced.is_some() && self.outbox.delayed.is_empty() {
+            self.announce(StatusEvent::Update, now);
+        }
+    }
+
+    /// Announces the permits as free that were kept for tasks of this process.
+    pub(super) fn give_up_hand_overs(&mut self, now: Instant) {
         let kept: Vec<_> = self
             .vacancies
             .open()
@@ -119,33 +139,21 @@ impl Queue {
             .filter_map(|(permit, _, vacancy)| Some((permit, vacancy.released?)))
             .collect();
         for (permit, owner) in kept {
-            let (turn, vacancy) = self.pass_on(owner, now);
-            self.vacancies.replace(
-                permit,
-                Vacancy {
-                    opens: Some(now),
-                    ..vacancy
-                },
-            );
-            self.announce_release(owner, turn);
+            let (turn, mut vacancy) = self.pass_on(owner, now);
+            vacancy.opens = Some(now);
+            self.vacancies.replace(permit, vacancy);
+            let notice = ReleaseNotice {
+                kind: ReleaseKind::Free,
+                turn: Some(turn),
+            };
+            self.outbox.ready.push(Announcement::Release(owner, notice));
         }
-        if self.outbox.announced.is_some() && self.outbox.delayed.is_empty() {
-            self.announce(StatusEvent::Update, now);
-        }
-    }
-
-    fn announce_release(&mut self, owner: OwnerToken, turn: Turn) {
-        let notice = ReleaseNotice {
-            kind: ReleaseKind::Free,
-            turn: Some(turn),
-        };
-        self.outbox.ready.push(Announcement::Release(owner, notice));
     }
 
     /// Takes a waiter out of the line because its time is up. Returns whether it was the head, and may find the lock free
     /// without passing an older waiter.
     pub(crate) fn time_out(&mut self, position: Position) -> bool {
-        let is_head = self.waiters.head() == Some(position) && !self.awaits_answer();
+        let is_head = self.waiters.head() == Some(position) && self.waiters.in_flight().is_none();
         self.waiters.set_role(position, Role::Late);
         is_head && self.peer_before(position).is_none()
     }

@@ -39,25 +39,26 @@ impl Queue {
         if !self.wants_subscriptions() {
             return;
         }
+        let knew_earlier_version = self.peers.has_earlier_version();
         match announcement {
             Announcement::Release(owner, notice) => self.heard_release(node, owner, notice, now),
             Announcement::Status(status) => self.heard_status(status, now),
             Announcement::Wait(notice) => self.heard_earlier_version(notice, now),
             Announcement::Term => {}
         }
+        // That process could not read this one's announcements so far.
+        self.outbox.owes_answer |= self.peers.has_earlier_version() && !knew_earlier_version;
     }
 
     fn heard_status(&mut self, status: StatusNotice, now: Instant) {
         let from = status.from;
-        if self.is_own(from) {
-            return;
+        if from.id == self.own_id() {
+            return self.change_id_if_forged(from);
         }
         let was_ahead = self.is_ahead(from.id);
-        let knew_earlier_version = self.peers.has_earlier_version();
         if !self.peers.heard_status(from, status.own, now) {
             return;
         }
-        self.outbox.owes_answer |= self.peers.has_earlier_version() && !knew_earlier_version;
         if let Some((id, place)) = status.oldest_peer
             && id != self.own_id()
         {
@@ -74,7 +75,10 @@ impl Queue {
                 self.begin_roll_call(now);
                 self.outbox.owes_answer = true;
             }
-            StatusEvent::Held { owner, remaining } => self.heard_held(owner, remaining, now),
+            StatusEvent::Held { owner, remaining } => {
+                self.vacancies.served(from.id);
+                self.heard_held(owner, remaining, now);
+            }
             StatusEvent::ReaderAdmitted if self.is_semaphore() => {}
             StatusEvent::ReaderAdmitted => self.open_to_readers(now),
         }
@@ -83,7 +87,6 @@ impl Queue {
     /// Lists a waiter of an earlier version. Later versions send the same notice beside their status, for such processes only.
     fn heard_earlier_version(&mut self, WaitNotice { from, slot }: WaitNotice, now: Instant) {
         if from.id.announces_age() {
-            self.is_own(from);
             return;
         }
         let status = StatusNotice {
@@ -104,7 +107,7 @@ impl Queue {
         let Some(head) = self.waiters.head() else {
             return;
         };
-        let oldest = self.peers.oldest_except(Some(newcomer));
+        let oldest = self.peers.oldest_to_answer(newcomer);
         match oldest.filter(|peer| self.peers.is_older(peer, head.since)) {
             // A newcomer that is older than this process must know of it, to name it later.
             Some(peer) if !self.is_ahead(newcomer) => {
@@ -145,8 +148,8 @@ impl Queue {
         }
         let mut new_turn = None;
         if let Some(turn) = notice.turn {
-            if self.is_own(turn.from) {
-                return;
+            if turn.from.id == self.own_id() {
+                return self.change_id_if_forged(turn.from);
             }
             new_turn = self.peers.heard_release(turn.from, now).then_some(turn);
         }
@@ -247,13 +250,11 @@ impl Queue {
         pair.is_some_and(|(peer, head)| self.peers.is_older(peer, head.since))
     }
 
-    /// Returns whether an announcement has this process's ID. If another sender uses that ID with larger counts, the peers would
-    /// ignore this process's announcements as outdated, so it takes a new ID.
-    fn is_own(&mut self, from: Sender) -> bool {
-        let is_own = from.id == self.own_id();
-        if is_own && from.count > self.outbox.sender.count {
+    /// Takes a new ID if another sender uses this one with larger counts. The peers would ignore this process's announcements as
+    /// outdated.
+    fn change_id_if_forged(&mut self, from: Sender) {
+        if from.count > self.outbox.sender.count {
             self.outbox.change_id();
         }
-        is_own
     }
 }

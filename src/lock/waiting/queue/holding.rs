@@ -21,9 +21,14 @@ impl Queue {
         now: Instant,
     ) -> u64 {
         let (permit, until) = (self.permit_of(owner), now + self.ttl);
-        let mut in_flight = self.waiters.in_flight().iter();
-        let claim = in_flight.find(|asked| asked.attempt == Attempt::Claim(permit));
-        let run_began = claim.and_then(|claim| claim.run_began);
+        let claim = self
+            .waiters
+            .in_flight()
+            .filter(|asked| asked.attempt == Attempt::Claim(permit));
+        let run_began = claim.and_then(|claim| claim.vacancy.as_ref()?.run_began);
+        if run_began.is_none() {
+            self.vacancies.served(self.own_id());
+        }
         self.set_round_trip(round_trip);
         self.vacancies.remove(permit);
         if self.is_semaphore() {
@@ -152,7 +157,15 @@ impl Queue {
             return;
         };
         let holder = self.holders.swap_remove(index);
-        // A lease that is detached, or kept for its minimum hold, names no successor. The next attempt finds out what is left.
+        // A lease that is detached, or kept for its minimum hold, names no successor. The next attempt finds out what is left, so the
+        // peers must not be told of a whole TTL.
+        if holder.vacancy.is_none() {
+            for (_, event) in &mut self.outbox.delayed {
+                if matches!(event, StatusEvent::Held { owner, .. } if *owner == holder.owner) {
+                    *event = StatusEvent::Update;
+                }
+            }
+        }
         let mut vacancy = holder.vacancy.unwrap_or_default();
         if self.is_idle() && !vacancy.is_handed_over() {
             return;

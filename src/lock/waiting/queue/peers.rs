@@ -63,14 +63,18 @@ impl Peers {
     }
 
     pub(super) fn oldest(&self) -> Option<&Peer> {
-        self.oldest_except(None)
+        self.all_waiting().min_by_key(|peer| peer.arrival)
     }
 
-    pub(super) fn oldest_except(&self, id: Option<WaiterId>) -> Option<&Peer> {
-        self.known
-            .iter()
-            .filter(|peer| peer.is_waiting() && Some(peer.id) != id)
+    /// Returns the peer that should answer this newcomer. Earlier versions do not answer.
+    pub(super) fn oldest_to_answer(&self, newcomer: WaiterId) -> Option<&Peer> {
+        self.all_waiting()
+            .filter(|peer| peer.id != newcomer && peer.id.announces_age())
             .min_by_key(|peer| peer.arrival)
+    }
+
+    fn all_waiting(&self) -> impl Iterator<Item = &Peer> {
+        self.known.iter().filter(|peer| peer.is_waiting())
     }
 
     /// Returns whether `peer` began to wait before `since`.

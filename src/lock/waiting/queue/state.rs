@@ -137,14 +137,10 @@ impl Queue {
     pub(super) fn permits_in_use(&self, now: Instant) -> impl Iterator<Item = u16> {
         let holders = self.holders.iter().filter(move |holder| holder.until > now);
         let held = holders.map(|holder| self.permit_of(holder.owner));
-        let claimed = self
-            .waiters
-            .in_flight()
-            .iter()
-            .filter_map(|asked| match asked.attempt {
-                Attempt::Claim(permit) => Some(permit),
-                Attempt::Poll | Attempt::Follow => None,
-            });
+        let claimed = self.waiters.in_flight().and_then(|asked| match asked.attempt {
+            Attempt::Claim(permit) => Some(permit),
+            Attempt::Poll | Attempt::Follow => None,
+        });
         held.chain(claimed).chain(self.searched.iter().copied())
     }
 

@@ -5,7 +5,7 @@ use std::task::Waker;
 use tokio::time::Instant;
 
 use super::state::Queue;
-use super::timing::{ANNOUNCEMENT_DELAY, LINGER, SUBSCRIBE_AFTER};
+use super::timing::{self, ANNOUNCEMENT_DELAY, LINGER, SUBSCRIBE_AFTER};
 use super::vacancies::Vacancy;
 use super::waiters::{Attempt, InFlight, Position, Role};
 use crate::node::StatusEvent;
@@ -58,6 +58,7 @@ impl Queue {
         }
         let timeouts = [
             next_step,
+            self.hand_over_ends(),
             self.next_delayed_announcement(now),
             self.unsubscribes_at(),
         ];
@@ -66,6 +67,9 @@ impl Queue {
 
     /// Does the work that needs no waiter. An early call has no effect.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        if self.hand_over_ends().is_some_and(|at| at <= now) {
+            self.give_up_hand_overs(now);
+        }
         self.announce_delayed(now);
         if self.unsubscribes_at().is_some_and(|at| at <= now) {
             self.subscriptions = Default::default();
@@ -82,6 +86,17 @@ impl Queue {
         self.waiters.is_empty() && self.outbox.delayed.is_empty() && !self.wants_subscriptions()
     }
 
+    /// Returns when a task of this process has missed its slot, for example because it is not polled any more. The peers cannot notice
+    /// that, because they have not heard of the vacancy.
+    fn hand_over_ends(&self) -> Option<Instant> {
+        let handed_over = self
+            .vacancies
+            .open()
+            .filter(|(.., vacancy)| vacancy.is_handed_over());
+        let opens = handed_over.map(|(_, opens, _)| opens).min()?;
+        Some(opens + timing::slot(self.round_trip))
+    }
+
     fn unsubscribes_at(&self) -> Option<Instant> {
         let until = self.subscriptions.wanted_until()?;
         let will_name_successor = !self.holders.is_empty() && self.peers.oldest().is_some();
@@ -90,7 +105,8 @@ impl Queue {
 
     /// Returns the head's next step, and its time. Among steps that are due, the first in this list goes first.
     fn next_step(&self, head: Position, now: Instant) -> Option<(Instant, Step)> {
-        if self.awaits_answer() {
+        // An attempt in flight answers for the head, too.
+        if self.waiters.in_flight().is_some() {
             return None;
         }
         let is_full = self.is_full(now);
@@ -108,12 +124,6 @@ impl Queue {
             (is_full && !self.wants_subscriptions()).then(|| (head.since + SUBSCRIBE_AFTER, Step::Subscribe)),
         ];
         steps.into_iter().flatten().min_by_key(|(at, _)| now.max(*at))
-    }
-
-    /// Returns whether an attempt in flight answers for the head, too. Only claims of different permits go side by side.
-    pub(super) fn awaits_answer(&self) -> bool {
-        let mut in_flight = self.waiters.in_flight().iter();
-        in_flight.any(|asked| asked.attempt == Attempt::Poll || !self.is_semaphore())
     }
 
     fn next_for_vacancies(&self, head: Position, now: Instant) -> Option<(Instant, Step)> {
@@ -188,7 +198,7 @@ impl Queue {
     }
 
     fn begin_attempt(&mut self, position: Position, attempt: Attempt) {
-        let covered = match attempt {
+        let vacancy = match attempt {
             Attempt::Claim(permit) => self.vacancies.remove(permit),
             _ if self.is_semaphore() => None,
             _ => self.vacancies.remove(0),
@@ -199,7 +209,7 @@ impl Queue {
         self.waiters.begin_attempt(InFlight {
             position,
             attempt,
-            run_began: covered.and_then(|vacancy| vacancy.run_began),
+            vacancy,
         });
     }
 }

@@ -142,6 +142,35 @@ fn earlier_version_is_told_of_this_process_and_named_in_its_turn() {
     assert_eq!(named.map(|next| next.id), Some(from.id));
 }
 
+/// A roll call would take that process out of the line, because it answers neither.
+#[test]
+fn earlier_version_is_not_expected_to_answer_a_newcomer() {
+    let mut waiting = Waiting::new();
+    waiting.hear(status(WaiterId(7), 1, StatusEvent::Update, 1_000 * MS));
+    waiting.after(BASE_SLOT);
+    waiting.hear(status(WaiterId::random(), 1, StatusEvent::Joined, Duration::ZERO));
+    assert_eq!(waiting.after(10 * BASE_SLOT), (None, vec![StatusEvent::Update]));
+}
+
+#[test]
+fn hand_over_is_announced_as_free_if_its_claim_is_cancelled() {
+    let Waiting {
+        mut queue,
+        position,
+        now,
+    } = Waiting::new();
+    let holder = queue.granted(OwnerToken::random(), None, MS, now);
+    assert_eq!(queue.release_notice(holder, now).kind, ReleaseKind::Unannounced);
+    queue.released(holder, now);
+    assert_eq!(queue.poll(position, Waker::noop(), now), Some(Attempt::Claim(0)));
+    queue.leave(position, false, now);
+    let sent = queue.take_announcements();
+    assert!(
+        matches!(sent[0], Announcement::Release(_, notice) if notice.kind == ReleaseKind::Free),
+        "{sent:?}"
+    );
+}
+
 #[test]
 fn forged_use_of_the_own_id_silences_no_process() {
     let mut waiting = Waiting::new();

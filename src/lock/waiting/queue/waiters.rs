@@ -1,9 +1,11 @@
-//! The tasks of this process that wait in one queue, oldest first, and their attempts in flight.
+//! The tasks of this process that wait in one queue, oldest first, and their attempt in flight.
 
 use std::collections::VecDeque;
 use std::task::Waker;
 
 use tokio::time::Instant;
+
+use super::vacancies::Vacancy;
 
 /// Identifies a waiter, and orders waiters by their arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,19 +42,20 @@ struct Waiter {
 }
 
 /// A poll or a claim that the nodes have not answered yet.
-#[derive(Clone, Copy)]
 pub(super) struct InFlight {
     pub(super) position: Position,
     pub(super) attempt: Attempt,
-    /// For a claim after a hand-over within this process: when the process got the permit from another one.
-    pub(super) run_began: Option<Instant>,
+    /// The vacancy that the attempt asks for.
+    pub(super) vacancy: Option<Vacancy>,
 }
 
 #[derive(Default)]
 pub(super) struct Waiters {
     line: VecDeque<Waiter>,
     joined: u64,
-    in_flight: Vec<InFlight>,
+    /// One at a time, also for permits. Claims in parallel would be granted together, and so be released together again, which makes
+    /// every hand-over wait for all others.
+    in_flight: Option<InFlight>,
     /// The late waiter that asks the nodes for all late waiters.
     final_attempt: Option<Position>,
     /// The tasks to wake once the queue's mutex is unlocked.
@@ -81,7 +84,6 @@ impl Waiters {
     }
 
     pub(super) fn leave(&mut self, position: Position) {
-        self.end_attempt(position);
         if let Some(index) = self.index(position) {
             self.line.remove(index);
         }
@@ -99,26 +101,22 @@ impl Waiters {
     }
 
     fn is_claiming(&self, position: Position) -> bool {
-        self.in_flight
-            .iter()
-            .any(|asked| asked.position == position && asked.attempt != Attempt::Poll)
+        self.in_flight()
+            .is_some_and(|asked| asked.position == position && asked.attempt != Attempt::Poll)
     }
 
-    pub(super) fn in_flight(&self) -> &[InFlight] {
-        &self.in_flight
+    pub(super) fn in_flight(&self) -> Option<&InFlight> {
+        self.in_flight.as_ref()
     }
 
     pub(super) fn begin_attempt(&mut self, attempt: InFlight) {
-        self.in_flight.push(attempt);
+        debug_assert!(self.in_flight.is_none());
+        self.in_flight = Some(attempt);
     }
 
     /// Returns the poll or the claim that this waiter has made, if any.
-    pub(super) fn end_attempt(&mut self, position: Position) -> Option<Attempt> {
-        let index = self
-            .in_flight
-            .iter()
-            .position(|asked| asked.position == position)?;
-        Some(self.in_flight.swap_remove(index).attempt)
+    pub(super) fn end_attempt(&mut self, position: Position) -> Option<InFlight> {
+        self.in_flight.take_if(|asked| asked.position == position)
     }
 
     /// Returns whether this waiter may make the final attempt. If not, the waiter is woken when the one in flight has ended.

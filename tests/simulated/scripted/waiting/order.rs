@@ -4,6 +4,7 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use quorlock::simulation::Node;
 use quorlock::{LockRequest, Redlock};
 use tokio::task::JoinSet;
@@ -121,7 +122,6 @@ impl Scene {
         }
         sleep(ms(200)).await;
         let began = Instant::now();
-        // Permits that are released together are granted side by side, so their grants have no order.
         let apart = ms(self.hold) / held.len() as u32;
         for lease in held {
             drop(tokio::spawn(lease.release()));
@@ -257,17 +257,54 @@ async fn hand_over_costs_one_attempt_however_many_wait() {
     assert!((WAITERS..WAITERS + 4).contains(&asked), "{asked}");
 }
 
-/// The hand-over was not announced, so the other process depends on the holder's process to say that it has failed.
+/// The other process is not told of a vacancy, so it depends on the holder's process to say that the hand-over has failed.
 #[tokio::test(start_paused = true)]
-async fn lock_passes_on_if_the_task_it_was_kept_for_is_cancelled() {
+async fn lock_passes_on_if_the_task_it_was_kept_for_is_cancelled_or_not_polled() {
+    for (is_cancelled, most) in [(true, 20), (false, 150)] {
+        let servers = servers();
+        let (holder, other) = (PLAIN.process(&servers), PLAIN.process(&servers));
+        let lease = holder.lock("job").acquire().await.unwrap();
+        let mut local = Box::pin(holder.lock("job").acquire());
+        timeout(ms(10), &mut local).await.unwrap_err();
+        let remote = tokio::spawn(other.lock("job").acquire());
+        sleep(ms(500)).await;
+        let _ = lease.release().await;
+        let _kept = (!is_cancelled).then_some(local);
+        drop(timeout(ms(most), remote).await.unwrap().unwrap().unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_follow_a_minimum_hold_that_was_released_at_once() {
     let servers = servers();
-    let (holder, other) = (PLAIN.process(&servers), PLAIN.process(&servers));
-    let lease = holder.lock("job").acquire().await.unwrap();
-    let mut local = Box::pin(holder.lock("job").acquire());
-    timeout(ms(10), &mut local).await.unwrap_err();
-    let remote = tokio::spawn(other.lock("job").acquire());
-    sleep(ms(500)).await;
-    let _ = lease.release().await;
-    drop(local);
-    drop(timeout(ms(20), remote).await.unwrap().unwrap().unwrap());
+    let processes = [(); 4].map(|()| PLAIN.process(&servers));
+    let held = processes[0].lock("job").acquire().await.unwrap();
+    let mut waiters = JoinSet::new();
+    for process in &processes[1..] {
+        let request = process.lock("job").min_hold(ms(1_000)).forever();
+        waiters.spawn(async move { drop(request.acquire().await.unwrap().release().await) });
+        sleep(ms(50)).await;
+    }
+    let _ = held.release().await;
+    timeout(ms(2_200), waiters.join_all()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn permits_that_are_released_together_go_to_the_oldest_waiters() {
+    for seed in 0..10 {
+        fastrand::seed(seed);
+        let servers = servers();
+        let processes = [(); 4].map(|()| PLAIN.process(&servers));
+        let request = |process: usize| processes[process].semaphore("job", 3).forever().acquire();
+        let held = try_join_all([0; 3].map(request)).await.unwrap();
+        let mut waiters = Vec::new();
+        for process in [1, 2, 3, 1, 1] {
+            waiters.push(tokio::spawn(request(process)));
+            sleep(ms(500)).await;
+        }
+        drop(held);
+        sleep(ms(100)).await;
+        let served = Vec::from_iter(waiters.iter().map(|waiter| waiter.is_finished()));
+        assert_eq!(served, [true, true, true, false, false], "seed {seed}");
+    }
 }
