@@ -87,7 +87,7 @@ impl SharedQueue {
     /// Passes an event to the state machine, and carries out what follows from it.
     pub(super) fn update<R>(self: &Arc<Self>, event: impl FnOnce(&mut State, Instant) -> R) -> R {
         let mut state = lock(&self.state);
-        let now = Instant::now();
+        let now = state.read_clock();
         let result = event(&mut state, now);
         let effects = state.effects(now);
         drop(state);
@@ -165,7 +165,7 @@ impl SharedQueue {
     /// Returns what the driver does next. `None` if it ends.
     fn handle_timeout(self: &Arc<Self>) -> Option<DriverPlan> {
         let mut state = lock(&self.state);
-        let now = Instant::now();
+        let now = state.read_clock();
         state.queue.handle_timeout(now);
         let (wakers, timer) = state.queue.take_wake_ups(now);
         let is_subscribed = state.queue.wants_subscriptions();
@@ -199,6 +199,15 @@ impl SharedQueue {
 }
 
 impl State {
+    /// Returns the time of the next event, and tells the state machine if its timer should have fired by then.
+    fn read_clock(&mut self) -> Instant {
+        let now = Instant::now();
+        if let Some(due) = self.driver.and_then(|plan| plan.timer) {
+            self.queue.timer_is_late(due, now);
+        }
+        now
+    }
+
     fn take_announcements(&mut self) -> Vec<(Announcement, Option<Vec<usize>>)> {
         let announcements = self.queue.take_announcements().into_iter();
         announcements

@@ -144,7 +144,7 @@ async fn waits(world: &World, resource: &str) -> impl Future<Output = ()> {
         let mut messages = announced.on_message();
         let says = async {
             while let Some(message) = messages.next().await {
-                if message.get_payload::<String>().unwrap().starts_with('w') {
+                if message.get_payload::<String>().unwrap().starts_with('s') {
                     return;
                 }
             }

@@ -2,9 +2,9 @@
 
 use tokio::time::Instant;
 
-use super::state::Queue;
+use super::state::{Queue, RollCall};
 use super::timing::{self, BASE_SLOT, LINGER};
-use crate::node::{Announcement, Place, StatusEvent, StatusNotice, WaitNotice};
+use crate::node::{Announcement, LONGEST_SLOT, Place, StatusEvent, StatusNotice, WaitNotice};
 
 impl Queue {
     /// Returns the announcements to publish.
@@ -58,9 +58,20 @@ impl Queue {
     /// another process's call already.
     pub(super) fn begin_roll_call(&mut self, now: Instant) {
         self.roll_call_due = None;
-        self.roll_called_at = Some(now);
-        if let Some(recently) = now.checked_sub(BASE_SLOT) {
+        self.roll_call = Some(RollCall {
+            began: now,
+            ends: now + BASE_SLOT + self.round_trip,
+        });
+        if let Some(recently) = now.checked_sub(BASE_SLOT / 2) {
             self.peers.mark_absent(recently);
+        }
+    }
+
+    /// Keeps a roll call open while answers arrive. Many answers at once slow all processes down, the oldest one included.
+    pub(super) fn extend_roll_call(&mut self, now: Instant) {
+        if let Some(call) = self.roll_call.as_mut().filter(|call| now < call.ends) {
+            let extended = (now + BASE_SLOT).min(call.began + LONGEST_SLOT);
+            call.ends = call.ends.max(extended);
         }
     }
 

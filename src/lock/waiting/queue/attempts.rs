@@ -44,6 +44,7 @@ impl Queue {
         };
         // After a split vote or an outage, no announcement follows. After a mix of lock and semaphore, the next waiter must fail, too.
         let is_announced = holder.is_some() && !may_be_free && !barrier.is_some_and(Barrier::is_final);
+        let was_expiry_due = self.polls.expiry().is_some_and(|expiry| expiry <= now);
         let expiry = polls::expiry(&failure.votes, now);
         self.set_round_trip(failure.round_trip);
         self.polls.holder = holder;
@@ -56,14 +57,12 @@ impl Queue {
         if !self.subscriptions.have_quorum() {
             return;
         }
-        if attempt == Attempt::Poll {
-            self.outbox.owes_answer |= self
-                .outbox
-                .announced_at
-                .is_some_and(|at| now >= at + REPEAT_AFTER);
+        let is_recent = self.outbox.announced_at.is_none_or(|at| now < at + REPEAT_AFTER);
+        let is_awaited = attempt != Attempt::Poll || was_expiry_due && self.peers.oldest().is_some();
+        if is_recent && !is_awaited {
             return;
         }
-        // The winner may not know of this process, and may not announce its grant to the other waiters.
+        // The other waiters expect to hear what has become of a vacancy or an expiry, and the holder may not know of this process.
         match holder.zip(expiry) {
             Some((owner, expiry)) if barrier != Some(Barrier::Reservation) => {
                 let remaining = expiry - now;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::state::Queue;
-use super::timing::{BASE_SLOT, EARLIER_HAND_OVER, TICK};
+use super::timing::{ANNOUNCEMENT_DELAY, EARLIER_HAND_OVER, TICK};
 use super::vacancies::Vacancy;
 use crate::node::{
     Announcement, ControlMessage, OwnerToken, Place, ReleaseKind, ReleaseNotice, Sender, StatusEvent,
@@ -69,7 +69,7 @@ impl Queue {
         }
         match status.event {
             StatusEvent::Update if status.own.is_none() => self.vacancies.restart(now),
-            StatusEvent::Update => {}
+            StatusEvent::Update => self.extend_roll_call(now),
             StatusEvent::Joined => self.greet(from.id, now),
             StatusEvent::RollCall => {
                 self.begin_roll_call(now);
@@ -221,7 +221,7 @@ impl Queue {
             vacancy.open_by(now);
         } else if is_credible {
             // The other nodes may lack the key, or be out of reach.
-            vacancy.open_by(now + BASE_SLOT / 2 + round_trip);
+            vacancy.open_by(now + ANNOUNCEMENT_DELAY + round_trip);
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::state::{Holder, Queue};
-use super::timing::{self, ANNOUNCEMENT_DELAY, BASE_SLOT, LINGER};
+use super::timing::{self, ANNOUNCEMENT_DELAY, BASE_RUN, LINGER};
 use super::vacancies::Vacancy;
 use super::waiters::Attempt;
 use crate::node::{OwnerToken, ReleaseKind, ReleaseNotice, StatusEvent, Successor, Turn};
@@ -83,12 +83,12 @@ impl Queue {
     }
 
     /// Returns whether the head is the oldest waiter, or belongs to the current run: the tasks that were waiting when this process
-    /// got the permit. A run lasts one slot, so it matters only where holds are short enough for hand-overs to count.
+    /// got the permit. A run is short, so it matters only where holds are short enough for hand-overs to count.
     fn is_own_waiter_next(&self, run_began: Instant, now: Instant) -> bool {
         let Some(head) = self.waiters.head() else {
             return false;
         };
-        let is_in_run = head.since < run_began && now < run_began + timing::slot(self.round_trip);
+        let is_in_run = head.since < run_began && now < run_began + timing::run(self.round_trip);
         is_in_run || self.peer_before(head).is_none()
     }
 
@@ -96,7 +96,7 @@ impl Queue {
     /// needed: they show whether anybody listens, and an operator may be waiting for the end of a long hold (H5).
     fn hand_over_notice(&mut self, run_began: Instant, now: Instant) -> ReleaseNotice {
         let last = self.outbox.hand_over_announced_at;
-        if now < last.map_or(run_began, |last| last.max(run_began)) + BASE_SLOT {
+        if now < last.map_or(run_began, |last| last.max(run_began)) + BASE_RUN {
             return ReleaseNotice {
                 kind: ReleaseKind::Unannounced,
                 turn: None,
@@ -142,7 +142,7 @@ impl Queue {
 
     /// Returns the oldest peer. `None` also during a roll call, when an older one may not have answered yet.
     fn successor(&self, now: Instant) -> Option<Successor> {
-        if self.roll_call_ends().is_some_and(|end| now < end) {
+        if self.roll_call.is_some_and(|call| now < call.ends) {
             return None;
         }
         self.peers.oldest().map(|peer| Successor {

@@ -57,6 +57,10 @@ impl Polls {
         [self.requested, self.expiry, backoff].into_iter().flatten().min()
     }
 
+    pub(super) fn expiry(&self) -> Option<Instant> {
+        self.expiry
+    }
+
     /// Returns when a waiter polls whatever it has heard, because announcements may be forged.
     pub(super) fn latest(&self) -> Instant {
         self.answered_at + self.delays.longest

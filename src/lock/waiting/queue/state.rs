@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use super::peers::{Peer, Peers};
 use super::polls::Polls;
 use super::subscriptions::Subscriptions;
-use super::timing;
 use super::vacancies::{Vacancies, Vacancy};
 use super::waiters::{Attempt, Position, Waiters};
 use crate::node::{Announcement, LONGEST_SLOT, OwnerToken, Sender, StatusEvent, WaiterId};
@@ -33,8 +32,17 @@ pub(crate) struct Queue {
     pub(super) outbox: Outbox,
     /// When the roll is called, unless the oldest peer answers a newcomer before.
     pub(super) roll_call_due: Option<Instant>,
-    /// When this or another process last called the roll.
-    pub(super) roll_called_at: Option<Instant>,
+    /// The last roll call of this or another process.
+    pub(super) roll_call: Option<RollCall>,
+    /// Until when this process takes no silence for a missed slot, because it was kept from running itself.
+    pub(super) catches_up_at: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct RollCall {
+    pub(super) began: Instant,
+    /// When the answers are taken to be complete.
+    pub(super) ends: Instant,
 }
 
 /// A task of this process that holds the lock or a permit. Readers are not recorded, because they keep no reader waiting.
@@ -114,7 +122,8 @@ impl Queue {
                 ready: Vec::new(),
             },
             roll_call_due: None,
-            roll_called_at: None,
+            roll_call: None,
+            catches_up_at: None,
         }
     }
 
@@ -165,11 +174,6 @@ impl Queue {
     /// Returns how long this process leaves a free permit to `peer`.
     pub(super) fn slot_of(&self, peer: &Peer) -> Duration {
         peer.slot + self.round_trip
-    }
-
-    /// Returns when the answers to the last roll call have arrived.
-    pub(super) fn roll_call_ends(&self) -> Option<Instant> {
-        Some(self.roll_called_at? + timing::BASE_SLOT + self.round_trip)
     }
 
     pub(super) fn set_round_trip(&mut self, round_trip: Duration) {

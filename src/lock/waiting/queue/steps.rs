@@ -1,14 +1,16 @@
 //! Decides what the head of the queue does next, and when (W1, W2, W5).
 
 use std::task::Waker;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::peers::Peer;
 use super::state::Queue;
-use super::timing::{self, ANNOUNCEMENT_DELAY, LINGER, SUBSCRIBE_AFTER};
+use super::timing::{self, ANNOUNCEMENT_DELAY, BASE_SLOT, LINGER, STALL, SUBSCRIBE_AFTER};
 use super::vacancies::Vacancy;
 use super::waiters::{Attempt, InFlight, Position, Role};
-use crate::node::StatusEvent;
+use crate::node::{LONGEST_SLOT, StatusEvent};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -77,6 +79,14 @@ impl Queue {
         }
     }
 
+    /// Records that the timer is overdue. Announcements may then be waiting to be read, and peers on this host are slow, too. A roll
+    /// call would add to the load, and an attempt could pass an older waiter.
+    pub(crate) fn timer_is_late(&mut self, due: Instant, now: Instant) {
+        if now > due + STALL {
+            self.catches_up_at = Some(now + BASE_SLOT);
+        }
+    }
+
     pub(crate) fn wants_subscriptions(&self) -> bool {
         self.subscriptions.are_wanted()
     }
@@ -116,9 +126,8 @@ impl Queue {
                 .then_some((now, Step::Announce(StatusEvent::Joined))),
             self.next_for_vacancies(head, now),
             self.roll_call_due
-                .map(|at| (at, Step::Announce(StatusEvent::RollCall))),
-            self.next_poll(head, is_full, now)
-                .map(|at| (at, Step::Ask(Attempt::Poll))),
+                .map(|at| (self.after_catching_up(at), Step::Announce(StatusEvent::RollCall))),
+            self.next_poll(head, is_full, now),
             self.next_update(head, is_full, now)
                 .map(|at| (at, Step::Announce(StatusEvent::Update))),
             (is_full && !self.wants_subscriptions()).then(|| (head.since + SUBSCRIBE_AFTER, Step::Subscribe)),
@@ -133,8 +142,6 @@ impl Queue {
             .min_by_key(|(at, step)| (now.max(*at), !matches!(step, Step::Ask(_))))
     }
 
-    /// The order of arrival: the process that is next claims the permit at once. Any other process waits for that process's slot,
-    /// calls the roll, and waits for the slot of the oldest peer that has answered.
     fn next_for_vacancy(
         &self,
         head: Position,
@@ -142,44 +149,65 @@ impl Queue {
         opens: Instant,
         vacancy: &Vacancy,
     ) -> (Instant, Step) {
-        let claim = Step::Ask(Attempt::Claim(permit));
+        let claim = Attempt::Claim(permit);
         if vacancy.named == Some(self.own_id()) {
-            return (opens, claim);
+            return (opens, Step::Ask(claim));
         }
-        let settled = self.roll_call_ends().map_or(opens, |end| end.max(opens));
         let named = vacancy.named.and_then(|id| self.peers.waiting(id));
-        let Some(next) = named.or_else(|| self.peer_before(head)) else {
-            return (settled, claim);
+        self.in_turn(claim, opens, named.or_else(|| self.peer_before(head)))
+    }
+
+    /// The order of arrival, for a permit that is free from `opens`. Without a peer that goes `first`, the head asks at once.
+    /// Otherwise it waits for that peer's slot, calls the roll, and waits for the slot of the oldest peer that has answered.
+    fn in_turn(&self, attempt: Attempt, opens: Instant, first: Option<&Peer>) -> (Instant, Step) {
+        let settled = match self.roll_call {
+            Some(call) if call.ends > opens => self.after_catching_up(call.ends),
+            _ => opens,
         };
-        let slot_ends = settled + self.slot_of(next);
-        if self.roll_called_at.is_some_and(|at| at > opens) {
-            (slot_ends, claim)
+        let Some(first) = first else {
+            return (settled, Step::Ask(attempt));
+        };
+        let slot_ends = self.after_catching_up(settled + self.slot_of(first));
+        if self.roll_call.is_some_and(|call| call.began > opens) {
+            (slot_ends, Step::Ask(attempt))
         } else {
             (slot_ends, Step::Announce(StatusEvent::RollCall))
         }
     }
 
-    fn next_poll(&self, head: Position, is_full: bool, now: Instant) -> Option<Instant> {
+    /// Postpones the end of a silence until this process has caught up. There is a limit, because an overload may last.
+    fn after_catching_up(&self, end: Instant) -> Instant {
+        self.catches_up_at
+            .map_or(end, |at| at.clamp(end, end + LONGEST_SLOT))
+    }
+
+    fn next_poll(&self, head: Position, is_full: bool, now: Instant) -> Option<(Instant, Step)> {
+        let poll = Step::Ask(Attempt::Poll);
         if is_full {
-            return self
-                .holders
-                .iter()
-                .map(|holder| holder.until)
-                .filter(|until| *until > now)
-                .min();
+            let ends = self.holders.iter().map(|holder| holder.until);
+            return Some((ends.filter(|until| *until > now).min()?, poll));
         }
         let latest = self.polls.latest();
         // A poll could take a vacancy from an older waiter, and each vacancy ends with an attempt anyway.
-        if self.vacancies.open().next().is_some() {
-            return Some(latest);
-        }
-        let Some(mut due) = self.polls.due(self.subscriptions.have_quorum()) else {
-            return Some(latest);
+        let has_vacancy = self.vacancies.open().next().is_some();
+        let Some(due) = self
+            .polls
+            .due(self.subscriptions.have_quorum())
+            .filter(|_| !has_vacancy)
+        else {
+            return Some((latest, poll));
         };
-        if let Some(peer) = self.peer_before(head) {
-            due += self.slot_of(peer);
-        }
-        Some(due.min(latest))
+        let first = self.peer_before(head);
+        // The oldest waiter announces whether a lock has expired or was renewed. Permits have too many expiries for that.
+        let (at, step) = if self.polls.expiry() == Some(due) && !self.is_semaphore() {
+            self.in_turn(Attempt::Poll, due, first)
+        } else {
+            (
+                due + first.map_or(Duration::ZERO, |peer| self.slot_of(peer)),
+                poll,
+            )
+        };
+        Some(if at < latest { (at, step) } else { (latest, poll) })
     }
 
     /// Returns when the head announces its place. Without subscriptions it does not, because it would not hear of its turn.

@@ -91,12 +91,23 @@ fn silent_peer_costs_one_slot_and_one_roll_call() {
 }
 
 #[test]
+fn process_that_has_stalled_reads_on_before_it_calls_the_roll() {
+    let mut waiting = Waiting::new();
+    waiting.hear(status(WaiterId::random(), 1, StatusEvent::Update, 1_000 * MS));
+    waiting.hear(free(None));
+    let due = waiting.now + BASE_SLOT;
+    waiting.queue.timer_is_late(due, due + BASE_SLOT);
+    assert_eq!(waiting.after(2 * BASE_SLOT), (None, vec![]));
+    assert_eq!(waiting.after(BASE_SLOT), (None, vec![StatusEvent::RollCall]));
+}
+
+#[test]
 fn slow_peer_keeps_its_place_if_it_answers_the_roll_call() {
     let (mut waiting, slow) = (Waiting::new(), WaiterId::random());
     waiting.hear(status(slow, 1, StatusEvent::Update, 1_000 * MS));
     waiting.hear(free(None));
     assert_eq!(waiting.after(BASE_SLOT), (None, vec![StatusEvent::RollCall]));
-    waiting.hear(status(slow, 2, StatusEvent::Update, 1_020 * MS));
+    waiting.hear(status(slow, 2, StatusEvent::Update, 1_040 * MS));
     assert_eq!(waiting.after(2 * BASE_SLOT - MS), (None, vec![]));
     assert_eq!(waiting.after(MS), (Some(Attempt::Claim(0)), vec![]));
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use crate::node::LONGEST_SLOT;
 
 /// The slot of a process with a round trip of zero. It covers the scheduling delays of a busy host.
-pub(super) const BASE_SLOT: Duration = Duration::from_millis(20);
+pub(super) const BASE_SLOT: Duration = Duration::from_millis(40);
+/// The length of a run of a process with a round trip of zero, and the shortest time between two announcements of its hand-overs.
+pub(super) const BASE_RUN: Duration = Duration::from_millis(20);
 /// Announcements that are not urgent wait this long, so that a short hold needs none, and several causes share one. Less than any
 /// slot.
 pub(super) const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(10);
@@ -17,6 +19,8 @@ pub(super) const SUBSCRIBE_AFTER: Duration = Duration::from_millis(100);
 pub(super) const LINGER: Duration = Duration::from_millis(300);
 /// An earlier version does not announce that a hand-over within its process has failed. Waiters poll this long after one.
 pub(super) const EARLIER_HAND_OVER: Duration = Duration::from_millis(600);
+/// A timer that is later than this shows that the host is overloaded.
+pub(super) const STALL: Duration = Duration::from_millis(5);
 /// The resolution of expiries.
 pub(super) const TICK: Duration = Duration::from_millis(1);
 
@@ -26,4 +30,9 @@ pub(super) fn slot(round_trip: Duration) -> Duration {
     BASE_SLOT
         .saturating_add(round_trip.saturating_mul(3))
         .min(LONGEST_SLOT)
+}
+
+/// Returns how long a process may serve its own tasks out of order. A distant process gains more from that.
+pub(super) fn run(round_trip: Duration) -> Duration {
+    slot(round_trip) - (BASE_SLOT - BASE_RUN)
 }

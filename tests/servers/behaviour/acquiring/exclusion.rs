@@ -102,8 +102,9 @@ async fn settings_of_a_call_override_those_of_the_manager(world: &World) {
     let lease = redlock.lock(resource.as_str()).acquire().await.unwrap();
     assert_eq!(lease.ttl(), Duration::from_secs(50));
     assert!(lease.remaining() <= Duration::from_secs(40), "max_hold");
-    let waiting = redlock.lock(resource.as_str()).within(SHORT).acquire();
-    match waiting.await {
+    // With another TTL, the waiter is not in the holder's queue, where it would not ask until its time is up.
+    let waiting = redlock.lock(resource.as_str()).ttl(Duration::from_secs(49));
+    match waiting.within(SHORT).acquire().await {
         Err(AcquireError::Held { attempts, waited, .. }) => assert!(attempts > 1 && waited >= SHORT),
         other => panic!("{other:?}"),
     }

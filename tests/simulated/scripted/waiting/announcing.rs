@@ -386,8 +386,8 @@ async fn a_dead_process_costs_a_slot_once_and_a_crowd_of_them_no_more() {
         let late: Vec<&Duration> = waits.iter().filter(|wait| **wait > AT_ONCE).collect();
         let longest = waits.iter().max().unwrap();
         println!("{dead} dead, {slot} ms: {} late, {longest:?} at most", late.len());
-        // One slot and one roll call, each of at least 20 ms and a round trip.
-        let most = AT_ONCE + ms(slot.max(20) + 2 * ONE_WAY) + ms(20 + 2 * ONE_WAY);
+        // One slot and one roll call, each of at least 40 ms and a round trip.
+        let most = AT_ONCE + ms(slot.max(40) + 2 * ONE_WAY) + ms(40 + 2 * ONE_WAY);
         assert!(*longest < most, "{dead}: {longest:?}");
         assert!(late.len() <= 1, "{dead}: {late:?}");
     }
@@ -432,7 +432,8 @@ async fn a_forged_successor_does_not_stop_waiters_from_asking() {
     saying.abort();
     let asked = asked(&servers) - before;
     assert!((5..=15).contains(&asked), "{asked}");
-    passes_on(lease, waiting, ms(600)).await;
+    // The forged successor's slot, and a roll call.
+    passes_on(lease, waiting, AT_ONCE + ms(500 + 40 + 4 * ONE_WAY)).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -189,12 +189,21 @@ async fn task_of_the_holders_process_does_not_pass_an_older_process() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn oldest_waiter_follows_a_holder_that_died() {
-    for seed in 0..10 {
+async fn oldest_living_waiter_follows_a_holder_that_died() {
+    for seed in 0..20 {
         fastrand::seed(seed);
         let servers = servers();
         let holder = PLAIN.process(&servers).lock("job").ttl(ms(3_000)).watchdog(false);
         std::mem::forget(holder.acquire().await.unwrap());
+        if seed % 2 == 1 {
+            // The oldest waiter stops after all others have arrived.
+            let mut waiting = Box::pin(PLAIN.request(&PLAIN.process(&servers)).acquire());
+            tokio::spawn(async move {
+                timeout(ms(1_000), &mut waiting).await.unwrap_err();
+                pending::<()>().await;
+            });
+            sleep(ms(50)).await;
+        }
         let mut waiters = JoinSet::new();
         for number in 0..8 {
             let request = PLAIN.request(&PLAIN.process(&servers));
