@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::future::Future;
+use std::iter::repeat_with;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,6 +20,10 @@ use redis::FromRedisValue;
 use crate::behaviour::in_memory::ask;
 use common::cluster::{partition_of, slots_of};
 use common::{PATIENCE, eventually, unique};
+
+/// So many cells of the table of counters are left to tests that read or delete a counter.
+const RESERVED_CELLS: u64 = 3_072;
+const CELLS_PER_PROCESS: u64 = 24;
 
 /// How to start a world.
 #[derive(Clone, Copy)]
@@ -86,6 +93,7 @@ pub(crate) struct World {
     bed: Option<Testbed>,
     mock: Option<Mock>,
     resources: Mutex<Vec<String>>,
+    reserved_cells: AtomicU64,
 }
 
 impl World {
@@ -138,6 +146,7 @@ impl World {
             bed: Some(bed),
             mock: None,
             resources: Mutex::default(),
+            reserved_cells: AtomicU64::new(0),
         }
     }
 
@@ -164,6 +173,7 @@ impl World {
             bed: None,
             mock: None,
             resources: Mutex::default(),
+            reserved_cells: AtomicU64::new(0),
         }
     }
 
@@ -312,7 +322,28 @@ impl World {
     }
 
     pub(crate) fn resource(&self, what: &str) -> String {
-        let name = unique(what);
+        self.resource_in(what, RESERVED_CELLS..u64::MAX)
+    }
+
+    /// Returns a name whose cell is empty, and shared with no running test. Any other name's counter moves with other tests' grants.
+    pub(crate) async fn resource_with_own_counter(&self, what: &str) -> String {
+        // Under nextest, the tests on external nodes are processes of their own.
+        let process = env::var("NEXTEST_TEST_GLOBAL_SLOT").map_or(0, |slot| slot.parse().unwrap());
+        let number = self.reserved_cells.fetch_add(1, Relaxed);
+        let cell = process * CELLS_PER_PROCESS + number;
+        assert!(
+            number < CELLS_PER_PROCESS && cell < RESERVED_CELLS,
+            "too few reserved cells"
+        );
+        let name = self.resource_in(what, cell..cell + 1);
+        self.lose(&name, u32::MAX).await;
+        name
+    }
+
+    fn resource_in(&self, what: &str, cells: Range<u64>) -> String {
+        let name = repeat_with(|| unique(what))
+            .find(|name| cells.contains(&(cell_of(&format!("quorlock:{name}")).1 / 64)))
+            .unwrap();
         self.resources
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -91,7 +91,7 @@ async fn tokens_rise_over_expired_and_dropped_leases(world: &World) {
 }
 
 async fn token_is_constant_during_lease(world: &World) {
-    let resource = world.resource("job");
+    let resource = world.resource_with_own_counter("job").await;
     let lease = fenced(world, &resource).await.acquire().await.unwrap();
     world.spread(&resource).await;
     let (token, counters) = (value(&lease), world.counters(&resource).await);
@@ -104,7 +104,7 @@ async fn token_is_constant_during_lease(world: &World) {
 }
 
 async fn unfenced_lock_has_no_token_or_counter(world: &World) {
-    let resource = world.resource("job");
+    let resource = world.resource_with_own_counter("job").await;
     let lease = world.redlock().await.lock(resource.as_str()).fencing(false);
     let lease = lease.acquire().await.unwrap();
     assert_eq!(lease.fencing_token(), None);
@@ -114,7 +114,7 @@ async fn unfenced_lock_has_no_token_or_counter(world: &World) {
 }
 
 async fn a_release_with_a_wrong_token_changes_no_counter(world: &World) {
-    let resource = world.resource("job");
+    let resource = world.resource_with_own_counter("job").await;
     let lease = fenced(world, &resource).await.acquire().await.unwrap();
     world.spread(&resource).await;
     let (token, counters) = (value(&lease), world.counters(&resource).await);
@@ -133,7 +133,7 @@ async fn a_release_with_a_wrong_token_changes_no_counter(world: &World) {
 /// All nodes follow one proposed time, and count in the table (F1, F7).
 async fn counters_agree_and_leave_no_key(world: &World) {
     settled(world).await;
-    let resource = world.resource("job");
+    let resource = world.resource_with_own_counter("job").await;
     let lease = fenced(world, &resource).await.acquire().await.unwrap();
     agreed(world, &resource, value(&lease)).await;
     for left in world.pttls(&format!("{resource}#fence")).await {
@@ -180,7 +180,7 @@ async fn counters_are_kept_as_long_as_asked_for(world: &World) {
 /// Tokens rise whichever nodes lose the counter, and whether the lock is held or free (F5).
 async fn lost_counters_start_ahead_of_every_token(world: &World) {
     settled(world).await;
-    let resource = world.resource("job");
+    let resource = world.resource_with_own_counter("job").await;
     let began = Instant::now();
     let request = fenced(world, &resource).await;
     // Without counters, grants must be further apart than their proposed times err: by half of a round trip, such as these.

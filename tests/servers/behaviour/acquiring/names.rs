@@ -27,8 +27,7 @@ async fn any_text_up_to_the_limit_is_a_name(world: &World) {
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
         world.gone(&resource).await;
     }
-    let mut longest = world.resource("");
-    longest.push_str(&"x".repeat(MAX_RESOURCE_BYTES - longest.len()));
+    let longest = world.resource(&"x".repeat(MAX_RESOURCE_BYTES - world.resource("").len()));
     let redlock = world.redlock().await;
     let lease = redlock.lock(longest.as_str()).acquire().await.unwrap();
     world.spread(&longest).await;
@@ -41,7 +40,12 @@ async fn names_that_look_alike_are_different_locks(world: &World) {
     let name = world.resource("a");
     let mut leases = Vec::new();
     for suffix in ["", " ", "\0", "\n", "A", "á", "a\u{301}"] {
-        let lease = redlock.lock(format!("{name}{suffix}")).try_acquire().await;
+        // These names could share a counter with another test's.
+        let lease = redlock
+            .lock(format!("{name}{suffix}"))
+            .fencing(false)
+            .try_acquire()
+            .await;
         leases.push(lease.unwrap());
     }
     for lease in leases {

@@ -179,7 +179,7 @@ async fn a_detached_lease_keeps_its_maximum(world: &World) {
 }
 
 async fn unissued_token_is_rejected_and_raises_no_counter(world: &World) {
-    let resource = world.resource("job");
+    let resource = world.resource_with_own_counter("job").await;
     let detached = detached(world, &resource).await;
     lose_a_minority(world, &resource).await;
     let (other, counters) = (world.redlock().await, world.counters(&resource).await);
@@ -195,7 +195,7 @@ async fn unissued_token_is_rejected_and_raises_no_counter(world: &World) {
 
 /// A lease may be extended for longer than counters are retained.
 async fn a_lease_whose_counters_are_gone_is_attached(world: &World) {
-    let resource = world.resource("job");
+    let resource = world.resource_with_own_counter("job").await;
     let detached = detached(world, &resource).await;
     world.lose(&resource, u32::MAX).await;
     let other = world.redlock().await;
@@ -212,7 +212,7 @@ async fn a_lease_whose_counters_are_gone_is_attached(world: &World) {
 async fn detached_release_ignores_wrong_token_and_ttl(world: &World) {
     let other = world.redlock().await;
     for (part, number) in [(1, 8_000_000_000_000_000), (2, 0), (2, u64::MAX)] {
-        let resource = world.resource("job");
+        let resource = world.resource_with_own_counter("job").await;
         let wrong = mistyped(&detached(world, &resource).await, part, number);
         let counters = world.counters(&resource).await;
         assert_eq!(other.release_detached(&wrong).await, Ok(ReleaseOutcome::Released));

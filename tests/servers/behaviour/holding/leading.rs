@@ -51,7 +51,7 @@ async fn observers_see_each_term(world: &World) {
 }
 
 async fn term_without_counters_belongs_to_its_leader(world: &World) {
-    let name = &world.resource("cron");
+    let name = &world.resource_with_own_counter("cron").await;
     let redlock = world.redlock().await;
     let election = redlock.election(name);
     let leadership = election.campaign().await.unwrap();

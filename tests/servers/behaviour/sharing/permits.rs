@@ -136,7 +136,10 @@ async fn a_name_is_a_lock_or_a_semaphore(world: &World) {
 }
 
 async fn wrong_limits_send_nothing(world: &World) {
-    let (name, redlock) = (&world.resource("exports"), world.redlock().await);
+    let (name, redlock) = (
+        &world.resource_with_own_counter("exports").await,
+        world.redlock().await,
+    );
     for limit in [0, MAX_PERMITS + 1, usize::MAX] {
         let error = redlock.semaphore(name, limit).acquire().await.unwrap_err();
         assert!(
