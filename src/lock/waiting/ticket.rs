@@ -15,6 +15,9 @@ use super::retry::Retry;
 use crate::lock::failure::{AttemptFailure, SharedFailure};
 use crate::sys::timer::{sleep_until, timeout};
 
+/// How often a task outside the client's runtime looks at the queue without being woken.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A place in a queue. Dropping it leaves the queue.
 pub(crate) struct Ticket {
     shared: Arc<SharedQueue>,
@@ -43,6 +46,18 @@ impl Queues {
 impl Ticket {
     /// Waits until this task may ask the nodes. Returns `None` at `end`. Cancel safe.
     pub(crate) async fn next_attempt(&self, end: Option<Instant>) -> Option<Attempt> {
+        loop {
+            // The queue's timer runs on the client's runtime. For a caller from elsewhere, nothing may be driving that runtime (T6).
+            let check = (!self.shared.context.runtime.is_current()).then(|| Instant::now() + CHECK_INTERVAL);
+            let until = end.into_iter().chain(check).min();
+            let attempt = self.attempt_before(until).await;
+            if attempt.is_some() || until == end {
+                return attempt;
+            }
+        }
+    }
+
+    async fn attempt_before(&self, end: Option<Instant>) -> Option<Attempt> {
         let mut time_limit = pin!(end.map(|end| sleep_until(&self.shared.context.runtime, end)));
         poll_fn(|cx| {
             let attempt = self.shared.update(|state, now| {

@@ -43,7 +43,7 @@ pub(crate) async fn wait(waiters: usize, resources: usize) {
             .node_budget(BUDGET);
         waiting.spawn(lock.forever().acquire());
     }
-    // Each has asked several times by then.
+    // Each queue has its timer and its subscriptions by then.
     let mut most = resident();
     while started.elapsed() < pace * 5 {
         most = most.max(resident());

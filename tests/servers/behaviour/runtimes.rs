@@ -31,6 +31,7 @@ in_one_world![
 // These are about the tasks that serve connections, which a mock does not have.
 in_worlds!(run_shared a_lock_needs_no_timers_where_it_is_used; n3; external);
 in_worlds!(run_shared calls_fail_after_runtime_ends; n3; external);
+in_worlds!(run_shared endless_wait_ends_if_runtime_is_not_driven; n3;);
 in_worlds!(run_shared connecting_needs_timers_and_io; n3; external);
 
 #[derive(Clone, Copy, Debug)]
@@ -114,6 +115,24 @@ async fn drop_after_runtime_ends_neither_panics_nor_blocks(world: &World) {
     done.await
         .unwrap()
         .expect("dropping the lease panicked or blocked");
+}
+
+/// No reply is read, which to a waiter is a lasting outage (W4).
+async fn endless_wait_ends_if_runtime_is_not_driven(world: &World) {
+    let (builder, resource) = (world.builder(), world.resource("job"));
+    let (done, waiting) = tokio::sync::oneshot::channel();
+    thread::spawn(move || {
+        let runtime = whole();
+        let redlock = runtime.block_on(builder.connect()).unwrap();
+        let lock = redlock.lock(resource).ttl(Duration::from_secs(2));
+        let lock = lock.node_budget(Duration::from_millis(200)).forever();
+        done.send(without_runtime(lock.acquire())).unwrap();
+    });
+    let outcome = timeout(PATIENCE, waiting).await.unwrap().unwrap();
+    assert!(
+        matches!(outcome, Err(AcquireError::NoQuorum { .. })),
+        "{outcome:?}"
+    );
 }
 
 async fn a_lease_may_be_taken_from_another_runtime(world: &World) {

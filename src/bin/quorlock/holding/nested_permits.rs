@@ -21,6 +21,8 @@ pub(super) async fn mark_waiting(
 ) -> Vec<Lease> {
     let markers = enclosing.iter().map(|holder| {
         let marker = redlock.lock(marker_name(resource, limit, *holder));
+        // The client's --max-hold is meant for the permit, and a marker must last as long as the wait.
+        let marker = marker.max_hold(Duration::MAX);
         marker.shared().ttl(MARKER_TTL).fencing(false).try_acquire()
     });
     join_all(markers).await.into_iter().flatten().collect()

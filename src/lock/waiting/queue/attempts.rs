@@ -33,11 +33,23 @@ impl Queue {
         delays: Delays,
         now: Instant,
     ) {
-        let Some(InFlight { attempt, .. }) = self.waiters.end_attempt(position) else {
+        let Some(InFlight { attempt, vacancy, .. }) = self.waiters.end_attempt(position) else {
             // A reader that has followed keeps its place.
             return self.waiters.set_role(position, Role::InLine);
         };
         let (holder, barrier) = (failure.votes.holder(), failure.votes.barrier());
+        if holder.is_none()
+            && let Some(owner) = vacancy
+                .filter(Vacancy::is_handed_over)
+                .and_then(|kept| kept.released)
+        {
+            // The peers believe that this process has the lock.
+            let notice = ReleaseNotice {
+                kind: ReleaseKind::Abandoned,
+                turn: None,
+            };
+            self.outbox.ready.push(Announcement::Release(owner, notice));
+        }
         let may_be_free = match barrier {
             Some(Barrier::Permit { next_free }) => next_free.is_some(),
             _ => holder.is_some_and(|holder| self.vacancies.was_released(holder)),

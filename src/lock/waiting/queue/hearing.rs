@@ -160,6 +160,10 @@ impl Queue {
         }
         if notice.kind == ReleaseKind::Free {
             self.heard_free(node, owner, new_turn, is_credible, now);
+            // Until this process announces its last grant, releases of other permits name it for the waiter that has been served.
+            if !self.outbox.delayed.is_empty() {
+                self.vacancies.served(self.own_id());
+            }
         } else if is_credible && !notice.turn.is_some_and(|turn| turn.from.id.announces_age()) {
             self.polls.request(now + EARLIER_HAND_OVER);
         }

@@ -48,6 +48,7 @@ impl Queue {
         self.holders.push(Holder {
             number: self.grants,
             owner,
+            since: now,
             until,
             run_began: run_began.unwrap_or(now),
             location,
@@ -156,6 +157,10 @@ impl Queue {
         let Some(index) = self.holder_index(holder) else {
             return;
         };
+        // No waiter has polled during this hold. An overdue poll would follow the release, and take the lock back.
+        if self.is_full(now) || self.waiters.is_empty() {
+            self.polls.restart_routine(now);
+        }
         let holder = self.holders.swap_remove(index);
         // A lease that is detached, or kept for its minimum hold, names no successor. The next attempt finds out what is left, so the
         // peers must not be told of a whole TTL.
@@ -188,6 +193,10 @@ impl Queue {
     pub(crate) fn release_was_heard(&mut self, now: Instant) {
         if !self.wants_subscriptions() {
             self.subscriptions.keep_until(now + LINGER);
+            // A task that asks again at once would race with waiters of which this process knows nothing yet.
+            if self.waiters.is_empty() {
+                self.polls.not_before = now + 2 * self.round_trip;
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::timing::TICK;
 use crate::lock::keys::reservation::RENEWED_WITHIN;
 use crate::node::votes::Votes;
-use crate::node::{OwnerToken, Reply};
+use crate::node::{LONGEST_SLOT, OwnerToken, Reply};
 use crate::options::MAX_TTL;
 use crate::protocol::group::Barrier;
 use crate::protocol::quorum::quorum;
@@ -24,6 +24,8 @@ pub(crate) struct Delays {
 pub(super) struct Polls {
     /// The last holder that is known.
     pub(super) holder: Option<OwnerToken>,
+    /// Until when a released lock is left to unknown waiters.
+    pub(super) not_before: Instant,
     /// Whether the lock has a holder that will announce its release.
     is_announced: bool,
     /// When the holder's keys expire, unless it renews them.
@@ -40,6 +42,7 @@ impl Polls {
     pub(super) fn new(now: Instant) -> Polls {
         Polls {
             holder: None,
+            not_before: now,
             is_announced: false,
             expiry: None,
             requested: Some(now),
@@ -54,7 +57,11 @@ impl Polls {
     /// Returns when the oldest waiter of all processes polls.
     pub(super) fn due(&self, is_subscribed: bool) -> Option<Instant> {
         let backoff = (!self.is_reliable(is_subscribed)).then(|| self.answered_at + self.delays.backoff);
-        [self.requested, self.expiry, backoff].into_iter().flatten().min()
+        let due = [self.requested, self.expiry, backoff]
+            .into_iter()
+            .flatten()
+            .min()?;
+        Some(due.max(self.not_before))
     }
 
     pub(super) fn expiry(&self) -> Option<Instant> {
@@ -64,6 +71,16 @@ impl Polls {
     /// Returns when a waiter polls whatever it has heard, because announcements may be forged.
     pub(super) fn latest(&self) -> Instant {
         self.answered_at + self.delays.longest
+    }
+
+    /// Returns when that poll is made if nothing is vacant. A vacancy ends in the time that is left, so the poll passes no older waiter.
+    pub(super) fn routine(&self) -> Instant {
+        self.latest() - (self.delays.longest / 16).min(LONGEST_SLOT)
+    }
+
+    /// Records that this process knows the lock's state first-hand, which is as good as a routine poll.
+    pub(super) fn restart_routine(&mut self, now: Instant) {
+        self.answered_at = now;
     }
 
     /// Returns whether this queue would hear of the next release.

@@ -49,6 +49,7 @@ pub(super) struct RollCall {
 pub(super) struct Holder {
     pub(super) number: u64,
     pub(super) owner: OwnerToken,
+    pub(super) since: Instant,
     /// The end of the first TTL. Afterwards the lease may have been leaked, so waiters ask the nodes.
     pub(super) until: Instant,
     /// When this process got the permit from another one.
@@ -129,7 +130,10 @@ impl Queue {
 
     /// Returns whether a new waiter would have to wait, as far as this process knows.
     pub(crate) fn is_busy(&self, now: Instant) -> bool {
-        !self.waiters.is_empty() || self.is_full(now) || self.peers.oldest().is_some()
+        !self.waiters.is_empty()
+            || self.is_full(now)
+            || self.peers.oldest().is_some()
+            || now < self.polls.not_before
     }
 
     /// Returns whether tasks of this process hold the lock, or hold or ask for all permits.

@@ -130,9 +130,15 @@ impl Queue {
             self.next_poll(head, is_full, now),
             self.next_update(head, is_full, now)
                 .map(|at| (at, Step::Announce(StatusEvent::Update))),
-            (is_full && !self.wants_subscriptions()).then(|| (head.since + SUBSCRIBE_AFTER, Step::Subscribe)),
+            (is_full && !self.wants_subscriptions()).then(|| (self.subscribes_at(head), Step::Subscribe)),
         ];
         steps.into_iter().flatten().min_by_key(|(at, _)| now.max(*at))
+    }
+
+    /// Returns when a head that waits for this process's holders looks for older waiters elsewhere, which gather during a long hold.
+    fn subscribes_at(&self, head: Position) -> Instant {
+        let grants = self.holders.iter().map(|holder| holder.since);
+        grants.fold(head.since, Instant::min) + SUBSCRIBE_AFTER
     }
 
     fn next_for_vacancies(&self, head: Position, now: Instant) -> Option<(Instant, Step)> {
@@ -187,15 +193,13 @@ impl Queue {
             let ends = self.holders.iter().map(|holder| holder.until);
             return Some((ends.filter(|until| *until > now).min()?, poll));
         }
-        let latest = self.polls.latest();
         // A poll could take a vacancy from an older waiter, and each vacancy ends with an attempt anyway.
-        let has_vacancy = self.vacancies.open().next().is_some();
-        let Some(due) = self
-            .polls
-            .due(self.subscriptions.have_quorum())
-            .filter(|_| !has_vacancy)
-        else {
-            return Some((latest, poll));
+        if self.vacancies.open().next().is_some() {
+            return Some((self.polls.latest(), poll));
+        }
+        let routine = self.polls.routine();
+        let Some(due) = self.polls.due(self.subscriptions.have_quorum()) else {
+            return Some((routine, poll));
         };
         let first = self.peer_before(head);
         // The oldest waiter announces whether a lock has expired or was renewed. Permits have too many expiries for that.
@@ -207,7 +211,7 @@ impl Queue {
                 poll,
             )
         };
-        Some(if at < latest { (at, step) } else { (latest, poll) })
+        Some(if at < routine { (at, step) } else { (routine, poll) })
     }
 
     /// Returns when the head announces its place. Without subscriptions it does not, because it would not hear of its turn.

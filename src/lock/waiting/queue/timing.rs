@@ -13,7 +13,7 @@ pub(super) const BASE_RUN: Duration = Duration::from_millis(20);
 pub(super) const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(10);
 /// A refused waiter announces itself again if its last announcement is this old, in case that one was lost.
 pub(super) const REPEAT_AFTER: Duration = Duration::from_secs(1);
-/// A task that waits for a holder in its own process subscribes after this time, to learn of older waiters elsewhere.
+/// A task that waits for a holder in its own process subscribes once its wait or that hold has lasted this long.
 pub(super) const SUBSCRIBE_AFTER: Duration = Duration::from_millis(100);
 /// Subscriptions outlast the last contention by this time, because a task often asks again soon.
 pub(super) const LINGER: Duration = Duration::from_millis(300);

@@ -116,7 +116,7 @@ impl World {
             }
         }
         if let Some(announced) = effects.announced {
-            if let Announcement::Wait(_) = announced {
+            if let Announcement::Status(_) = announced {
                 self.tally("waiting announced");
             }
             self.announce(number, &call.request.key, announced);

@@ -182,7 +182,7 @@ async fn task_of_the_holders_process_does_not_pass_an_older_process() {
     let older = tokio::spawn(other.lock("job").acquire());
     sleep(ms(200)).await;
     let younger = tokio::spawn(holder.lock("job").acquire());
-    sleep(ms(200)).await;
+    sleep(ms(30)).await;
     let _ = lease.release().await;
     let _lease = timeout(ms(20), older).await.unwrap().unwrap().unwrap();
     assert!(!younger.is_finished());
@@ -315,5 +315,88 @@ async fn permits_that_are_released_together_go_to_the_oldest_waiters() {
         sleep(ms(100)).await;
         let served = Vec::from_iter(waiters.iter().map(|waiter| waiter.is_finished()));
         assert_eq!(served, [true, true, true, false, false], "seed {seed}");
+    }
+}
+
+/// Each hold outlasts the longest pause between two polls.
+#[tokio::test(start_paused = true)]
+async fn process_does_not_take_the_lock_back_after_a_long_hold() {
+    for (permits, tasks) in [(None, 1), (None, 2), (Some(1), 1), (Some(1), 2)] {
+        fastrand::seed(1);
+        let (scene, servers) = (Scene { permits, ..PLAIN }, servers());
+        let processes = [(); 2].map(|()| scene.process(&servers));
+        let (served, mut waiters) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
+        for number in 0..2 * tasks {
+            let (request, served) = (scene.request(&processes[number % 2]), served.clone());
+            waiters.spawn(async move {
+                for _ in 0..3 {
+                    let lease = request.clone().acquire().await.unwrap();
+                    served.lock().unwrap().push(number);
+                    sleep(ms(20_000)).await;
+                    let _ = lease.release().await;
+                }
+            });
+            sleep(ms(500)).await;
+        }
+        waiters.join_all().await;
+        let expected = Vec::from_iter(0..2 * tasks).repeat(3);
+        assert_eq!(*served.lock().unwrap(), expected, "{scene:?}");
+    }
+}
+
+/// The lock is free during a dead waiter's slot, and some waiter's routine poll is often due by then.
+#[tokio::test(start_paused = true)]
+async fn routine_poll_does_not_take_a_vacancy() {
+    for seed in 0..5 {
+        fastrand::seed(seed);
+        let servers = servers();
+        let held = PLAIN.process(&servers).lock("job").acquire().await.unwrap();
+        let mut first = Box::pin(PLAIN.request(&PLAIN.process(&servers)).acquire());
+        timeout(ms(100), &mut first).await.unwrap_err();
+        let mut waiters = JoinSet::new();
+        for number in 0..WAITERS {
+            let request = PLAIN.request(&PLAIN.process(&servers));
+            waiters.spawn(async move {
+                let lease = request.acquire().await.unwrap();
+                sleep(ms(60)).await;
+                let _ = lease.release().await;
+                number
+            });
+            timeout(ms(50), &mut first).await.unwrap_err();
+        }
+        timeout(ms(7_000), &mut first).await.unwrap_err();
+        let _ = held.release().await;
+        assert_eq!(waiters.join_next().await.unwrap().unwrap(), 0, "seed {seed}");
+    }
+}
+
+/// The second holder has not heard yet that the process which it names has been served.
+#[tokio::test(start_paused = true)]
+async fn process_that_is_named_twice_does_not_serve_a_younger_task() {
+    for apart in 1..10 {
+        let servers = servers();
+        let processes = [(); 4].map(|()| {
+            let lines = servers
+                .iter()
+                .map(|server| -> Arc<dyn Node> { Line::at(server, || ms(1)) });
+            seeded().custom_nodes(lines.collect()).unwrap()
+        });
+        let request = |process: usize| processes[process].semaphore("job", 2).forever().acquire();
+        let first = try_join_all([0; 2].map(request)).await.unwrap();
+        let mut waiters = Vec::new();
+        for process in [1, 1, 2, 3, 2] {
+            waiters.push(tokio::spawn(request(process)));
+            sleep(ms(200)).await;
+        }
+        drop(first);
+        let second = try_join_all(waiters.drain(..2)).await.unwrap();
+        sleep(ms(200)).await;
+        for lease in second {
+            drop(lease);
+            sleep(ms(apart)).await;
+        }
+        sleep(ms(30)).await;
+        let served = Vec::from_iter(waiters.iter().map(|waiter| waiter.is_finished()));
+        assert_eq!(served, [true, true, false], "{apart} ms apart");
     }
 }
