@@ -3,7 +3,9 @@
 
 pub(crate) mod charts;
 pub(crate) mod report;
+pub(crate) mod sockets;
 pub(crate) mod stats;
+pub(crate) mod wire;
 
 use std::error::Error;
 use std::time::Duration;

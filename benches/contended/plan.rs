@@ -67,8 +67,8 @@ pub(crate) struct Plan {
     pub(crate) fault_window: Duration,
     /// How long the lock is held while all others wait.
     pub(crate) idle: Duration,
-    pub(crate) hand_overs: usize,
-    pub(crate) hand_overs_within: Duration,
+    /// How long hand-overs are timed, for all contenders together.
+    pub(crate) hand_overs_for: Duration,
 }
 
 impl Plan {
@@ -92,8 +92,7 @@ impl Plan {
             fault_rounds: 3,
             fault_window: Duration::from_millis(1_500),
             idle: Duration::from_secs(5),
-            hand_overs: 10_000,
-            hand_overs_within: Duration::from_secs(30),
+            hand_overs_for: Duration::from_secs(30),
         }
     }
 
@@ -109,8 +108,7 @@ impl Plan {
             fault_rounds: 1,
             fault_window: Duration::from_millis(300),
             idle: Duration::from_secs(1),
-            hand_overs: 100,
-            hand_overs_within: Duration::from_millis(500),
+            hand_overs_for: Duration::from_millis(500),
             ..Plan::full()
         }
     }

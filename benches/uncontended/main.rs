@@ -17,7 +17,6 @@ mod peer;
 mod plan;
 mod servers;
 mod tables;
-mod wire;
 
 use std::error::Error;
 use std::time::Instant;

@@ -157,11 +157,11 @@ pub(crate) fn two_holders(record: &Record) -> Option<String> {
     None
 }
 
-/// How long waiters waited for locks that another process held, from the first release that they waited for.
+/// How long waiters waited for locks that another waiter held, from the first release that they waited for.
 #[derive(Default)]
 pub(crate) struct HandOvers {
     pub(crate) times: Vec<f64>,
-    /// How many of them the other process overtook: it acquired the lock again before.
+    /// How many of them the other waiter overtook: it acquired the lock again before.
     pub(crate) overtaken: usize,
 }
 
@@ -171,7 +171,9 @@ impl HandOvers {
         grants.sort_unstable_by_key(|grant| grant.from);
         for (number, grant) in grants.iter().enumerate() {
             let before = grants[..number].iter().rev();
-            let others = before.take_while(|other| other.process != grant.process && other.to > grant.asked);
+            let others = before.take_while(|other| {
+                (other.process, other.waiter) != (grant.process, grant.waiter) && other.to > grant.asked
+            });
             let others: Vec<&Grant> = others.collect();
             if let Some(first) = others.last() {
                 self.times.push(millis(grant.from.saturating_sub(first.to)));

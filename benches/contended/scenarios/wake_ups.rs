@@ -1,22 +1,31 @@
-//! How long it takes until a waiter in another process holds a released lock. A time that only a time-out explains means that a
-//! wake-up was lost.
+//! How long it takes until the next waiter holds a released lock. A time that only a time-out explains means that a wake-up was lost.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use quorlock::testbed::TestNode;
+use tokio::task::spawn_blocking;
 
 use crate::bench::{Bench, Outcome};
 use crate::common::report::{Report, Row};
 use crate::common::stats::percentile;
 use crate::contender::ContenderKind;
+use crate::floor;
 use crate::plan::World;
 use crate::results::figures::HandOvers;
-use futures_util::future::try_join_all;
 
-/// The number of locks at the same time. For each, two processes have one waiter.
-const PAIRS: usize = 4;
+/// Where the next holder is, the two waiters of a lock, and the number of locks at the same time.
+const CASES: [(&str, World, usize); 2] = [
+    ("in another process", World::new(2, 1, PAUSE), 4),
+    ("in the same process", World::new(1, 2, PAUSE), 1),
+];
 /// Long enough for the other waiter to ask while the lock is held.
 const HOLD: Duration = Duration::from_millis(3);
 const PAUSE: Duration = Duration::from_millis(1);
-/// The interval at which the time is checked.
+/// What tokio's timer adds to a sleep.
+const TICK: Duration = Duration::from_millis(1);
+/// The contenders take turns of this length.
 const STRETCH: Duration = Duration::from_secs(2);
 
 /// PostgreSQL shows what the machine costs a contender that loses no wake-up.
@@ -34,59 +43,76 @@ const LONG: [f64; 3] = [20.0, 100.0, 500.0];
 pub(crate) fn plan(bench: &Bench) {
     bench
         .progress
-        .plan(length(bench) * bench.among(&CONTENDERS).len() as u32);
-}
-
-/// Returns the expected time: a hand-over takes some five milliseconds.
-fn length(bench: &Bench) -> Duration {
-    let each = HOLD + PAUSE + Duration::from_millis(1);
-    (each * (bench.plan.hand_overs / PAIRS) as u32).min(bench.plan.hand_overs_within)
+        .plan(bench.plan.hand_overs_for * CASES.len() as u32);
 }
 
 pub(crate) async fn measure(bench: &Bench, report: &mut Report) -> Outcome<()> {
-    let mut rows = Vec::new();
-    for who in bench.among(&CONTENDERS) {
-        let HandOvers { mut times, overtaken } = hand_over(who, bench, report).await?;
-        times.sort_unstable_by(f64::total_cmp);
-        let mut row = Row::new(who.name());
-        for (name, p) in PERCENTILES {
-            row.show(name, format!("{name}_ms"), percentile(&times, p), 2);
-        }
-        for limit in LONG {
-            let count = times.iter().filter(|&&millis| millis > limit).count();
-            row.keep(format!("over_{limit:.0}_ms"), count);
-        }
-        row.keep("overtaken", overtaken);
-        row.show("hand-overs", "hand_overs", times.len() as f64, 0);
-        rows.push(row);
+    for (place, world, locks) in CASES {
+        bench
+            .progress
+            .next(bench.plan.hand_overs_for, &format!("hand-overs {place}"));
+        let rows = compare(bench, world, locks, report).await?;
+        let title = format!("from a release to the next holder, {place}");
+        report.table(&title, "ms from release to grant", rows);
     }
-    let title = "from a release to the next holder, in another process";
-    report.table(title, "ms from release to grant", rows);
     Ok(())
 }
 
-async fn hand_over(who: ContenderKind, bench: &Bench, report: &mut Report) -> Outcome<HandOvers> {
-    let plan = &bench.plan;
-    bench
-        .progress
-        .next(length(bench), &format!("wake-ups: {}", who.name()));
-    let world = World::new(2, 1, PAUSE);
-    let pairs = (0..PAIRS).map(|_| bench.prepare(who, world));
-    let mut pairs = try_join_all(pairs).await?;
-    let mut all = HandOvers::default();
+async fn compare(bench: &Bench, world: World, locks: usize, report: &mut Report) -> Outcome<Vec<Row>> {
+    let mut contenders = Vec::new();
+    for who in bench.among(&CONTENDERS) {
+        let groups = try_join_all((0..locks).map(|_| bench.prepare(who, world))).await?;
+        contenders.push((who, groups, HandOvers::default()));
+    }
+    let mut of_floor = HandOvers::default();
+    let stretch = STRETCH.min(bench.plan.hand_overs_for);
     let started = Instant::now();
-    while all.times.len() < plan.hand_overs && started.elapsed() < plan.hand_overs_within {
-        let stretch = STRETCH.min(plan.hand_overs_within);
-        let working = pairs.iter_mut().map(async |turns| {
-            let order = turns.order(HOLD, stretch);
-            turns.work(&[order.clone(), order]).await
-        });
-        for record in try_join_all(working).await? {
-            all.add(&record);
+    while started.elapsed() < bench.plan.hand_overs_for {
+        for (_, groups, hand_overs) in &mut contenders {
+            let working = groups.iter_mut().map(async |turns| {
+                let orders = vec![turns.order(HOLD, stretch); world.processes];
+                turns.work(&orders).await
+            });
+            for record in try_join_all(working).await? {
+                hand_overs.add(&record);
+            }
         }
+        let floors = try_join_all((0..locks).map(|_| run_floor(bench, world, stretch))).await?;
+        of_floor.times.extend(floors.concat());
     }
-    for turns in &pairs {
-        turns.check("wake-ups", report);
+    let mut rows = Vec::new();
+    for (who, groups, hand_overs) in contenders {
+        for turns in &groups {
+            turns.check("wake-ups", report);
+        }
+        rows.push(row(who.name(), hand_overs));
     }
-    Ok(all)
+    rows.push(row("floor", of_floor));
+    Ok(rows)
+}
+
+async fn run_floor(bench: &Bench, world: World, stretch: Duration) -> Outcome<Vec<f64>> {
+    let addresses: Vec<SocketAddr> = bench.servers.testbed.nodes().iter().map(TestNode::addr).collect();
+    let hold = HOLD + TICK;
+    let holds = stretch.div_duration_f64(hold) as usize;
+    let times = spawn_blocking(move || match world.processes {
+        1 => floor::within_process(&addresses, hold, holds),
+        _ => floor::between_processes(&addresses, hold, holds),
+    });
+    Ok(times.await?.map_err(|error| format!("floor: {error}"))?)
+}
+
+fn row(name: &str, HandOvers { mut times, overtaken }: HandOvers) -> Row {
+    times.sort_unstable_by(f64::total_cmp);
+    let mut row = Row::new(name);
+    for (name, p) in PERCENTILES {
+        row.show(name, format!("{name}_ms"), percentile(&times, p), 2);
+    }
+    for limit in LONG {
+        let count = times.iter().filter(|&&millis| millis > limit).count();
+        row.keep(format!("over_{limit:.0}_ms"), count);
+    }
+    row.keep("overtaken", overtaken);
+    row.show("hand-overs", "hand_overs", times.len() as f64, 0);
+    row
 }

@@ -1,6 +1,6 @@
 //! The floor's requests, as the description of Redlock has them: `SET NX PX`, and a script that compares and deletes.
 
-use crate::contender::{Failure, TTL};
+use std::time::Duration;
 
 const UNLOCK: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) else return 0 end";
@@ -19,15 +19,15 @@ pub(crate) fn digest(loaded: &[u8; LOADED]) -> String {
     String::from_utf8_lossy(&loaded[LOADED - 42..LOADED - 2]).into_owned()
 }
 
-pub(crate) fn acquire(key: &str, token: &str) -> Vec<u8> {
-    command(&["SET", key, token, "NX", "PX", &TTL.as_millis().to_string()])
+pub(crate) fn acquire(key: &str, token: &str, ttl: Duration) -> Vec<u8> {
+    command(&["SET", key, token, "NX", "PX", &ttl.as_millis().to_string()])
 }
 
 pub(crate) fn release(digest: &str, key: &str, token: &str) -> Vec<u8> {
     command(&["EVALSHA", digest, "1", key, token])
 }
 
-fn command(words: &[&str]) -> Vec<u8> {
+pub(crate) fn command(words: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
@@ -43,7 +43,7 @@ pub(crate) struct Replies {
 
 impl Replies {
     /// Adds bytes, and returns how many replies they complete. Fails unless each is `OK` or one deleted key.
-    pub(crate) fn count(&mut self, bytes: &[u8]) -> Result<usize, Failure> {
+    pub(crate) fn count(&mut self, bytes: &[u8]) -> Result<usize, String> {
         let (mut replies, mut failure) = (0, None);
         for &byte in bytes {
             self.line.push(byte);
