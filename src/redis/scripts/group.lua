@@ -1,7 +1,8 @@
 -- A group is a set of readers, or of a semaphore's permits, stored in one lock's key (B1 to B5). lock.lua follows this text, and calls it.
 --
 -- The value is GROUP, and " OWNER:SHARE:EXPIRES_MS" for each entry. A share is "r" for a reader, "w" for a writer's reservation, or
--- "NUMBER/LIMIT" for a permit. In Lua, a group is an array of its entries, which is also indexed by owner token.
+-- "NUMBER/LIMIT" for a permit. In Lua, a group is the text of its entries. Searching that text is much cheaper than building a table
+-- for each entry. The pattern "%b :" skips from an entry's blank to the end of its owner token.
 
 local GROUP, MOST_ENTRIES = 'v2 group', 256
 -- Why a request is refused.
@@ -29,64 +30,61 @@ end
 
 local function millis() return math.floor(micros() / 1000) end
 
--- The value that this call has stored last, and its group. A call often has several requests for one semaphore, and parsing is most of
--- their cost.
-local written_value, written_group
+-- The value that this call has stored last. A call often has several requests for one semaphore, and need not check that value again.
+local written
 
--- Parses a group, without its expired entries. Returns nothing if the value has any other format, such as a later version's.
+-- Returns a group without its expired entries. Returns nothing if the value has any other format, such as a later version's.
 local function read_group(value)
-  if type(value) ~= 'string' or sub(value, 1, #GROUP) ~= GROUP then return end
-  if value == written_value and #value > #GROUP then
-    -- The caller may change the group, and fail to store it.
-    written_value = nil
-    return written_group
+  if type(value) ~= 'string' or #value == #GROUP or sub(value, 1, #GROUP) ~= GROUP then return end
+  local group = sub(value, #GROUP + 1)
+  if value == written then return group end
+  local place, time = 1, millis()
+  while place <= #group do
+    local _, stop, owner_end, expires = group:find('^ [%x-]+():[%drw/]+:(%d+)', place)
+    if owner_end ~= place + 37 then return end
+    if expires + 0 >= time then place = stop + 1 else group = sub(group, 1, place - 1) .. sub(group, stop + 1) end
   end
-  local group, length, time = {}, #GROUP, millis()
-  for text, owner, share, expires in value:gmatch(' (([%x-]+):([%drw/]+):(%d+))') do
-    length = length + 39 + #share + #expires
-    expires = expires + 0
-    if expires >= time then
-      -- `text` is the stored entry, and stays valid while `expires` equals `stored`.
-      group[#group + 1] = { owner = owner, share = share, expires = expires, stored = expires, text = text }
-      group[owner] = group[#group]
-    end
-  end
-  if length == #value and length > #GROUP then return group end
+  return group
+end
+
+-- Returns the share and the expiry of the owner's entry, and the entry's first and last place. Returns nothing if there is no entry.
+local function entry_of(group, token)
+  local place = group:find(token, 1, true)
+  if not place then return end
+  local _, stop, share, expires = group:find('^([^:]+):(%d+)', place + 37)
+  return share, expires + 0, place - 1, stop
+end
+
+-- Returns the group with a new expiry for the owner's entry. `choose` is math.max or math.min, and gets both expiries.
+local function with_expiry(group, token, choose, wanted)
+  local share, expires, start, stop = entry_of(group, token)
+  return sub(group, 1, start + 38 + #share) .. digits(choose(expires, wanted)) .. sub(group, stop + 1)
 end
 
 -- Stores the group. Returns an error's text, or false. Writes even if nothing changes, so that a read-only replica returns an error.
 local function write_group(key, group)
-  local parts, kept, latest = { GROUP }, 0, 0
-  for place = 1, #group do
-    local entry = group[place]
-    group[place] = nil
-    if entry.expires > 0 then
-      if entry.expires ~= entry.stored then
-        entry.stored, entry.text = entry.expires, ('%s:%s:%.0f'):format(entry.owner, entry.share, entry.expires)
-      end
-      kept = kept + 1
-      group[kept], parts[kept + 1] = entry, entry.text
-      latest = math.max(latest, entry.expires)
-    else
-      group[entry.owner] = nil
-    end
-  end
-  written_value, written_group = table.concat(parts, ' '), group
-  return failed(latest == 0 and try('DEL', key) or try('SET', key, written_value, 'PXAT', digits(latest)))
+  if group == '' then return failed(try('DEL', key)) end
+  local latest = 0
+  for expires in group:gmatch('%b :[^:]+:(%d+)') do latest = math.max(latest, expires + 0) end
+  written = GROUP .. group
+  return failed(try('SET', key, written, 'PXAT', digits(latest)))
 end
 
 -- Finds the entries whose share matches `pattern`. Returns the refusal {ms until the last one expires, the first owner, why}, or nil if
 -- there is no such entry. The second result is their number.
 local function those(group, pattern, why)
   local number, refusal = 0, nil
-  for _, entry in ipairs(group) do
-    if entry.expires > 0 and entry.share:find(pattern) then
-      number, refusal = number + 1, refusal or { 0, entry.owner, why }
-      refusal[1] = math.max(refusal[1], entry.expires - millis())
+  for place, share, expires in group:gmatch('()%b :([^:]+):(%d+)') do
+    if share:find(pattern) then
+      number, refusal = number + 1, refusal or { 0, sub(group, place + 1, place + 36), why }
+      refusal[1] = math.max(refusal[1], expires - millis())
     end
   end
   return refusal, number
 end
+
+-- Returns whether any entry has this share. The letters "r" and "w", and the slash of permits, occur nowhere else in a group.
+local function has_share(group, text) return group:find(text, 1, true) end
 
 -- Returns the refusal for a writer, or nil. Other writers' reservations do not block it.
 local function against_writer(group) return those(group, '/', SEMAPHORE) or (those(group, 'r', READERS)) end
@@ -100,24 +98,28 @@ end
 
 -- Returns the refusal for a reader or a reservation, if any. `overtakes` (a lease that is already held) ignores reservations.
 local function against_reader(group, share, overtakes)
+  if has_share(group, '/') then return (those(group, '/', SEMAPHORE)) end
   local full, number = those(group, share, TOO_MANY)
-  return those(group, '/', SEMAPHORE)
-    or number >= (overtakes and 2 or 1) * MOST_ENTRIES and full
-    or share == 'r' and not overtakes and (those(group, 'w', RESERVATION))
+  return number >= (overtakes and 2 or 1) * MOST_ENTRIES and full
+    or share == 'r' and not overtakes and has_share(group, 'w') and (those(group, 'w', RESERVATION))
 end
 
 -- Returns the refusal for a permit: {ms until the first permit expires, the holder, why, the next free number or -1}. If it is free,
 -- returns false, and another client's limit if that differs.
 local function against_permit(group, share)
   local wanted, limit = share:match('(%d+)/(%d+)')
-  local holders, earliest, other_limit = {}, math.huge, nil
-  for _, entry in ipairs(group) do
-    local number, of = entry.share:match('^(%d+)/(%d+)$')
-    if not number then return those(group, '', LOCK) end
+  local entries_end, other_limit = 1, nil
+  for start, of, stop in group:gmatch('()%b :%d+/(%d+):%d+()') do
+    if start == entries_end then entries_end = stop end
     if of ~= limit then other_limit = of + 0 end
-    if number + 0 < limit + 0 then holders[number + 0], earliest = entry.owner, math.min(earliest, entry.expires) end
   end
-  if not holders[wanted + 0] then return false, other_limit end
+  -- Some entry is no permit.
+  if entries_end <= #group then return those(group, '', LOCK) end
+  if not has_share(group, ':' .. wanted .. '/') then return false, other_limit end
+  local holders, earliest = {}, math.huge
+  for owner, number, expires in group:gmatch(' ([^:]+):(%d+)/%d+:(%d+)') do
+    if number + 0 < limit + 0 then holders[number + 0], earliest = owner, math.min(earliest, expires + 0) end
+  end
   local step = 1
   while step < limit + 0 and holders[(wanted + step) % limit] do step = step + 1 end
   return { earliest - millis(), holders[wanted + 0], PERMIT, step < limit + 0 and (wanted + step) % limit or -1 }

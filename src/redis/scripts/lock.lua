@@ -87,7 +87,7 @@ local function not_ours(key, token)
   local holder = try('GET', key)
   if holder == token then return end
   local group = read_group(holder)
-  if group and group[token] then return nil, group end
+  if group and entry_of(group, token) then return nil, group end
   return (group or not holder) and MISSING or not held_as_other_type(key, holder) and failed(holder) or FOREIGN
 end
 
@@ -107,18 +107,18 @@ end
 local function join(operation, key, token, text, ...)
   local ttl, share, overtakes = text:match('^(%d+) ([^!]+)(!?)$')
   local value, is_permit = try('GET', key), share:find('/')
-  local group = not value and {} or read_group(value)
+  local group = not value and '' or read_group(value)
   if not group then return held_as_other_type(key, value) or failed(value) or held_by(key, value, is_permit and LOCK) end
   local barred, other_limit
-  if not group[token] then
+  if entry_of(group, token) then
+    group = with_expiry(group, token, math.max, millis() + ttl)
+  else
     barred, other_limit = (is_permit and against_permit or against_reader)(group, share, overtakes == '!')
     if barred then return barred end
-    group[#group + 1] = { owner = token, share = share, expires = 0 }
-    group[token] = group[#group]
+    group = group .. ' ' .. token .. ':' .. share .. ':' .. digits(millis() + ttl)
   end
   local counted = operation == 'S' and DONE or count(key, operation == 'A', ...)
   if type(counted) == 'string' then return counted end
-  group[token].expires = math.max(group[token].expires, millis() + ttl)
   return write_group(key, group) or other_limit and { counted, other_limit } or counted
 end
 
@@ -154,7 +154,7 @@ local function extend(_, key, token, ttl, must_wait, _, earliest)
   -- Never shortens the TTL (E1). Writes even if nothing changes, so that a read-only replica returns an error.
   local failure
   if group then
-    group[token].expires = math.max(group[token].expires, millis() + ttl)
+    group = with_expiry(group, token, math.max, millis() + ttl)
     failure = write_group(key, group)
   else
     local left = try('PTTL', key)
@@ -175,16 +175,17 @@ end
 -- Like not_ours, but reports FOREIGN if the key holds a group with an entry that conflicts with this kind of holder (E7).
 local function not_ours_to_release(key, token, kind)
   local refused, group = not_ours(key, token)
-  if refused == MISSING and kind > 0 and has_rival(read_group(try('GET', key)) or {}, kind) then return FOREIGN end
+  if refused == MISSING and kind > 0 and has_rival(read_group(try('GET', key)) or '', kind) then return FOREIGN end
   return refused, group
 end
 
 local function release(_, key, token, announcement, kind)
   local refused, group = not_ours_to_release(key, token, kind)
   if not group then return refused or failed(try('DEL', key)) or announce(key, announcement) end
-  group[token].expires = 0
+  local share, _, start, stop = entry_of(group, token)
+  group = sub(group, 1, start - 1) .. sub(group, stop + 1)
   -- The lock is not free while other readers remain, so announce "abandoned" (g) instead of "free" (B8).
-  if announcement ~= '' and group[token].share == 'r' and those(group, 'r') then announcement = 'g' .. token end
+  if announcement ~= '' and share == 'r' and has_share(group, 'r') then announcement = 'g' .. token end
   return write_group(key, group) or announce(key, announcement)
 end
 
@@ -193,7 +194,7 @@ local function keep(_, key, token, announcement, kind, wanted)
   local refused, group = not_ours_to_release(key, token, kind)
   if refused then return refused end
   if group then
-    group[token].expires = math.min(group[token].expires, millis() + wanted)
+    group = with_expiry(group, token, math.min, millis() + wanted)
     return write_group(key, group) or announce(key, announcement)
   end
   local left = try('PTTL', key)

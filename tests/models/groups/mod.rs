@@ -51,8 +51,8 @@ fn weaker_rules_for_entries_give_two_holders() {
         // The newest entry sets the key's expiry.
         (
             readers,
-            "latest = math.max(latest, entry.expires)",
-            "latest = entry.expires",
+            "latest = math.max(latest, expires + 0)",
+            "latest = expires + 0",
         ),
         // A release deletes the whole key.
         (
@@ -63,20 +63,20 @@ fn weaker_rules_for_entries_give_two_holders() {
         // A renewal lengthens nothing.
         (
             readers,
-            "group[token].expires = math.max(group[token].expires, millis() + ttl)\n    failure",
+            "group = with_expiry(group, token, math.max, millis() + ttl)\n    failure",
             "failure",
         ),
         // A reader or a reservation replaces a writer.
         (
             [WRITER, "r", "w"],
-            "not value and {} or read_group(value)",
-            "read_group(value) or {}",
+            "not value and '' or read_group(value)",
+            "read_group(value) or ''",
         ),
         // Each node counts the permits, and does not tell them apart.
         (
             ["0/2", "1/2", "0/2"],
-            "if not holders[wanted + 0] then",
-            "holders[wanted + 0] = '' if #group < limit + 0 then",
+            "if not has_share(group, ':' .. wanted .. '/') then",
+            "if select(2, those(group, '/')) >= limit + 0 then return (those(group, '/', TOO_MANY)) else",
         ),
     ] {
         assert_eq!(
