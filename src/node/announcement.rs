@@ -15,7 +15,7 @@ use super::owner::OwnerToken;
 pub struct ReleaseNotice {
     /// Who may take the lock next.
     pub kind: ReleaseKind,
-    /// Which process released it, and which is next. `None` where processes do not take turns.
+    /// Which process released it, and which is next. `None` if the sender has no queue for the lock.
     pub turn: Option<Turn>,
 }
 
@@ -52,7 +52,7 @@ pub enum ReleaseKind {
     Free,
     /// Another task of the same process takes it next. If it does not, any process may.
     HandedOver,
-    /// As `HandedOver`, but nothing is published.
+    /// Nothing is published. The next task's acquire follows at once, or else [`StatusEvent::Released`].
     Unannounced,
     /// An attempt failed or was cancelled, so the lock was held briefly or never. Or the lock stays for its minimum hold, and expires
     /// earlier than waiters expect. A waiter asks once more, after its current back-off.
@@ -96,6 +96,11 @@ pub enum StatusEvent {
         owner: OwnerToken,
         /// The time until the holder's keys expire.
         remaining: Duration,
+    },
+    /// The sender has sent a release that the nodes do not announce. Its oldest peer is next.
+    Released {
+        /// The owner token of the released lease.
+        owner: OwnerToken,
     },
     /// The sender's readers hold the lock, so the next waiter may join them, or keep further readers out.
     ReaderAdmitted,
@@ -169,6 +174,23 @@ pub enum Announcement {
     Wait(WaitNotice),
     /// A new leader has stored its term.
     Term,
+}
+
+impl Announcement {
+    /// Returns the owner token and the notice of a release, whether a node or a status announces it.
+    pub(crate) fn as_release(self) -> Option<(OwnerToken, ReleaseNotice)> {
+        match self {
+            Announcement::Release(owner, notice) => Some((owner, notice)),
+            Announcement::Status(StatusNotice {
+                event: StatusEvent::Released { owner },
+                ..
+            }) => {
+                let kind = ReleaseKind::Free;
+                Some((owner, ReleaseNotice { kind, turn: None }))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Receives one node's pub/sub messages about one key.

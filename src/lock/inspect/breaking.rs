@@ -51,7 +51,7 @@ impl ReleaseSink for OwnerSink {
     }
 
     fn announced(&self, _: usize, announcement: Announcement) {
-        let Announcement::Release(owner, notice) = announcement else {
+        let Some((owner, notice)) = announcement.as_release() else {
             return;
         };
         if owner != self.owner {

@@ -277,7 +277,7 @@ impl ReleaseSink for Changes {
     }
 
     fn announced(&self, _: usize, announcement: Announcement) {
-        if matches!(announcement, Announcement::Release(..) | Announcement::Term) {
+        if announcement.as_release().is_some() || announcement == Announcement::Term {
             self.0.notify_one();
         }
     }

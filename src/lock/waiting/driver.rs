@@ -173,7 +173,7 @@ impl SharedQueue {
         state.driver = plan;
         let effects = Effects {
             wakers,
-            announcements: state.take_announcements(),
+            announcements: state.take_announcements(now),
             starts_driver: false,
             wakes_driver: false,
         };
@@ -208,11 +208,11 @@ impl State {
         now
     }
 
-    fn take_announcements(&mut self) -> Vec<(Announcement, Option<Vec<usize>>)> {
+    fn take_announcements(&mut self, now: Instant) -> Vec<(Announcement, Option<Vec<usize>>)> {
         let announcements = self.queue.take_announcements().into_iter();
         announcements
             .map(|announcement| match announcement {
-                Announcement::Status(_) => (announcement, self.queue.nodes_for_status()),
+                Announcement::Status(_) => (announcement, self.queue.nodes_for_status(now)),
                 _ => (announcement, None),
             })
             .collect()
@@ -232,7 +232,7 @@ impl State {
         }
         Effects {
             wakers,
-            announcements: self.take_announcements(),
+            announcements: self.take_announcements(now),
             starts_driver,
             wakes_driver,
         }

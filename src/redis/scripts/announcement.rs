@@ -54,6 +54,10 @@ fn write_status(status: StatusNotice, to: &mut BytesMut) {
         StatusEvent::Joined => to.put_u8(b'j'),
         StatusEvent::RollCall => to.put_u8(b'r'),
         StatusEvent::ReaderAdmitted => to.put_u8(b'a'),
+        StatusEvent::Released { owner } => {
+            to.put_u8(b'f');
+            to.extend_from_slice(&owner.text());
+        }
         StatusEvent::Held { owner, remaining } => {
             to.put_u8(b'h');
             to.extend_from_slice(&owner.text());
@@ -157,6 +161,9 @@ fn read_status(rest: &mut &str) -> Option<StatusNotice> {
         "j" => StatusEvent::Joined,
         "r" => StatusEvent::RollCall,
         "a" => StatusEvent::ReaderAdmitted,
+        "f" => StatusEvent::Released {
+            owner: OwnerToken::from_value(field(rest, 36)?)?,
+        },
         "h" => StatusEvent::Held {
             owner: OwnerToken::from_value(field(rest, 36)?)?,
             remaining: read_duration(rest)?,

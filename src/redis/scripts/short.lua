@@ -1,4 +1,4 @@
--- The lock script's fast path: releases by the owner, and a lone announcement. The rest falls through to lock.lua, which follows and describes the
+-- The lock script's fast path: releases by the owner, and one announcement. The rest falls through to lock.lua, which follows and describes the
 -- arguments. A request that is answered here has the same effect as in lock.lua. Any other request is left without effect.
 --
 -- A Redis command costs as much as a hundred lines of Lua, so this path minimises commands. It defines no functions, because each
@@ -15,10 +15,6 @@ if open == 1 and byte(ARGV[1]) == 114 then
     local listeners = announcement ~= '' and try('PUBLISH', key .. channel, announcement)
     answer[1], open = type(listeners) == 'number' and listeners > 0 and 1 or 0, 0
   end
-elseif open == 1 and byte(ARGV[1]) == 119 then
-  local _, _, announcement = fields('<Bc36s', ARGV[1])
-  local listeners = announcement ~= '' and try('PUBLISH', KEYS[1] .. channel, announcement)
-  answer[1], open = type(listeners) == 'number' and listeners > 0 and 1 or 0, 0
 elseif open > 1 then
   -- A release can be moved to the front if no earlier request has the same key. All such releases share one MGET and one DEL.
   local releases, keys, seen, own = {}, {}, {}, 0
@@ -47,6 +43,13 @@ elseif open > 1 then
     end
     open = open - own
   end
+end
+
+-- An announcement must not overtake other requests, so it is published here only if it is the last one, and the others are answered.
+if open == 1 and byte(ARGV[last - 1]) == 119 then
+  local _, _, announcement = fields('<Bc36s', ARGV[last - 1])
+  local listeners = announcement ~= '' and try('PUBLISH', KEYS[last - 1] .. channel, announcement)
+  answer[last - 1], open = type(listeners) == 'number' and listeners > 0 and 1 or 0, 0
 end
 
 if open == 0 then return answer end

@@ -18,7 +18,7 @@ const LOG_TARGET: &str = "quorlock::manager::request::one";
 
 impl LockRequest<One> {
     /// Requests the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer
-    /// alone. Any request that is not shared is a writer. Readers queue behind a waiting writer, and take turns with
+    /// alone. Any request that is not shared is a writer. Readers queue behind a waiting writer, and go before later
     /// writers, so neither side starves.
     ///
     /// ```no_run

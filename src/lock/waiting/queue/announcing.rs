@@ -12,12 +12,6 @@ impl Queue {
         std::mem::take(&mut self.outbox.ready)
     }
 
-    /// Returns the nodes that suffice for a status: every subscriber hears a quorum, and each further copy costs all of them time.
-    /// `None` if all nodes are needed.
-    pub(crate) fn nodes_for_status(&self) -> Option<Vec<usize>> {
-        self.subscriptions.active_quorum()
-    }
-
     /// Announces `event`, the place of this process's head, and the oldest peer. So every waiter learns who is next.
     pub(super) fn announce(&mut self, event: StatusEvent, now: Instant) {
         if event == StatusEvent::RollCall {
@@ -58,6 +52,8 @@ impl Queue {
     /// another process's call already.
     pub(super) fn begin_roll_call(&mut self, now: Instant) {
         self.roll_call_due = None;
+        // A named peer may have had its turn unheard, and would answer with a later place.
+        self.vacancies.forget_names_except(self.own_id());
         self.roll_call = Some(RollCall {
             began: now,
             ends: now + BASE_SLOT + self.round_trip,
@@ -96,6 +92,7 @@ impl Queue {
     /// Forgets all peers, because this process does not hear them any more.
     pub(super) fn forget_peers(&mut self, now: Instant) {
         self.peers.mark_absent(now);
+        self.relay.heard = None;
         self.roll_call_due = None;
         self.outbox.is_newcomer = false;
     }

@@ -59,6 +59,7 @@ impl Queue {
         let was_expiry_due = self.polls.expiry().is_some_and(|expiry| expiry <= now);
         let expiry = polls::expiry(&failure.votes, now);
         self.set_round_trip(failure.round_trip);
+        self.relay.heard = None;
         self.polls.holder = holder;
         self.polls.set_delays(delays);
         self.polls.answered(is_announced, expiry, now);

@@ -6,10 +6,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::state::{Holder, Queue};
-use super::timing::{self, ANNOUNCEMENT_DELAY, BASE_RUN, LINGER};
+use super::timing::{self, BASE_RUN, LINGER};
 use super::vacancies::Vacancy;
 use super::waiters::Attempt;
 use crate::node::{OwnerToken, ReleaseKind, ReleaseNotice, StatusEvent, Successor, Turn};
+
+const UNANNOUNCED: ReleaseNotice = ReleaseNotice {
+    kind: ReleaseKind::Unannounced,
+    turn: None,
+};
 
 impl Queue {
     /// Records that a task of this process has acquired the lock or a permit. Returns the holder's number.
@@ -40,7 +45,7 @@ impl Queue {
         if run_began.is_none() && (self.outbox.announced.is_some() || self.peers.oldest().is_some()) {
             let remaining = self.ttl;
             let held = StatusEvent::Held { owner, remaining };
-            self.outbox.delayed.push((now + ANNOUNCEMENT_DELAY, held));
+            self.outbox.delayed.push((now + BASE_RUN, held));
         }
         self.grants += 1;
         // A lock hardly ever has a second holder.
@@ -53,6 +58,7 @@ impl Queue {
             run_began: run_began.unwrap_or(now),
             location,
             vacancy: None,
+            is_release_relayed: false,
         });
         self.grants
     }
@@ -67,8 +73,14 @@ impl Queue {
         };
         let (owner, run_began) = (self.holders[index].owner, self.holders[index].run_began);
         if !self.is_own_waiter_next(run_began, now) {
+            let may_relay = self.may_relay_release(self.permit_of(owner), now);
             let (turn, vacancy) = self.pass_on(owner, now);
             self.holders[index].vacancy = Some(vacancy);
+            if may_relay && turn.next.is_some() {
+                self.holders[index].is_release_relayed = true;
+                return UNANNOUNCED;
+            }
+            self.relay.full_release_at = Some(now);
             return ReleaseNotice {
                 kind: ReleaseKind::Free,
                 turn: Some(turn),
@@ -98,10 +110,7 @@ impl Queue {
     fn hand_over_notice(&mut self, run_began: Instant, now: Instant) -> ReleaseNotice {
         let last = self.outbox.hand_over_announced_at;
         if now < last.map_or(run_began, |last| last.max(run_began)) + BASE_RUN {
-            return ReleaseNotice {
-                kind: ReleaseKind::Unannounced,
-                turn: None,
-            };
+            return UNANNOUNCED;
         }
         self.outbox.hand_over_announced_at = Some(now);
         let turn = Turn {
@@ -121,11 +130,10 @@ impl Queue {
             self.subscriptions.keep_until(now + next.slot + LINGER);
         }
         // The release makes the announcement of this permit's grant obsolete.
-        let (permit, is_semaphore) = (self.permit_of(owner), self.is_semaphore());
-        self.outbox.delayed.retain(|(_, event)| {
-            is_semaphore && !matches!(event, StatusEvent::Held { owner, .. } if owner.permit() == permit)
-        });
-        if !is_semaphore {
+        let mut delayed = std::mem::take(&mut self.outbox.delayed);
+        delayed.retain(|(_, event)| self.is_semaphore() && !self.is_grant_of(self.permit_of(owner), event));
+        self.outbox.delayed = delayed;
+        if !self.is_semaphore() {
             // The release of a lock takes its sender out of the line, which spares short holds an announcement.
             self.outbox.announced = None;
         }
@@ -170,6 +178,9 @@ impl Queue {
                     *event = StatusEvent::Update;
                 }
             }
+        }
+        if holder.is_release_relayed {
+            self.announce(StatusEvent::Released { owner: holder.owner }, now);
         }
         let mut vacancy = holder.vacancy.unwrap_or_default();
         if self.is_idle() && !vacancy.is_handed_over() {

@@ -9,8 +9,8 @@
 //! | `steps.rs` | what the head does next, and the queue's one timeout |
 //! | `attempts.rs` | events of this process's waiters: joining, refusals, leaving |
 //! | `holding.rs` | events of this process's holders: grants and releases |
-//! | `hearing.rs` | events from the nodes: announcements and subscriptions |
-//! | `announcing.rs` | composes this process's announcements |
+//! | `hearing.rs`, `releases.rs` | events from the nodes: subscriptions and statuses; releases |
+//! | `announcing.rs`, `relay.rs` | this process's announcements, and the nodes that publish them |
 //! | `state.rs` | the fields |
 //! | `waiters.rs`, `peers.rs` | who waits in this process, and in the others |
 //! | `vacancies.rs`, `polls.rs` | what was released, and when to ask without an announcement |
@@ -22,6 +22,8 @@ mod hearing;
 mod holding;
 mod peers;
 mod polls;
+mod relay;
+mod releases;
 mod state;
 mod steps;
 mod subscriptions;

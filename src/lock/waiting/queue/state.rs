@@ -30,6 +30,7 @@ pub(crate) struct Queue {
     pub(super) polls: Polls,
     pub(super) subscriptions: Subscriptions,
     pub(super) outbox: Outbox,
+    pub(super) relay: Relay,
     /// When the roll is called, unless the oldest peer answers a newcomer before.
     pub(super) roll_call_due: Option<Instant>,
     /// The last roll call of this or another process.
@@ -45,6 +46,15 @@ pub(super) struct RollCall {
     pub(super) ends: Instant,
 }
 
+/// The single node that publishes the statuses of a busy lock (W6).
+#[derive(Default)]
+pub(super) struct Relay {
+    /// The node whose announcement has opened the last vacancy, and when. Its delay is about that of a quorum.
+    pub(super) heard: Option<(usize, Instant)>,
+    /// When a release was last announced by all nodes.
+    pub(super) full_release_at: Option<Instant>,
+}
+
 /// A task of this process that holds the lock or a permit. Readers are not recorded, because they keep no reader waiting.
 pub(super) struct Holder {
     pub(super) number: u64,
@@ -58,6 +68,8 @@ pub(super) struct Holder {
     pub(super) location: Option<&'static Location<'static>>,
     /// Who is next. It is decided before the deletions are sent, and takes effect afterwards.
     pub(super) vacancy: Option<Vacancy>,
+    /// Whether the deletions announce nothing, and a status follows them instead (W6).
+    pub(super) is_release_relayed: bool,
 }
 
 /// What this process has announced, and what it has yet to announce.
@@ -122,6 +134,7 @@ impl Queue {
                 delayed: Vec::new(),
                 ready: Vec::new(),
             },
+            relay: Relay::default(),
             roll_call_due: None,
             roll_call: None,
             catches_up_at: None,
@@ -163,6 +176,10 @@ impl Queue {
 
     pub(super) fn permit_of(&self, owner: OwnerToken) -> u16 {
         if self.is_semaphore() { owner.permit() } else { 0 }
+    }
+
+    pub(super) fn is_grant_of(&self, permit: u16, event: &StatusEvent) -> bool {
+        matches!(event, StatusEvent::Held { owner, .. } if self.permit_of(*owner) == permit)
     }
 
     pub(super) fn own_id(&self) -> WaiterId {

@@ -6,10 +6,10 @@ use crate::node::LONGEST_SLOT;
 
 /// The slot of a process with a round trip of zero. It covers the scheduling delays of a busy host.
 pub(super) const BASE_SLOT: Duration = Duration::from_millis(40);
-/// The length of a run of a process with a round trip of zero, and the shortest time between two announcements of its hand-overs.
+/// The length of a run of a process with a round trip of zero. A grant is announced after this time, so that a short hold needs no such
+/// announcement. Hand-overs within a process are announced at most this often.
 pub(super) const BASE_RUN: Duration = Duration::from_millis(20);
-/// Announcements that are not urgent wait this long, so that a short hold needs none, and several causes share one. Less than any
-/// slot.
+/// Announcements that are not urgent wait this long, so that several causes share one. Less than any slot.
 pub(super) const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(10);
 /// A refused waiter announces itself again if its last announcement is this old, in case that one was lost.
 pub(super) const REPEAT_AFTER: Duration = Duration::from_secs(1);
@@ -19,6 +19,10 @@ pub(super) const SUBSCRIBE_AFTER: Duration = Duration::from_millis(100);
 pub(super) const LINGER: Duration = Duration::from_millis(300);
 /// An earlier version does not announce that a hand-over within its process has failed. Waiters poll this long after one.
 pub(super) const EARLIER_HAND_OVER: Duration = Duration::from_millis(600);
+/// Even on a busy lock, all nodes announce a release this often.
+pub(super) const FULL_RELEASE_INTERVAL: Duration = Duration::from_millis(500);
+/// No relay is used for this time after a roll call.
+pub(super) const RELAY_PAUSE: Duration = Duration::from_secs(10);
 /// A timer that is later than this shows that the host is overloaded.
 pub(super) const STALL: Duration = Duration::from_millis(5);
 /// The resolution of expiries.

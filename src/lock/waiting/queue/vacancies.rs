@@ -92,6 +92,12 @@ impl Vacancies {
         }
     }
 
+    pub(super) fn forget_names_except(&mut self, id: WaiterId) {
+        for vacancy in self.current.values_mut() {
+            vacancy.named.take_if(|named| *named != id);
+        }
+    }
+
     /// Starts the slot anew for all open vacancies, because another process may be next by now.
     pub(super) fn restart(&mut self, now: Instant) {
         for opens in self

@@ -78,7 +78,7 @@ impl PendingRequest {
         matches!(self.request().action, Action::Release { notice: Some(notice), .. } if notice.kind != ReleaseKind::Abandoned)
     }
 
-    /// Returns whether this is a release that passes the lock to a task of this process, whose acquire follows at once (W1).
+    /// Returns whether this is a release that is followed at once by the next task's acquire (W1), or by a status (W6).
     pub(super) fn hands_lock_over(&self) -> bool {
         let Action::Release {
             notice: Some(notice), ..

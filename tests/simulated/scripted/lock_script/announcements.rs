@@ -28,7 +28,7 @@ fn turns() -> Vec<Option<Turn>> {
     ]
 }
 
-fn statuses() -> [StatusNotice; 5] {
+fn statuses() -> [StatusNotice; 6] {
     let place = Place {
         waited: ms(86_400_001),
         slot: ms(23),
@@ -43,6 +43,7 @@ fn statuses() -> [StatusNotice; 5] {
         (StatusEvent::Joined, Some(place), None),
         (StatusEvent::RollCall, Some(place), peer),
         (StatusEvent::ReaderAdmitted, None, peer),
+        (StatusEvent::Released { owner: owner(2) }, Some(place), peer),
         (held, Some(place), peer),
     ]
     .map(|(event, own, oldest_peer)| StatusNotice {

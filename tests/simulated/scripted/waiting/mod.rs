@@ -5,6 +5,7 @@ pub(crate) mod contention;
 pub(crate) mod crowd;
 mod order;
 pub(crate) mod queueing;
-pub(crate) mod sharing;
+pub(crate) mod relay;
+mod sharing;
 mod turns;
 pub(crate) mod worlds;

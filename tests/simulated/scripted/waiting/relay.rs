@@ -1,0 +1,120 @@
+//! Between short holds, one node publishes the announcements (W6).
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorlock::Redlock;
+use quorlock::simulation::lock_script::Announcement;
+use quorlock::simulation::{Action, Node, ReleaseKind, StatusEvent};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::scripted::nodes::{DelayedLine, Server, ms, seeded};
+
+const PROCESSES: usize = 6;
+const NODES: usize = 5;
+
+/// Returns processes on the same nodes. `is_lost` sees each request to each node.
+fn processes(is_lost: impl Fn(Action) -> bool + Clone + Send + Sync + 'static) -> [Redlock; PROCESSES] {
+    fastrand::seed(1);
+    let servers = Vec::from_iter((0..NODES).map(|number| Server::new(number, || ms(1))));
+    [(); PROCESSES].map(|()| {
+        let lines = servers.iter().map(|server| -> Arc<dyn Node> {
+            let is_lost = is_lost.clone();
+            DelayedLine::to(server, move |action| {
+                ms(if is_lost(action) { 1_000_000 } else { 0 })
+            })
+        });
+        seeded().custom_nodes(lines.collect()).unwrap()
+    })
+}
+
+/// Lets each process take the lock `rounds` times. Asserts the order of the grants, and returns the times between them.
+async fn compete(processes: [Redlock; PROCESSES], rounds: usize) -> Vec<Duration> {
+    let held = processes[0].lock("job").acquire().await.unwrap();
+    let (grants, mut waiters) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
+    for (number, process) in processes.into_iter().enumerate() {
+        let grants = grants.clone();
+        waiters.spawn(async move {
+            for _ in 0..rounds {
+                let lease = process.lock("job").forever().acquire().await.unwrap();
+                grants.lock().unwrap().push((number, Instant::now()));
+                sleep(ms(5)).await;
+                let _ = lease.release().await;
+            }
+        });
+        sleep(ms(200)).await;
+    }
+    let _ = held.release().await;
+    waiters.join_all().await;
+    let (order, times): (Vec<_>, Vec<_>) = grants.lock().unwrap().iter().copied().unzip();
+    assert_eq!(order, Vec::from_iter(0..PROCESSES).repeat(rounds));
+    times.windows(2).map(|pair| pair[1] - pair[0]).collect()
+}
+
+fn is_relayed_release(action: Action) -> bool {
+    matches!(action, Action::Announce(Announcement::Status(status)) if matches!(status.event, StatusEvent::Released { .. }))
+}
+
+fn is_announced_release(action: Action) -> bool {
+    matches!(action, Action::Release { notice: Some(notice), .. } if notice.kind == ReleaseKind::Free)
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_lock_is_passed_on_through_one_node() {
+    let sent = Arc::new(Mutex::new(Vec::new()));
+    let log = sent.clone();
+    let processes = processes(move |action| {
+        log.lock().unwrap().push(action);
+        false
+    });
+    let intervals = compete(processes, 50).await;
+    assert!(
+        intervals.iter().all(|interval| *interval < ms(15)),
+        "{intervals:?}"
+    );
+    let sent = sent.lock().unwrap();
+    let relayed = sent.iter().filter(|action| is_relayed_release(**action)).count();
+    let by_all = sent
+        .iter()
+        .filter(|action| is_announced_release(**action))
+        .count()
+        / NODES;
+    assert_eq!(relayed + by_all, 50 * PROCESSES);
+    // Waiters of earlier versions need to hear some releases.
+    let half_seconds = intervals.iter().sum::<Duration>().as_millis() as usize / 500;
+    assert!(
+        (half_seconds..half_seconds + 4).contains(&by_all),
+        "{by_all} in {half_seconds}"
+    );
+}
+
+/// With one round, the sender of the lost release has gone.
+#[tokio::test(start_paused = true)]
+async fn lost_release_costs_one_slot_and_one_roll_call() {
+    for rounds in [1, 20] {
+        let mut stalls = compete(processes(is_relayed_release), rounds).await;
+        stalls.retain(|interval| *interval >= ms(15));
+        assert!(matches!(stalls[..], [stall] if stall < ms(120)), "{stalls:?}");
+    }
+}
+
+/// The other process has heard that the lock stays in the holder's process.
+#[tokio::test(start_paused = true)]
+async fn failed_hand_over_within_a_process_is_announced() {
+    let is_cut = Arc::new(Mutex::new(false));
+    let cut = is_cut.clone();
+    let [holder, other, ..] =
+        processes(move |action| *cut.lock().unwrap() && matches!(action, Action::Acquire { .. }));
+    let request = holder.lock("job").node_budget(ms(100)).within(ms(550));
+    let lease = request.clone().acquire().await.unwrap();
+    let local = tokio::spawn(request.acquire());
+    sleep(ms(200)).await;
+    let remote = tokio::spawn(other.lock("job").forever().acquire());
+    sleep(ms(300)).await;
+    *is_cut.lock().unwrap() = true;
+    let _ = lease.release().await;
+    local.await.unwrap().unwrap_err();
+    *is_cut.lock().unwrap() = false;
+    drop(timeout(ms(200), remote).await.unwrap().unwrap().unwrap());
+}
