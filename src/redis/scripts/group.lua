@@ -13,19 +13,18 @@ local function failed(reply) return type(reply) == 'table' and reply.err or fals
 
 local function digits(number) return ('%.0f'):format(number) end
 
-local function read_time()
-  local time = redis.call('TIME')
-  return time[1] * 1000000 + time[2]
-end
-
 -- The node's time in microseconds, once a request with a time window has read it. The script then returns it.
 local now
 
--- Returns the node's time. Does not set `now`, because the client expects no time in the reply to a release or a raise.
-local unreported_time
+-- Returns the node's time, which is the same for a whole call. Does not set `now`, because the client expects no time in the reply to a
+-- release or a raise.
+local time_of_call
 local function micros()
-  unreported_time = now or unreported_time or read_time()
-  return unreported_time
+  if not time_of_call then
+    local time = redis.call('TIME')
+    time_of_call = time[1] * 1000000 + time[2]
+  end
+  return time_of_call
 end
 
 local function millis() return math.floor(micros() / 1000) end

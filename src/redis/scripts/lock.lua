@@ -243,7 +243,7 @@ local refusal
 
 local function execute(key, operation, token, text, first, latest, ...)
   local has_window = OPERATIONS[operation:lower()] == acquire or operation == 'e'
-  if has_window then now = now or read_time() end
+  if has_window then now = micros() end
   if operation ~= 'r' and operation ~= 'k' and operation ~= 'w' then
     if refusal == nil then refusal = refusal_of_call() end
     if refusal then return refusal end
