@@ -143,13 +143,15 @@ async fn jobs_that_each_wait_for_a_second_permit_are_told() {
     let urls = &testbed.urls();
     assert_eq!(ends(urls, "init --yes").await.0, Some(0));
     let tool = env!("CARGO_BIN_EXE_quorlock");
-    let script = "echo held; cat; \"$0\" run --permits 2 --wait forever x -- echo nested 2>&1";
+    let script = "echo held; cat; \"$0\" run --permits 2 --wait forever --max-hold 2s x -- echo nested 2>&1";
     let job = ["run", "--permits", "2", "x", "--", "sh", "-c", script, tool];
     let [mut first, mut second] = [(); 2].map(|()| Running::start(with(urls, &job)));
     assert_eq!([first.line().await, second.line().await], ["held", "held"]);
     // The second job may still end by itself, so the first one only warns.
     first.close_input();
     while !first.line().await.contains("If all holders wait") {}
+    // The wait may last longer than the hold is allowed to.
+    tokio::time::sleep(std::time::Duration::from_millis(2_500)).await;
     second.close_input();
     while !second.line().await.contains("deadlock: each permit of x") {}
     assert_eq!(second.end().await.0, Some(75));
