@@ -19,6 +19,13 @@ pub struct ReleaseNotice {
     pub turn: Option<Turn>,
 }
 
+impl ReleaseNotice {
+    /// A notice that names neither its sender nor a successor.
+    pub(crate) const fn anonymous(kind: ReleaseKind) -> ReleaseNotice {
+        ReleaseNotice { kind, turn: None }
+    }
+}
+
 /// A message to the subscribers of a lock that releases nothing. [`Operation::SendControlMessage`](super::Operation) sends it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ControlMessage {
@@ -184,10 +191,7 @@ impl Announcement {
             Announcement::Status(StatusNotice {
                 event: StatusEvent::Released { owner },
                 ..
-            }) => {
-                let kind = ReleaseKind::Free;
-                Some((owner, ReleaseNotice { kind, turn: None }))
-            }
+            }) => Some((owner, ReleaseNotice::anonymous(ReleaseKind::Free))),
             _ => None,
         }
     }

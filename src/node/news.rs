@@ -35,6 +35,6 @@ impl Listener {
             News::PassedOn => ReleaseKind::HandedOver,
             News::GivenBack => ReleaseKind::Abandoned,
         };
-        self.announced(Announcement::Release(owner, ReleaseNotice { kind, turn: None }));
+        self.announced(Announcement::Release(owner, ReleaseNotice::anonymous(kind)));
     }
 }

@@ -43,10 +43,7 @@ impl Inspector {
 
     /// Deletes the key on each node where it holds this owner's token, and publishes a release to wake the waiters.
     pub(crate) async fn break_lock(&self, key: Arc<str>, owner: OwnerToken) -> Votes {
-        let notice = ReleaseNotice {
-            kind: ReleaseKind::Free,
-            turn: None,
-        };
+        let notice = ReleaseNotice::anonymous(ReleaseKind::Free);
         let request = Request::new(
             key,
             owner,

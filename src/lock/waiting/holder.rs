@@ -79,10 +79,7 @@ struct Reader;
 
 impl ReleaseObserver for Reader {
     fn notice(&self) -> ReleaseNotice {
-        ReleaseNotice {
-            kind: ReleaseKind::Free,
-            turn: None,
-        }
+        ReleaseNotice::anonymous(ReleaseKind::Free)
     }
 
     fn freed(&self) {}

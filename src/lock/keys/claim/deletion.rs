@@ -19,14 +19,8 @@ use crate::node::votes::Votes;
 use crate::node::{Action, Answer, ReleaseKind, ReleaseNotice, Reply, Request};
 use crate::protocol::quorum::{HoldVerdict, quorum};
 
-pub(super) const FREE: ReleaseNotice = ReleaseNotice {
-    kind: ReleaseKind::Free,
-    turn: None,
-};
-pub(super) const ABANDONED: ReleaseNotice = ReleaseNotice {
-    kind: ReleaseKind::Abandoned,
-    turn: None,
-};
+pub(super) const FREE: ReleaseNotice = ReleaseNotice::anonymous(ReleaseKind::Free);
+pub(super) const ABANDONED: ReleaseNotice = ReleaseNotice::anonymous(ReleaseKind::Abandoned);
 
 /// A node that has the key, or on which a request in flight may still set it.
 #[derive(Clone, Copy)]

@@ -53,7 +53,11 @@ impl Queue {
     pub(super) fn begin_roll_call(&mut self, now: Instant) {
         self.roll_call_due = None;
         // A named peer may have had its turn unheard, and would answer with a later place.
-        self.vacancies.forget_names_except(self.own_id());
+        let vacant = self.vacancies.open().map(|(permit, ..)| permit);
+        let of_peers: Vec<u16> = vacant.filter(|permit| !self.is_own_turn(*permit)).collect();
+        for permit in of_peers {
+            self.vacancies.get_or_insert(permit).named = None;
+        }
         self.roll_call = Some(RollCall {
             began: now,
             ends: now + BASE_SLOT + self.round_trip,
@@ -83,8 +87,21 @@ impl Queue {
 
     pub(crate) fn announce_delayed(&mut self, now: Instant) {
         if self.next_delayed_announcement(now).is_some_and(|at| at <= now) {
-            for (_, event) in std::mem::take(&mut self.outbox.delayed) {
-                self.announce(event, now);
+            self.flush_delayed(now);
+        }
+    }
+
+    pub(super) fn flush_delayed(&mut self, now: Instant) {
+        for (_, event) in std::mem::take(&mut self.outbox.delayed) {
+            self.announce(event, now);
+        }
+    }
+
+    /// Replaces the pending announcement of this permit's grant with one of this process's place.
+    pub(super) fn retract_grant(&mut self, permit: u16) {
+        for index in 0..self.outbox.delayed.len() {
+            if self.is_grant_of(permit, &self.outbox.delayed[index].1) {
+                self.outbox.delayed[index].1 = StatusEvent::Update;
             }
         }
     }

@@ -43,11 +43,9 @@ impl Queue {
                 .filter(Vacancy::is_handed_over)
                 .and_then(|kept| kept.released)
         {
-            // The peers believe that this process has the lock.
-            let notice = ReleaseNotice {
-                kind: ReleaseKind::Abandoned,
-                turn: None,
-            };
+            // The peers believe that this process has the lock, or would be told so.
+            self.retract_grant(self.permit_of(owner));
+            let notice = ReleaseNotice::anonymous(ReleaseKind::Abandoned);
             self.outbox.ready.push(Announcement::Release(owner, notice));
         }
         let may_be_free = match barrier {

@@ -40,11 +40,11 @@ impl Queue {
         match announcement {
             Announcement::Release(owner, notice) => self.heard_release(node, owner, notice, now),
             Announcement::Status(status) => {
-                self.heard_status(status, now);
                 // The release counts even if a later status has overtaken it through another node.
                 if let StatusEvent::Released { owner } = status.event {
                     self.heard_relayed_release(node, owner, status, now);
                 }
+                self.heard_status(status, now);
             }
             Announcement::Wait(notice) => self.heard_earlier_version(notice, now),
             Announcement::Term => {}
@@ -58,34 +58,34 @@ impl Queue {
         if from.id == self.own_id() {
             return self.change_id_if_forged(from);
         }
-        let was_ahead = self.is_ahead(from.id);
-        if !self.peers.heard_status(from, status.own, now) {
+        if !self.peers.is_new_status(from) {
             return;
         }
+        // Both depend on the place that the sender has had so far.
+        if self.is_ahead(from.id) {
+            self.roll_call_due = None;
+        }
+        if let StatusEvent::Held { owner, remaining } = status.event {
+            self.heard_held(owner, remaining, now);
+        }
+        self.peers.heard_status(from, status.own, now);
         if let Some((id, place)) = status.oldest_peer
             && id != self.own_id()
         {
             self.peers.heard_of(id, place, now);
         }
-        if was_ahead {
-            self.roll_call_due = None;
-        }
         match status.event {
             StatusEvent::Update if status.own.is_none() => self.vacancies.restart(now),
             StatusEvent::Update => self.extend_roll_call(now),
-            StatusEvent::Released { .. } => {}
+            StatusEvent::Held { .. } | StatusEvent::Released { .. } => {}
             StatusEvent::Joined => {
-                // The newcomer is timing no slot, so it would not notice a lost status.
-                self.relay.heard = None;
+                // Until it has heard a release, the newcomer is timing no slot, and would not notice a lost status.
+                self.relay.full_release_at = None;
                 self.greet(from.id, now);
             }
             StatusEvent::RollCall => {
                 self.begin_roll_call(now);
                 self.outbox.owes_answer = true;
-            }
-            StatusEvent::Held { owner, remaining } => {
-                self.vacancies.served(from.id);
-                self.heard_held(owner, remaining, now);
             }
             StatusEvent::ReaderAdmitted if self.is_semaphore() => {}
             StatusEvent::ReaderAdmitted => self.open_to_readers(now),
@@ -127,13 +127,12 @@ impl Queue {
 
     pub(super) fn heard_held(&mut self, owner: OwnerToken, remaining: Duration, now: Instant) {
         let permit = self.permit_of(owner);
-        if self.holders.iter().any(|holder| holder.owner == owner) {
-            // A refused peer has announced this process's grant, so the others have stopped timing its slot.
+        let is_own_turn = self.is_own_turn(permit);
+        if is_own_turn || self.permits_in_use(now).any(|used| used == permit) {
+            // A refused peer may have announced this process's grant, so the others have stopped timing its slot.
             self.relay.heard = None;
         }
-        let vacancy = self.vacancies.get(permit);
         // The notice may be older than the vacancy. An attempt in vain costs less than a lock that stays idle.
-        let is_own_turn = vacancy.is_some_and(|vacancy| vacancy.named == Some(self.own_id()));
         if !is_own_turn && !self.vacancies.was_released(owner) {
             self.permit_taken(permit, Some(owner), remaining.min(MAX_TTL) + TICK, now);
         }

@@ -11,10 +11,7 @@ use super::vacancies::Vacancy;
 use super::waiters::Attempt;
 use crate::node::{OwnerToken, ReleaseKind, ReleaseNotice, StatusEvent, Successor, Turn};
 
-const UNANNOUNCED: ReleaseNotice = ReleaseNotice {
-    kind: ReleaseKind::Unannounced,
-    turn: None,
-};
+const UNANNOUNCED: ReleaseNotice = ReleaseNotice::anonymous(ReleaseKind::Unannounced);
 
 impl Queue {
     /// Records that a task of this process has acquired the lock or a permit. Returns the holder's number.
@@ -31,9 +28,6 @@ impl Queue {
             .in_flight()
             .filter(|asked| asked.attempt == Attempt::Claim(permit));
         let run_began = claim.and_then(|claim| claim.vacancy.as_ref()?.run_began);
-        if run_began.is_none() {
-            self.vacancies.served(self.own_id());
-        }
         self.set_round_trip(round_trip);
         self.vacancies.remove(permit);
         if self.is_semaphore() {
@@ -66,10 +60,7 @@ impl Queue {
     /// Decides who follows this holder. Returns the announcement that its release carries.
     pub(crate) fn release_notice(&mut self, holder: u64, now: Instant) -> ReleaseNotice {
         let Some(index) = self.holder_index(holder) else {
-            return ReleaseNotice {
-                kind: ReleaseKind::Free,
-                turn: None,
-            };
+            return ReleaseNotice::anonymous(ReleaseKind::Free);
         };
         let (owner, run_began) = (self.holders[index].owner, self.holders[index].run_began);
         if !self.is_own_waiter_next(run_began, now) {
@@ -173,11 +164,7 @@ impl Queue {
         // A lease that is detached, or kept for its minimum hold, names no successor. The next attempt finds out what is left, so the
         // peers must not be told of a whole TTL.
         if holder.vacancy.is_none() {
-            for (_, event) in &mut self.outbox.delayed {
-                if matches!(event, StatusEvent::Held { owner, .. } if *owner == holder.owner) {
-                    *event = StatusEvent::Update;
-                }
-            }
+            self.retract_grant(self.permit_of(holder.owner));
         }
         if holder.is_release_relayed {
             self.announce(StatusEvent::Released { owner: holder.owner }, now);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::timing::BASE_SLOT;
+use super::timing::{AGE_TOLERANCE, BASE_SLOT};
 use crate::node::{LONGEST_SLOT, Place, Sender, Successor, WaiterId};
 
 /// Beyond this, the youngest peer is forgotten. That keeps the order, because a holder needs to know only the peer that arrived right after it.
@@ -82,6 +82,15 @@ impl Peers {
         peer.arrival.is_some_and(|arrival| arrival < self.arrival(since))
     }
 
+    pub(super) fn is_clearly_older(&self, peer: &Peer, since: Instant) -> bool {
+        let limit = self.arrival(since) - micros(AGE_TOLERANCE);
+        peer.arrival.is_some_and(|arrival| arrival < limit)
+    }
+
+    pub(super) fn is_clearly_younger(&self, peer: &Peer, since: Instant) -> bool {
+        !self.is_older(peer, since + AGE_TOLERANCE)
+    }
+
     /// Returns the place of `peer`, to announce it to others.
     pub(super) fn place(&self, peer: &Peer, now: Instant) -> Option<Place> {
         let waited = self.arrival(now).saturating_sub(peer.arrival?);
@@ -91,13 +100,16 @@ impl Peers {
         })
     }
 
-    /// Records the place that a peer has announced for itself. Returns `false` for a copy, and for an outdated announcement.
-    pub(super) fn heard_status(&mut self, from: Sender, place: Option<Place>, now: Instant) -> bool {
+    /// Returns `false` for a copy, and for an outdated announcement.
+    pub(super) fn is_new_status(&self, from: Sender) -> bool {
+        let peer = self.known.iter().find(|peer| peer.id == from.id);
+        from.count > peer.map_or(0, |peer| peer.last_status)
+    }
+
+    /// Records the place that a peer has announced for itself.
+    pub(super) fn heard_status(&mut self, from: Sender, place: Option<Place>, now: Instant) {
         let arrival = place.map(|place| self.arrival(now).saturating_sub(micros(place.waited)));
         let peer = self.sender(from.id, now);
-        if from.count <= peer.last_status {
-            return false;
-        }
         peer.last_status = from.count;
         peer.heard_at = now;
         peer.is_absent = false;
@@ -108,7 +120,6 @@ impl Peers {
         if let Some(place) = place {
             peer.slot = plausible(place.slot);
         }
-        true
     }
 
     /// Records a peer's release. Returns `false` for a copy, and for an outdated announcement.

@@ -23,12 +23,7 @@ impl Queue {
         // The peers time this process's slot until it announces its grant.
         let mut delayed = self.outbox.delayed.iter();
         let is_slot_timed = delayed.any(|(due, event)| now < *due && self.is_grant_of(permit, event));
-        // Earlier versions read no status, and make themselves known only when they hear a release.
-        let is_full_release_due = self
-            .relay
-            .full_release_at
-            .is_none_or(|at| now >= at + FULL_RELEASE_INTERVAL);
-        is_slot_timed && !is_full_release_due && self.usable_relay(now).is_some()
+        is_slot_timed && self.usable_relay(now).is_some()
     }
 
     fn usable_relay(&self, now: Instant) -> Option<usize> {
@@ -36,6 +31,8 @@ impl Queue {
         let is_recent = now < heard_at + timing::slot(self.round_trip);
         // A roll call may mean that some process does not hear the relay.
         let is_paused = self.roll_call.is_some_and(|call| now < call.began + RELAY_PAUSE);
-        (is_recent && !is_paused && !self.peers.has_earlier_version()).then_some(node)
+        // Earlier versions read no status, and make themselves known when they hear a release.
+        let is_full_release_due = now >= self.relay.full_release_at? + FULL_RELEASE_INTERVAL;
+        (is_recent && !is_paused && !is_full_release_due && !self.peers.has_earlier_version()).then_some(node)
     }
 }

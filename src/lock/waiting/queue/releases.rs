@@ -80,7 +80,6 @@ impl Queue {
             return;
         }
         let (quorum, round_trip) = (self.subscriptions.quorum(), self.round_trip);
-        let named = self.valid_successor(turn.and_then(|turn| turn.next).map(|next| next.id));
         let vacancy = self.vacancies.get_or_insert(self.permit_of(owner));
         if vacancy.opens.is_some() && vacancy.released != Some(owner) {
             return;
@@ -90,8 +89,8 @@ impl Queue {
         if !vacancy.nodes.contains(&node) {
             vacancy.nodes.push(node);
         }
-        if turn.is_some() {
-            vacancy.named = named;
+        if let Some(turn) = turn {
+            vacancy.named = turn.next.map(|next| next.id);
         }
         if vacancy.nodes.len() == quorum {
             self.relay.heard = Some((node, now));
@@ -114,19 +113,18 @@ impl Queue {
         now: Instant,
     ) {
         let permit = self.permit_of(owner);
-        let is_kept = self.vacancies.get(permit).is_some_and(Vacancy::is_handed_over);
-        if is_kept || !self.has_permit(permit) || self.vacancies.was_released(owner) {
+        // A later release, through other nodes, may have overtaken this one.
+        if self.is_own_turn(permit) || !self.has_permit(permit) || self.vacancies.was_released(owner) {
             return;
         }
         let next = status.oldest_peer.map(|(id, _)| id);
         if let Some(next) = next {
             self.answer_if_passed_by(next);
         }
-        self.vacancies.served(status.from.id);
         self.permit_taken(permit, None, self.ttl, now);
         let vacancy = Vacancy {
             released: Some(owner),
-            named: self.valid_successor(next),
+            named: next,
             opens: Some(now),
             ..Vacancy::default()
         };
@@ -134,16 +132,10 @@ impl Queue {
         self.relay.heard = Some((node, now));
     }
 
-    /// Until this process announces its last grant, releases of other permits name it for the waiter that has been served.
-    fn valid_successor(&self, named: Option<WaiterId>) -> Option<WaiterId> {
-        named.filter(|id| *id != self.own_id() || self.outbox.delayed.is_empty())
-    }
-
-    /// If a release names a younger peer, its sender has missed this process's announcement. A small difference proves nothing, because
-    /// each peer seems younger by the delay of its announcement.
+    /// If a release names a younger peer, its sender has missed this process's announcement.
     fn answer_if_passed_by(&mut self, named: WaiterId) {
         if let Some((peer, head)) = self.peers.waiting(named).zip(self.waiters.head()) {
-            self.outbox.owes_answer |= !self.peers.is_older(peer, head.since + ANNOUNCEMENT_DELAY);
+            self.outbox.owes_answer |= self.peers.is_clearly_younger(peer, head.since);
         }
     }
 

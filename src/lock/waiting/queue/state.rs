@@ -51,7 +51,7 @@ pub(super) struct RollCall {
 pub(super) struct Relay {
     /// The node whose announcement has opened the last vacancy, and when. Its delay is about that of a quorum.
     pub(super) heard: Option<(usize, Instant)>,
-    /// When a release was last announced by all nodes.
+    /// When a release was last announced by all nodes. `None` if a peer has subscribed since.
     pub(super) full_release_at: Option<Instant>,
 }
 
@@ -190,6 +190,28 @@ impl Queue {
     pub(super) fn peer_before(&self, position: Position) -> Option<&Peer> {
         let oldest = self.peers.oldest()?;
         self.peers.is_older(oldest, position.since).then_some(oldest)
+    }
+
+    /// Returns whether this permit's release has named this process, and meant its head.
+    ///
+    /// Releases of several permits at about the same time all name one process, for one and the same waiter. So for permits, a name
+    /// counts only while no other waiter is clearly older.
+    pub(super) fn is_own_turn(&self, permit: u16) -> bool {
+        let Some(vacancy) = self.vacancies.get(permit) else {
+            return false;
+        };
+        let is_meant = self.waiters.head().is_some_and(|head| {
+            let is_passed = |peer| self.peers.is_clearly_older(peer, head.since);
+            !self.is_semaphore() || !self.peers.oldest().is_some_and(is_passed)
+        });
+        vacancy.is_handed_over() || vacancy.named == Some(self.own_id()) && is_meant
+    }
+
+    /// Returns the peer whose turn it is by the same rule. An earlier version asks whenever it is named.
+    pub(super) fn named_peer(&self, vacancy: &Vacancy, head: Position) -> Option<&Peer> {
+        let peer = self.peers.waiting(vacancy.named?)?;
+        let is_outdated = self.is_semaphore() && self.peers.is_clearly_younger(peer, head.since);
+        (!is_outdated || !peer.id.announces_age()).then_some(peer)
     }
 
     /// Returns how long this process leaves a free permit to `peer`.

@@ -37,6 +37,10 @@ impl Queue {
                     self.begin_attempt(position, attempt);
                     return Some(attempt);
                 }
+                // With a later place but no word of the grant, the next waiter would take the permit for vacant.
+                Step::Announce(StatusEvent::Update) if !self.outbox.delayed.is_empty() => {
+                    self.flush_delayed(now)
+                }
                 Step::Announce(event) => self.announce(event, now),
                 Step::Subscribe => self.subscriptions.keep_until(now + LINGER),
             }
@@ -156,11 +160,11 @@ impl Queue {
         vacancy: &Vacancy,
     ) -> (Instant, Step) {
         let claim = Attempt::Claim(permit);
-        if vacancy.named == Some(self.own_id()) {
+        if self.is_own_turn(permit) {
             return (opens, Step::Ask(claim));
         }
-        let named = vacancy.named.and_then(|id| self.peers.waiting(id));
-        self.in_turn(claim, opens, named.or_else(|| self.peer_before(head)))
+        let first = self.named_peer(vacancy, head).or_else(|| self.peer_before(head));
+        self.in_turn(claim, opens, first)
     }
 
     /// The order of arrival, for a permit that is free from `opens`. Without a peer that goes `first`, the head asks at once.

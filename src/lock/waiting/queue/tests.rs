@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::timing::BASE_SLOT;
 use super::{Attempt, Delays, Position, Queue};
 use crate::node::{
-    Announcement, OwnerToken, Place, ReleaseKind, ReleaseNotice, Sender, StatusEvent, StatusNotice, Turn,
-    WaitNotice, WaiterId,
+    Announcement, OwnerToken, Place, ReleaseKind, ReleaseNotice, Sender, StatusEvent, StatusNotice,
+    Successor, Turn, WaitNotice, WaiterId,
 };
 use crate::protocol::group::Kind;
 
@@ -25,8 +25,12 @@ struct Waiting {
 
 impl Waiting {
     fn new() -> Waiting {
+        Waiting::for_kind(Kind::Exclusive)
+    }
+
+    fn for_kind(kind: Kind) -> Waiting {
         let now = Instant::now();
-        let mut queue = Queue::new(Kind::Exclusive, 30_000 * MS, now);
+        let mut queue = Queue::new(kind, 30_000 * MS, now);
         let delays = Delays {
             backoff: 10 * MS,
             longest: 8_000 * MS,
@@ -75,7 +79,26 @@ fn status(id: WaiterId, count: u32, event: StatusEvent, waited: Duration) -> Ann
 
 fn free(turn: Option<Turn>) -> Announcement {
     let kind = ReleaseKind::Free;
-    Announcement::Release(OwnerToken::random(), ReleaseNotice { kind, turn })
+    Announcement::Release(OwnerToken::random().with_permit(0), ReleaseNotice { kind, turn })
+}
+
+/// A release through all nodes that names `next`.
+fn free_for(next: WaiterId) -> Announcement {
+    let from = Sender {
+        id: WaiterId::random(),
+        count: 1,
+    };
+    let next = Some(Successor {
+        id: next,
+        slot: BASE_SLOT,
+    });
+    free(Some(Turn { from, next }))
+}
+
+/// A release through the relay, whose sender has `waited` for its next turn.
+fn relayed_release(waited: Duration) -> Announcement {
+    let owner = OwnerToken::random();
+    status(WaiterId::random(), 1, StatusEvent::Released { owner }, waited)
 }
 
 #[test]
@@ -213,4 +236,49 @@ fn searches_that_begin_together_ask_for_different_permits() {
         assert_eq!(queue.begin_search(None, 5, now), expected);
     }
     assert!(queue.is_full(now));
+}
+
+#[test]
+fn late_release_from_the_relay_takes_no_turn_away() {
+    let mut waiting = Waiting::new();
+    let own_turn = free_for(waiting.queue.own_id());
+    waiting.queue.heard(0, own_turn, waiting.now);
+    waiting.queue.heard(1, relayed_release(1_000 * MS), waiting.now);
+    waiting.hear(own_turn);
+    assert_eq!(waiting.after(MS).0, Some(Attempt::Claim(0)));
+}
+
+/// Returns how a short hold is released if these announcements arrive while its claim is in flight.
+fn release_after(heard: &[Announcement], owner: OwnerToken) -> ReleaseKind {
+    let mut waiting = Waiting::new();
+    waiting.hear(status(WaiterId::random(), 1, StatusEvent::Update, Duration::ZERO));
+    waiting.hear(free_for(waiting.queue.own_id()));
+    assert_eq!(waiting.after(MS).0, Some(Attempt::Claim(0)));
+    heard.iter().for_each(|announcement| waiting.hear(*announcement));
+    let holder = waiting.queue.granted(owner, None, MS, waiting.now);
+    waiting.queue.leave(waiting.position, true, waiting.now);
+    waiting.queue.release_notice(holder, waiting.now).kind
+}
+
+#[test]
+fn relay_is_used_only_while_all_peers_time_the_slot() {
+    let (owner, remaining) = (OwnerToken::random(), 1_000 * MS);
+    let [joined, held] = [StatusEvent::Joined, StatusEvent::Held { owner, remaining }]
+        .map(|event| status(WaiterId::random(), 1, event, Duration::ZERO));
+    let cases = [&[][..], &[held], &[joined, relayed_release(Duration::ZERO)]];
+    assert_eq!(
+        cases.map(|heard| release_after(heard, owner)),
+        [ReleaseKind::Unannounced, ReleaseKind::Free, ReleaseKind::Free]
+    );
+}
+
+/// The release has meant a waiter of this process that has got another permit since.
+#[test]
+fn outdated_name_takes_no_permit_from_an_older_waiter() {
+    let mut waiting = Waiting::for_kind(Kind::Permit(2));
+    waiting.hear(status(WaiterId::random(), 1, StatusEvent::Update, 1_000 * MS));
+    waiting.hear(free_for(waiting.queue.own_id()));
+    assert_eq!(waiting.after(MS), (None, vec![]));
+    assert_eq!(waiting.after(BASE_SLOT), (None, vec![StatusEvent::RollCall]));
+    assert_eq!(waiting.after(BASE_SLOT), (Some(Attempt::Claim(0)), vec![]));
 }

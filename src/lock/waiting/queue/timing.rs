@@ -11,6 +11,8 @@ pub(super) const BASE_SLOT: Duration = Duration::from_millis(40);
 pub(super) const BASE_RUN: Duration = Duration::from_millis(20);
 /// Announcements that are not urgent wait this long, so that several causes share one. Less than any slot.
 pub(super) const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(10);
+/// A smaller difference in age proves nothing against the choice of a release, because announcements take time.
+pub(super) const AGE_TOLERANCE: Duration = Duration::from_millis(10);
 /// A refused waiter announces itself again if its last announcement is this old, in case that one was lost.
 pub(super) const REPEAT_AFTER: Duration = Duration::from_secs(1);
 /// A task that waits for a holder in its own process subscribes once its wait or that hold has lasted this long.

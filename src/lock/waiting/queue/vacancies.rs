@@ -83,21 +83,6 @@ impl Vacancies {
                 .any(|vacancy| vacancy.released == Some(owner))
     }
 
-    /// Records that a process has had its turn. Releases at about the same time have all named it, for one and the same waiter.
-    pub(super) fn served(&mut self, id: WaiterId) {
-        for vacancy in self.current.values_mut() {
-            if vacancy.named == Some(id) && !vacancy.is_handed_over() {
-                vacancy.named = None;
-            }
-        }
-    }
-
-    pub(super) fn forget_names_except(&mut self, id: WaiterId) {
-        for vacancy in self.current.values_mut() {
-            vacancy.named.take_if(|named| *named != id);
-        }
-    }
-
     /// Starts the slot anew for all open vacancies, because another process may be next by now.
     pub(super) fn restart(&mut self, now: Instant) {
         for opens in self

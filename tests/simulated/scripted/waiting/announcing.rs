@@ -14,7 +14,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::crowd::{ONE_WAY, asked, manager, servers};
-use crate::scripted::nodes::{DelayedLine, Server, at_once, ms, redlock, scripted_nodes, yes};
+use crate::scripted::nodes::{DelayedLine, Server, at_once, ms, redlock, scripted_nodes, seeded, yes};
 
 type Waiting = JoinHandle<Result<Lease, AcquireError>>;
 
@@ -165,7 +165,7 @@ async fn a_minority_of_nodes_makes_no_waiter_ask() {
 async fn forged_announcements_do_not_hide_an_expired_lock() {
     for nodes in [1, 3, 5] {
         let servers = servers(nodes);
-        let holder = redlock(&servers, Redlock::builder().ttl(ms(3_000)).watchdog(false));
+        let holder = redlock(&servers, seeded().ttl(ms(3_000)).watchdog(false));
         let lease = holder.lock("job").acquire().await.unwrap();
         let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
         sleep(ms(1_000)).await;
@@ -196,7 +196,7 @@ async fn asked_in_an_overload(listening: bool) -> usize {
     };
     let servers: Vec<_> = (0..3).map(server).collect();
     // A node's budget is a tenth of it.
-    let manager = || redlock(&servers, Redlock::builder().ttl(ms(200)).within(ms(600_000)));
+    let manager = || redlock(&servers, seeded().ttl(ms(200)).within(ms(600_000)));
     let lease = manager().lock("job").acquire().await.unwrap();
     let waiting: Vec<_> = (0..20)
         .map(|_| tokio::spawn(manager().lock("job").forever().acquire()))
@@ -251,7 +251,7 @@ async fn a_release_while_nobody_listens_yet_is_not_missed() {
         let lease = manager(&servers).lock("job").acquire().await.unwrap();
         // An early poll would find the release, too.
         let rarely = Backoff::new(ms(5_000), ms(5_000));
-        let waiter = redlock(&servers, Redlock::builder().backoff(rarely));
+        let waiter = redlock(&servers, seeded().backoff(rarely));
         let waiting = tokio::spawn(waiter.lock("job").acquire());
         sleep(ms(after)).await;
         let _ = lease.release().await;
@@ -279,7 +279,7 @@ async fn a_process_subscribes_when_its_dropped_lease_has_notified_a_waiter() {
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_died_is_waited_for_until_its_keys_expire_and_no_longer() {
     let servers = servers(5);
-    let holder = redlock(&servers, Redlock::builder().ttl(ms(3_000)).watchdog(false));
+    let holder = redlock(&servers, seeded().ttl(ms(3_000)).watchdog(false));
     let waiter = manager(&servers);
     std::mem::forget(holder.lock("job").acquire().await.unwrap());
     let started = Instant::now();
@@ -292,7 +292,7 @@ async fn a_holder_that_died_is_waited_for_until_its_keys_expire_and_no_longer() 
 #[tokio::test(start_paused = true)]
 async fn a_leaked_lease_of_the_same_process_is_waited_for_until_its_keys_expire() {
     let servers = servers(5);
-    let manager = redlock(&servers, Redlock::builder().ttl(ms(3_000)).watchdog(false));
+    let manager = redlock(&servers, seeded().ttl(ms(3_000)).watchdog(false));
     for _ in 0..3 {
         std::mem::forget(manager.lock("job").acquire().await.unwrap());
         let started = Instant::now();
@@ -485,7 +485,7 @@ async fn a_waiter_that_asked_too_early_is_notified_again() {
                 _ => ms(0),
             })
         });
-        let holder = redlock(&lines, Redlock::builder());
+        let holder = redlock(&lines, seeded());
         let waiter = manager(&servers);
         let lease = holder.lock("job").acquire().await.unwrap();
         let waiting = tokio::spawn(waiter.lock("job").acquire());
@@ -577,7 +577,7 @@ async fn a_key_may_be_held_for_however_long() {
             })),
             action => at_once(Ok(yes(action))),
         });
-        let lock = redlock(&nodes, Redlock::builder()).lock("job");
+        let lock = redlock(&nodes, seeded()).lock("job");
         let error = lock.within(ms(1_000)).acquire().await.unwrap_err();
         assert!(matches!(error, AcquireError::Held { .. }), "{error}");
     }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use quorlock::{AcquireError, LeaseHandle, Redlock};
 use tokio::time::{Instant, sleep};
 
-use crate::scripted::nodes::{Server, ms, redlock};
+use crate::scripted::nodes::{Server, ms, redlock, seeded};
 
 const TTL: Duration = ms(1_000);
 
@@ -45,7 +45,7 @@ fn servers(nodes: usize, seed: u64, slowest: u64) -> Vec<Arc<Server>> {
 /// Runs one client: it acquires the lock four times, and each time releases it, drops it or lets it expire.
 async fn live(servers: &[Arc<Server>], watch: &Watch, seed: u64, client: u64) {
     let mut random = fastrand::Rng::with_seed(seed.rotate_left(17) ^ client);
-    let manager = redlock(servers, Redlock::builder().ttl(TTL).within(ms(600_000)));
+    let manager = redlock(servers, seeded().ttl(TTL).within(ms(600_000)));
     for _ in 0..4 {
         let watchdog = random.bool();
         let request = manager.lock("job").watchdog(watchdog);
@@ -116,7 +116,7 @@ async fn of_clients_that_start_in_the_same_moment_at_most_one_wins_and_soon_one_
         fastrand::seed(seed);
         let nodes = 1 + (seed % 5) as usize;
         let servers = servers(nodes, seed, 3);
-        let managers: Vec<Redlock> = (0..6).map(|_| redlock(&servers, Redlock::builder())).collect();
+        let managers: Vec<Redlock> = (0..6).map(|_| redlock(&servers, seeded())).collect();
         let tries = managers.iter().map(|manager| manager.lock("job").try_acquire());
         let leases: Vec<_> = join_all(tries)
             .await
@@ -134,7 +134,7 @@ async fn of_clients_that_start_in_the_same_moment_at_most_one_wins_and_soon_one_
         }
         assert!(servers.iter().all(|server| server.keys() == 0), "seed {seed}");
 
-        let managers: Vec<Redlock> = (0..6).map(|_| redlock(&servers, Redlock::builder())).collect();
+        let managers: Vec<Redlock> = (0..6).map(|_| redlock(&servers, seeded())).collect();
         let waits = managers
             .iter()
             .map(|manager| Box::pin(manager.lock("job").within(ms(5_000)).acquire()));

@@ -5,12 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorlock::AcquireError;
 use quorlock::simulation::{Action, Fault, Reply};
-use quorlock::{AcquireError, Redlock};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::scripted::nodes::{DelayedLine, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes};
+use crate::scripted::nodes::{
+    DelayedLine, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, seeded, yes,
+};
 
 const ONE_WAY: u64 = 10;
 
@@ -39,7 +41,7 @@ fn out_of_reach() -> Vec<Arc<ScriptedNode>> {
 /// Returns how many acquires a node gets while this many waiters, with these TTLs in turn, wait for five seconds.
 async fn acquires(nodes: &[Arc<ScriptedNode>], waiters: usize, ttls: &[u64]) -> usize {
     fastrand::seed(7);
-    let redlock = redlock(nodes, Redlock::builder());
+    let redlock = redlock(nodes, seeded());
     let waiting = (0..waiters).map(|number| {
         let ttl = ms(ttls[number % ttls.len()]);
         redlock.lock("job").ttl(ttl).within(ms(5_000)).acquire()
@@ -66,7 +68,7 @@ async fn a_thousand_waiters_ask_no_more_often_than_one() {
 #[tokio::test(start_paused = true)]
 async fn waiters_get_the_lock_in_the_order_of_their_arrival() {
     let servers = servers();
-    let redlock = redlock(&servers, Redlock::builder().within(ms(600_000)));
+    let redlock = redlock(&servers, seeded().within(ms(600_000)));
     let order: Arc<Mutex<Vec<usize>>> = Arc::default();
     let lives = (0..50).map(|number| {
         let (redlock, order) = (redlock.clone(), order.clone());
@@ -86,7 +88,7 @@ async fn waiters_get_the_lock_in_the_order_of_their_arrival() {
 async fn a_lock_is_handed_over_in_one_round_trip() {
     fastrand::seed(7);
     let servers = servers();
-    let redlock = redlock(&servers, Redlock::builder());
+    let redlock = redlock(&servers, seeded());
     let mut lease = redlock.lock("job").acquire().await.unwrap();
     let mut at_once = 0;
     for _ in 0..40 {
@@ -109,7 +111,7 @@ async fn a_waiter_may_give_up_at_any_time() {
         fastrand::seed(seed);
         let mut random = fastrand::Rng::with_seed(seed);
         let servers = servers();
-        let redlock = redlock(&servers, Redlock::builder().within(ms(600_000)));
+        let redlock = redlock(&servers, seeded().within(ms(600_000)));
         let mut waiting = JoinSet::new();
         let mut handles = Vec::new();
         for _ in 0..20 {
@@ -142,7 +144,7 @@ async fn a_waiter_may_give_up_at_any_time() {
 /// A waiter behind gets the first waiter's answer when its own time is up.
 #[tokio::test(start_paused = true)]
 async fn each_waits_for_as_long_as_it_said() {
-    let redlock = redlock(&held_by_another(), Redlock::builder());
+    let redlock = redlock(&held_by_another(), seeded());
     let started = Instant::now();
     let waiting = [2_000, 700, 1_300, 0].map(|limit| {
         let lock = redlock.lock("job").within(ms(limit));
@@ -163,7 +165,7 @@ async fn each_waits_for_as_long_as_it_said() {
 /// An outage ends the wait of all waiters, not of one after the other.
 #[tokio::test(start_paused = true)]
 async fn an_outage_is_shared_by_all_waiters() {
-    let redlock = redlock(&out_of_reach(), Redlock::builder().ttl(ms(20_000)));
+    let redlock = redlock(&out_of_reach(), seeded().ttl(ms(20_000)));
     let started = Instant::now();
     let waiting = (0..100).map(|_| redlock.lock("job").forever().acquire());
     for outcome in join_all(waiting).await {
@@ -178,7 +180,7 @@ async fn an_outage_is_shared_by_all_waiters() {
 
 #[tokio::test(start_paused = true)]
 async fn a_single_attempt_does_not_queue() {
-    let redlock = redlock(&held_by_another(), Redlock::builder());
+    let redlock = redlock(&held_by_another(), seeded());
     let waiting = tokio::spawn(redlock.lock("job").forever().acquire());
     sleep(ms(100)).await;
     let started = Instant::now();
@@ -190,7 +192,7 @@ async fn a_single_attempt_does_not_queue() {
 #[tokio::test(start_paused = true)]
 async fn other_locks_have_other_queues() {
     let servers = servers();
-    let redlock = redlock(&servers, Redlock::builder());
+    let redlock = redlock(&servers, seeded());
     let _held = redlock.lock("job").acquire().await.unwrap();
     let waiting = tokio::spawn(redlock.lock("job").forever().acquire());
     sleep(ms(100)).await;
@@ -217,7 +219,7 @@ async fn a_release_that_panics_leaves_no_waiter_asleep() {
             })
         })
         .collect();
-    let redlock = redlock(&lines, Redlock::builder());
+    let redlock = redlock(&lines, seeded());
     let lease = redlock.lock("job").acquire().await.unwrap();
     let _handle = lease.handle();
     let next = tokio::spawn(redlock.lock("job").forever().acquire());
@@ -231,7 +233,7 @@ async fn a_release_that_panics_leaves_no_waiter_asleep() {
 /// The first waiter cannot win: its node budget is shorter than a round trip. Waiters with other settings do not share this.
 #[tokio::test(start_paused = true)]
 async fn waiters_with_other_settings_do_not_share_a_failure() {
-    let redlock = redlock(&servers(), Redlock::builder());
+    let redlock = redlock(&servers(), seeded());
     let front = tokio::spawn(redlock.lock("job").node_budget(ms(2)).forever().acquire());
     sleep(ms(50)).await;
     for behind in [
@@ -260,7 +262,7 @@ async fn waiters_with_other_settings_do_not_share_a_failure() {
 /// The same with a thousand waiters that cannot win.
 #[tokio::test(start_paused = true)]
 async fn waiters_that_cannot_win_do_not_block_those_that_can() {
-    let redlock = redlock(&servers(), Redlock::builder());
+    let redlock = redlock(&servers(), seeded());
     let mut waiting: JoinSet<_> = (0..1_000)
         .map(|_| redlock.lock("job").node_budget(ms(2)).forever().acquire())
         .collect();
@@ -285,7 +287,7 @@ async fn a_hold_time_is_reported_as_of_now() {
         })),
         action => at_once(Ok(yes(action))),
     });
-    let redlock = redlock(&nodes, Redlock::builder());
+    let redlock = redlock(&nodes, seeded());
     let front = tokio::spawn(redlock.lock("job").forever().acquire());
     // By then, the first waiter polls rarely.
     sleep(ms(60_000)).await;

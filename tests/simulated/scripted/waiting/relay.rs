@@ -118,3 +118,27 @@ async fn failed_hand_over_within_a_process_is_announced() {
     *is_cut.lock().unwrap() = false;
     drop(timeout(ms(200), remote).await.unwrap().unwrap().unwrap());
 }
+
+/// The process has not announced its grant yet, and must not do so afterwards.
+#[tokio::test(start_paused = true)]
+async fn failed_hand_over_after_a_short_hold_leaves_the_lock_to_the_next_process() {
+    let is_cut = Arc::new(Mutex::new(false));
+    let cut = is_cut.clone();
+    let [first, second, third, ..] =
+        processes(move |action| *cut.lock().unwrap() && matches!(action, Action::Acquire { .. }));
+    let held = first.lock("job").acquire().await.unwrap();
+    let request = second.lock("job").node_budget(ms(8));
+    let served = tokio::spawn(request.clone().forever().acquire());
+    sleep(ms(100)).await;
+    let failing = tokio::spawn(request.within(ms(212)).acquire());
+    sleep(ms(100)).await;
+    let remote = tokio::spawn(third.lock("job").forever().acquire());
+    sleep(ms(100)).await;
+    let _ = held.release().await;
+    let lease = served.await.unwrap().unwrap();
+    *is_cut.lock().unwrap() = true;
+    let _ = lease.release().await;
+    failing.await.unwrap().unwrap_err();
+    *is_cut.lock().unwrap() = false;
+    drop(timeout(ms(200), remote).await.unwrap().unwrap().unwrap());
+}

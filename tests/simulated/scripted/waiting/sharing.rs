@@ -25,7 +25,7 @@ fn process(servers: &[Arc<Server>]) -> Redlock {
 }
 
 fn near(servers: &[Arc<Server>]) -> Redlock {
-    crate::scripted::nodes::redlock(servers, Redlock::builder())
+    crate::scripted::nodes::redlock(servers, seeded())
 }
 
 /// Starts tasks that hold for up to `hold`, and ask again at once. Returns each task's waits.
@@ -166,7 +166,13 @@ async fn a_free_permit_takes_one_round_trip_or_two_after_a_wrong_guess() {
 
 #[tokio::test(start_paused = true)]
 async fn a_release_wakes_one_waiter_which_asks_for_that_permit() {
-    fastrand::seed(1);
+    for seed in 0..4 {
+        fastrand::seed(seed);
+        busy_semaphore_needs_few_attempts().await;
+    }
+}
+
+async fn busy_semaphore_needs_few_attempts() {
     let (servers, mut tasks) = (servers(), JoinSet::new());
     let clients = Vec::from_iter((0..6).map(|_| near(&servers)));
     let waits = busy(
@@ -189,7 +195,8 @@ async fn a_release_wakes_one_waiter_which_asks_for_that_permit() {
         "{grants} grants, {}",
         fewest_grants(&waits)
     );
-    assert!(asked < grants * 5 / 4, "{asked} attempts for {grants} grants");
+    assert!(asked < grants * 9 / 8, "{asked} attempts for {grants} grants");
+    tasks.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
