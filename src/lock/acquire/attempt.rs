@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
-use super::{Acquire, LOG_TARGET, certify, split_vote};
+use super::{Acquire, LOG_TARGET, certify, overtaken, split_vote};
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::keys::claim::PendingClaim;
 use crate::lock::lease::Lease;
@@ -80,7 +80,10 @@ impl Acquire {
         // Every early return drops `claim`, a guard that deletes the keys which this attempt may have set (A6).
         let mut claim =
             PendingClaim::acquire(&self.context, &self.cleanup, self.key.clone(), owner, settings);
-        if split_vote::verdict(&mut claim).await != Verdict::Won {
+        // Boxed, so that the future of an uncontended attempt is small.
+        let is_won = claim.round.verdict_or_contest().await == Verdict::Won
+            || Box::pin(self.contested_verdict(&mut claim)).await == Verdict::Won;
+        if !is_won {
             // More replies may be needed to distinguish a held lock from unreachable nodes. A quorum of replies is enough (R5).
             claim.round.settle(|tally| tally.responsive().is_some()).await;
             return Err(self.explain_refusal(&claim));
@@ -150,6 +153,14 @@ impl Acquire {
             *settings,
             grant,
         )))
+    }
+
+    /// Decides an attempt that the first replies have not granted.
+    async fn contested_verdict(&self, claim: &mut PendingClaim) -> Verdict {
+        if let Some(released) = self.queues.unconfirmed_release(&self.queue_id) {
+            overtaken::wait_for_deletions(claim, released).await;
+        }
+        split_vote::verdict(claim).await
     }
 
     /// Classifies an attempt that got no quorum of grants. If this client's own keys from an earlier attempt or lease were in the

@@ -5,6 +5,7 @@
 //! | file | job |
 //! |---|---|
 //! | `attempt.rs` | one attempt, from the request to the lease |
+//! | `overtaken.rs` | repeats an acquire that has overtaken a release |
 //! | `split_vote.rs` | waits for the attempt's verdict, and breaks ties between contenders |
 //! | `certify.rs` | agrees on the attempt's fencing token |
 //! | `queued.rs` | makes attempts whenever the queue allows one |
@@ -16,6 +17,7 @@
 pub(crate) mod attach;
 mod attempt;
 mod certify;
+mod overtaken;
 mod permit;
 mod queued;
 pub(crate) mod reentry;

@@ -48,12 +48,8 @@ pub(super) async fn verdict(claim: &mut PendingClaim) -> Verdict {
 /// Waits for the verdict, but returns [`Verdict::Pending`] early if the grants are split and only nodes that have not replied could decide.
 /// Otherwise two contenders would both wait for the same hung node until their timeouts, and neither would win.
 async fn verdict_or_stalemate(attempt: &mut Round) -> Verdict {
-    attempt
-        .settle(|tally| tally.verdict() != Verdict::Pending || tally.is_contested())
-        .await;
-    match attempt.tally().verdict() {
-        // Boxed, so that this rare case does not make every attempt's future larger.
-        Verdict::Pending => Box::pin(await_deciding_nodes(attempt)).await,
+    match attempt.verdict_or_contest().await {
+        Verdict::Pending => await_deciding_nodes(attempt).await,
         verdict => verdict,
     }
 }

@@ -257,6 +257,13 @@ impl Round {
         self.tally.verdict()
     }
 
+    /// Like [`verdict`](Self::verdict), but returns [`Verdict::Pending`] once a quorum has replied, and some node has refused.
+    pub(crate) async fn verdict_or_contest(&mut self) -> Verdict {
+        self.settle(|tally| tally.verdict() != Verdict::Pending || tally.is_contested())
+            .await;
+        self.tally.verdict()
+    }
+
     /// Turns a "yes" into a fault if the node was flushed or replaced since it was asked, because such a node may grant the same lock to
     /// another client. Returns whether there was such a node.
     pub(crate) fn void_stale_votes(&mut self) -> bool {

@@ -204,6 +204,7 @@ async fn wrong_options_are_refused_before_connecting() {
         ("--permits 0", "1 to 256"),
         ("--permits 257", "1 to 256"),
         ("--permits -1", "1 to 256"),
+        ("-w -1", "invalid value"),
         ("--permits many", "1 to 256"),
         ("--permits 2 --shared", "cannot be used with"),
         ("--shared --once-per day", "need an exclusive lock"),

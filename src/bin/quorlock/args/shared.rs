@@ -115,6 +115,7 @@ pub(crate) struct Locking {
         long,
         visible_alias = "timeout",
         value_name = "DURATION",
+        allow_negative_numbers = true,
         env = "QUORLOCK_WAIT",
         default_value = "10s"
     )]

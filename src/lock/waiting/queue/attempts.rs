@@ -48,10 +48,8 @@ impl Queue {
             let notice = ReleaseNotice::anonymous(ReleaseKind::Abandoned);
             self.outbox.ready.push(Announcement::Release(owner, notice));
         }
-        let may_be_free = match barrier {
-            Some(Barrier::Permit { next_free }) => next_free.is_some(),
-            _ => holder.is_some_and(|holder| self.vacancies.was_released(holder)),
-        };
+        let may_be_free = matches!(barrier, Some(Barrier::Permit { next_free: Some(_) }))
+            || holder.is_some_and(|holder| self.vacancies.was_released(holder));
         // After a split vote or an outage, no announcement follows. After a mix of lock and semaphore, the next waiter must fail, too.
         let is_announced = holder.is_some() && !may_be_free && !barrier.is_some_and(Barrier::is_final);
         let was_expiry_due = self.polls.expiry().is_some_and(|expiry| expiry <= now);

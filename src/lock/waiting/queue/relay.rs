@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::state::Queue;
 use super::timing::{self, FULL_RELEASE_INTERVAL, RELAY_PAUSE};
+use crate::node::OwnerToken;
 
 impl Queue {
     /// Returns the nodes that publish a status: the relay, or else a quorum, of which every subscriber hears one. `None` for all nodes.
@@ -24,6 +25,14 @@ impl Queue {
         let mut delayed = self.outbox.delayed.iter();
         let is_slot_timed = delayed.any(|(due, event)| now < *due && self.is_grant_of(permit, event));
         is_slot_timed && self.usable_relay(now).is_some()
+    }
+
+    /// Returns the owner whose release the attempt in flight follows, and may overtake. A hand-over shares the release's connections.
+    pub(crate) fn unconfirmed_release(&self) -> Option<OwnerToken> {
+        let vacancy = self.waiters.in_flight()?.vacancy.as_ref()?;
+        vacancy
+            .released
+            .filter(|_| vacancy.nodes.is_empty() && !vacancy.is_handed_over())
     }
 
     fn usable_relay(&self, now: Instant) -> Option<usize> {

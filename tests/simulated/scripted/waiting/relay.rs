@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorlock::Redlock;
 use quorlock::simulation::lock_script::Announcement;
 use quorlock::simulation::{Action, Node, ReleaseKind, StatusEvent};
+use quorlock::{LockRequest, Redlock};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -13,31 +13,41 @@ use crate::scripted::nodes::{DelayedLine, Server, ms, seeded};
 
 const PROCESSES: usize = 6;
 const NODES: usize = 5;
+const NEVER: Duration = ms(1_000_000);
+
+type Request = fn(&Redlock) -> LockRequest;
+const LOCK: Request = |process| process.lock("job");
+const PERMIT: Request = |process| process.semaphore("job", 1);
 
 /// Returns processes on the same nodes. `is_lost` sees each request to each node.
 fn processes(is_lost: impl Fn(Action) -> bool + Clone + Send + Sync + 'static) -> [Redlock; PROCESSES] {
+    delayed_processes(move |_, action| if is_lost(action) { NEVER } else { ms(0) })
+}
+
+/// `delay` sees each request, and the number of its node.
+fn delayed_processes(
+    delay: impl Fn(usize, Action) -> Duration + Clone + Send + Sync + 'static,
+) -> [Redlock; PROCESSES] {
     fastrand::seed(1);
     let servers = Vec::from_iter((0..NODES).map(|number| Server::new(number, || ms(1))));
     [(); PROCESSES].map(|()| {
-        let lines = servers.iter().map(|server| -> Arc<dyn Node> {
-            let is_lost = is_lost.clone();
-            DelayedLine::to(server, move |action| {
-                ms(if is_lost(action) { 1_000_000 } else { 0 })
-            })
+        let lines = servers.iter().enumerate().map(|(node, server)| -> Arc<dyn Node> {
+            let delay = delay.clone();
+            DelayedLine::to(server, move |action| delay(node, action))
         });
         seeded().custom_nodes(lines.collect()).unwrap()
     })
 }
 
 /// Lets each process take the lock `rounds` times. Asserts the order of the grants, and returns the times between them.
-async fn compete(processes: [Redlock; PROCESSES], rounds: usize) -> Vec<Duration> {
-    let held = processes[0].lock("job").acquire().await.unwrap();
+async fn compete(processes: [Redlock; PROCESSES], request: Request, rounds: usize) -> Vec<Duration> {
+    let held = request(&processes[0]).acquire().await.unwrap();
     let (grants, mut waiters) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
     for (number, process) in processes.into_iter().enumerate() {
         let grants = grants.clone();
         waiters.spawn(async move {
             for _ in 0..rounds {
-                let lease = process.lock("job").forever().acquire().await.unwrap();
+                let lease = request(&process).forever().acquire().await.unwrap();
                 grants.lock().unwrap().push((number, Instant::now()));
                 sleep(ms(5)).await;
                 let _ = lease.release().await;
@@ -68,7 +78,7 @@ async fn busy_lock_is_passed_on_through_one_node() {
         log.lock().unwrap().push(action);
         false
     });
-    let intervals = compete(processes, 50).await;
+    let intervals = compete(processes, LOCK, 50).await;
     assert!(
         intervals.iter().all(|interval| *interval < ms(15)),
         "{intervals:?}"
@@ -93,7 +103,7 @@ async fn busy_lock_is_passed_on_through_one_node() {
 #[tokio::test(start_paused = true)]
 async fn lost_release_costs_one_slot_and_one_roll_call() {
     for rounds in [1, 20] {
-        let mut stalls = compete(processes(is_relayed_release), rounds).await;
+        let mut stalls = compete(processes(is_relayed_release), LOCK, rounds).await;
         stalls.retain(|interval| *interval >= ms(15));
         assert!(matches!(stalls[..], [stall] if stall < ms(120)), "{stalls:?}");
     }
@@ -141,4 +151,43 @@ async fn failed_hand_over_after_a_short_hold_leaves_the_lock_to_the_next_process
     failing.await.unwrap().unwrap_err();
     *is_cut.lock().unwrap() = false;
     drop(timeout(ms(200), remote).await.unwrap().unwrap().unwrap());
+}
+
+/// The relay's message reaches the next waiter before the deletions reach the nodes.
+#[tokio::test(start_paused = true)]
+async fn acquire_that_overtakes_a_release_keeps_its_turn() {
+    // With hung nodes, the vote is undecided rather than lost.
+    for (slow, hung) in [(0..5, 0..0), (0..1, 3..5)] {
+        for request in [PERMIT, LOCK] {
+            let (slow, hung) = (slow.clone(), hung.clone());
+            let processes = delayed_processes(move |node, action| match action {
+                Action::Acquire { .. } if hung.contains(&node) => NEVER,
+                Action::Release { .. } if slow.contains(&node) && !is_announced_release(action) => ms(10),
+                _ => ms(0),
+            });
+            let intervals = compete(processes, request, 1).await;
+            assert!(
+                intervals.iter().all(|interval| *interval < ms(30)),
+                "{intervals:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_waiter_polls_for_a_release_that_is_late() {
+    for request in [PERMIT, LOCK] {
+        let [first, second, last, ..] = delayed_processes(|_, action| match action {
+            Action::Release { .. } if !is_announced_release(action) => ms(200),
+            _ => ms(0),
+        });
+        let held = request(&first).acquire().await.unwrap();
+        let short = tokio::spawn(request(&second).acquire());
+        sleep(ms(100)).await;
+        let waiter = tokio::spawn(request(&last).acquire());
+        sleep(ms(100)).await;
+        let _ = held.release().await;
+        let _ = short.await.unwrap().unwrap().release().await;
+        drop(timeout(ms(600), waiter).await.unwrap().unwrap().unwrap());
+    }
 }
