@@ -116,9 +116,13 @@ impl Queue {
             return;
         };
         let oldest = self.peers.oldest_to_answer(newcomer);
+        // A newcomer that may be served before this process must know of it, to name it then.
+        let may_be_ahead = self
+            .peers
+            .waiting(newcomer)
+            .is_some_and(|peer| !self.peers.is_clearly_younger(peer, head.since));
         match oldest.filter(|peer| self.peers.is_older(peer, head.since)) {
-            // A newcomer that is older than this process must know of it, to name it later.
-            Some(peer) if !self.is_ahead(newcomer) => {
+            Some(peer) if !may_be_ahead => {
                 self.roll_call_due = self.roll_call_due.or(Some(now + self.slot_of(peer)));
             }
             _ => self.outbox.owes_answer = true,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::state::{Holder, Queue};
-use super::timing::{self, BASE_RUN, LINGER};
+use super::timing::{self, BASE_RUN, LINGER, LISTENER_CHECK};
 use super::vacancies::Vacancy;
 use super::waiters::Attempt;
 use crate::node::{OwnerToken, ReleaseKind, ReleaseNotice, StatusEvent, Successor, Turn};
@@ -100,7 +100,12 @@ impl Queue {
     /// needed: they show whether anybody listens, and an operator may be waiting for the end of a long hold (H5).
     fn hand_over_notice(&mut self, run_began: Instant, now: Instant) -> ReleaseNotice {
         let last = self.outbox.hand_over_announced_at;
-        if now < last.map_or(run_began, |last| last.max(run_began)) + BASE_RUN {
+        let interval = if self.wants_subscriptions() {
+            BASE_RUN
+        } else {
+            LISTENER_CHECK
+        };
+        if now < last.map_or(run_began, |last| last.max(run_began)) + interval {
             return UNANNOUNCED;
         }
         self.outbox.hand_over_announced_at = Some(now);

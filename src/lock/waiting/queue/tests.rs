@@ -282,3 +282,24 @@ fn outdated_name_takes_no_permit_from_an_older_waiter() {
     assert_eq!(waiting.after(BASE_SLOT), (None, vec![StatusEvent::RollCall]));
     assert_eq!(waiting.after(BASE_SLOT), (Some(Attempt::Claim(0)), vec![]));
 }
+
+/// The newcomer may be served first, and would then name a much younger process.
+#[test]
+fn newcomer_of_about_the_same_age_is_answered() {
+    let mut waiting = Waiting::new();
+    waiting.hear(status(WaiterId::random(), 1, StatusEvent::Update, 1_000 * MS));
+    waiting.hear(status(WaiterId::random(), 1, StatusEvent::Joined, Duration::ZERO));
+    assert_eq!(waiting.after(BASE_SLOT / 2), (None, vec![StatusEvent::Update]));
+}
+
+#[test]
+fn process_without_subscriptions_looks_for_listeners_early() {
+    for (is_subscribed, expected) in [(true, ReleaseKind::Unannounced), (false, ReleaseKind::HandedOver)] {
+        let Waiting { mut queue, now, .. } = Waiting::new();
+        if !is_subscribed {
+            queue.subscriptions = Default::default();
+        }
+        let holder = queue.granted(OwnerToken::random(), None, MS, now);
+        assert_eq!(queue.release_notice(holder, now + 5 * MS).kind, expected);
+    }
+}

@@ -7,11 +7,13 @@ use crate::node::LONGEST_SLOT;
 /// The slot of a process with a round trip of zero. It covers the scheduling delays of a busy host.
 pub(super) const BASE_SLOT: Duration = Duration::from_millis(40);
 /// The length of a run of a process with a round trip of zero. A grant is announced after this time, so that a short hold needs no such
-/// announcement. Hand-overs within a process are announced at most this often.
+/// announcement. A subscribed process announces its own hand-overs at most this often.
 pub(super) const BASE_RUN: Duration = Duration::from_millis(20);
+/// The same for a process without subscriptions. It passes other processes' waiters until an announcement finds a listener.
+pub(super) const LISTENER_CHECK: Duration = Duration::from_millis(2);
 /// Announcements that are not urgent wait this long, so that several causes share one. Less than any slot.
 pub(super) const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(10);
-/// A smaller difference in age proves nothing against the choice of a release, because announcements take time.
+/// A smaller difference in age proves nothing about the order, because announcements take time.
 pub(super) const AGE_TOLERANCE: Duration = Duration::from_millis(10);
 /// A refused waiter announces itself again if its last announcement is this old, in case that one was lost.
 pub(super) const REPEAT_AFTER: Duration = Duration::from_secs(1);
