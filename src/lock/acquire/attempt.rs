@@ -28,19 +28,25 @@ impl Acquire {
     pub(super) async fn attempt(&self) -> Result<Lease, AttemptFailure> {
         match self.settings.kind.limit() {
             Some(limit) => Box::pin(self.search_permit(limit)).await,
-            None => self.attempt_with_retry(|owner| owner).await,
+            None => self.attempt_with_retry(None, None).await,
         }
     }
 
-    /// Makes an attempt, and a second one if the first failed for a transient reason. `adapt` may modify each new owner token.
+    /// Makes an attempt, and a second one if the first failed for a transient reason. The first one `follows` this owner's relayed
+    /// release, if any.
     pub(super) async fn attempt_with_retry(
         &self,
-        adapt: impl Fn(OwnerToken) -> OwnerToken,
+        permit: Option<u16>,
+        follows: Option<OwnerToken>,
     ) -> Result<Lease, AttemptFailure> {
-        match self.attempt_as(adapt(self.context.owner())).await {
+        let new_owner = || match permit {
+            Some(number) => self.context.owner().with_permit(number),
+            None => self.context.owner(),
+        };
+        match self.attempt_as(new_owner(), follows).await {
             // Boxed, so that the future of a successful attempt is small.
             Err(failure) if Box::pin(self.is_transient(&failure)).await => {
-                self.attempt_as(adapt(self.context.owner())).await
+                self.attempt_as(new_owner(), None).await
             }
             outcome => outcome,
         }
@@ -65,25 +71,35 @@ impl Acquire {
     }
 
     /// Makes one attempt with this owner token, and logs it. The requests are sent when the future is first polled.
-    pub(super) async fn attempt_as(&self, owner: OwnerToken) -> Result<Lease, AttemptFailure> {
+    pub(super) async fn attempt_as(
+        &self,
+        owner: OwnerToken,
+        follows: Option<OwnerToken>,
+    ) -> Result<Lease, AttemptFailure> {
         let (span, began) = (spans::attempt(), Instant::now());
         // Boxed, so that a waiter's future is small between attempts.
-        let outcome = Box::pin(self.run_attempt(owner)).instrument(span.clone()).await;
+        let outcome = Box::pin(self.run_attempt(owner, follows))
+            .instrument(span.clone())
+            .await;
         let took = began.elapsed();
         self.context.history().record_attempt(took);
         log_attempt(&span, &outcome, self.settings.label, took);
         outcome
     }
 
-    async fn run_attempt(&self, owner: OwnerToken) -> Result<Lease, AttemptFailure> {
+    async fn run_attempt(
+        &self,
+        owner: OwnerToken,
+        follows: Option<OwnerToken>,
+    ) -> Result<Lease, AttemptFailure> {
         let (settings, clock) = (&self.settings, &self.context.clock);
         // Every early return drops `claim`, a guard that deletes the keys which this attempt may have set (A6).
         let mut claim =
             PendingClaim::acquire(&self.context, &self.cleanup, self.key.clone(), owner, settings);
-        // Boxed, so that the future of an uncontended attempt is small.
-        let is_won = claim.round.verdict_or_contest().await == Verdict::Won
-            || Box::pin(self.contested_verdict(&mut claim)).await == Verdict::Won;
-        if !is_won {
+        if let Some(released) = follows {
+            Box::pin(overtaken::wait_for_deletions(&mut claim, released)).await;
+        }
+        if split_vote::verdict(&mut claim).await != Verdict::Won {
             // More replies may be needed to distinguish a held lock from unreachable nodes. A quorum of replies is enough (R5).
             claim.round.settle(|tally| tally.responsive().is_some()).await;
             return Err(self.explain_refusal(&claim));
@@ -153,14 +169,6 @@ impl Acquire {
             *settings,
             grant,
         )))
-    }
-
-    /// Decides an attempt that the first replies have not granted.
-    async fn contested_verdict(&self, claim: &mut PendingClaim) -> Verdict {
-        if let Some(released) = self.queues.unconfirmed_release(&self.queue_id) {
-            overtaken::wait_for_deletions(claim, released).await;
-        }
-        split_vote::verdict(claim).await
     }
 
     /// Classifies an attempt that got no quorum of grants. If this client's own keys from an earlier attempt or lease were in the

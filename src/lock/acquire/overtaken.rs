@@ -5,14 +5,12 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::lock::keys::claim::PendingClaim;
 use crate::lock::round::Round;
 use crate::node::{OwnerToken, Reply};
 use crate::protocol::quorum::Verdict;
 
-/// The pause before each repetition. Together they are shorter than a waiter's slot.
+/// The pause before each repetition. Together they cover the scheduling delays of a busy host.
 const PAUSES_MS: [u64; 6] = [0, 1, 2, 4, 8, 16];
 
 /// Returns once the attempt has won, the `released` owner is not the only obstacle, or the pauses are used up.
@@ -22,26 +20,19 @@ pub(super) async fn wait_for_deletions(claim: &mut PendingClaim, released: Owner
     let request = claim.acquire_request();
     let round = &mut claim.round;
     for pause in PAUSES_MS.map(Duration::from_millis) {
-        let next = Instant::now() + pause;
-        let is_in_time = next + round.round_trip() < round.started + round.timeout;
-        if !is_in_time || !is_blocked_only_by(round, released) {
+        let is_blocked =
+            round.verdict_or_contest().await != Verdict::Won && is_refused_only_by(round, released);
+        if !is_blocked || !round.ask_again_after(pause, &request).await {
             return;
         }
-        if !pause.is_zero() {
-            round.sleep_until(next).await;
-        }
-        round.ask_again(&request);
-        round.verdict_or_contest().await;
     }
 }
 
-fn is_blocked_only_by(round: &Round, owner: OwnerToken) -> bool {
+fn is_refused_only_by(round: &Round, owner: OwnerToken) -> bool {
     let holders = round.answers().filter_map(|answer| match answer {
         Some(Ok(Reply::Held { holder, .. })) => Some(*holder),
         _ => None,
     });
     let mut holders = holders.peekable();
-    round.tally().verdict() != Verdict::Won
-        && holders.peek().is_some()
-        && holders.all(|holder| holder == Some(owner))
+    holders.peek().is_some() && holders.all(|holder| holder == Some(owner))
 }

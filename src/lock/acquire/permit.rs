@@ -14,7 +14,7 @@ impl Acquire {
         let mut skipped = 0;
         loop {
             let search = self.queues.search(&self.queue_id, wanted);
-            let outcome = self.ask_for_permit(search.permit).await;
+            let outcome = self.attempt_with_retry(Some(search.permit), None).await;
             let barrier = outcome.as_ref().err().and_then(|failure| failure.votes.barrier());
             let Some(Barrier::Permit {
                 next_free: Some(next),
@@ -28,9 +28,5 @@ impl Acquire {
             }
             wanted = Some(next);
         }
-    }
-
-    pub(super) async fn ask_for_permit(&self, number: u16) -> Result<Lease, AttemptFailure> {
-        self.attempt_with_retry(|owner| owner.with_permit(number)).await
     }
 }

@@ -22,7 +22,7 @@ impl Acquire {
         let (ticket, first) = self.queues.join(&self.queue_id, &self.retry);
         let mut failed = None;
         if let Some(attempt) = first {
-            match self.attempt_for(attempt).await {
+            match self.attempt_for(&ticket, attempt).await {
                 Ok(lease) => {
                     ticket.served();
                     return Ok(lease);
@@ -56,7 +56,7 @@ impl Acquire {
             if attempt != Attempt::Poll {
                 self.retry.reset_backoff();
             }
-            match Box::pin(self.attempt_for(attempt)).await {
+            match Box::pin(self.attempt_for(ticket, attempt)).await {
                 Ok(lease) => return Ok(lease),
                 Err(failure) => self.refused(ticket, attempt, failure, &mut reservation)?,
             }
@@ -64,10 +64,11 @@ impl Acquire {
         Box::pin(self.final_attempt(ticket)).await
     }
 
-    async fn attempt_for(&self, attempt: Attempt) -> Result<Lease, AttemptFailure> {
-        match self.claimed_permit(attempt) {
-            Some(number) => Box::pin(self.ask_for_permit(number)).await,
-            None => self.attempt().await,
+    async fn attempt_for(&self, ticket: &Ticket, attempt: Attempt) -> Result<Lease, AttemptFailure> {
+        let follows = ticket.relayed_release(attempt);
+        match (self.claimed_permit(attempt), follows) {
+            (None, None) => self.attempt().await,
+            (permit, follows) => Box::pin(self.attempt_with_retry(permit, follows)).await,
         }
     }
 

@@ -173,7 +173,7 @@ impl AcquireAll {
             .missing()
             .map(|part| {
                 self.parts[part]
-                    .attempt_as(owner)
+                    .attempt_as(owner, None)
                     .map(move |outcome| (part, outcome))
             })
             .collect();

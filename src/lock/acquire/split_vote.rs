@@ -34,13 +34,9 @@ pub(super) async fn verdict(claim: &mut PendingClaim) -> Verdict {
         let attempt = &mut claim.round;
         // The losers get their replies at about the same time as this client, and their deletions take half a round trip to reach the
         // nodes. Asking any later than that would let a new contender in.
-        let round_trip = attempt.round_trip();
-        let next = Instant::now() + round_trip / 2;
-        if next + round_trip >= attempt.started + attempt.timeout {
+        if !attempt.ask_again_after(attempt.round_trip() / 2, &request).await {
             return verdict;
         }
-        attempt.sleep_until(next).await;
-        attempt.ask_again(&request);
     }
     Verdict::Lost
 }
@@ -49,7 +45,8 @@ pub(super) async fn verdict(claim: &mut PendingClaim) -> Verdict {
 /// Otherwise two contenders would both wait for the same hung node until their timeouts, and neither would win.
 async fn verdict_or_stalemate(attempt: &mut Round) -> Verdict {
     match attempt.verdict_or_contest().await {
-        Verdict::Pending => await_deciding_nodes(attempt).await,
+        // Boxed, so that this rare case does not make every attempt's future larger.
+        Verdict::Pending => Box::pin(await_deciding_nodes(attempt)).await,
         verdict => verdict,
     }
 }

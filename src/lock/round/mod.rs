@@ -145,8 +145,23 @@ impl Round {
         }
     }
 
+    /// Asks the refusing nodes again after `pause`. Returns `false`, and keeps their replies, if new ones would come too late.
+    pub(crate) async fn ask_again_after(&mut self, pause: Duration, request: &Request) -> bool {
+        let (end, round_trip) = (self.started + self.timeout, self.round_trip);
+        let next = Instant::now() + pause;
+        if !pause.is_zero() && next + round_trip < end {
+            self.sleep_until(next).await;
+        }
+        // The task may have woken late.
+        let is_in_time = next.max(Instant::now()) + round_trip < end;
+        if is_in_time {
+            self.ask_again(request);
+        }
+        is_in_time
+    }
+
     /// Resends the request to the nodes that replied `Held`, and forgets those replies. The round's timeout does not restart.
-    pub(crate) fn ask_again(&mut self, request: &Request) {
+    fn ask_again(&mut self, request: &Request) {
         self.sent_at = Instant::now();
         let held: Vec<usize> = (0..self.nodes.len())
             .filter(|number| matches!(self.reply(*number), Some(Reply::Held { .. })))

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use super::driver::SharedQueue;
 use super::queue::Queue;
 use crate::lock::context::Context;
-use crate::node::OwnerToken;
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;
@@ -93,12 +92,6 @@ impl Queues {
     pub(crate) fn is_busy(&self, id: &QueueId) -> bool {
         let shared = lock(&self.0.by_id).get(id).and_then(Weak::upgrade);
         shared.is_some_and(|shared| shared.read(|state| state.queue.is_busy(Instant::now())))
-    }
-
-    /// Returns the owner whose release the attempt in flight follows, if no node has announced the deletion (W6).
-    pub(crate) fn unconfirmed_release(&self, id: &QueueId) -> Option<OwnerToken> {
-        let shared = lock(&self.0.by_id).get(id).and_then(Weak::upgrade)?;
-        shared.read(|state| state.queue.unconfirmed_release())
     }
 
     /// Returns where the holder in this process has requested the lock. Searches all queues, so it is for debug builds.

@@ -13,6 +13,7 @@ use super::queue::{Attempt, Position};
 use super::registry::{QueueId, Queues};
 use super::retry::Retry;
 use crate::lock::failure::{AttemptFailure, SharedFailure};
+use crate::node::OwnerToken;
 use crate::sys::timer::{sleep_until, timeout};
 
 /// How often a task outside the client's runtime looks at the queue without being woken.
@@ -75,6 +76,14 @@ impl Ticket {
             }
         })
         .await
+    }
+
+    /// Returns the owner whose relayed release this task's attempt follows, and may overtake (W6).
+    pub(crate) fn relayed_release(&self, attempt: Attempt) -> Option<OwnerToken> {
+        match attempt {
+            Attempt::Claim(_) => self.shared.read(|state| state.queue.relayed_release()),
+            Attempt::Poll | Attempt::Follow => None,
+        }
     }
 
     /// Records a failed attempt. The queue's next poll follows `retry`'s back-off, or follows at once if this task `gives_up`.

@@ -310,6 +310,8 @@ async fn announcement_flood_loses_no_wake_up() {
         // Far fewer than announcements: the waiter makes one attempt at a time.
         assert!(asked < 2_000, "{asked}");
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
+        // A holder that still listens would hear the next waiter, and stay subscribed to name it.
+        all_listen(&testbed, 0).await;
     }
 }
 

@@ -109,8 +109,8 @@ impl Queue {
         self.heard_status(status, now);
     }
 
-    /// Makes sure that a process which has just subscribed learns of the oldest waiter. Only that waiter answers, so that an arrival
-    /// costs two announcements however many processes wait.
+    /// Makes sure that a process which has just subscribed learns of the oldest waiter. Only that waiter answers, and those of about
+    /// the newcomer's age, so that an arrival costs few announcements however many processes wait.
     pub(super) fn greet(&mut self, newcomer: WaiterId, now: Instant) {
         let Some(head) = self.waiters.head() else {
             return;

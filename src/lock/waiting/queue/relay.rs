@@ -27,12 +27,10 @@ impl Queue {
         is_slot_timed && self.usable_relay(now).is_some()
     }
 
-    /// Returns the owner whose release the attempt in flight follows, and may overtake. A hand-over shares the release's connections.
-    pub(crate) fn unconfirmed_release(&self) -> Option<OwnerToken> {
+    /// Returns the owner whose relayed release the attempt in flight follows.
+    pub(crate) fn relayed_release(&self) -> Option<OwnerToken> {
         let vacancy = self.waiters.in_flight()?.vacancy.as_ref()?;
-        vacancy
-            .released
-            .filter(|_| vacancy.nodes.is_empty() && !vacancy.is_handed_over())
+        vacancy.released.filter(|_| vacancy.is_relayed)
     }
 
     fn usable_relay(&self, now: Instant) -> Option<usize> {

@@ -113,9 +113,12 @@ impl Queue {
         now: Instant,
     ) {
         let permit = self.permit_of(owner);
-        // A later release, through other nodes, may have overtaken this one.
-        if self.is_own_turn(permit) || !self.has_permit(permit) || self.vacancies.was_released(owner) {
+        if !self.has_permit(permit) || self.vacancies.was_released(owner) {
             return;
+        }
+        // A later release, through other nodes, may have overtaken this one.
+        if self.is_own_turn(permit) {
+            return self.vacancies.add_past(owner);
         }
         let next = status.oldest_peer.map(|(id, _)| id);
         if let Some(next) = next {
@@ -126,6 +129,7 @@ impl Queue {
             released: Some(owner),
             named: next,
             opens: Some(now),
+            is_relayed: true,
             ..Vacancy::default()
         };
         self.vacancies.replace(permit, vacancy);

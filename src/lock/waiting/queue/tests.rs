@@ -243,9 +243,12 @@ fn late_release_from_the_relay_takes_no_turn_away() {
     let mut waiting = Waiting::new();
     let own_turn = free_for(waiting.queue.own_id());
     waiting.queue.heard(0, own_turn, waiting.now);
-    waiting.queue.heard(1, relayed_release(1_000 * MS), waiting.now);
+    let late = relayed_release(1_000 * MS);
+    waiting.queue.heard(1, late, waiting.now);
     waiting.hear(own_turn);
     assert_eq!(waiting.after(MS).0, Some(Attempt::Claim(0)));
+    // If that owner's key refuses the claim, no further announcement follows.
+    assert!(waiting.queue.vacancies.was_released(late.as_release().unwrap().0));
 }
 
 /// Returns how a short hold is released if these announcements arrive while its claim is in flight.

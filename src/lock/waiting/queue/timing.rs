@@ -6,8 +6,8 @@ use crate::node::LONGEST_SLOT;
 
 /// The slot of a process with a round trip of zero. It covers the scheduling delays of a busy host.
 pub(super) const BASE_SLOT: Duration = Duration::from_millis(40);
-/// The length of a run of a process with a round trip of zero. A grant is announced after this time, so that a short hold needs no such
-/// announcement. A subscribed process announces its own hand-overs at most this often.
+/// The length of a run of a process with a round trip of zero. A grant is announced after this time at the latest, so a short hold
+/// may need no such announcement. A subscribed process announces its own hand-overs at most this often.
 pub(super) const BASE_RUN: Duration = Duration::from_millis(20);
 /// The same for a process without subscriptions. It passes other processes' waiters until an announcement finds a listener.
 pub(super) const LISTENER_CHECK: Duration = Duration::from_millis(2);

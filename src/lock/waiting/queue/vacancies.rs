@@ -21,6 +21,8 @@ pub(super) struct Vacancy {
     pub(super) run_began: Option<Instant>,
     /// The nodes that have announced the release.
     pub(super) nodes: Vec<usize>,
+    /// Whether a status has announced the release instead, so that its deletions may still be on their way (W6).
+    pub(super) is_relayed: bool,
 }
 
 impl Vacancy {
@@ -63,10 +65,14 @@ impl Vacancies {
     pub(super) fn remove(&mut self, permit: u16) -> Option<Vacancy> {
         let vacancy = self.current.remove(&permit)?;
         if let Some(owner) = vacancy.released {
-            self.past.truncate(REMEMBERED - 1);
-            self.past.push_front(owner);
+            self.add_past(owner);
         }
         Some(vacancy)
+    }
+
+    pub(super) fn add_past(&mut self, owner: OwnerToken) {
+        self.past.truncate(REMEMBERED - 1);
+        self.past.push_front(owner);
     }
 
     /// Returns whether this owner's release has been acted on, or was followed by another grant.
