@@ -39,7 +39,9 @@ async fn the_rights_of_0_1_are_enough() {
 async fn the_rights_of_0_2_1_count_in_keys() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
-    let user = format!("ACL SETUSER locker on >pw resetchannels {RIGHTS} -pubsub|numsub +client|setname");
+    // Redis 6.2 cannot take a subcommand away.
+    let rights = RIGHTS.replace("+pubsub|numsub", "+client|setname");
+    let user = format!("ACL SETUSER locker on >pw resetchannels {rights}");
     tell(node, &Vec::from_iter(user.split(' '))).await;
     let urls = [format!("redis://locker:pw@{}", node.addr())];
 
