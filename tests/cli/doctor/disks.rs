@@ -46,7 +46,8 @@ async fn slow_disks_are_found() {
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     // A node may take a second for a lock. The server remembers delays above its threshold.
     let ttl = ["--ttl", "10s"];
-    slow_disk(node, Duration::from_millis(500));
+    // Two syncs in a row must take less than the second after which a silent node is down (T4).
+    slow_disk(node, Duration::from_millis(400));
     finds("slow writes", &urls, &ttl, 0, &["0 slow_write", ON_ONE_HOST]).await;
     set(node, &[("latency-monitor-threshold", "100")]).await;
     tell(node, &["SET", "written", "x", "PX", "600000"]).await;

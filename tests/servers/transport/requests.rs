@@ -268,9 +268,10 @@ async fn acquire_arriving_after_delete_is_deleted_again() {
     let lock = redlock.lock("overtaken").ttl(Duration::from_secs(60));
     let mut attempt = Box::pin(lock.node_budget(Duration::from_secs(5)).try_acquire());
     assert!((&mut attempt).now_or_never().is_none());
-    // This request's short budget makes the client give up the connection.
+    // This request's short budget makes the client give up the connection. It arrives after its deadline, when a plain SET could
+    // leave a key (A12).
     let hasty = redlock.lock("hasty").node_budget(Duration::from_millis(50));
-    hasty.try_acquire().await.unwrap_err();
+    hasty.counter_retention(SCRIPTED).try_acquire().await.unwrap_err();
     drop(attempt);
     proxy.delay(Duration::ZERO);
     // "Down" may be too short to be seen, so the next probe is counted.
