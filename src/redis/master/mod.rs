@@ -192,11 +192,6 @@ impl Node for RedisNode {
     }
 
     fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
-        // The pub/sub client cannot use simulated sockets.
-        #[cfg(feature = "simulation")]
-        if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
-            return None;
-        }
         Some(
             self.announcements
                 .listen(&self.handle.endpoint.key(key), listener),

@@ -2,7 +2,7 @@
 //!
 //! A few long-running clients compete for locks, shared locks, semaphores and multi-locks, while servers crash, hang and are
 //! flushed, the network delays, partitions and resets connections, clocks drift and jump, and clients pause. The invariants are
-//! I1 to I7 of `randomised/check.rs`. There are no announcements, so waiters poll, and the node set does not change.
+//! I1 to I7 of `randomised/check.rs`. The node set does not change.
 //!
 //! ```text
 //! QUORLOCK_SIM_SEED=7 scripts/test --test simulated --no-capture cold::busy   one run, with its log
@@ -39,6 +39,7 @@ pub(super) const BUSY: Simulation = Simulation {
     seeds: 24,
     events: &[
         "grants",
+        "message",
         "plain SET",
         "plain SET refused, and repeated in the script",
         "void key deleted, and repeated in the script",

@@ -60,6 +60,7 @@ impl World {
         );
         if fault == Fault::MoveToChecked {
             std::mem::swap(&mut new, &mut self.nodes[spare].server);
+            new.drop_subscribers(|_| true);
             self.nodes[spare].generation += 1;
         }
         let (node, rng) = (&mut self.nodes[number], &mut self.rng);

@@ -31,6 +31,8 @@ pub(super) struct Ledger {
     pub(super) detached: Vec<(usize, DetachedLease)>,
     /// For each owner token: its client, and when the client last sent a request that sets or extends a key.
     pub(super) last_sent: BTreeMap<OwnerToken, (usize, u64)>,
+    /// The number of pub/sub messages that the nodes have sent, counted for each subscriber. They are too many for the log.
+    pub(super) messages: u64,
     /// A running hash of all requests and replies, with their times.
     traffic: DefaultHasher,
     /// Whether requests and replies also go into the log.
@@ -62,6 +64,20 @@ impl Ledger {
         }
     }
 
+    /// Records that a node has sent a pub/sub message to a client.
+    pub(super) fn trace_message(&mut self, time: u64, client: usize, node: usize, message: &[u8]) {
+        self.messages += 1;
+        (time, client, node, message).hash(&mut self.traffic);
+        if self.logs_traffic {
+            let message = readable(message);
+            self.note(
+                time,
+                "traffic",
+                format_args!("node {node} to client {client}: {message}"),
+            );
+        }
+    }
+
     /// Returns a hash of the whole run: every byte on the wire with its time, all events and all violations.
     pub(super) fn digest(&self) -> u64 {
         let mut hasher = self.traffic.clone();
@@ -79,6 +95,9 @@ impl Ledger {
     pub(super) fn add_to(&self, tally: &mut BTreeMap<&'static str, u64>) {
         for (_, event, _) in &self.log {
             *tally.entry(event).or_default() += 1;
+        }
+        if self.messages > 0 {
+            *tally.entry("message").or_default() += self.messages;
         }
     }
 

@@ -1,5 +1,5 @@
-//! A deterministic simulation of the whole library. Only the sockets are simulated: the real connections, heartbeats and Lua
-//! scripts run. A run follows exactly from its seed, down to the bytes on the wire.
+//! A deterministic simulation of the whole library. Only the sockets are simulated: the real connections, heartbeats,
+//! subscriptions and Lua scripts run. A run follows exactly from its seed, down to the bytes on the wire.
 //!
 //! ```text
 //! make simulate SECONDS=600                                                     optimised, and longer
@@ -14,6 +14,7 @@
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
 //! | `busy.rs` | a scenario with long-running clients under network and clock faults |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
+//! | `subscriptions.rs` | checks whom a simulated `PUBLISH` counts, and when its message arrives |
 //! | `ledger.rs` | the log of a run, and the invariants on its leases |
 //! | `replay.rs` | checks that runs repeat |
 
@@ -30,6 +31,7 @@ mod process;
 mod replay;
 mod scenes;
 mod server;
+mod subscriptions;
 mod wire;
 mod world;
 
@@ -61,6 +63,7 @@ const SHORT_LIVED: Simulation = Simulation {
     events: &[
         "granted",
         "released",
+        "message",
         "refused",
         "lost",
         "died with a lease",

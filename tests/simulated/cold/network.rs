@@ -2,11 +2,13 @@
 //!
 //! As with TCP, a partition or a hung server delays bytes and does not drop them. When a client closes a connection or is killed,
 //! its requests in flight are either lost or executed later. Such late requests must do no harm (A9).
+//!
+//! Pub/sub messages travel like replies. A server drops the subscriptions of a closed connection at once, even across a partition.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::wire::Wire;
-use super::world::World;
+use super::world::{Node, World};
 use crate::latency::Latency;
 
 /// The state of the network between one client process and the nodes.
@@ -28,10 +30,52 @@ impl Routes {
     }
 }
 
-/// A TCP connection. It outlives its client's end while requests are in flight.
-pub(super) struct Connection {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ConnectionId {
+    /// Counts the connections of a run, from 1.
+    serial: usize,
     /// The number of the client process.
     client: usize,
+}
+
+/// All connections. They are indexed, so that a step of one process stays cheap among hundreds of processes.
+#[derive(Default)]
+pub(super) struct Network {
+    by_client: BTreeMap<usize, Vec<Connection>>,
+    /// When the first request in flight arrives, for each connection that has one.
+    arrivals: BTreeSet<(u64, ConnectionId)>,
+    opened: usize,
+}
+
+impl Network {
+    fn of_client(&mut self, client: usize) -> &mut Vec<Connection> {
+        self.by_client.entry(client).or_default()
+    }
+
+    fn get(&self, id: ConnectionId) -> &Connection {
+        self.by_client[&id.client].iter().find(|it| it.id == id).unwrap()
+    }
+
+    fn get_mut(&mut self, id: ConnectionId) -> &mut Connection {
+        self.of_client(id.client)
+            .iter_mut()
+            .find(|it| it.id == id)
+            .unwrap()
+    }
+
+    fn pop_request(&mut self, id: ConnectionId) -> Option<Vec<u8>> {
+        let requests = &mut self.get_mut(id).requests;
+        let (arrival, request) = requests.pop_front()?;
+        let next = requests.front().map(|(arrival, _)| (*arrival, id));
+        self.arrivals.remove(&(arrival, id));
+        self.arrivals.extend(next);
+        Some(request)
+    }
+}
+
+/// A TCP connection. It outlives its client's end while requests are in flight.
+struct Connection {
+    id: ConnectionId,
     node: usize,
     /// `None` once the client's end is closed.
     wire: Option<Wire>,
@@ -39,9 +83,19 @@ pub(super) struct Connection {
     generation: Option<u32>,
     /// Whether the network has reset the connection.
     is_reset: bool,
+    /// Whether the connection had a subscription after its latest request.
+    is_subscribed: bool,
     /// The bytes in flight in each direction, with their arrival times.
     requests: VecDeque<(u64, Vec<u8>)>,
     replies: VecDeque<(u64, Vec<u8>)>,
+}
+
+impl Connection {
+    /// Returns whether requests cannot reach the server for now. A process that has ended has no `routes`.
+    fn is_held_up(&self, routes: Option<&Routes>, nodes: &[Node]) -> bool {
+        let is_blocked = routes.is_some_and(|it| it.blocked_requests.contains(&self.node));
+        is_blocked || self.generation.is_none() || nodes[self.node].is_hung
+    }
 }
 
 impl World {
@@ -49,19 +103,23 @@ impl World {
     pub(super) fn send_requests(&mut self, process: usize) {
         let process = &self.processes[process];
         let client = process.host.number;
+        let connections = self.network.by_client.entry(client).or_default();
         for wire in process.new_wires.take() {
-            self.connections.push(Connection {
-                client,
+            self.network.opened += 1;
+            let serial = self.network.opened;
+            connections.push(Connection {
+                id: ConnectionId { serial, client },
                 node: wire.node,
                 wire: Some(wire),
                 generation: None,
                 is_reset: false,
+                is_subscribed: false,
                 requests: VecDeque::new(),
                 replies: VecDeque::new(),
             });
         }
         let routes = &process.routes;
-        for connection in self.connections.iter_mut().filter(|it| it.client == client) {
+        for connection in connections {
             let Some(wire) = &connection.wire else { continue };
             if connection.generation.is_none() && !routes.blocked_requests.contains(&connection.node) {
                 let node = &self.nodes[connection.node];
@@ -74,86 +132,90 @@ impl World {
                 self.ledger.borrow_mut().note_sent(self.now, client, &sent);
                 let latency = routes.latencies.get(connection.node);
                 let arrival = self.now + latency.map_or(0, |latency| latency.draw(&mut self.rng));
+                if connection.requests.is_empty() {
+                    self.network.arrivals.insert((arrival, connection.id));
+                }
                 connection.requests.push_back((arrival, sent));
             }
         }
     }
 
-    /// Returns the arrival time of a connection's next request. `None` if there is none, or it is held up.
-    fn next_request(&self, connection: &Connection) -> Option<u64> {
-        let (arrival, _) = connection.requests.front()?;
-        let process = self
-            .processes
-            .iter()
-            .find(|it| it.host.number == connection.client);
-        let is_blocked = process.is_some_and(|it| it.routes.blocked_requests.contains(&connection.node));
-        if is_blocked || connection.generation.is_none() || self.nodes[connection.node].is_hung {
-            return None;
-        }
-        Some(*arrival)
+    fn routes(&self, client: usize) -> Option<&Routes> {
+        Some(&self.processes[self.find(client)?].routes)
     }
 
     /// Executes the requests that arrive up to `limit`, in the order of their arrival.
     pub(super) fn execute_requests(&mut self, limit: u64) {
         loop {
-            let connections = self.connections.iter().enumerate();
-            let next = connections
-                .filter_map(|(index, it)| Some((self.next_request(it)?, index)))
-                .min();
-            match next {
-                Some((arrival, index)) if arrival <= limit => {
-                    self.now = self.now.max(arrival);
-                    self.execute_request(index);
-                }
-                _ => return,
-            }
+            let mut due = self
+                .network
+                .arrivals
+                .iter()
+                .take_while(|(arrival, _)| *arrival <= limit);
+            let next = due.find(|(_, id)| {
+                !self
+                    .network
+                    .get(*id)
+                    .is_held_up(self.routes(id.client), &self.nodes)
+            });
+            let Some(&(arrival, id)) = next else { return };
+            self.now = self.now.max(arrival);
+            self.execute_request(id);
         }
     }
 
-    fn execute_request(&mut self, index: usize) {
-        let connection = &mut self.connections[index];
-        let (_, request) = connection.requests.pop_front().unwrap();
-        let node = &mut self.nodes[connection.node];
+    fn execute_request(&mut self, id: ConnectionId) {
+        let request = self.network.pop_request(id).unwrap();
+        let connection = self.network.get_mut(id);
+        let number = connection.node;
+        let node = &mut self.nodes[number];
         if connection.generation != Some(node.generation) || self.now < node.down_until {
             return;
         }
-        let reply = node.server.serve(node.clock.read(self.now), &request);
+        let reply = node.server.serve(id, node.clock.read(self.now), &request);
+        if connection.wire.is_none() || connection.is_reset {
+            // The request may have been a late `SUBSCRIBE`.
+            node.server.drop_subscribers(|it| it == id);
+        }
+        connection.is_subscribed = node.server.subscriptions.contains_key(&id);
         let mut ledger = self.ledger.borrow_mut();
-        ledger.trace(self.now, connection.client, connection.node, &request, &reply);
-        let detail = format_args!("client {} to node {}", connection.client, connection.node);
+        ledger.trace(self.now, id.client, number, &request, &reply);
+        let detail = format_args!("client {} to node {number}", id.client);
         for event in node.server.events.drain(..) {
             ledger.note(self.now, event, detail);
         }
-        if connection.wire.is_none() {
-            ledger.note(self.now, "request after its connection was closed", detail);
-            return;
+        let mut output = std::mem::take(&mut node.server.messages);
+        for (subscriber, message) in &output {
+            ledger.trace_message(self.now, subscriber.client, number, message);
         }
-        let process = self
-            .processes
-            .iter()
-            .find(|it| it.host.number == connection.client);
-        let latency = process.and_then(|it| it.routes.latencies.get(connection.node));
-        let arrival = self.now + latency.map_or(node.latency, |latency| latency.draw(&mut self.rng));
-        connection.replies.push_back((arrival, reply));
+        if connection.wire.is_some() {
+            output.push((id, reply));
+        } else {
+            ledger.note(self.now, "request after its connection was closed", detail);
+        }
+        for (to, bytes) in output {
+            let latency = self
+                .routes(to.client)
+                .and_then(|it| it.latencies.get(number).copied());
+            let delay = latency.map_or(self.nodes[number].latency, |it| it.draw(&mut self.rng));
+            self.network
+                .get_mut(to)
+                .replies
+                .push_back((self.now + delay, bytes));
+        }
     }
 
-    /// Delivers the replies that have reached a process, and closes its broken connections.
+    /// Delivers the replies and messages that have reached a process, and closes its broken connections.
     ///
     /// Returns the time until which the process can run without missing a reply.
     pub(super) fn deliver_replies(&mut self, process: usize) -> u64 {
-        let client = self.processes[process].host.number;
+        let process = &self.processes[process];
         let mut horizon = u64::MAX;
-        for index in 0..self.connections.len() {
-            let connection = &mut self.connections[index];
-            let Some(wire) = connection.wire.as_ref().filter(|_| connection.client == client) else {
-                continue;
-            };
+        let mut closed = Vec::new();
+        for connection in self.network.of_client(process.host.number) {
+            let Some(wire) = &connection.wire else { continue };
             let mut is_open = wire.is_used();
-            if !self.processes[process]
-                .routes
-                .blocked_replies
-                .contains(&connection.node)
-            {
+            if !process.routes.blocked_replies.contains(&connection.node) {
                 let generation = self.nodes[connection.node].generation;
                 if connection.is_reset || connection.generation.is_some_and(|it| it != generation) {
                     wire.close();
@@ -167,40 +229,53 @@ impl World {
                     wire.receive(reply);
                     connection.replies.pop_front();
                 }
+                if connection.is_subscribed {
+                    horizon = horizon.min(self.now + self.subscriber_step);
+                }
             }
             if !is_open {
-                self.abandon(index);
-            } else if let Some(arrival) = self.next_request(&self.connections[index]) {
-                horizon = horizon.min(arrival);
+                closed.push(connection.id);
+            } else if let Some((arrival, _)) = connection.requests.front()
+                && !connection.is_held_up(Some(&process.routes), &self.nodes)
+            {
+                horizon = horizon.min(*arrival);
             }
         }
-        self.connections
-            .retain(|it| it.wire.is_some() || !it.requests.is_empty());
+        for id in closed {
+            self.abandon(id);
+        }
         horizon
     }
 
     /// Closes the client's end of a connection. The requests in flight are lost half of the time.
-    fn abandon(&mut self, index: usize) {
-        let connection = &mut self.connections[index];
+    fn abandon(&mut self, id: ConnectionId) {
+        let connection = self.network.get_mut(id);
         connection.wire = None;
+        self.nodes[connection.node].server.drop_subscribers(|it| it == id);
         if connection.generation.is_none() || self.rng.bool() {
-            connection.requests.clear();
+            while self.network.pop_request(id).is_some() {}
         }
+        let connections = self.network.of_client(id.client);
+        connections.retain(|it| it.wire.is_some() || !it.requests.is_empty());
     }
 
     /// Closes the connections of a process that has ended or was killed.
     pub(super) fn disconnect(&mut self, client: usize) {
-        for index in 0..self.connections.len() {
-            if self.connections[index].client == client && self.connections[index].wire.is_some() {
-                self.abandon(index);
-            }
+        let open = self
+            .network
+            .of_client(client)
+            .iter()
+            .filter(|it| it.wire.is_some());
+        for id in Vec::from_iter(open.map(|it| it.id)) {
+            self.abandon(id);
         }
     }
 
     /// Resets the connections between a client and a node. Both keep running.
     pub(super) fn reset_connections(&mut self, client: usize, node: usize) {
-        for connection in &mut self.connections {
-            connection.is_reset |= connection.client == client && connection.node == node;
+        for connection in self.network.of_client(client) {
+            connection.is_reset |= connection.node == node;
         }
+        self.nodes[node].server.drop_subscribers(|it| it.client == client);
     }
 }

@@ -1,4 +1,4 @@
-//! An in-memory Redis server. It parses RESP, and runs the Lua scripts that clients send.
+//! An in-memory Redis server. It parses RESP, runs the Lua scripts that clients send, and keeps their subscriptions.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -6,6 +6,7 @@ use std::io::Write;
 
 use quorlock::simulation::OwnerToken;
 
+use super::network::ConnectionId;
 use crate::node_model::{self, Keyspace, Resp, Runner};
 
 thread_local! {
@@ -29,6 +30,10 @@ pub(super) struct Server {
     pub(super) events: Vec<&'static str>,
     /// The owners and keys of plain acquires that the script has not repeated, and whether the `SET` succeeded.
     pub(super) plain_sets: BTreeMap<(OwnerToken, Vec<u8>), bool>,
+    /// The channels of each connection that has any. The keyspace has the count for each channel, which `PUBLISH` returns.
+    pub(super) subscriptions: BTreeMap<ConnectionId, BTreeSet<String>>,
+    /// The encoded messages for subscribers, until the network takes them.
+    pub(super) messages: Vec<(ConnectionId, Vec<u8>)>,
 }
 
 impl Server {
@@ -43,6 +48,8 @@ impl Server {
             scripts: BTreeSet::new(),
             events: Vec::new(),
             plain_sets: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
+            messages: Vec::new(),
         };
         server.write_info();
         server
@@ -78,7 +85,7 @@ impl Server {
     }
 
     /// Executes whole commands when its clock shows `now`, in microseconds. Returns the replies.
-    pub(super) fn serve(&mut self, now: i64, mut commands: &[u8]) -> Vec<u8> {
+    pub(super) fn serve(&mut self, from: ConnectionId, now: i64, mut commands: &[u8]) -> Vec<u8> {
         self.keyspace.now = now;
         let mut replies = Vec::new();
         while !commands.is_empty() {
@@ -86,10 +93,66 @@ impl Server {
                 let length = length(&mut commands);
                 &commands.split_off(..length + 2).expect("a whole word")[..length]
             });
-            encode(&self.execute(&Vec::from_iter(words)), &mut replies);
+            match &Vec::from_iter(words)[..] {
+                [b"SUBSCRIBE", channels @ ..] => {
+                    for channel in channels {
+                        encode(
+                            &self.subscribe(from, str::from_utf8(channel).unwrap()),
+                            &mut replies,
+                        );
+                    }
+                }
+                command => encode(&self.execute(from, command), &mut replies),
+            }
+            self.publish();
         }
-        self.keyspace.effects = Default::default();
         replies
+    }
+
+    fn subscribe(&mut self, connection: ConnectionId, channel: &str) -> Resp {
+        let channels = self.subscriptions.entry(connection).or_default();
+        if channels.insert(channel.into()) {
+            *self.keyspace.subscribers.entry(channel.into()).or_default() += 1;
+        }
+        let count = Resp::Integer(channels.len() as i64);
+        Resp::Array(vec![bulk("subscribe"), bulk(channel), count])
+    }
+
+    fn unsubscribe(&mut self, connection: ConnectionId, channel: &str) -> Resp {
+        let channels = self.subscriptions.entry(connection).or_default();
+        if channels.remove(channel) {
+            *self.keyspace.subscribers.get_mut(channel).unwrap() -= 1;
+        }
+        let count = Resp::Integer(channels.len() as i64);
+        if channels.is_empty() {
+            self.subscriptions.remove(&connection);
+        }
+        Resp::Array(vec![bulk("unsubscribe"), bulk(channel), count])
+    }
+
+    /// Ends the subscriptions of the connections that have closed.
+    pub(super) fn drop_subscribers(&mut self, is_closed: impl Fn(ConnectionId) -> bool) {
+        let closed = self.subscriptions.keys().copied().filter(|id| is_closed(*id));
+        for connection in Vec::from_iter(closed) {
+            for channel in self.subscriptions[&connection].clone() {
+                self.unsubscribe(connection, &channel);
+            }
+        }
+    }
+
+    /// Addresses what the last command has published to each subscriber.
+    fn publish(&mut self) {
+        for (channel, text) in std::mem::take(&mut self.keyspace.effects).published {
+            let channel = str::from_utf8(&channel).unwrap();
+            let mut message = Vec::new();
+            let parts = vec![bulk("message"), bulk(channel), Resp::Bulk(text)];
+            encode(&Resp::Array(parts), &mut message);
+            for (connection, channels) in &self.subscriptions {
+                if channels.contains(channel) {
+                    self.messages.push((*connection, message.clone()));
+                }
+            }
+        }
     }
 
     /// Returns each key and owner of a lock that has not expired when the clock shows `now`.
@@ -102,9 +165,11 @@ impl Server {
         found
     }
 
-    fn execute(&mut self, command: &[&[u8]]) -> Resp {
-        let bulk = |text: &str| Resp::Bulk(text.as_bytes().into());
+    fn execute(&mut self, from: ConnectionId, command: &[&[u8]]) -> Resp {
         match command {
+            [b"UNSUBSCRIBE", channel] => self.unsubscribe(from, str::from_utf8(channel).unwrap()),
+            [b"PING"] if self.subscriptions.contains_key(&from) => Resp::Array(vec![bulk("pong"), bulk("")]),
+            [b"PING"] => Resp::Status("PONG"),
             [b"CLIENT", ..] => Resp::Status("OK"),
             [b"CONFIG", b"GET", b"*appendfsync*"] => Resp::Array(vec![bulk("appendfsync"), bulk("always")]),
             [b"SCRIPT", b"LOAD", text] => bulk(&self.load(text)),
@@ -220,6 +285,10 @@ fn length(bytes: &mut &[u8]) -> usize {
         .position(|byte| *byte == b'\r')
         .expect("a whole line");
     number(&bytes.split_off(..end + 2).unwrap()[1..end])
+}
+
+fn bulk(text: &str) -> Resp {
+    Resp::Bulk(text.as_bytes().into())
 }
 
 fn number(digits: &[u8]) -> usize {

@@ -1,7 +1,7 @@
 //! The nodes and client processes of one run, and the scheduler that advances their time.
 //!
-//! Servers only reply, so a process can run on its own until it sends a request or a reply is due. The process that is furthest
-//! behind runs next, so the servers execute all requests in the order of time.
+//! A process runs on its own until it sends a request or a reply is due. The process that is furthest behind runs next, so the
+//! servers execute all requests in the order of time. A subscriber can get a message at any time, so it runs in short steps.
 
 use std::fmt::Display;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use quorlock::{Backoff, RedlockBuilder};
 
 use super::SharedLedger;
 use super::clock::Clock;
-use super::network::Connection;
+use super::network::Network;
 use super::plan::Plan;
 use super::process::{Host, Process, ms};
 use super::server::Server;
@@ -43,8 +43,12 @@ pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     /// The node list that new clients are configured with.
     pub(super) members: Vec<usize>,
+    /// In the order of their numbers.
     pub(super) processes: Vec<Process>,
-    pub(super) connections: Vec<Connection>,
+    pub(super) network: Network,
+    /// How far a subscriber may run at a time, in milliseconds. With 1, messages arrive on time. Longer steps are faster to
+    /// simulate, and delay a message by up to one step.
+    pub(super) subscriber_step: u64,
     /// The number of processes started so far.
     started: usize,
     pub(super) ledger: SharedLedger,
@@ -64,11 +68,12 @@ impl World {
         World {
             nodes: nodes.collect(),
             members: (0..plan.nodes).collect(),
+            subscriber_step: plan.window.div_ceil(60),
             rng,
             plan,
             now: 0,
             processes: Vec::new(),
-            connections: Vec::new(),
+            network: Network::default(),
             started: 0,
             ledger,
         }
@@ -81,6 +86,13 @@ impl World {
     /// Returns `true` with a probability of one in `count`.
     pub(super) fn one_in(&mut self, count: u8) -> bool {
         self.rng.u8(..count) == 0
+    }
+
+    /// Returns the index of the process with this number. `None` if it has ended.
+    pub(super) fn find(&self, client: usize) -> Option<usize> {
+        self.processes
+            .binary_search_by_key(&client, |it| it.host.number)
+            .ok()
     }
 
     /// Adds a process without a job.
@@ -133,22 +145,19 @@ impl World {
     pub(super) fn pass(&mut self, millis: u64) {
         let end = self.now + millis;
         loop {
-            let running = self.processes.iter().enumerate().filter(|(_, it)| !it.is_frozen);
-            let Some((time, index)) = running.map(|(index, it)| (it.time, index)).min() else {
+            let running = self.processes.iter().filter(|it| !it.is_frozen);
+            let Some(time) = running.map(|it| it.time).min().filter(|time| *time < end) else {
                 break;
             };
-            if time >= end {
-                break;
-            }
             self.execute_requests(time);
             self.now = time;
-            self.send_requests(index);
-            self.execute_requests(time);
-            let horizon = self.deliver_replies(index).min(end);
-            if self.processes[index].has_ended() {
-                self.kill(index);
-            } else {
-                self.processes[index].run(horizon);
+            let mut index = 0;
+            while let Some(process) = self.processes.get(index) {
+                if process.is_frozen || process.time > time {
+                    index += 1;
+                } else {
+                    self.step(index, end);
+                }
             }
         }
         self.execute_requests(end);
@@ -156,6 +165,18 @@ impl World {
         // So that no request waits in a socket's buffer while its process is frozen.
         for index in 0..self.processes.len() {
             self.send_requests(index);
+        }
+    }
+
+    /// Exchanges a process's bytes with the network, and runs the process up to `end` at most.
+    fn step(&mut self, process: usize, end: u64) {
+        self.send_requests(process);
+        self.execute_requests(self.now);
+        let horizon = self.deliver_replies(process).min(end);
+        if self.processes[process].has_ended() {
+            self.kill(process);
+        } else {
+            self.processes[process].run(horizon);
         }
     }
 

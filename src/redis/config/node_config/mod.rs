@@ -205,8 +205,8 @@ impl NodeConfig {
         }
     }
 
-    /// Replaces the TCP sockets of this thread's connections for locks by streams from `dial(host)`. These nodes offer no
-    /// pub/sub. For simulations on runtimes with one thread; not covered by semantic versioning.
+    /// Replaces the TCP sockets of this thread's connections for locks and for pub/sub by streams from `dial(host)`.
+    /// For simulations on runtimes with one thread; not covered by semantic versioning.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn simulate_on_this_thread<S>(dial: impl Fn(&str) -> S + 'static)

@@ -9,18 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use fred::clients::Client;
-use fred::interfaces::{ClientLike, EventInterface, PubsubInterface};
-use fred::types::{Message, Value};
-use futures_util::future::{BoxFuture, FutureExt, try_join_all};
+use fred::types::Message;
+use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::fred_client;
 use super::listeners::{Change, Listeners, Order, Subscription};
 use super::subscriber::{Subscriber, Subscribers};
+use super::transport::Transport;
 use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::{
@@ -209,7 +207,7 @@ impl Session {
         };
         let subscriber = Subscriber::find(endpoint, &route, shared).await?;
         Ok(Session {
-            messages: subscriber.client.message_rx(),
+            messages: subscriber.transport.messages(),
             subscriber,
             is_sharded,
             peer: route.peer,
@@ -270,14 +268,14 @@ impl Session {
                 }
                 () = sleep_until(next_ping), if !is_idle => {
                     next_ping = Instant::now() + PUBSUB_PING_INTERVAL;
-                    let alive = confirm(self.subscriber.client.clone(), PUBSUB_PING_INTERVAL);
+                    let alive = confirm(self.subscriber.transport.clone(), PUBSUB_PING_INTERVAL);
                     confirmations.push(alive.map(|outcome| (Vec::new(), outcome)).boxed());
                 }
                 // A master ends the subscriptions of a slot that it gives away, and fred discards the notice. If the slot returns
                 // between two heartbeats, nothing else shows that it has been away.
                 () = sleep_until(next_resubscribe), if self.is_sharded && !is_idle => {
-                    if let Err(error) = self.subscribe_sharded(&listeners.subscriptions()).await {
-                        return Some(fred_client::refusal(&error));
+                    if let Err(fault) = self.send_subscribe(&listeners.subscriptions()).await {
+                        return Some(fault);
                     }
                     next_resubscribe = Instant::now() + PUBSUB_RESUBSCRIBE_INTERVAL;
                 }
@@ -293,55 +291,34 @@ impl Session {
 
     /// Ignores errors, because `serve` notices a broken connection anyway.
     async fn unsubscribe(&self, channel: &str) {
-        let _ = if self.is_sharded {
-            self.subscriber.client.sunsubscribe(channel).await
-        } else {
-            self.subscriber.client.unsubscribe(channel).await
-        };
+        let transport = &self.subscriber.transport;
+        let _ = transport.remove_channel(channel.into(), self.is_sharded).await;
     }
 
     /// Sends `SUBSCRIBE` and `PING`. fred does not wait for the former, so the reply to the ping serves as the confirmation. If
     /// `SUBSCRIBE` fails, fred mistakes its error for the ping's reply. All later replies would be mismatched, so the caller reconnects.
     async fn subscribe(&self, channels: Vec<Subscription>) -> Confirmation {
-        let subscribed = if self.is_sharded {
-            self.subscribe_sharded(&channels).await
-        } else {
-            let names: Vec<String> = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
-            self.subscriber.client.subscribe(names).await
-        };
-        let client = self.subscriber.client.clone();
+        let subscribed = self.send_subscribe(&channels).await;
+        let transport = self.subscriber.transport.clone();
         let answer_timeout = self.answer_timeout;
         Box::pin(async move {
             let outcome = match subscribed {
-                Ok(()) => confirm(client, answer_timeout).await,
-                Err(error) => Err(fred_client::refusal(&error)),
+                Ok(()) => confirm(transport, answer_timeout).await,
+                Err(fault) => Err(fault),
             };
             (channels, outcome)
         })
     }
 
-    /// Sends one `SSUBSCRIBE` for each channel, pipelined. The server replies once for each channel, but fred expects one reply for
-    /// each command, and would give the others to later commands.
-    async fn subscribe_sharded(&self, channels: &[Subscription]) -> Result<(), fred::error::Error> {
-        let client = &self.subscriber.client;
-        let commands: Vec<_> = channels
-            .iter()
-            .map(|(name, _)| client.ssubscribe((**name).to_owned()))
-            .collect();
-        try_join_all(commands).await.map(drop)
+    async fn send_subscribe(&self, channels: &[Subscription]) -> Result<(), Fault> {
+        let names = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
+        let transport = &self.subscriber.transport;
+        transport.add_channels(names, self.is_sharded).await
     }
 }
 
 /// Pings the server. The answer shows that all earlier commands were executed.
-async fn confirm(client: Client, answer_timeout: Duration) -> Result<(), Fault> {
-    let question = vec![Value::from_static_str("subscribed")];
-    let asked = client.custom::<Value, Value>(fred_client::command("PING"), question);
-    match timeout(answer_timeout, asked).await {
-        Ok(Ok(answer)) if answer.as_str().as_deref() == Some("subscribed") => Ok(()),
-        Ok(Ok(_)) => Err(Fault::disconnected(
-            "the reply to PING belongs to another command",
-        )),
-        Ok(Err(error)) => Err(fred_client::refusal(&error)),
-        Err(_) => Err(Fault::disconnected("no answer")),
-    }
+async fn confirm(transport: Arc<dyn Transport>, answer_timeout: Duration) -> Result<(), Fault> {
+    let answered = timeout(answer_timeout, transport.ping()).await;
+    answered.unwrap_or_else(|_| Err(Fault::disconnected("no answer")))
 }

@@ -11,22 +11,19 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::fred_client::{self, command};
+use super::transport::{MAX_UNREAD_MESSAGES, Running, Transport};
 use crate::node::Fault;
 use crate::redis::config::credentials::renewed_after;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::pool::Pool;
 
-/// The buffer for unread announcements holds as many as one script call can publish. On overflow, listeners are told that they have
-/// missed some. It is small because fred allocates this capacity for each of its nine broadcast channels.
-const MAX_UNREAD_MESSAGES: usize = 128;
-
 /// A client's pub/sub connections on a cluster, one for each server.
 pub(crate) type Subscribers = Arc<Pool<Subscriber>>;
 
 /// A pub/sub connection, which receives the messages about releases and waiters. It is closed when its last user drops it.
 pub(crate) struct Subscriber {
-    pub(super) client: Client,
+    pub(super) transport: Arc<dyn Transport>,
     /// When the connection is replaced because its credentials expire. `None` if they do not.
     pub(super) expires: Option<Instant>,
     ending: Ending,
@@ -66,37 +63,15 @@ impl Subscriber {
     }
 
     async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
-        let config = route.for_fred();
-        let config = Config {
-            // RESP3 allows ordinary commands on a subscribed connection.
-            version: RespVersion::RESP3,
-            username: config.username.as_deref().map(inline),
-            password: config.password.as_deref().map(inline),
-            ..config
-        };
-        let performance = PerformanceConfig {
-            default_command_timeout: endpoint.timeout,
-            broadcast_channel_capacity: MAX_UNREAD_MESSAGES,
-            ..Default::default()
-        };
-        let connection = fred_client::settings(endpoint.timeout);
-        let client = Client::new(config, Some(performance), Some(connection), None);
-        let started = async {
-            let task = fred_client::start(&client).await?;
-            // The error is ignored, because the Redis user may lack the permission for `CLIENT SETNAME`.
-            let name = format!("{}/announcements", endpoint.client_name);
-            let name = vec![Value::from_static_str("SETNAME"), Value::from(name)];
-            let _ = client.custom::<Value, Value>(command("CLIENT"), name).await;
-            Ok(task)
-        };
-        let mut task = endpoint.pubsub_connect_timeout.wait_for(started).await?;
+        let started = connect(endpoint, route);
+        let (transport, running) = endpoint.pubsub_connect_timeout.wait_for(started).await?;
         let ending = Ending::default();
         tokio::spawn(ending.ended.clone().run_until_cancelled_owned({
             let ending = ending.clone();
-            async move { ending.end(task.ended().await) }
+            async move { ending.end(running.await) }
         }));
         Ok(Arc::new(Subscriber {
-            client,
+            transport,
             expires: route
                 .valid_for
                 .and_then(|valid_for| Instant::now().checked_add(renewed_after(valid_for))),
@@ -116,6 +91,34 @@ impl Subscriber {
         let why = self.ending.why.get().cloned();
         why.unwrap_or_else(|| Fault::disconnected("connection closed"))
     }
+}
+
+async fn connect(endpoint: &Endpoint, route: &Route) -> Result<(Arc<dyn Transport>, Running), Fault> {
+    let name = format!("{}/announcements", endpoint.client_name);
+    #[cfg(feature = "simulation")]
+    if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
+        return route.dial(&name).await.map(super::simulated::start);
+    }
+    let config = route.for_fred();
+    let config = Config {
+        // RESP3 allows ordinary commands on a subscribed connection.
+        version: RespVersion::RESP3,
+        username: config.username.as_deref().map(inline),
+        password: config.password.as_deref().map(inline),
+        ..config
+    };
+    let performance = PerformanceConfig {
+        default_command_timeout: endpoint.timeout,
+        broadcast_channel_capacity: MAX_UNREAD_MESSAGES,
+        ..Default::default()
+    };
+    let connection = fred_client::settings(endpoint.timeout);
+    let client = Client::new(config, Some(performance), Some(connection), None);
+    let mut task = fred_client::start(&client).await?;
+    // The error is ignored, because the Redis user may lack the permission for `CLIENT SETNAME`.
+    let name = vec![Value::from_static_str("SETNAME"), Value::from(name)];
+    let _ = client.custom::<Value, Value>(command("CLIENT"), name).await;
+    Ok((Arc::new(client), Box::pin(async move { task.ended().await })))
 }
 
 /// Quotes a user name or password where necessary. fred sends `HELLO` as an inline command, and does no quoting itself.
