@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use crate::error::ExtendError;
 use crate::lock::round::Round;
+use crate::node::QueuePlace;
 use crate::node::votes::Votes;
 
 /// The latest failure in a queue of waiters. The other waiters report it if they time out without an attempt of their own.
@@ -21,7 +22,7 @@ impl SharedFailure {
     pub(crate) fn failure_now(&self) -> AttemptFailure {
         AttemptFailure {
             votes: self.failure.votes.aged(self.at.elapsed()),
-            ..self.failure
+            ..self.failure.clone()
         }
     }
 }
@@ -33,6 +34,8 @@ pub(crate) struct AttemptFailure {
     pub(crate) votes: Votes,
     /// How long the latest answer took.
     pub(crate) round_trip: Duration,
+    /// The waiter's place in each member's queue, by the node's number.
+    pub(crate) places: Vec<Option<QueuePlace>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,6 +76,12 @@ impl AttemptFailure {
             kind,
             votes,
             round_trip: round.round_trip(),
+            places: round
+                .nodes()
+                .lists()
+                .members()
+                .map(|node| round.place(node))
+                .collect(),
         }
     }
 
@@ -82,6 +91,7 @@ impl AttemptFailure {
             kind,
             votes: votes.clone(),
             round_trip: Duration::ZERO,
+            places: Vec::new(),
         }
     }
 
@@ -95,6 +105,11 @@ impl AttemptFailure {
 
     pub(crate) fn is_held(&self) -> bool {
         self.kind.is_held()
+    }
+
+    /// Returns whether the lock may be free, and merely kept for older waiters. A caller must not be told that such a lock is held.
+    pub(crate) fn is_out_of_turn(&self) -> bool {
+        self.places.iter().flatten().any(|place| place.is_free)
     }
 
     /// Returns `false` if the failure is an outage: so many nodes have failed that no quorum is left.

@@ -1,12 +1,13 @@
 //! Announcements: pub/sub messages about a lock, which say that it was released or that a process is waiting for it.
 //!
-//! They let waiters retry without polling, and in the order of their arrival. They may be lost or forged, so safety never depends on them.
+//! They serve observers, and waiters that do not use the nodes' queue (W8). They may be lost or forged, so safety never depends on them.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::owner::OwnerToken;
+use super::queue::WakeUp;
 
 /// The pub/sub message that a lock's key was deleted.
 ///
@@ -33,8 +34,6 @@ pub(crate) enum ControlMessage {
     Stop = 1,
     /// The holder acknowledges `Stop`, and will release the lock.
     Stopping = 2,
-    /// The process that a release named as the next one has taken the permit. Only version 0.2.1 sends it.
-    Taken = 3,
 }
 
 impl ControlMessage {
@@ -75,7 +74,7 @@ pub struct Turn {
     pub next: Option<Successor>,
 }
 
-/// The pub/sub message in which a process tells its place among the waiters.
+/// The pub/sub message in which a process of version 0.2.2 tells its place among the waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusNotice {
     /// The process.
@@ -153,20 +152,6 @@ pub struct Successor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaiterId(pub u64);
 
-impl WaiterId {
-    /// The upper 24 bits of the ID of a process that sends and reads [`StatusNotice`]s. Earlier versions have 64 random bits.
-    const AGE_PREFIX: u64 = 0xa6_e0_01;
-    const RANDOM_BITS: u32 = 40;
-
-    pub(crate) fn random() -> WaiterId {
-        WaiterId(Self::AGE_PREFIX << Self::RANDOM_BITS | fastrand::u64(..1 << Self::RANDOM_BITS))
-    }
-
-    pub(crate) fn announces_age(self) -> bool {
-        self.0 >> Self::RANDOM_BITS == Self::AGE_PREFIX
-    }
-}
-
 /// The longest time for which other processes hold back for the process whose turn is next.
 pub(crate) const LONGEST_SLOT: Duration = Duration::from_millis(500);
 
@@ -210,6 +195,9 @@ pub struct Listener {
 pub(crate) trait ReleaseSink: Send + Sync {
     fn set_subscribed(&self, node: usize, subscribed: bool);
     fn announced(&self, node: usize, announcement: Announcement);
+
+    /// Only an inbox has wake-ups. `number` is that of the entry.
+    fn woken(&self, _node: usize, _number: u32, _wake_up: WakeUp) {}
 }
 
 impl Listener {
@@ -231,6 +219,10 @@ impl Listener {
     /// Delivers a pub/sub message that the node has published.
     pub fn announced(&self, announcement: Announcement) {
         self.sink.announced(self.node, announcement);
+    }
+
+    pub(crate) fn woken(&self, number: u32, wake_up: WakeUp) {
+        self.sink.woken(self.node, number, wake_up);
     }
 }
 

@@ -13,6 +13,9 @@ use std::time::SystemTime;
 pub struct ClientId(u64);
 
 impl ClientId {
+    /// The first 8 bits of the ID of a client whose releases wake the nodes' queue (W8). `queue.lua` has the same digits.
+    const QUEUE_MARK: u64 = 0xa7;
+
     /// Parses the last 10 characters of `text` as a client ID, in the format of `Display`.
     pub(crate) fn at_end_of(text: &str) -> Option<ClientId> {
         let digits = text.get(text.len().checked_sub(10)?..)?;
@@ -25,7 +28,16 @@ impl ClientId {
     }
 
     pub(crate) fn random() -> ClientId {
-        ClientId::new(crate::sys::host::random_uuid().as_u128() as u64)
+        ClientId::marked(crate::sys::host::random_uuid().as_u128() as u32)
+    }
+
+    pub(crate) fn marked(random: u32) -> ClientId {
+        ClientId(Self::QUEUE_MARK << 32 | u64::from(random))
+    }
+
+    /// One in 256 clients of earlier versions has the mark by chance.
+    pub(crate) fn has_queue_mark(self) -> bool {
+        self.0 >> 32 == Self::QUEUE_MARK
     }
 
     pub(crate) fn number(self) -> u64 {

@@ -6,6 +6,7 @@
 // |---|---|
 // | `interface.rs`, `admin.rs` | the traits `Node` and, for operators' commands, `Admin` |
 // | `request.rs`, `operation.rs`, `owner.rs` | lock requests, their replies, and the owner token in each |
+// | `queue.rs` | what requests, replies and wake-ups say about a lock's waiters |
 // | `broadcast.rs` | one request for several nodes, with a place for each answer |
 // | `announcement.rs`, `news.rs` | pub/sub messages about releases and waiters; their names in version 0.1 |
 // | `inspection.rs`, `client.rs`, `agreement.rs` | what inspections and changes of the node set read |
@@ -26,6 +27,7 @@ mod news;
 mod nodes;
 mod operation;
 pub(crate) mod owner;
+mod queue;
 pub(crate) mod request;
 pub(crate) mod set;
 pub(crate) mod votes;
@@ -47,8 +49,9 @@ pub use inspection::{Counter, GroupEntry, KeyPage, KeyState, KeyValue, MarkState
 pub(crate) use nodes::{Nodes, begin_in_one_call, in_one_call, listen_to_all};
 pub(crate) use operation::Operation;
 pub use owner::OwnerToken;
+pub(crate) use queue::{Entry, InboxState, LONGEST_TURN, QueueChange, QueuePlace, WakeUp};
 pub use request::Reply;
-pub(crate) use request::{Answer, GroupDetail, SetMark, time_left};
+pub(crate) use request::{Answer, Detail, SetMark, time_left};
 pub(crate) use set::{Connector, NodeSet};
 
 // Programs written for version 0.1 import these names from here. New programs import them from `simulation`.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::announcement::ControlMessage;
 use super::owner::OwnerToken;
+use super::queue::QueueChange;
 use super::request::{Action, Request};
 use crate::protocol::group::Share;
 
@@ -31,6 +32,8 @@ pub(crate) enum Operation {
     /// Change nothing, but fail with [`Fault::OtherMemory`](super::Fault::OtherMemory) if the server may have lost its keys since
     /// this client's last periodic check (M1).
     CheckIncarnation,
+    /// Change the queue of the lock's waiters, and wake whoever is next (W5, W6).
+    ChangeQueue(QueueChange),
 }
 
 impl Operation {
@@ -58,6 +61,18 @@ impl Operation {
             // This request only reads whether scheduled work is done, but the script first checks that the random ID of the
             // server's data (incarnation) is unchanged. No client uses owner token 0, and nothing is set.
             Operation::CheckIncarnation => Request::new(key, OwnerToken::from(0), Action::Mark { set: None }),
+            // Like a release, this needs no vote. For a node that keeps no queue, it deletes a key that nobody has.
+            Operation::ChangeQueue(change) => {
+                let action = Action::Release {
+                    counter: None,
+                    notice: None,
+                    keep_until: None,
+                };
+                Request {
+                    queue: Some(change),
+                    ..Request::new(key, OwnerToken::from(0), action)
+                }
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::announcement::{Announcement, ReleaseNotice};
 use super::owner::OwnerToken;
+use super::queue::{QueueChange, QueuePlace};
 use crate::protocol::group::{Barrier, Share};
 use crate::protocol::node::fault::Fault;
 use crate::protocol::set::agreed_view::ViewId;
@@ -52,6 +53,8 @@ pub struct Request {
     pub(crate) is_resent: bool,
     /// Whether the request is for the doctor's own lock, which even a client that only observes may acquire.
     pub(crate) is_trial: bool,
+    /// What the request does to the queue of the lock's waiters.
+    pub(crate) queue: Option<QueueChange>,
 }
 
 impl Request {
@@ -74,6 +77,7 @@ impl Request {
             proposed_time: None,
             is_resent: false,
             is_trial: false,
+            queue: None,
         }
     }
 
@@ -252,35 +256,65 @@ pub enum Reply {
         counter: Option<FencingToken>,
         other_limit: u16,
     },
+    /// `Held` or `Barred`, with the waiter's place in the queue. It is normalised to `Held` on arrival.
+    #[doc(hidden)]
+    #[non_exhaustive]
+    Queued {
+        remaining: Option<Duration>,
+        holder: Option<OwnerToken>,
+        by: Option<Barrier>,
+        place: QueuePlace,
+    },
+    /// `Released`, for a lock that has waiters. It is normalised to `Released` on arrival.
+    #[doc(hidden)]
+    #[non_exhaustive]
+    PassedOn {
+        notified: bool,
+        check_after: Option<Duration>,
+    },
 }
 
-/// Extra information in a reply about a key that holds a group: readers, or the permits of a semaphore (B1).
+/// What a reply says about a lock's group (B1) or its queue (W2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GroupDetail {
-    /// Why the request was refused.
-    Refused(Barrier),
+pub(crate) enum Detail {
+    /// Why the request was refused, and where the waiter stands.
+    Refused(Option<Barrier>, Option<QueuePlace>),
     /// The permit was granted, but another holder uses this different limit.
     OtherLimit(u16),
+    /// The deletion has left waiters. If there is a time, its sender must check their turn after that time (W6).
+    Waiters { check_after: Option<Duration> },
 }
 
 impl Reply {
-    /// Splits a reply about readers or semaphore permits into the reply that a plain lock would get and the extra information, so
-    /// that the same rules apply to both (B1). The result is never `Barred` or `Joined`.
+    /// Splits a reply into that of a plain lock without waiters, and the detail. The result is none of the hidden variants.
     ///
-    /// Those two variants only carry the detail through [`Node::call`](super::Node::call). Its return type is public, and users construct
-    /// `Held` and `Granted`, so these cannot gain a field. Code that looks at a reply before a round does must call this first.
-    pub(crate) fn normalize(self) -> (Reply, Option<GroupDetail>) {
-        match self {
+    /// Those variants only carry the detail through [`Node::call`](super::Node::call). Its return type is public, and users construct
+    /// the other variants, so these cannot gain a field. Code that looks at a reply before a round does must call this first.
+    pub(crate) fn normalize(self) -> (Reply, Option<Detail>) {
+        let (reply, detail) = match self {
             Reply::Barred {
                 remaining,
                 holder,
                 by,
-            } => (Reply::Held { remaining, holder }, Some(GroupDetail::Refused(by))),
-            Reply::Joined { counter, other_limit } => (
-                Reply::Granted { counter },
-                Some(GroupDetail::OtherLimit(other_limit)),
+            } => (Reply::Held { remaining, holder }, Detail::Refused(Some(by), None)),
+            Reply::Queued {
+                remaining,
+                holder,
+                by,
+                place,
+            } => (
+                Reply::Held { remaining, holder },
+                Detail::Refused(by, Some(place)),
             ),
-            reply => (reply, None),
-        }
+            Reply::Joined { counter, other_limit } => {
+                (Reply::Granted { counter }, Detail::OtherLimit(other_limit))
+            }
+            Reply::PassedOn {
+                notified,
+                check_after,
+            } => (Reply::Released { notified }, Detail::Waiters { check_after }),
+            reply => return (reply, None),
+        };
+        (reply, Some(detail))
     }
 }

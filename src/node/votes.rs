@@ -49,8 +49,16 @@ pub(crate) fn vote(answer: &Result<Reply, Fault>) -> Vote {
         Ok(Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended) => {
             Vote::Yes
         }
-        Ok(Reply::Released { .. } | Reply::Mark { .. } | Reply::Announced) => Vote::Yes,
-        Ok(Reply::Held { .. } | Reply::Barred { .. } | Reply::Missing | Reply::Foreign) => Vote::No,
+        Ok(Reply::Released { .. } | Reply::PassedOn { .. } | Reply::Mark { .. } | Reply::Announced) => {
+            Vote::Yes
+        }
+        Ok(
+            Reply::Held { .. }
+            | Reply::Barred { .. }
+            | Reply::Queued { .. }
+            | Reply::Missing
+            | Reply::Foreign,
+        ) => Vote::No,
         Err(_) => Vote::Fault,
     }
 }

@@ -26,6 +26,8 @@ pub(crate) const CLIENT_SUFFIX: &str = "#client";
 pub(crate) const DONE_SUFFIX: &str = "#done";
 /// Suffix of the key with an election leader's term. `lock.lua` has the same text.
 pub(crate) const TERM_SUFFIX: &str = "#term";
+/// Suffix of the key with a lock's waiters. It ends in `#views`, which older versions reserve. `short.lua` has the same text.
+pub(crate) const QUEUE_SUFFIX: &str = "#queue#views";
 /// Suffix of the temporary keys that test whether a node accepts writes.
 pub(crate) const PROBE_SUFFIX: &str = "#probe";
 /// Suffixes that a lock's key must not have. `#memory` is reserved because version 0.1 uses it.

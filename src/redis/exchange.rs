@@ -12,8 +12,8 @@ use super::scripts::lock::{self, Item, Target};
 use super::scripts::table::{Cell, table_key};
 use super::scripts::{announcement, answer};
 pub use crate::node::announcement::Announcement;
-use crate::node::{Action, Encoded, Fault, OwnerToken, Reply, Request};
-use crate::options::RECORD_SUFFIX;
+use crate::node::{Action, ClientId, Encoded, Fault, Listener, OwnerToken, Reply, Request};
+use crate::options::{CLIENT_SUFFIX, RECORD_SUFFIX};
 use crate::protocol::group::Share;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
@@ -271,9 +271,18 @@ pub fn fault(error: &str) -> Fault {
     crate::redis::wire::fault::from_message(error)
 }
 
-/// Returns the channel in which releases of `key` are announced.
+/// Returns the channel of a subscription to `key`.
 pub fn channel(key: &str) -> String {
-    announcement::channel(key, 0)
+    // The script finds an inbox by the prefix of its record, whatever the client's prefix is.
+    match key.strip_suffix(CLIENT_SUFFIX).and_then(ClientId::at_end_of) {
+        Some(client) => announcement::channel(&format!("{PREFIX}{client}{CLIENT_SUFFIX}"), 0),
+        None => announcement::channel(key, 0),
+    }
+}
+
+/// Passes a message that the script has published to a listener of its channel.
+pub fn deliver(message: &[u8], listener: &Listener) {
+    announcement::deliver(&String::from_utf8_lossy(message), listener);
 }
 
 /// Decodes an announcement. `None` if `message` is not one.

@@ -19,7 +19,7 @@ pub(crate) mod metrics;
 pub(crate) mod mutex;
 pub(crate) mod running_calls;
 pub(crate) mod runtime;
-mod slots;
+pub(crate) mod slots;
 pub(crate) mod spans;
 pub(crate) mod timer;
 

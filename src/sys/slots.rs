@@ -29,6 +29,10 @@ impl<T> Slots<T> {
         index
     }
 
+    pub(crate) fn get(&self, index: usize) -> Option<&T> {
+        self.values.get(index)?.as_ref()
+    }
+
     pub(crate) fn remove(&mut self, index: usize) -> Option<T> {
         let value = self.values.get_mut(index)?.take()?;
         self.vacant.push(index);
@@ -40,6 +44,10 @@ impl<T> Slots<T> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.vacant.len() == self.values.len()
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
+        self.values.iter().flatten()
     }
 
     pub(crate) fn into_values(self) -> impl Iterator<Item = T> {

@@ -22,11 +22,12 @@ pub(super) struct Partition {
 }
 
 impl Partition {
-    fn new(context: Context) -> Partition {
+    fn new(prefix: &str, context: Context) -> Partition {
+        let cleanup = Cleanup::new(context.clone());
         Partition {
-            queues: Queues::new(&context),
+            queues: Queues::new(prefix, &context, &cleanup),
             clients: Clients::new(&context),
-            cleanup: Cleanup::new(context.clone()),
+            cleanup,
             context,
         }
     }
@@ -52,21 +53,36 @@ pub(super) struct Partitions {
     /// is connected on first use.
     all: Box<[OnceLock<Partition>]>,
     start: StartPartition,
+    prefix: String,
 }
 
 impl Partitions {
     /// Creates `count` partitions. `connected` has the index and context of those that are already started; `start`
     /// starts the others on demand.
-    pub(super) fn new(count: usize, connected: Vec<(usize, Context)>, start: StartPartition) -> Partitions {
+    pub(super) fn new(
+        prefix: &str,
+        count: usize,
+        connected: Vec<(usize, Context)>,
+        start: StartPartition,
+    ) -> Partitions {
         let mut all: Box<[_]> = (0..count).map(|_| OnceLock::new()).collect();
         for (number, context) in connected {
-            all[number] = Partition::new(context).into();
+            all[number] = Partition::new(prefix, context).into();
         }
-        Partitions { all, start }
+        Partitions {
+            all,
+            start,
+            prefix: prefix.to_owned(),
+        }
     }
 
-    pub(super) fn single(context: Context) -> Partitions {
-        Partitions::new(1, vec![(0, context.clone())], Box::new(move |_| context.clone()))
+    pub(super) fn single(prefix: &str, context: Context) -> Partitions {
+        Partitions::new(
+            prefix,
+            1,
+            vec![(0, context.clone())],
+            Box::new(move |_| context.clone()),
+        )
     }
 
     /// Returns the node set (partition) that serves a resource. It may still be [connecting](Context::connected).
@@ -93,6 +109,6 @@ impl Partitions {
     }
 
     fn get(&self, number: usize) -> &Partition {
-        self.all[number].get_or_init(|| Partition::new((self.start)(number)))
+        self.all[number].get_or_init(|| Partition::new(&self.prefix, (self.start)(number)))
     }
 }

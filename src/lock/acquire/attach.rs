@@ -118,7 +118,7 @@ impl Attach<'_> {
         let id = QueueId::new(&self.key, &settings);
         let observer = self
             .queues
-            .granted(&id, keys.owner(), settings.location, round.round_trip());
+            .granted(&id, keys.owner(), None, settings.location, round.round_trip());
         let (resource, token) = (self.detached.resource.clone(), self.detached.token);
         let mut claim = Claim::on_all_nodes(keys, Some(observer));
         claim.set_span(spans::hold(

@@ -8,45 +8,49 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
-use super::{Acquire, LOG_TARGET, certify, overtaken, split_vote};
+use super::{Acquire, LOG_TARGET, certify, split_vote};
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::keys::claim::PendingClaim;
 use crate::lock::lease::Lease;
 use crate::lock::lease::shared::{Grant, SharedLease};
 use crate::lock::round::{Round, may_retry, wait_for_emptied};
-use crate::node::OwnerToken;
+use crate::lock::waiting::Attempt;
 use crate::node::votes::Votes;
+use crate::node::{OwnerToken, QueueChange};
 use crate::protocol::expiry::Expiries;
 use crate::protocol::group::Barrier;
 use crate::protocol::quorum::{Verdict, Vote};
 use crate::sys::clock::Moment;
 use crate::sys::metrics::{self, Label};
 use crate::sys::spans;
+use crate::sys::timer::timeout;
+
+/// How long a refused waiter waits for the replies of the slower nodes.
+const SLOW_REPLIES: Duration = Duration::from_millis(10);
 
 impl Acquire {
     /// Tries to acquire the lock, or any permit of the semaphore, without waiting for a holder.
-    pub(super) async fn attempt(&self) -> Result<Lease, AttemptFailure> {
+    pub(super) async fn attempt(&self, attempt: Attempt) -> Result<Lease, AttemptFailure> {
         match self.settings.kind.limit() {
-            Some(limit) => Box::pin(self.search_permit(limit)).await,
-            None => self.attempt_with_retry(None, None).await,
+            Some(limit) => Box::pin(self.search_permit(limit, attempt)).await,
+            None => self.attempt_with_retry(None, attempt.queue).await,
         }
     }
 
-    /// Makes an attempt, and a second one if the first failed for a transient reason. The first one `follows` this owner's relayed
-    /// release, if any.
+    /// Makes an attempt, and a second one if the first failed for a transient reason.
     pub(super) async fn attempt_with_retry(
         &self,
         permit: Option<u16>,
-        follows: Option<OwnerToken>,
+        queue: Option<QueueChange>,
     ) -> Result<Lease, AttemptFailure> {
         let new_owner = || match permit {
             Some(number) => self.context.owner().with_permit(number),
             None => self.context.owner(),
         };
-        match self.attempt_as(new_owner(), follows).await {
+        match self.attempt_as(new_owner(), queue).await {
             // Boxed, so that the future of a successful attempt is small.
             Err(failure) if Box::pin(self.is_transient(&failure)).await => {
-                self.attempt_as(new_owner(), None).await
+                self.attempt_as(new_owner(), queue).await
             }
             outcome => outcome,
         }
@@ -74,11 +78,11 @@ impl Acquire {
     pub(super) async fn attempt_as(
         &self,
         owner: OwnerToken,
-        follows: Option<OwnerToken>,
+        queue: Option<QueueChange>,
     ) -> Result<Lease, AttemptFailure> {
         let (span, began) = (spans::attempt(), Instant::now());
         // Boxed, so that a waiter's future is small between attempts.
-        let outcome = Box::pin(self.run_attempt(owner, follows))
+        let outcome = Box::pin(self.run_attempt(owner, queue))
             .instrument(span.clone())
             .await;
         let took = began.elapsed();
@@ -90,18 +94,30 @@ impl Acquire {
     async fn run_attempt(
         &self,
         owner: OwnerToken,
-        follows: Option<OwnerToken>,
+        queue: Option<QueueChange>,
     ) -> Result<Lease, AttemptFailure> {
         let (settings, clock) = (&self.settings, &self.context.clock);
         // Every early return drops `claim`, a guard that deletes the keys which this attempt may have set (A6).
-        let mut claim =
-            PendingClaim::acquire(&self.context, &self.cleanup, self.key.clone(), owner, settings);
-        if let Some(released) = follows {
-            Box::pin(overtaken::wait_for_deletions(&mut claim, released)).await;
-        }
+        let mut claim = PendingClaim::acquire(
+            &self.context,
+            &self.cleanup,
+            self.key.clone(),
+            owner,
+            queue,
+            settings,
+        );
         if split_vote::verdict(&mut claim).await != Verdict::Won {
             // More replies may be needed to distinguish a held lock from unreachable nodes. A quorum of replies is enough (R5).
             claim.round.settle(|tally| tally.responsive().is_some()).await;
+            if claim.entry().is_some() && claim.round.tally().responsive() == Some(true) {
+                // Otherwise the slower nodes might not get the entry, and would each need a deletion.
+                Box::pin(timeout(
+                    &self.context.runtime,
+                    SLOW_REPLIES,
+                    claim.round.settle(|_| false),
+                ))
+                .await;
+            }
             return Err(self.explain_refusal(&claim));
         }
         let (token, votes) = if settings.fencing {
@@ -141,9 +157,13 @@ impl Acquire {
         }
 
         let round_trip = claim.round.round_trip();
-        let observer = self
-            .queues
-            .granted(&self.queue_id, owner, settings.location, round_trip);
+        let observer = self.queues.granted(
+            &self.queue_id,
+            owner,
+            claim.entry(),
+            settings.location,
+            round_trip,
+        );
         let (mut claim, late_grants) = claim.win(token, observer);
         if !settings.min_hold.is_zero() {
             claim.keep_for(settings.min_hold);

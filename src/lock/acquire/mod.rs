@@ -5,7 +5,6 @@
 //! | file | job |
 //! |---|---|
 //! | `attempt.rs` | one attempt, from the request to the lease |
-//! | `overtaken.rs` | repeats an acquire that has overtaken a release |
 //! | `split_vote.rs` | waits for the attempt's verdict, and breaks ties between contenders |
 //! | `certify.rs` | agrees on the attempt's fencing token |
 //! | `queued.rs` | makes attempts whenever the queue allows one |
@@ -17,7 +16,6 @@
 pub(crate) mod attach;
 mod attempt;
 mod certify;
-mod overtaken;
 mod permit;
 mod queued;
 pub(crate) mod reentry;
@@ -36,7 +34,7 @@ use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::holders::Clients;
 use crate::lock::keys::cleanup::Cleanup;
 use crate::lock::lease::Lease;
-use crate::lock::waiting::{QueueId, Queues, Retry};
+use crate::lock::waiting::{Attempt, QueueId, Queues, Retry};
 use crate::node::{Holder, OwnerToken};
 use crate::options::LockSettings;
 use crate::protocol::group::Barrier;
@@ -79,7 +77,7 @@ impl Acquire {
 
     /// Makes a single attempt, without joining this process's queue.
     async fn once(&mut self) -> Result<Lease, AcquireError> {
-        let failure = match self.attempt().await {
+        let failure = match self.attempt(Attempt::default()).await {
             Ok(lease) => return Ok(lease),
             Err(failure) => failure,
         };

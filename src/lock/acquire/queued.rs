@@ -5,8 +5,8 @@ use crate::error::AcquireError;
 use crate::lock::failure::AttemptFailure;
 use crate::lock::keys::reservation::Reservation;
 use crate::lock::lease::Lease;
-use crate::lock::waiting::{Attempt, Ticket};
-use crate::protocol::group::{Barrier, Kind};
+use crate::lock::waiting::{Attempt, Refusal, Ticket};
+use crate::protocol::group::Kind;
 use crate::sys::metrics::GaugeGuard;
 
 impl Acquire {
@@ -14,20 +14,22 @@ impl Acquire {
     pub(super) async fn queued(&mut self) -> Result<Lease, AcquireError> {
         // Readers and permits can be granted concurrently, so they skip the queue unless somebody is known to be waiting.
         if self.settings.kind != Kind::Exclusive && !self.queues.is_busy(&self.queue_id) {
-            match Box::pin(self.attempt()).await {
+            let attempt = self.queues.attempt_without_place(&self.queue_id, &self.retry);
+            match Box::pin(self.attempt_in_order(attempt)).await {
                 Ok(lease) => return Ok(lease),
+                Err(failure) if failure.is_out_of_turn() => self.contended(),
                 Err(failure) => drop(self.record_failure(failure)?),
             }
         }
         let (ticket, first) = self.queues.join(&self.queue_id, &self.retry);
         let mut failed = None;
         if let Some(attempt) = first {
-            match self.attempt_for(&ticket, attempt).await {
+            match self.attempt_in_order(attempt).await {
                 Ok(lease) => {
                     ticket.served();
                     return Ok(lease);
                 }
-                Err(failure) => failed = Some((attempt, failure)),
+                Err(failure) => failed = Some(failure),
             }
         }
         // Boxed, so that the future of an uncontended acquire is small.
@@ -40,11 +42,11 @@ impl Acquire {
     async fn wait_in_queue(
         &mut self,
         ticket: &Ticket,
-        failed: Option<(Attempt, AttemptFailure)>,
+        failed: Option<AttemptFailure>,
     ) -> Result<Lease, AcquireError> {
         let mut reservation = None;
         match failed {
-            Some((attempt, failure)) => self.refused(ticket, attempt, failure, &mut reservation)?,
+            Some(failure) => self.refused(ticket, failure, &mut reservation)?,
             None => self.contended(),
         }
         let _waiter = GaugeGuard::waiter(self.settings.label);
@@ -53,60 +55,46 @@ impl Acquire {
             if let Some(shared) = ticket.failure_since(self.retry.started()) {
                 self.retry.learn(shared.unreachable_since);
             }
-            if attempt != Attempt::Poll {
+            if attempt.permit.is_some() {
                 self.retry.reset_backoff();
             }
-            match Box::pin(self.attempt_for(ticket, attempt)).await {
+            match Box::pin(self.attempt_in_order(attempt)).await {
                 Ok(lease) => return Ok(lease),
-                Err(failure) => self.refused(ticket, attempt, failure, &mut reservation)?,
+                Err(failure) => self.refused(ticket, failure, &mut reservation)?,
             }
         }
         Box::pin(self.final_attempt(ticket)).await
     }
 
-    async fn attempt_for(&self, ticket: &Ticket, attempt: Attempt) -> Result<Lease, AttemptFailure> {
-        let follows = ticket.relayed_release(attempt);
-        match (self.claimed_permit(attempt), follows) {
-            (None, None) => self.attempt().await,
-            (permit, follows) => Box::pin(self.attempt_with_retry(permit, follows)).await,
-        }
-    }
-
-    /// Returns the one permit of a semaphore that this attempt asks for. `None` if the attempt covers the whole lock.
-    fn claimed_permit(&self, attempt: Attempt) -> Option<u16> {
-        match (attempt, self.settings.kind) {
-            (Attempt::Claim(number), Kind::Permit(_)) => Some(number),
-            _ => None,
-        }
+    fn attempt_in_order(&self, mut attempt: Attempt) -> impl Future<Output = Result<Lease, AttemptFailure>> {
+        // A writer in the nodes' queue may be waiting for the reader in which this one is nested.
+        attempt.queue.take_if(|_| self.settings.overtakes);
+        self.attempt(attempt)
     }
 
     /// Records a failed attempt. Returns the caller's error if the acquire gives up.
     fn refused(
         &mut self,
         ticket: &Ticket,
-        attempt: Attempt,
         failure: AttemptFailure,
         reservation: &mut Option<Box<Reservation>>,
     ) -> Result<(), AcquireError> {
         if failure.is_held() {
             self.contended();
         }
-        let mut gives_up = self.next_attempt(&failure).is_none();
-        if self.claimed_permit(attempt).is_some() {
-            // The refusal of one permit says nothing about the others. If the time is up, a final search follows.
-            gives_up &= !self.retry.is_over();
-        } else {
-            ticket.share(&failure, &self.retry);
+        let gives_up = self.next_attempt(&failure).is_none();
+        ticket.share(&failure, &self.retry);
+        // If the time is up and the lock may be free, a final attempt follows.
+        if gives_up && !(self.retry.is_over() && failure.is_out_of_turn()) {
+            return Err(self.failed(failure));
         }
-        if !gives_up && failure.votes.barrier() == Some(Barrier::Readers) {
+        let refusal = Refusal::of(&failure, |holder| self.clients.uses_queue(holder));
+        if refusal.must_reserve {
             // Keep new readers out, so that they cannot starve this writer (B7).
             let new = || Reservation::new(&self.context, &self.cleanup, self.key.clone(), &self.settings);
             reservation.get_or_insert_with(|| Box::new(new())).renew();
         }
-        ticket.refused(&failure, &self.retry, gives_up);
-        if gives_up {
-            return Err(self.failed(failure));
-        }
+        ticket.refused(&failure, &refusal, &self.retry);
         Ok(())
     }
 
@@ -115,7 +103,7 @@ impl Acquire {
         if let Some(shared) = ticket.time_out(&self.retry, self.settings.node_budget).await {
             return Err(self.failed(shared.failure_now()));
         }
-        let failure = match self.attempt().await {
+        let failure = match self.attempt(Attempt::default()).await {
             Ok(lease) => return Ok(lease),
             Err(failure) => failure,
         };

@@ -17,7 +17,7 @@ use crate::error::AcquireError;
 use crate::lock::context::Context;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
-use crate::lock::waiting::Retry;
+use crate::lock::waiting::{Attempt, Retry};
 use crate::node::{Nodes, begin_in_one_call, in_one_call};
 use crate::options::LockSettings;
 use crate::sys::metrics::OutcomeGuard;
@@ -152,7 +152,10 @@ impl AcquireAll {
         }
         // A single resource may be a semaphore, for which `Acquire::attempt` has to search for a free permit.
         if let [part] = &self.parts[..] {
-            let lease = part.attempt().await.map_err(|failure| (0, failure))?;
+            let lease = part
+                .attempt(Attempt::default())
+                .await
+                .map_err(|failure| (0, failure))?;
             self.held.insert(0, lease);
             return Ok(());
         }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::lock::keys::claim::PendingClaim;
 use crate::lock::round::Round;
-use crate::node::{Answer, OwnerToken, Reply};
+use crate::node::{OwnerToken, Reply};
 use crate::protocol::quorum::Verdict;
 use crate::protocol::tie_break::{VoteOwner, wins_tie_break};
 
@@ -65,7 +65,10 @@ async fn await_deciding_nodes(attempt: &mut Round) -> Verdict {
             return verdict;
         }
         // Another library's client takes no part in the tie-break, so only the remaining nodes can decide.
-        if attempt.answers().any(is_refusal_by_other_library) {
+        if attempt
+            .asked()
+            .any(|node| is_refusal_by_other_library(attempt, node))
+        {
             return attempt.verdict().await;
         }
         tokio::select! {
@@ -82,6 +85,10 @@ async fn await_deciding_nodes(attempt: &mut Round) -> Verdict {
 }
 
 fn is_tie_break_winner(claim: &PendingClaim) -> bool {
+    // The queue decides between its entries, unless several of them are granted, and ask for the same permit.
+    if claim.entry().is_some_and(|entry| entry.kind.limit().is_none()) {
+        return false;
+    }
     let members = claim.round.nodes().lists().members();
     let ballots: Vec<_> = members.map(|node| ballot(claim, node)).collect();
     wins_tie_break(claim.owner(), &ballots)
@@ -100,6 +107,7 @@ fn ballot(claim: &PendingClaim, node: usize) -> VoteOwner<OwnerToken> {
 }
 
 /// Returns whether the node refused because the key holds something other than an owner token of this library.
-fn is_refusal_by_other_library(answer: Option<&Answer>) -> bool {
-    matches!(answer, Some(Ok(Reply::Held { holder: None, .. })))
+fn is_refusal_by_other_library(attempt: &Round, node: usize) -> bool {
+    matches!(attempt.reply(node), Some(Reply::Held { holder: None, .. }))
+        && !attempt.place(node).is_some_and(|place| place.is_free)
 }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::node::ReleaseNotice;
+use crate::node::{Detail, QueueChange, ReleaseNotice, Reply};
 
 /// The queue of this process's waiters for a lock, as seen by the lock's holder.
 pub(crate) trait ReleaseObserver: Send + Sync {
-    /// Called once, just before the lock is given up. Returns the pub/sub release message for waiters in other processes.
-    fn notice(&self) -> ReleaseNotice;
+    /// Called once, just before the lock is given up. Returns the release's announcement, and its change to the nodes' queue.
+    fn notice(&self) -> (ReleaseNotice, Option<QueueChange>);
 
     /// Called when the lease is lost. Its remaining keys stay until its owner releases or drops it (E6).
     fn lost(&self) {}
@@ -16,8 +16,8 @@ pub(crate) trait ReleaseObserver: Send + Sync {
     /// Called when the deletions are queued on the connections, so that a later acquire by this process is executed after them.
     fn freed(&self);
 
-    /// Called when a node reports that a subscriber received the release's pub/sub message.
-    fn notified(&self);
+    /// Called with each node's normalised reply to the release.
+    fn answered(&self, reply: Reply, detail: Option<Detail>);
 }
 
 /// A countdown latch that calls [`ReleaseObserver::freed`] once enough deletions of a dropped lease's keys are queued.

@@ -32,7 +32,7 @@ pub(super) struct PendingDelete {
     pub(super) in_flight: Option<(Instant, BoxFuture<'static, Answer>)>,
     /// Holds back the next local waiter until the deletion is queued on the connection.
     pub(super) latch: Option<Arc<FreedLatch>>,
-    /// The local waiters, which are notified if a subscriber received the deletion's pub/sub message.
+    /// The local waiters, which are told the reply.
     pub(super) observer: Option<Arc<dyn ReleaseObserver>>,
     /// When the key will have expired, even if no deletion succeeds.
     pub(super) expired_at: Instant,
@@ -137,13 +137,13 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     use super::*;
-    use crate::node::{Operation, ReleaseNotice};
+    use crate::node::{Detail, Operation, QueueChange, ReleaseNotice};
 
     #[derive(Default)]
     struct Waiters(AtomicBool);
 
     impl ReleaseObserver for Waiters {
-        fn notice(&self) -> ReleaseNotice {
+        fn notice(&self) -> (ReleaseNotice, Option<QueueChange>) {
             unreachable!()
         }
 
@@ -151,7 +151,7 @@ mod tests {
             self.0.store(true, Relaxed);
         }
 
-        fn notified(&self) {}
+        fn answered(&self, _: Reply, _: Option<Detail>) {}
     }
 
     #[test]

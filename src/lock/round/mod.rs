@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::lock::context::Context;
 use crate::node::votes::{NodeVote, Votes, vote};
-use crate::node::{Answer, Fault, Node, Nodes, Reply, Request};
+use crate::node::{Answer, Detail, Fault, Node, Nodes, QueuePlace, Reply, Request};
 use crate::protocol::group::{self, AttemptResponse, Barrier, Share};
 use crate::protocol::quorum::{Tallies, Verdict, Vote};
 use crate::sys::clock::Moment;
@@ -51,8 +51,8 @@ pub(crate) struct Round {
     answers: Vec<Option<Answer>>,
     /// The nodes to which the request was resent because its connection broke (A8).
     resent_to: Vec<usize>,
-    /// The nodes that refused because of readers, a waiting writer or a semaphore, with the reason.
-    barriers: Vec<(usize, Barrier)>,
+    /// What the replies say about a group or a queue, with each node's number.
+    details: Vec<(usize, Detail)>,
     tally: Tallies,
     /// The request for nodes that are joining the node set. It is held back until a quorum of the members has granted it (N9).
     deferred: Option<Box<Request>>,
@@ -108,7 +108,7 @@ impl Round {
             context: context.clone(),
             answers: vec![None; nodes.len()],
             resent_to: Vec::new(),
-            barriers: Vec::new(),
+            details: Vec::new(),
             tally: Tallies::new(nodes.lists()),
             deferred: None,
             sent_at: started,
@@ -168,7 +168,7 @@ impl Round {
             .collect();
         for number in &held {
             self.answers[*number] = None;
-            self.barriers.retain(|(node, _)| node != number);
+            self.details.retain(|(node, _)| node != number);
         }
         self.send_to(held.into_iter(), request.clone());
         self.recount();
@@ -206,8 +206,7 @@ impl Round {
         if call.first_fault.is_some() {
             self.resent_to.push(number);
         }
-        self.barriers
-            .extend(call.barrier.map(|barrier| (number, barrier)));
+        self.details.extend(call.detail.map(|detail| (number, detail)));
         self.record(number, answer);
         if self.deferred.is_some()
             && self.tally.members.verdict() == Verdict::Won
@@ -390,6 +389,19 @@ impl Round {
         self.answers[number].as_ref()?.as_ref().ok().copied()
     }
 
+    pub(crate) fn detail(&self, number: usize) -> Option<Detail> {
+        let (_, detail) = self.details.iter().find(|(node, _)| *node == number)?;
+        Some(*detail)
+    }
+
+    /// Returns the place in a node's queue, if that node has refused a waiter.
+    pub(crate) fn place(&self, number: usize) -> Option<QueuePlace> {
+        match self.detail(number)? {
+            Detail::Refused(_, place) => place,
+            _ => None,
+        }
+    }
+
     /// Returns why a request for `share` was refused, if readers, a waiting writer or a semaphore are the cause.
     pub(crate) fn barrier(&self, share: Option<Share>) -> Option<Barrier> {
         let stances: Vec<AttemptResponse> = self
@@ -404,10 +416,10 @@ impl Round {
     fn stance(&self, number: usize) -> AttemptResponse {
         match self.answer(number) {
             None | Some(Ok(Reply::Granted { .. })) => AttemptResponse::Open,
-            Some(Ok(_)) => {
-                let entry = self.barriers.iter().find(|(node, _)| *node == number);
-                AttemptResponse::Refused(entry.map(|(_, barrier)| *barrier))
-            }
+            Some(Ok(_)) => match self.detail(number) {
+                Some(Detail::Refused(barrier, _)) => AttemptResponse::Refused(barrier),
+                _ => AttemptResponse::Refused(None),
+            },
             Some(Err(_)) => AttemptResponse::Failed,
         }
     }

@@ -11,10 +11,10 @@ use futures_util::future::{BoxFuture, Either, FutureExt};
 use tokio::time::Instant;
 
 use crate::lock::context::Context;
-use crate::node::{Action, Fault, Fencing, GroupDetail, NodeState, Reply, Request};
+use crate::node::{Action, Detail, Fault, Fencing, NodeState, Reply, Request};
 use crate::node::{Answer, Broadcast, Nodes, PendingAnswer};
 use crate::protocol::fencing::credible;
-use crate::protocol::group::{Barrier, Share};
+use crate::protocol::group::Share;
 
 /// A request that has not been answered yet. It has no timer: the caller enforces the timeout.
 pub(crate) struct Outstanding {
@@ -24,8 +24,8 @@ pub(crate) struct Outstanding {
     connection: Option<u64>,
     /// If the request was resent, why its first copy failed (A8). Boxed to keep this struct small, because resends are rare.
     pub(super) first_fault: Option<Box<Fault>>,
-    /// Set by the reply, if readers, a waiting writer or a semaphore caused a refusal.
-    pub(super) barrier: Option<Barrier>,
+    /// Set by a reply about a group or a queue.
+    pub(super) detail: Option<Detail>,
     call: Call,
 }
 
@@ -80,15 +80,14 @@ impl Outstanding {
             && !self.time_left().is_zero()
     }
 
-    /// Converts a reply about readers or semaphore permits into that of a plain lock. Keeps the reason for a refusal, and logs a
+    /// Converts a reply about a group or a queue into that of a plain lock. Keeps the detail, and logs a
     /// disagreement about the number of permits.
     fn normalize(&mut self, reply: Reply) -> Reply {
         let (reply, detail) = reply.normalize();
-        match detail {
-            Some(GroupDetail::Refused(barrier)) => self.barrier = Some(barrier),
-            Some(GroupDetail::OtherLimit(other_limit)) => self.warn_of_other_limit(other_limit),
-            None => {}
+        if let Some(Detail::OtherLimit(other_limit)) = detail {
+            self.warn_of_other_limit(other_limit);
         }
+        self.detail = detail;
         reply
     }
 
@@ -199,7 +198,7 @@ impl SharedRequest {
             shared: self.clone(),
             connection,
             first_fault: None,
-            barrier: None,
+            detail: None,
             call: self.call(number),
         }
     }

@@ -7,23 +7,28 @@ use std::time::Duration;
 use super::driver::SharedQueue;
 use super::registry::{QueueId, Queues};
 use crate::lock::keys::observer::ReleaseObserver;
-use crate::node::{OwnerToken, ReleaseKind, ReleaseNotice};
+use crate::node::{Detail, Entry, OwnerToken, QueueChange, ReleaseKind, ReleaseNotice, Reply};
 use crate::protocol::group::Kind;
 
 impl Queues {
-    /// Records that a task of this process has acquired the lock, or an entry in its group.
+    /// Records that a task of this process has acquired the lock, a share of it or a permit, by an attempt with this `entry`.
     pub(crate) fn granted(
         &self,
         id: &QueueId,
         owner: OwnerToken,
+        entry: Option<Entry>,
         location: Option<&'static Location<'static>>,
         round_trip: Duration,
     ) -> Arc<dyn ReleaseObserver> {
         if matches!(id.kind, Kind::Reader | Kind::Reservation) {
-            return Arc::new(Reader);
+            return Arc::new(Reader(self.clone(), id.clone()));
         }
         let shared = self.get_or_create(id);
-        let number = shared.update(|state, now| state.queue.granted(owner, location, round_trip, now));
+        let number = shared.update(|state, now| {
+            // The grant outdates the holder or the outage that a failure describes.
+            state.failure = None;
+            state.queue.granted(owner, entry, location, round_trip, now)
+        });
         Arc::new(Holder { shared, number })
     }
 
@@ -42,9 +47,9 @@ struct Holder {
 }
 
 impl ReleaseObserver for Holder {
-    fn notice(&self) -> ReleaseNotice {
+    fn notice(&self) -> (ReleaseNotice, Option<QueueChange>) {
         self.shared
-            .update(|state, now| state.queue.release_notice(self.number, now))
+            .update(|state, now| state.queue.releasing(self.number, now))
     }
 
     fn lost(&self) {
@@ -54,15 +59,20 @@ impl ReleaseObserver for Holder {
 
     fn freed(&self) {
         self.shared.update(|state, now| {
+            state.failure = None;
             state.queue.released(self.number, now);
-            // A short-lived process may exit before its driver runs again.
-            state.queue.announce_delayed(now);
         });
     }
 
-    fn notified(&self) {
-        self.shared
-            .update(|state, now| state.queue.release_was_heard(now));
+    fn answered(&self, reply: Reply, detail: Option<Detail>) {
+        if reply == (Reply::Released { notified: true }) {
+            self.shared
+                .update(|state, now| state.queue.release_was_heard(now));
+        }
+        if let Some(Detail::Waiters { check_after }) = detail {
+            self.shared
+                .update(|state, now| state.queue.found_waiters(check_after, now));
+        }
     }
 }
 
@@ -74,17 +84,27 @@ impl Drop for Holder {
     }
 }
 
-/// A reader names no successor, because it does not know whether it is the last one.
-struct Reader;
+/// A reader needs its queue only if its release starts a turn.
+struct Reader(Queues, QueueId);
 
 impl ReleaseObserver for Reader {
-    fn notice(&self) -> ReleaseNotice {
-        ReleaseNotice::anonymous(ReleaseKind::Free)
+    fn notice(&self) -> (ReleaseNotice, Option<QueueChange>) {
+        (ReleaseNotice::anonymous(ReleaseKind::Free), None)
     }
 
     fn freed(&self) {}
 
-    fn notified(&self) {}
+    fn answered(&self, _: Reply, detail: Option<Detail>) {
+        if let Some(Detail::Waiters {
+            check_after: check_after @ Some(_),
+        }) = detail
+        {
+            let Reader(queues, id) = self;
+            queues
+                .get_or_create(id)
+                .update(|state, now| state.queue.found_waiters(check_after, now));
+        }
+    }
 }
 
 /// One step of a search for a permit. Other searches of this process avoid its permit until it is dropped.

@@ -8,20 +8,31 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::driver::SharedQueue;
-use super::queue::Queue;
+use super::driver::{Client, SharedQueue};
+use super::inbox::Inbox;
+use super::queue::{Identity, Queue};
+use super::subscription::Event;
 use crate::lock::context::Context;
+use crate::lock::keys::cleanup::Cleanup;
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;
+use crate::sys::slots::Slots;
 
 /// The queues of one manager. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Queues(Arc<Registry>);
 
 struct Registry {
-    context: Context,
-    by_id: Mutex<HashMap<QueueId, Weak<SharedQueue>, BuildHasherDefault<Prehashed>>>,
+    client: Arc<Client>,
+    index: Mutex<Index>,
+}
+
+#[derive(Default)]
+struct Index {
+    by_id: HashMap<QueueId, Weak<SharedQueue>, BuildHasherDefault<Prehashed>>,
+    /// By the number of the queue's entry. Numbers are reused, so a late wake-up may cause another queue a needless attempt.
+    by_number: Slots<Weak<SharedQueue>>,
 }
 
 /// Has a random seed, because the names of locks may come from untrusted input.
@@ -81,22 +92,36 @@ impl Hasher for Prehashed {
 }
 
 impl Queues {
-    pub(crate) fn new(context: &Context) -> Queues {
-        Queues(Arc::new(Registry {
-            context: context.clone(),
-            by_id: Mutex::default(),
+    pub(crate) fn new(prefix: &str, context: &Context, cleanup: &Cleanup) -> Queues {
+        Queues(Arc::new_cyclic(|registry: &Weak<Registry>| {
+            let registry = registry.clone();
+            let inbox = Inbox::new(prefix, context, move |event| {
+                if let Some(registry) = registry.upgrade() {
+                    registry.handle_inbox(event);
+                }
+            });
+            let client = Client {
+                context: context.clone(),
+                cleanup: cleanup.clone(),
+                inbox,
+            };
+            Registry {
+                client: Arc::new(client),
+                index: Mutex::default(),
+            }
         }))
     }
 
     /// Returns whether a new waiter would have to wait, as far as this process knows.
     pub(crate) fn is_busy(&self, id: &QueueId) -> bool {
-        let shared = lock(&self.0.by_id).get(id).and_then(Weak::upgrade);
+        let shared = lock(&self.0.index).by_id.get(id).and_then(Weak::upgrade);
         shared.is_some_and(|shared| shared.read(|state| state.queue.is_busy(Instant::now())))
     }
 
     /// Returns where the holder in this process has requested the lock. Searches all queues, so it is for debug builds.
     pub(crate) fn holder_location(&self, key: &str) -> Option<&'static Location<'static>> {
-        let queues: Vec<_> = lock(&self.0.by_id)
+        let queues: Vec<_> = lock(&self.0.index)
+            .by_id
             .iter()
             .filter(|(id, _)| *id.key == *key)
             .filter_map(|(_, shared)| shared.upgrade())
@@ -107,20 +132,56 @@ impl Queues {
     }
 
     pub(super) fn get_or_create(&self, id: &QueueId) -> Arc<SharedQueue> {
-        let mut by_id = lock(&self.0.by_id);
+        let Index { by_id, by_number } = &mut *lock(&self.0.index);
         let known = by_id.entry(id.clone()).or_default();
         if let Some(shared) = known.upgrade() {
             return shared;
         }
-        let registration = Box::new(Registration {
-            registry: self.0.clone(),
-            id: id.clone(),
-        });
-        let queue = Queue::new(id.kind, id.ttl, Instant::now());
-        let shared = SharedQueue::new(self.0.context.clone(), id.key.clone(), queue, registration);
-        let shared = Arc::new(shared);
-        *known = Arc::downgrade(&shared);
-        shared
+        Arc::new_cyclic(|shared| {
+            *known = shared.clone();
+            let (number, client) = (by_number.insert(shared.clone()), self.0.client.clone());
+            let registration = Box::new(Registration {
+                registry: self.0.clone(),
+                id: id.clone(),
+                number,
+            });
+            let identity = Identity {
+                client: client.context.client,
+                number: number as u32,
+                kind: id.kind,
+                ttl: id.ttl,
+                request_timeout: id.node_budget,
+            };
+            let queue = Queue::new(identity, client.inbox.state());
+            SharedQueue::new(client, id.key.clone(), queue, registration)
+        })
+    }
+}
+
+impl Registry {
+    fn handle_inbox(&self, event: Event) {
+        match event {
+            Event::Woken(node, number, wake_up) => {
+                let shared = lock(&self.index)
+                    .by_number
+                    .get(number as usize)
+                    .and_then(Weak::upgrade);
+                if let Some(shared) = shared {
+                    shared.update(|state, now| state.queue.woken(node, wake_up, now));
+                }
+            }
+            Event::Changed => {
+                let all: Vec<_> = lock(&self.index)
+                    .by_number
+                    .values()
+                    .filter_map(Weak::upgrade)
+                    .collect();
+                for shared in all {
+                    shared.update(|state, now| state.queue.inbox_changed(self.client.inbox.state(), now));
+                }
+            }
+            Event::Announced(..) => {}
+        }
     }
 }
 
@@ -128,11 +189,13 @@ impl Queues {
 struct Registration {
     registry: Arc<Registry>,
     id: QueueId,
+    number: usize,
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut by_id = lock(&self.registry.by_id);
+        let Index { by_id, by_number } = &mut *lock(&self.registry.index);
+        by_number.remove(self.number);
         // Another thread may have made a new queue with this ID in the meantime.
         if let Some((id, newer)) = by_id.remove_entry(&self.id)
             && newer.strong_count() > 0
@@ -155,14 +218,15 @@ mod tests {
     #[tokio::test]
     async fn queue_that_two_threads_drop_at_once_is_removed() {
         let set = NodeSet::new(Nodes::initial(Vec::new()), Arc::new(Vec::new()));
-        let queues = Queues::new(&Context::new(
+        let context = Context::new(
             Runtime::current().unwrap(),
             Clock::new(Arc::new(|| Duration::ZERO)),
             CancellationToken::new(),
             Arc::new(set),
             ClientId::random(),
             Arc::new(OwnerToken::random),
-        ));
+        );
+        let queues = Queues::new("", &context, &Cleanup::new(context.clone()));
         let id = QueueId::new(&"job".into(), &LockOptions::default().settings().unwrap());
         let barrier = std::sync::Barrier::new(2);
         for _ in 0..2_000 {
@@ -175,7 +239,8 @@ mod tests {
                     });
                 }
             });
-            assert!(lock(&queues.0.by_id).is_empty());
+            let index = lock(&queues.0.index);
+            assert!(index.by_id.is_empty() && index.by_number.is_empty());
         }
     }
 }

@@ -97,6 +97,7 @@ impl Retry {
         let longest = self.backoff.cap().saturating_add(backoff);
         Delays {
             backoff,
+            next_backoff: self.backoff.delay(self.failures.saturating_add(1), u32::MAX),
             longest: longest.saturating_mul(NOTIFIED_FACTOR),
         }
     }

@@ -8,16 +8,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::driver::{SharedQueue, State};
-use super::queue::{Attempt, Position};
+use super::driver::SharedQueue;
+use super::queue::{Attempt, Position, Refusal};
 use super::registry::{QueueId, Queues};
 use super::retry::Retry;
 use crate::lock::failure::{AttemptFailure, SharedFailure};
-use crate::node::OwnerToken;
 use crate::sys::timer::{sleep_until, timeout};
 
 /// How often a task outside the client's runtime looks at the queue without being woken.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// For how long a failure describes the lock well enough to be another task's error.
+const FAILURE_LIFE: Duration = Duration::from_millis(100);
 
 /// A place in a queue. Dropping it leaves the queue.
 pub(crate) struct Ticket {
@@ -30,9 +32,9 @@ impl Queues {
     /// Takes a place by the time at which the acquire began. Also returns the attempt that the task may make at once, if any.
     pub(crate) fn join(&self, id: &QueueId, retry: &Retry) -> (Ticket, Option<Attempt>) {
         let shared = self.get_or_create(id);
-        let delays = retry.delays(0);
+        let arrival = arrival(&shared, retry);
         let (position, attempt) = shared.update(|state, now| {
-            let position = state.queue.join(retry.started(), delays, now);
+            let position = state.queue.join(retry.started(), arrival, now);
             (position, state.queue.poll(position, Waker::noop(), now))
         });
         let ticket = Ticket {
@@ -42,6 +44,20 @@ impl Queues {
         };
         (ticket, attempt)
     }
+
+    /// Returns an attempt that yields to other clients' older entries, for a task that takes no place.
+    pub(crate) fn attempt_without_place(&self, id: &QueueId, retry: &Retry) -> Attempt {
+        let shared = self.get_or_create(id);
+        let arrival = arrival(&shared, retry);
+        shared.read(|state| state.queue.attempt_without_entry(arrival))
+    }
+}
+
+/// Returns when the acquire began, in microseconds of the nodes' time.
+fn arrival(shared: &SharedQueue, retry: &Retry) -> u64 {
+    let now = Instant::now();
+    let time = shared.client.context.nodes().time_at(now).get();
+    time.saturating_sub((now - retry.started()).as_micros() as u64)
 }
 
 impl Ticket {
@@ -49,7 +65,8 @@ impl Ticket {
     pub(crate) async fn next_attempt(&self, end: Option<Instant>) -> Option<Attempt> {
         loop {
             // The queue's timer runs on the client's runtime. For a caller from elsewhere, nothing may be driving that runtime (T6).
-            let check = (!self.shared.context.runtime.is_current()).then(|| Instant::now() + CHECK_INTERVAL);
+            let check =
+                (!self.shared.client.context.runtime.is_current()).then(|| Instant::now() + CHECK_INTERVAL);
             let until = end.into_iter().chain(check).min();
             let attempt = self.attempt_before(until).await;
             if attempt.is_some() || until == end {
@@ -59,7 +76,7 @@ impl Ticket {
     }
 
     async fn attempt_before(&self, end: Option<Instant>) -> Option<Attempt> {
-        let mut time_limit = pin!(end.map(|end| sleep_until(&self.shared.context.runtime, end)));
+        let mut time_limit = pin!(end.map(|end| sleep_until(&self.shared.client.context.runtime, end)));
         poll_fn(|cx| {
             let attempt = self.shared.update(|state, now| {
                 if end.is_some_and(|end| end <= now) {
@@ -78,22 +95,16 @@ impl Ticket {
         .await
     }
 
-    /// Returns the owner whose relayed release this task's attempt follows, and may overtake (W6).
-    pub(crate) fn relayed_release(&self, attempt: Attempt) -> Option<OwnerToken> {
-        match attempt {
-            Attempt::Claim(_) => self.shared.read(|state| state.queue.relayed_release()),
-            Attempt::Poll | Attempt::Follow => None,
+    /// Records a failed attempt of a task that goes on waiting.
+    pub(crate) fn refused(&self, failure: &AttemptFailure, refusal: &Refusal, retry: &Retry) {
+        let (delays, inbox) = (retry.delays(fastrand::u32(..)), &self.shared.client.inbox);
+        if failure.places.iter().any(Option::is_some) {
+            inbox.keep_open(&failure.places);
         }
-    }
-
-    /// Records a failed attempt. The queue's next poll follows `retry`'s back-off, or follows at once if this task `gives_up`.
-    pub(crate) fn refused(&self, failure: &AttemptFailure, retry: &Retry, gives_up: bool) {
-        let mut delays = retry.delays(fastrand::u32(..));
-        if gives_up {
-            delays.backoff = Duration::ZERO;
-        }
-        self.shared
-            .update(|state, now| state.queue.refused(self.position, failure, delays, now));
+        self.shared.update(|state, now| {
+            state.queue.set_inbox(inbox.state());
+            state.queue.refused(self.position, refusal, delays, now);
+        });
     }
 
     /// Leaves the queue with the lock.
@@ -121,40 +132,32 @@ impl Ticket {
     /// Ends the wait at its time limit. Returns another attempt's failure to report, or `None` if this task must make a final attempt.
     /// Waits up to `limit` for the final attempt of another task.
     pub(crate) async fn time_out(&self, retry: &Retry, limit: Duration) -> Option<Arc<SharedFailure>> {
-        let is_next = self.shared.update(|state, _| state.queue.time_out(self.position));
+        let is_head = self.shared.update(|state, _| state.queue.time_out(self.position));
+        // The head's time is used to the very end (W4).
+        let max_age = if is_head { Duration::ZERO } else { FAILURE_LIFE };
+        let end = retry.end()?;
+        let is_current =
+            |shared: &Arc<SharedFailure>| shared.at + max_age >= end && !shared.failure.is_out_of_turn();
         let outcome = poll_fn(|cx| {
-            self.shared.update(|state, now| {
-                let failure = reusable_failure(state, retry, is_next, now);
+            self.shared.update(|state, _| {
+                let failure = state.failure.clone().filter(is_current);
                 if failure.is_some() || state.queue.poll_final_attempt(self.position, cx.waker()) {
                     return Poll::Ready(failure);
                 }
                 Poll::Pending
             })
         });
-        timeout(&self.shared.context.runtime, limit, outcome)
+        timeout(&self.shared.client.context.runtime, limit, outcome)
             .await
             .flatten()
     }
-}
-
-/// Returns the failure that makes a final attempt unnecessary. The waiter that is next needs one from the very end of its time
-/// (W4). For any other waiter, a failure during its wait is enough, or any refusal while this process holds the lock.
-fn reusable_failure(state: &State, retry: &Retry, is_next: bool, now: Instant) -> Option<Arc<SharedFailure>> {
-    let shared = state.failure.clone()?;
-    let is_reusable = if is_next {
-        retry.end().is_some_and(|end| shared.at >= end)
-    } else {
-        shared.at >= retry.started() || shared.failure.is_held() && state.queue.is_full(now)
-    };
-    is_reusable.then_some(shared)
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
         self.shared.update(|state, now| {
             if self.is_served {
-                // The grant shows that an outage is over.
-                state.failure.take_if(|shared| !shared.failure.quorum_reachable());
+                state.failure = None;
             }
             state.queue.leave(self.position, self.is_served, now);
         });

@@ -81,8 +81,12 @@ fn needs_replicas(reply: Reply) -> bool {
         Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended => true,
         Reply::Mark { mark } => mark.is_some(),
         // If a fail-over loses a deletion, the restored key merely delays the next holder.
-        Reply::Released { .. } | Reply::Announced => false,
-        Reply::Held { .. } | Reply::Barred { .. } | Reply::Missing | Reply::Foreign => false,
+        Reply::Released { .. } | Reply::PassedOn { .. } | Reply::Announced => false,
+        Reply::Held { .. }
+        | Reply::Barred { .. }
+        | Reply::Queued { .. }
+        | Reply::Missing
+        | Reply::Foreign => false,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::node::{Action, Fencing};
+use crate::node::{Action, Fencing, QueueChange};
 use crate::redis::scripts::lock::{Item, Target};
 use crate::redis::scripts::table::TableAccess;
 
@@ -15,6 +15,13 @@ pub(crate) fn is_suitable(item: &Item<'_>, target: &Target, now: i64) -> bool {
     // A late first copy of a resent acquire could restore a deleted key between the commands, and so pass the check of the owner (F1).
     if request.share.is_some()
         || request.is_resent
+        || matches!(
+            request.queue,
+            Some(QueueChange::Wait {
+                is_newcomer: false,
+                ..
+            })
+        )
         || target.table != TableAccess::Count
         || now < item.earliest(target)
     {

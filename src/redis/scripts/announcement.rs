@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
 
+use super::queue;
 use crate::node::{
-    Announcement, LONGEST_SLOT, OwnerToken, Place, ReleaseKind, ReleaseNotice, Sender, StatusEvent,
+    Announcement, LONGEST_SLOT, Listener, OwnerToken, Place, ReleaseKind, ReleaseNotice, Sender, StatusEvent,
     StatusNotice, Successor, Turn, WaitNotice, WaiterId,
 };
 
@@ -113,6 +114,15 @@ pub(super) fn channel_suffix(database: u8) -> String {
     match database {
         0 => String::new(),
         database => format!("@{database}"),
+    }
+}
+
+/// Passes a message of a lock's channel or of an inbox to a listener. Ignores any other text.
+pub(crate) fn deliver(text: &str, listener: &Listener) {
+    if let Some((number, wake_up)) = queue::wake_up(text) {
+        listener.woken(number, wake_up);
+    } else if let Some(announcement) = announced(text) {
+        listener.announced(announcement);
     }
 }
 

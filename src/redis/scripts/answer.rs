@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::lock::{Item, Target};
-use crate::node::{Action, Fault, OwnerToken, Reply, Request};
+use super::queue;
+use crate::node::{Action, Fault, LONGEST_TURN, OwnerToken, Reply, Request};
 use crate::protocol::group::Barrier;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::token::FencingToken;
@@ -100,22 +101,39 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
                     other_limit: u16::try_from(*limit).unwrap_or(u16::MAX),
                 })
             }
-            [Value::Integer(left), holder, why @ ..] if !why.is_empty() => Ok(Reply::Barred {
-                remaining: u64::try_from(*left).ok().map(Duration::from_millis),
-                holder: holder.as_str().and_then(OwnerToken::from_value),
-                by: barrier(why).ok_or_else(|| protocol_fault("a refusal for an unknown reason".into()))?,
-            }),
-            [Value::Integer(left), holder] => Ok(Reply::Held {
-                remaining: match left {
-                    -1 => None,
-                    // PTTL returns -2 if the key has expired in the meantime.
-                    left => Some(Duration::from_millis(u64::try_from(*left).unwrap_or(0))),
+            [
+                Value::Text(tag),
+                Value::Integer(ahead),
+                Value::Integer(flags),
+                rest @ ..,
+            ] if tag == b"q" => {
+                let (remaining, holder, by) = refusal(rest)?;
+                let place = queue::place(*ahead, *flags);
+                Ok(Reply::Queued {
+                    remaining,
+                    holder,
+                    by,
+                    place,
+                })
+            }
+            held => Ok(match refusal(held)? {
+                (remaining, holder, Some(by)) => Reply::Barred {
+                    remaining,
+                    holder,
+                    by,
                 },
-                holder: holder.as_str().and_then(OwnerToken::from_value),
+                (remaining, holder, None) => Reply::Held { remaining, holder },
             }),
-            _ => Err(protocol_fault(
-                "a held key without its remaining time and its holder".into(),
-            )),
+        },
+        (Value::List(passed), Action::Release { .. }) => match passed[..] {
+            [
+                Value::Integer(code @ (DONE | NOTIFIED)),
+                Value::Integer(after @ 0..),
+            ] => Ok(Reply::PassedOn {
+                notified: code == NOTIFIED,
+                check_after: (after > 0).then(|| Duration::from_millis(after as u64).min(LONGEST_TURN)),
+            }),
+            _ => Err(protocol_fault("a malformed reply to a release".into())),
         },
         (Value::Integer(number), _) if has_counter => counter_of(number).map(|counter| Reply::Granted {
             counter: Some(counter),
@@ -147,6 +165,22 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
             other.kind()
         ))),
     }
+}
+
+/// Decodes a refusal into its remaining time, the holder, and the reason that `group.lua` has given, if any.
+fn refusal(fields: &[Value]) -> Result<(Option<Duration>, Option<OwnerToken>, Option<Barrier>), Fault> {
+    let [Value::Integer(left), holder, why @ ..] = fields else {
+        return Err(protocol_fault(
+            "a held key without its remaining time and its holder".into(),
+        ));
+    };
+    let by = barrier(why);
+    if by.is_none() && !why.is_empty() {
+        return Err(protocol_fault("a refusal for an unknown reason".into()));
+    }
+    // PTTL returns -1 for a key without an expiry, and -2 if the key has expired in the meantime.
+    let remaining = (*left != -1).then(|| Duration::from_millis(u64::try_from(*left).unwrap_or(0)));
+    Ok((remaining, holder.as_str().and_then(OwnerToken::from_value), by))
 }
 
 /// Decodes why `group.lua` refused a request on a read-write lock or a semaphore.

@@ -95,12 +95,13 @@ local function has_rival(group, kind)
   return those(group, 'r') or those(group, '^' .. digits(kind - 3) .. '/')
 end
 
--- Returns the refusal for a reader or a reservation, if any. `overtakes` (a lease that is already held) ignores reservations.
-local function against_reader(group, share, overtakes)
+-- Returns the refusal for a reader or a reservation, if any. `overtakes` (a lease that is already held) ignores reservations,
+-- and may exceed the limit of readers.
+local function against_reader(group, share, overtakes, passes_reservations)
   if has_share(group, '/') then return (those(group, '/', SEMAPHORE)) end
   local full, number = those(group, share, TOO_MANY)
   return number >= (overtakes and 2 or 1) * MOST_ENTRIES and full
-    or share == 'r' and not overtakes and has_share(group, 'w') and (those(group, 'w', RESERVATION))
+    or share == 'r' and not overtakes and not passes_reservations and has_share(group, 'w') and (those(group, 'w', RESERVATION))
 end
 
 -- Returns the refusal for a permit: {ms until the first permit expires, the holder, why, the next free number or -1}. If it is free,

@@ -13,6 +13,8 @@
 --   f  fence     if the owner has the key, raise the counter                                   place, proposed time
 --   r  release   if the owner has the key, delete it and announce that          announcement,
 --                                                                               or nothing
+--   b  give back as r, for a failed attempt of a waiter                         as r
+--   q  queue     change only the queue
 --   k  keep      as r, but let the key expire earlier instead of deleting it    as r           for how long (ms)
 --   d  done      return the mark; if the owner has the key, first store a given infix, or      the mark's end, or zero; its length;
 --                one, unless the stored one ends later                          nothing (L6)   its life (ms); the latest plausible
@@ -27,6 +29,12 @@
 -- incarnation's first second, the counter key's retention (ms; zero: for ever), and "place". "place" is the number of the lock's cell, and
 -- 1 if the client counts in that cell (counter.lua).
 --
+-- An acquire or a deletion may end with a change of the queue (queue.lua): a letter, and an entry as it is stored.
+--   e  yield to older entries, and store the entry if refused    l  remove the entry
+--   o  yield to older entries                                    u  store the entry
+--   b  restore the entry, and wake only older ones               h  store the entry, if others wait
+--   c  (no entry) wake only if a turn was missed                 y  remove the entry, if given, and tell only the backups
+--
 -- After the locks, KEYS has the incarnation record, whose random ID changes if the server may have lost keys. ARGV ends at the same
 -- place, with one argument of these parts:
 --   1. The record's first 34 characters as the client knows them. If the record begins otherwise, the node has another incarnation,
@@ -39,13 +47,15 @@
 --
 -- Announcements (announcement.rs) are published in the lock's channel, whose name is the lock's key, "#free", and the database's suffix.
 --
--- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They, a mark's backup and the
+-- The keys of a counter, a mark (L5) and a term (V2) are the lock's name plus COUNTER, DONE_MARK or TERM. They, a mark's backup, a queue and the
 -- table of counters follow the record in KEYS, because clusters and some servers refuse undeclared keys. The script does not read
 -- those entries. It does not look for evictions either, because some services refuse INFO in a script: the client does that (A10).
 --
 -- The answer has one entry for each request: the counter that was counted or raised; {end, length} of the mark, {end, ms left} of
 -- a mark with an infix, or DONE without one; NOTIFIED if a listener received the announcement; another of the numbers below; {remaining ms, token} if another token
 -- holds the key, or a longer refusal of group.lua; {counter, limit} for a permit beside another limit; or an error's text.
+-- A waiter's refusal begins with "q", the number of older entries, and flags. A deletion that leaves waiters answers {NOTIFIED or DONE, ms
+-- until the caller must check the turn, or zero}.
 -- If the node's time was read, it follows in microseconds. Errors are caught one by one, so
 -- that one request cannot fail the others. A counter, mark or term that cannot be parsed is kept: the error is "FORMAT" and its key.
 --
@@ -53,7 +63,7 @@
 --
 -- One script serves all operations: under load, acquires and releases go out together, and two scripts would mean smaller batches.
 -- It begins with short.lua, which answers the common releases. From there come `try` (redis.pcall), `fields` (struct.unpack), `last`
--- (the record's place in KEYS), `channel` and the `answer` so far. group.lua, counter.lua and marks.lua come next.
+-- (the record's place in KEYS), `channel` and the `answer` so far. group.lua, queue.lua, counter.lua and marks.lua come next.
 -- Where a key holds a group, the operations act on the owner's entry.
 
 local NOTIFIED, DONE, TOO_LATE, MISSING, FOREIGN, OTHER_INCARNATION, TOO_EARLY = 1, 0, -1, -2, -3, -4, -5
@@ -103,6 +113,9 @@ local function held_by(key, holder, why)
   return failed(left) or { left, #holder == 36 and holder or '', why }
 end
 
+-- For the acquire that is being executed: the queue's refusal, if the lock is kept for older waiters, and whether it may pass reservations.
+local kept, passes_reservations
+
 -- Adds the owner's entry to a group of readers or permits, or extends that entry (B3).
 local function join(operation, key, token, text, ...)
   local ttl, share, overtakes = text:match('^(%d+) ([^!]+)(!?)$')
@@ -113,7 +126,9 @@ local function join(operation, key, token, text, ...)
   if entry_of(group, token) then
     group = with_expiry(group, token, math.max, millis() + ttl)
   else
-    barred, other_limit = (is_permit and against_permit or against_reader)(group, share, overtakes == '!')
+    barred, other_limit = (is_permit and against_permit or against_reader)(group, share, overtakes == '!', passes_reservations)
+    -- It is no use to suggest another permit if the free ones are kept for others.
+    if kept and (not barred or barred[3] == PERMIT) then return kept end
     if barred then return barred end
     group = group .. ' ' .. token .. ':' .. share .. ':' .. digits(millis() + ttl)
   end
@@ -127,14 +142,14 @@ local function acquire(operation, key, token, ttl, least, _, earliest, ...)
   -- The restart guard: this server may have lost a lock that is still held, so it grants none yet (R2).
   if now < earliest then return TOO_EARLY end
   if operation:find('%u') then return join(operation, key, token, ttl, least, ...) end
-  local set = try('SET', key, token, 'NX', 'PX', ttl)
+  local set = not kept and try('SET', key, token, 'NX', 'PX', ttl)
   if failed(set) then return set.err end
   -- If the key already holds this owner token, the request was resent, and counts as granted (A7).
   local holder = set and token or try('GET', key)
   if holder ~= token then
-    if not holder or failed(holder) then return held_as_other_type(key, holder) or failed(holder) or MISSING end
+    if not holder or failed(holder) then return held_as_other_type(key, holder) or failed(holder) or kept or MISSING end
     local group = read_group(holder)
-    local barred = not group and held_by(key, holder) or against_writer(group)
+    local barred = not group and held_by(key, holder) or against_writer(group) or kept
     if barred then return barred end
     set = try('SET', key, token, 'PX', ttl)
     if failed(set) then return set.err end
@@ -237,24 +252,51 @@ end
 
 local function wait(_, key, _, announcement) return announce(key, announcement) end
 
-local OPERATIONS = { a = acquire, s = acquire, m = acquire, e = extend, f = fence, r = release, k = keep, d = mark, t = proclaim, w = wait }
-local NUMBERS = { a = 'dddddddd', s = 'ddd', m = 'dddddddd', e = 'ddd', f = 'dddd', r = 'd', k = 'dd', d = 'ddddddd', t = 'dd', w = 'd' }
+local function queue_only() return DONE end
+
+local OPERATIONS = { a = acquire, s = acquire, m = acquire, e = extend, f = fence, r = release, b = release, q = queue_only, k = keep, d = mark,
+  t = proclaim, w = wait }
+local NUMBERS = { a = 'dddddddd', s = 'ddd', m = 'dddddddd', e = 'ddd', f = 'dddd', r = 'd', b = 'd', q = 'd', k = 'dd', d = 'ddddddd', t = 'dd',
+  w = 'd' }
 local refusal
 
-local function execute(key, operation, token, text, first, latest, ...)
-  local has_window = OPERATIONS[operation:lower()] == acquire or operation == 'e'
+-- Passes the lock on after a deletion that has this `result`. Returns the request's answer.
+local function pass_on(key, operation, result, change, entry)
+  local is_done = result == DONE or result == NOTIFIED
+  -- A node that has refused the holder still has its entry. Apart from that, a late or repeated deletion changes nothing.
+  if not is_done and (entry == '' or change == 'b') then return result end
+  local queue = read_queue(key)
+  if not queue or not is_done and not index_of(queue, entry) then return result end
+  local check_after = advance(queue, change, entry, operation == 'k')
+  return is_done and check_after and { result, check_after } or result
+end
+
+local function execute(key, request)
+  local letter = sub(request, 1, 1):lower()
+  local run, arguments = OPERATIONS[letter], { fields('<c1c36s' .. NUMBERS[letter], request) }
+  local operation, latest, rest = arguments[1], arguments[5], arguments[#arguments]
+  local change, entry = sub(request, rest, rest), sub(request, rest + 1)
+  if run == release or run == keep or run == queue_only then
+    return pass_on(key, operation, run(operation, key, unpack(arguments, 2)), change, entry)
+  end
+  local has_window = run == acquire or run == extend
   if has_window then now = micros() end
-  if operation ~= 'r' and operation ~= 'k' and operation ~= 'w' then
+  if run ~= wait then
     if refusal == nil then refusal = refusal_of_call() end
     if refusal then return refusal end
   end
   -- The client has timed out, and may already have sent the deletion that cleans up (A9).
   if has_window and now > latest then return TOO_LATE end
-  return OPERATIONS[operation:lower()](operation, key, token, text, first, latest, ...)
+  local function attempt(...)
+    kept, passes_reservations = ...
+    return run(operation, key, unpack(arguments, 2))
+  end
+  if entry == '' then return attempt() end
+  return attempt_in_order(key, change, entry, attempt)
 end
 
 for i = 1, last - 1 do
-  answer[i] = answer[i] or execute(KEYS[i], fields('<c1c36s' .. NUMBERS[ARGV[i]:sub(1, 1):lower()], ARGV[i]))
+  answer[i] = answer[i] or execute(KEYS[i], ARGV[i])
 end
 answer[last] = now
 return answer

@@ -9,9 +9,9 @@ use tokio_util::bytes::{BufMut, BytesMut};
 use super::announcement::{self, channel_suffix};
 use super::marks::{backup_key, backup_number};
 use super::table::{Cell, TableAccess, table_key};
-use super::{LOCK, Script};
-use crate::node::{Action, Encoded, Fault, Fencing, Request};
-use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
+use super::{LOCK, Script, queue};
+use crate::node::{Action, Encoded, Fault, Fencing, QueueChange, Request};
+use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, QUEUE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
 use crate::protocol::group::Share;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::restart_guard::{Guard, after};
@@ -133,15 +133,15 @@ impl Item<'_> {
     }
 
     /// Returns how many keys [`declare_keys`](Self::declare_keys) appends.
-    fn declared_keys(&self) -> usize {
+    fn declared_keys(&self, target: &Target) -> usize {
         match self.request.action {
             Action::Mark { .. } => 2,
             Action::Proclaim { .. } => 1,
-            _ => usize::from(self.uses_counter()),
+            _ => usize::from(self.uses_counter()) + usize::from(self.declares_queue(target)),
         }
     }
 
-    /// Appends the lock's other keys that the script may touch for this request: a mark and its backup, a term, or a counter.
+    /// Appends the lock's other keys that the script may touch for this request: a mark and its backup, a term, a counter, or a queue.
     fn declare_keys(&self, target: &Target, to: &mut BytesMut) {
         let key = self.request.key.as_bytes();
         match self.request.action {
@@ -154,6 +154,14 @@ impl Item<'_> {
             _ if self.uses_counter() => resp::joined_word(key, COUNTER_SUFFIX.as_bytes(), to),
             _ => {}
         }
+        if self.declares_queue(target) {
+            resp::joined_word(key, QUEUE_SUFFIX.as_bytes(), to);
+        }
+    }
+
+    /// A user whose key patterns exclude the table of counters may be limited to the keys of an earlier release.
+    pub(crate) fn declares_queue(&self, target: &Target) -> bool {
+        (self.request.is_deletion() || self.request.queue.is_some()) && target.table != TableAccess::Forbidden
     }
 
     pub(crate) fn uses_counter(&self) -> bool {
@@ -210,8 +218,11 @@ pub(crate) fn encode<'a>(
     // The server refuses a whole call that declares a forbidden key.
     let declares_table =
         target.table != TableAccess::Forbidden && items.clone().any(|item| item.uses_counter());
-    let declared =
-        items.clone().map(|item| item.declared_keys()).sum::<usize>() + usize::from(declares_table);
+    let declared = items
+        .clone()
+        .map(|item| item.declared_keys(target))
+        .sum::<usize>()
+        + usize::from(declares_table);
     // A call names one version of the node set. Use the oldest, so that an outdated request cannot pass as a current one (N2).
     let voting = items.clone().filter(|item| !item.request.is_deletion());
     let view = voting
@@ -268,7 +279,7 @@ pub(crate) fn encode<'a>(
 }
 
 fn encode_alone(item: &Item<'_>, target: &Target) -> Encoded {
-    let mut bytes = BytesMut::with_capacity(128);
+    let mut bytes = BytesMut::with_capacity(160);
     resp::word_with(|to| pack(item, target, to), &mut bytes);
     Encoded {
         ends: [bytes.len(); 2],
@@ -318,7 +329,13 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         }
         Action::Release { notice, .. } => {
             let keep = item.request.action.keeps_for();
-            head(if keep.is_some() { b'k' } else { b'r' }, &owner, to);
+            let operation = match request.queue {
+                _ if keep.is_some() => b'k',
+                Some(QueueChange::GiveBack(_)) => b'b',
+                Some(_) if !request.is_from_owner => b'q',
+                _ => b'r',
+            };
+            head(operation, &owner, to);
             if let Some(notice) = notice {
                 announcement::write_release(&owner, notice, to);
             }
@@ -353,6 +370,9 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             announcement::write(announced, to);
             end_of_text(0, to);
         }
+    }
+    if let Some(change) = request.queue {
+        queue::write(change, to);
     }
 }
 

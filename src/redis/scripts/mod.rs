@@ -1,6 +1,6 @@
 //! All Lua scripts, and the encoding of their arguments and replies. Each script documents its keys and arguments in its first lines.
 //!
-//! The *lock script* is `short.lua`, `group.lua`, `counter.lua`, `marks.lua` and `lock.lua`, concatenated. The constants below describe the others.
+//! The *lock script* is `short.lua`, `group.lua`, `queue.lua`, `counter.lua`, `marks.lua` and `lock.lua`, concatenated. The constants below describe the others.
 //! `docs/design/README.md` says what a change to a script may touch.
 //!
 //! | file | job |
@@ -8,6 +8,7 @@
 //! | `lock.rs` | encodes requests for the lock script |
 //! | `answer.rs` | decodes its replies |
 //! | `announcement.rs` | encodes and decodes the messages that it publishes |
+//! | `queue.rs` | encodes a waiter's entry, and decodes its place and its wake-ups |
 //! | `client_info.rs` | encodes a client's description of itself |
 //! | `marks.rs` | chooses the backup key of a completion mark |
 //! | `table.rs` | chooses a lock's cell in the table of fencing counters |
@@ -18,6 +19,7 @@ pub(crate) mod answer;
 pub(crate) mod client_info;
 pub(crate) mod lock;
 pub(crate) mod marks;
+mod queue;
 mod script;
 pub(crate) mod table;
 
@@ -27,6 +29,7 @@ pub(crate) use script::Script;
 pub(crate) const LOCK: &str = concat!(
     include_str!("short.lua"),
     include_str!("group.lua"),
+    include_str!("queue.lua"),
     include_str!("counter.lua"),
     include_str!("marks.lua"),
     include_str!("lock.lua")

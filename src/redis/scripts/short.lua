@@ -1,17 +1,18 @@
--- The lock script's fast path: releases by the owner, and one announcement. The rest falls through to lock.lua, which follows and describes the
--- arguments. A request that is answered here has the same effect as in lock.lua. Any other request is left without effect.
+-- The lock script's fast path: the owner's release of a lock that has no queue. The rest falls through to lock.lua, which follows and
+-- describes the arguments. A request that is answered here has the same effect as in lock.lua. Any other request is left without effect.
 --
 -- A Redis command costs as much as a hundred lines of Lua, so this path minimises commands. It defines no functions, because each
--- would be allocated on every call. The byte values 114 and 119 are the operations "r" and "w".
+-- would be allocated on every call. The byte value 114 is the operation "r".
 
 local try, fields, byte, sub, type = redis.pcall, struct.unpack, string.byte, string.sub, type
-local last = #ARGV
+local QUEUE, last = '#queue#views', #ARGV
 local stamp, open, answer = ARGV[last], last - 1, { nil }
 local channel = #stamp == 34 and '#free' or '#free' .. stamp:match('^%S*', 35)
 
 if open == 1 and byte(ARGV[1]) == 114 then
   local key, _, token, announcement = KEYS[1], fields('<Bc36s', ARGV[1])
-  if try('GET', key) == token and type(try('DEL', key)) == 'number' then
+  local values = try('MGET', key, key .. QUEUE)
+  if values[1] == token and not values[2] and type(try('DEL', key)) == 'number' then
     local listeners = announcement ~= '' and try('PUBLISH', key .. channel, announcement)
     answer[1], open = type(listeners) == 'number' and listeners > 0 and 1 or 0, 0
   end
@@ -22,18 +23,19 @@ elseif open > 1 then
     local key = KEYS[i]
     if byte(ARGV[i]) == 114 and not seen[key] then
       own = own + 1
-      releases[own], keys[own] = i, key
+      releases[own], keys[2 * own - 1] = i, key
+      keys[2 * own] = key .. QUEUE
     end
     seen[key], answer[i] = true, false
   end
-  local holders = own > 0 and try('MGET', unpack(keys))
+  local values = own > 0 and try('MGET', unpack(keys))
   local announcements = {}
   own = 0
-  for n = 1, #keys do
+  for n = 1, #releases do
     local _, token, announcement = fields('<Bc36s', ARGV[releases[n]])
-    if holders[n] == token then
+    if values[2 * n - 1] == token and not values[2 * n] then
       own = own + 1
-      releases[own], keys[own], announcements[own] = releases[n], keys[n], announcement
+      releases[own], keys[own], announcements[own] = releases[n], keys[2 * n - 1], announcement
     end
   end
   if own > 0 and type(try('DEL', unpack(keys, 1, own))) == 'number' then
@@ -43,13 +45,6 @@ elseif open > 1 then
     end
     open = open - own
   end
-end
-
--- An announcement must not overtake other requests, so it is published here only if it is the last one, and the others are answered.
-if open == 1 and byte(ARGV[last - 1]) == 119 then
-  local _, _, announcement = fields('<Bc36s', ARGV[last - 1])
-  local listeners = announcement ~= '' and try('PUBLISH', KEYS[last - 1] .. channel, announcement)
-  answer[last - 1], open = type(listeners) == 'number' and listeners > 0 and 1 or 0, 0
 end
 
 if open == 0 then return answer end

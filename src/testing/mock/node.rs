@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::server::{self, Keyspace, Snapshot};
 use crate::node::{
-    Admin, Announcement, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, Node,
-    NodeState, Reply, Request,
+    Admin, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, Node, NodeState,
+    Reply, Request,
 };
 use crate::redis::exchange::{self, Exchange, Incarnation};
 use crate::sys::mutex::lock;
@@ -144,11 +144,11 @@ impl MockNode {
         let mut state = lock(&self.state);
         state.keyspace.now = self.time.micros();
         let done = work(&mut state.keyspace);
-        let announcements = state.take_announcements();
+        let messages = state.take_messages();
         // Unlock first, because a listener may call the node.
         drop(state);
-        for (listener, announcement) in announcements {
-            listener.announced(announcement);
+        for (listener, message) in messages {
+            exchange::deliver(&message, &listener);
         }
         done
     }
@@ -167,21 +167,19 @@ impl MockNode {
 }
 
 impl State {
-    fn take_announcements(&mut self) -> Vec<(Listener, Announcement)> {
-        let mut announcements = Vec::new();
+    fn take_messages(&mut self) -> Vec<(Listener, Vec<u8>)> {
+        let mut messages = Vec::new();
         for (channel, message) in std::mem::take(&mut self.keyspace.effects).published {
             if self.is_down {
                 continue;
             }
-            let announcement = exchange::announced(&String::from_utf8_lossy(&message));
             let listeners = self
                 .listeners
                 .values()
                 .filter(|(own, _)| *own.as_bytes() == *channel);
-            announcements
-                .extend(listeners.filter_map(|(_, listener)| Some((listener.clone(), announcement?))));
+            messages.extend(listeners.map(|(_, listener)| (listener.clone(), message.to_vec())));
         }
-        announcements
+        messages
     }
 }
 

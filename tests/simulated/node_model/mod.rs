@@ -23,3 +23,17 @@ pub(crate) fn owners(value: &str, micros: i64) -> impl Iterator<Item = OwnerToke
         OwnerToken::from_value(owner)
     })
 }
+
+/// Returns an owner token from the seeded `fastrand`: a UUID of version 7, with the mark of a client that uses the queue.
+pub(crate) fn owner_token() -> u128 {
+    fastrand::u128(..) & !(0xfff << 68 | 3 << 62) | 0x7a7 << 68 | 2 << 62
+}
+
+/// Returns the number of subscribers of each channel.
+pub(crate) fn subscribers(channels: impl Iterator<Item = String>) -> std::collections::BTreeMap<String, u32> {
+    let mut counts = std::collections::BTreeMap::new();
+    for channel in channels {
+        *counts.entry(channel).or_default() += 1;
+    }
+    counts
+}

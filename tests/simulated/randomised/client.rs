@@ -107,7 +107,7 @@ impl Client {
         let _inside = self.runtime.enter();
         let connections = self.connections.clone();
         let builder = Redlock::builder()
-            .simulated_owner_tokens(|| fastrand::u128(..))
+            .simulated_owner_tokens(crate::node_model::owner_token)
             .suspended_time(move || Duration::from_millis(connections.slept()))
             .restart_guard(plan.guard.is_some())
             .guard_window(plan.guard.unwrap_or(Duration::from_secs(30)));

@@ -33,7 +33,7 @@ const REQUIRED_EVENTS: [&str; 31] = [
     "connections given up",
     "extended by hand",
     "announced",
-    "waiting announced",
+    "turn started",
     "announcement lost",
     "split vote: asked again",
     "flushed",

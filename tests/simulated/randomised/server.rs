@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quorlock::simulation::lock_script::{self, Announcement, Exchange, Incarnation as Target};
+use quorlock::simulation::lock_script::{self, Exchange, Incarnation as Target};
 use quorlock::simulation::{Action, OwnerToken, Reply};
 
 use crate::node_model::plain::{self, Route};
@@ -59,14 +59,20 @@ pub(crate) struct Subscription {
     pub(crate) id: u64,
 }
 
+impl Subscription {
+    fn channel(&self) -> String {
+        lock_script::channel(&self.key)
+    }
+}
+
 /// Effects of a request that its answer does not show.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Effects {
     pub(crate) route: Route,
     pub(crate) healed: bool,
     pub(crate) late_cleaned: bool,
     pub(crate) counter_expired: bool,
-    pub(crate) announced: Option<Announcement>,
+    pub(crate) published: Vec<(Arc<[u8]>, Arc<[u8]>)>,
 }
 
 #[derive(Debug)]
@@ -225,13 +231,10 @@ impl Server {
     pub(crate) fn execute(&mut self, now: u64, client: usize, call: &Call) -> (Answer, Option<i64>, Effects) {
         self.keep(now);
         let key = &call.request.key;
-        let subscriptions = self.listeners(key).count() as u32;
         let keyspace = &mut self.keyspace;
         keyspace.now = self.clock.micros(now);
-        keyspace.subscribers = match subscriptions {
-            0 => BTreeMap::new(),
-            _ => [(lock_script::channel(key), subscriptions)].into(),
-        };
+        keyspace.subscribers =
+            crate::node_model::subscribers(self.subscriptions.iter().map(Subscription::channel));
         let owner = call.request.owner;
         let sets = matches!(call.request.action, Action::Acquire { .. } | Action::Heal { .. });
         let had_it = sets
@@ -247,8 +250,7 @@ impl Server {
         let text = |bytes| std::str::from_utf8(bytes).ok();
         let mut effects = Effects {
             route,
-            announced: (effects.published.first())
-                .and_then(|(_, message)| lock_script::announced(text(message)?)),
+            published: effects.published.clone(),
             counter_expired: (effects.expired.iter())
                 .any(|expired| text(expired).is_some_and(|key| key.ends_with("#fence"))),
             ..Effects::default()
@@ -263,7 +265,7 @@ impl Server {
                 };
                 self.marks.insert((key.clone(), owner), mark);
             }
-            (Ok(Reply::Released { .. }), _) => {
+            (Ok(Reply::Released { .. } | Reply::PassedOn { .. }), _) => {
                 effects.late_cleaned = self
                     .marks
                     .get(&(key.clone(), owner))
@@ -274,10 +276,10 @@ impl Server {
         (answer, time, effects)
     }
 
-    pub(crate) fn listeners(&self, key: &Arc<str>) -> impl Iterator<Item = &Subscription> {
+    pub(crate) fn listeners(&self, channel: &[u8]) -> impl Iterator<Item = &Subscription> {
         self.subscriptions
             .iter()
-            .filter(move |subscription| subscription.key == *key)
+            .filter(move |subscription| subscription.channel().as_bytes() == channel)
     }
 
     fn keep(&mut self, now: u64) {

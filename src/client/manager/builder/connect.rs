@@ -198,10 +198,15 @@ impl RedlockBuilder {
             owner_token_source(client),
         );
         let contexts = sets.into_iter().map(|set| first.with_set(set, &connecting));
-        let partitions = Partitions::new(count, numbers.into_iter().zip(contexts).collect(), {
-            let first = first.clone();
-            Box::new(move |number| dialler.dial_later(number, &first))
-        });
+        let partitions = Partitions::new(
+            &self.prefix,
+            count,
+            numbers.into_iter().zip(contexts).collect(),
+            {
+                let first = first.clone();
+                Box::new(move |number| dialler.dial_later(number, &first))
+            },
+        );
         let redlock = Redlock::from_parts(
             self.prefix,
             self.defaults.into_manager_defaults(),
@@ -338,7 +343,12 @@ impl RedlockBuilder {
         connector: Arc<dyn Connector>,
     ) -> Result<Redlock, ConnectError> {
         let clock = Clock::new(self.slept.clone());
-        self.with_nodes(nodes, connector, ClientId::random(), clock)
+        // The ID orders waiters that arrive together, so a simulation must be able to seed it.
+        let client = match self.owners {
+            Some(_) => ClientId::marked(fastrand::u32(..)),
+            None => ClientId::random(),
+        };
+        self.with_nodes(nodes, connector, client, clock)
     }
 
     fn with_nodes(
@@ -356,12 +366,8 @@ impl RedlockBuilder {
         let owners = self.owners.unwrap_or_else(|| owner_token_source(client));
         let set = Arc::new(NodeSet::new(Nodes::initial(nodes), connector));
         let context = Context::new(runtime, clock, CancellationToken::new(), set, client, owners);
-        Ok(Redlock::from_parts(
-            self.prefix,
-            defaults,
-            context.clone(),
-            Partitions::single(context),
-        ))
+        let partitions = Partitions::single(&self.prefix, context.clone());
+        Ok(Redlock::from_parts(self.prefix, defaults, context, partitions))
     }
 
     /// Returns a proposer for your own nodes. `addresses` is its list of nodes.

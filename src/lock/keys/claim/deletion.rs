@@ -16,7 +16,7 @@ use crate::lock::keys::observer::{FreedLatch, ReleaseObserver};
 use crate::lock::keys::pending_delete::{DeleteHorizon, PendingDelete};
 use crate::lock::round::{Round, common_broadcast};
 use crate::node::votes::Votes;
-use crate::node::{Action, Answer, ReleaseKind, ReleaseNotice, Reply, Request};
+use crate::node::{Action, Answer, Detail, QueueChange, ReleaseKind, ReleaseNotice, Request};
 use crate::protocol::quorum::{HoldVerdict, quorum};
 
 pub(super) const FREE: ReleaseNotice = ReleaseNotice::anonymous(ReleaseKind::Free);
@@ -50,6 +50,7 @@ struct DeletionOrder {
     keys: Keys,
     /// The pub/sub message that a node publishes when it deletes the key.
     notice: Option<ReleaseNotice>,
+    queue: Option<QueueChange>,
     /// Until when the lock must stay held even if it is released (minimum hold). Before that time, a node only shortens the key's
     /// expiry (L4).
     keep_until: Option<Instant>,
@@ -61,6 +62,7 @@ impl Deletion {
         keys: &Keys,
         possible_keys: Vec<PossibleKey>,
         notice: Option<ReleaseNotice>,
+        queue: Option<QueueChange>,
         keep_until: Option<Instant>,
         observer: Option<Arc<dyn ReleaseObserver>>,
     ) -> Self {
@@ -69,6 +71,7 @@ impl Deletion {
             order: Arc::new(DeletionOrder {
                 keys: keys.clone(),
                 notice,
+                queue,
                 keep_until,
                 observer,
             }),
@@ -125,7 +128,7 @@ impl Deletion {
                 unanswered.push((key, outstanding.swap_remove(index).into_call()));
             } else if !round
                 .answer(key.node)
-                .is_some_and(|answer| order.accept(key, answer, sent))
+                .is_some_and(|answer| order.accept(key, answer, round.detail(key.node), sent))
             {
                 order.clean_up(key, None, None);
             }
@@ -145,7 +148,7 @@ impl Deletion {
         broadcast.on_end(move || {
             for (key, mut call) in unanswered {
                 match (&mut call).now_or_never() {
-                    Some(answer) if order.accept(key, &answer, sent) => {}
+                    Some(answer) if order.accept(key, &answer, None, sent) => {}
                     // The clean-up task must see a fault, because it then backs off.
                     Some(answer) => order.clean_up(key, Some((sent, ready(answer).boxed())), None),
                     None => order.clean_up(key, Some((sent, call.boxed())), None),
@@ -184,12 +187,15 @@ impl Drop for Deletion {
 
 impl DeletionOrder {
     /// Takes a node's answer to the deletion that was `sent`. Returns whether the key is gone for good.
-    fn accept(&self, key: PossibleKey, answer: &Answer, sent: Instant) -> bool {
+    ///
+    /// `detail` is what a round has already split off the answer.
+    fn accept(&self, key: PossibleKey, answer: &Answer, detail: Option<Detail>, sent: Instant) -> bool {
         let Ok(reply) = deletion_answer(answer.clone()) else {
             return false;
         };
-        if let (Some(observer), Reply::Released { notified: true }) = (&self.observer, reply) {
-            observer.notified();
+        let (reply, own_detail) = reply.normalize();
+        if let Some(observer) = &self.observer {
+            observer.answered(reply, detail.or(own_detail));
         }
         key.horizon.is_final(&reply, &*self.keys.nodes[key.node], sent)
     }
@@ -214,11 +220,15 @@ impl DeletionOrder {
     }
 
     fn request(&self) -> Request {
-        self.keys.request(Action::Release {
+        let action = Action::Release {
             counter: None,
             notice: self.notice,
             keep_until: self.keep_until,
-        })
+        };
+        Request {
+            queue: self.queue,
+            ..self.keys.request(action)
+        }
     }
 }
 

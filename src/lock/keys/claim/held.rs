@@ -14,7 +14,7 @@ use crate::lock::keys::late_grants::SlowAcquires;
 use crate::lock::keys::observer::ReleaseObserver;
 use crate::lock::keys::pending_delete::{DeleteHorizon, max_lateness};
 use crate::lock::round::{Outstanding, Round};
-use crate::node::{Operation, ReleaseNotice, Request, time_left};
+use crate::node::{Operation, QueueChange, ReleaseNotice, Request, time_left};
 use crate::options::LockSettings;
 
 /// The keys of a lease or of a waiting writer's entry that keeps new readers out (reservation). Dropping the claim deletes them in
@@ -169,27 +169,28 @@ impl Claim {
         self.is_responsible = false;
         // Cancel the acquires first, so that none is resent after the deletion.
         self.slow_acquires = None;
-        let notice = self.release_notice();
+        let (notice, queue) = self.release_notice();
         let possible_keys = mem::take(&mut self.possible_keys);
         Deletion::new(
             &self.keys,
             possible_keys,
             Some(notice),
+            queue,
             self.keep_until,
             self.observer.clone(),
         )
     }
 
-    /// Returns the pub/sub release message for waiters in other processes. Call it once: the queue of local waiters (`observer`)
+    /// Returns the release's announcement, and its change to the nodes' queue. Call it once: the queue of local waiters (`observer`)
     /// counts the call as the end of a hold.
-    fn release_notice(&self) -> ReleaseNotice {
+    fn release_notice(&self) -> (ReleaseNotice, Option<QueueChange>) {
         let Some(observer) = &self.observer else {
-            return FREE;
+            return (FREE, None);
         };
         if self.keep_until.and_then(time_left).is_some() {
             // The keys stay until the lock's minimum hold time is over. This pub/sub message makes each waiter ask once, and so
             // learn the new expiry.
-            return ABANDONED;
+            return (ABANDONED, None);
         }
         observer.notice()
     }

@@ -11,7 +11,7 @@ use crate::lock::keys::late_grants::LateGrants;
 use crate::lock::keys::observer::ReleaseObserver;
 use crate::lock::keys::pending_delete::{DeleteHorizon, max_lateness};
 use crate::lock::round::Round;
-use crate::node::{Action, OwnerToken, Reply, Request};
+use crate::node::{Action, Entry, OwnerToken, QueueChange, Reply, Request};
 use crate::options::LockSettings;
 use crate::protocol::group::Barrier;
 use crate::protocol::quorum::quorum;
@@ -21,6 +21,7 @@ use crate::protocol::token::FencingToken;
 pub(crate) struct PendingClaim {
     keys: Keys,
     action: Action,
+    queue: Option<QueueChange>,
     /// The nodes' replies so far. They determine which nodes may have the key.
     pub(crate) round: Round,
     /// Cleared when a `Claim` or a `Deletion` takes over the duty to delete the keys.
@@ -34,6 +35,7 @@ impl PendingClaim {
         cleanup: &Cleanup,
         key: Arc<str>,
         owner: OwnerToken,
+        queue: Option<QueueChange>,
         settings: &LockSettings,
     ) -> PendingClaim {
         let nodes = context.nodes();
@@ -48,6 +50,7 @@ impl PendingClaim {
         let mut claim = PendingClaim {
             keys,
             action,
+            queue,
             round,
             is_responsible: true,
         };
@@ -60,7 +63,18 @@ impl PendingClaim {
     }
 
     pub(crate) fn acquire_request(&self) -> Request {
-        self.keys.request(self.action)
+        Request {
+            queue: self.queue,
+            ..self.keys.request(self.action)
+        }
+    }
+
+    /// Returns the entry that a node stores if it refuses this attempt.
+    pub(crate) fn entry(&self) -> Option<Entry> {
+        match self.queue? {
+            QueueChange::Wait { entry, enqueues, .. } => enqueues.then_some(entry),
+            _ => None,
+        }
     }
 
     /// Returns the request that raises a node's counter to `token` (F3).
@@ -103,6 +117,16 @@ impl PendingClaim {
             // If the connection breaks before the node replies, the acquire is resent over the next one (A8).
             horizon.is_sent_twice |= horizon.connection.is_some() && self.round.answer(*node).is_none();
         }
+        // A node that has refused keeps the winner's entry, so it needs the release, too (W5).
+        for node in self.round.asked() {
+            let has_entry = self.round.place(node).is_some_and(|place| place.is_stored);
+            if has_entry && possible_keys.iter().all(|key| key.node != node) {
+                possible_keys.push(PossibleKey {
+                    node,
+                    horizon: DeleteHorizon::now(),
+                });
+            }
+        }
         self.keys.set_fencing_token(token);
         self.is_responsible = false;
         let mut claim = Claim::new(self.keys.clone(), possible_keys, Some(observer));
@@ -132,7 +156,8 @@ impl PendingClaim {
         // nothing.
         let may_have_held = possible_keys.len() >= quorum(self.keys.nodes.members().len());
         let notice = may_have_held.then_some(ABANDONED);
-        Deletion::new(&self.keys, possible_keys, notice, None, None)
+        let queue = self.entry().map(QueueChange::GiveBack);
+        Deletion::new(&self.keys, possible_keys, notice, queue, None, None)
     }
 
     /// Returns the nodes on which the acquire has set the key, or may still set it.

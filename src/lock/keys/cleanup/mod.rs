@@ -141,7 +141,7 @@ impl Cleanup {
     }
 
     /// Makes [`finished`](Self::finished) wait until the token is dropped, or until a deletion that is sent at `last_sent` has timed out.
-    pub(super) fn postpone_finish(&self, last_sent: Instant) -> TaskTrackerToken {
+    pub(crate) fn postpone_finish(&self, last_sent: Instant) -> TaskTrackerToken {
         let mut all_gone_by = lock(&self.0.all_gone_by);
         *all_gone_by = all_gone_by.max(last_sent + REQUEST_TIMEOUT);
         self.0.jobs.token()

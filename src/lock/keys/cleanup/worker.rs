@@ -163,6 +163,7 @@ impl CleanupWorker {
     }
 
     fn handle_reply(&mut self, mut job: Job, sent: Instant, reply: Reply) {
+        let (reply, detail) = reply.normalize();
         if self.outage.take().is_some() {
             tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), "node replies again; deleting leftover keys");
         }
@@ -173,8 +174,8 @@ impl CleanupWorker {
         if is_deleted && !was_sent_by_caller {
             self.deleted_late.insert(job.pending.request.clone());
         }
-        if let (Reply::Released { notified: true }, Some(observer)) = (reply, job.pending.observer.take()) {
-            observer.notified();
+        if let Some(observer) = job.pending.observer.take() {
+            observer.answered(reply, detail);
         }
         // Even if another owner holds the key now, this client's delayed acquire may set it once that owner has released it.
         if !job.pending.horizon.is_final(&reply, &*self.node, sent) {

@@ -1,40 +1,515 @@
-//! The queue of one process for one lock, as a state machine without I/O and without a clock.
+//! One client's waiters for one lock, as a state machine without I/O and without a clock.
 //!
-//! A lock is a semaphore with one permit. A released permit is a *vacancy*, and belongs to the oldest waiter of all processes. Each
-//! process announces the age of its oldest waiter, its *head*. Only the head acts: it claims a vacancy, polls, or announces itself.
-//! [`Queue::next_step`] says which of these is due next, and all other code only records events.
+//! Only the oldest task, the *head*, asks the nodes. The queue decides when, and keeps the client's entry on the nodes in step with its
+//! head.
 //!
 //! | file | job |
 //! |---|---|
-//! | `steps.rs` | what the head does next, and the queue's one timeout |
-//! | `attempts.rs` | events of this process's waiters: joining, refusals, leaving |
-//! | `holding.rs` | events of this process's holders: grants and releases |
-//! | `hearing.rs`, `releases.rs` | events from the nodes: subscriptions and statuses; releases |
-//! | `announcing.rs`, `relay.rs` | this process's announcements, and the nodes that publish them |
-//! | `state.rs` | the fields |
-//! | `waiters.rs`, `peers.rs` | who waits in this process, and in the others |
-//! | `vacancies.rs`, `polls.rs` | what was released, and when to ask without an announcement |
-//! | `subscriptions.rs`, `timing.rs` | which nodes are heard; the delays |
+//! | `outsiders.rs` | shares the lock with clients that do not use the nodes' queue |
+//! | `schedule.rs` | when the head asks next |
+//! | `refusal.rs` | what a failed attempt shows |
+//! | `waiters.rs`, `holders.rs` | the tasks that wait, and those that hold |
 
-mod announcing;
-mod attempts;
-mod hearing;
-mod holding;
-mod peers;
-mod polls;
-mod relay;
-mod releases;
-mod state;
-mod steps;
-mod subscriptions;
-mod timing;
-mod vacancies;
+mod holders;
+mod outsiders;
+mod refusal;
+mod schedule;
 mod waiters;
 
-pub(super) use polls::Delays;
-pub(super) use state::Queue;
-pub(crate) use waiters::Attempt;
-pub(super) use waiters::Position;
+use std::mem::take;
+use std::panic::Location;
+use std::task::Waker;
+use std::time::Duration;
 
-#[cfg(test)]
-mod tests;
+use tokio::time::Instant;
+
+use crate::node::{
+    Announcement, ClientId, Entry, InboxState, LONGEST_TURN, OwnerToken, QueueChange, ReleaseKind,
+    ReleaseNotice, WaitNotice, WakeUp,
+};
+use crate::protocol::group::Kind;
+use holders::{Holder, Holders};
+use outsiders::Outsiders;
+use refusal::Cause;
+pub(crate) use refusal::Refusal;
+pub(super) use schedule::Delays;
+use schedule::{SHORTEST_TURN, Schedule, Signal, TICK};
+pub(super) use waiters::Position;
+use waiters::{Role, Waiters};
+
+/// A queue remembers other waiters for this long after its last task has gone, because a task often asks again soon.
+const LINGER: Duration = Duration::from_millis(300);
+/// After a hold of this length, other waiters may have gathered unnoticed.
+const LONG_HOLD: Duration = Duration::from_millis(100);
+/// A polling task stores an entry only after this wait, because the lock idles during its turn (W7).
+const POLLS_WITHOUT_ENTRY: Duration = Duration::from_millis(200);
+/// How long the other tasks have to show that they are polled, after the head was not.
+const RESPONSE_TIME: Duration = Duration::from_millis(5);
+
+/// How a task asks the nodes. By default, it bypasses their queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Attempt {
+    pub(crate) queue: Option<QueueChange>,
+    /// The permit that is known to be free. A lock is the permit 0.
+    pub(crate) permit: Option<u16>,
+}
+
+/// A request that the queue sends by itself.
+pub(super) enum Message {
+    Queue(QueueChange),
+    Wait(WaitNotice),
+}
+
+/// What never changes about a queue.
+pub(super) struct Identity {
+    pub(super) client: ClientId,
+    pub(super) number: u32,
+    pub(super) kind: Kind,
+    pub(super) ttl: Duration,
+    pub(super) request_timeout: Duration,
+}
+
+pub(super) struct Queue {
+    id: Identity,
+    inbox: InboxState,
+    /// How long the nodes took to answer last.
+    round_trip: Duration,
+    waiters: Waiters,
+    holders: Holders,
+    schedule: Schedule,
+    outsiders: Outsiders,
+    head: HeadState,
+    /// This client's entry, if the nodes may have one.
+    stored: Option<Entry>,
+    /// Whether the nodes' queue has shown others since the last release.
+    has_met_others: bool,
+    /// Whether others may have been waiting at the last release.
+    was_contended: bool,
+    /// When to check the turn that this client has started (W6).
+    check_at: Option<Instant>,
+    lingers_until: Option<Instant>,
+    messages: Vec<Message>,
+}
+
+#[derive(Clone, Copy)]
+enum HeadState {
+    Asleep,
+    /// The head's attempt has been due since then.
+    Woken(Instant),
+    /// This task's attempt has been in flight since then. There is one at a time, also for permits.
+    Asking(Position, Instant),
+}
+
+impl Queue {
+    pub(super) fn new(id: Identity, inbox: InboxState) -> Queue {
+        Queue {
+            id,
+            inbox,
+            round_trip: Duration::ZERO,
+            waiters: Waiters::default(),
+            holders: Holders::default(),
+            schedule: Schedule::default(),
+            outsiders: Outsiders::default(),
+            head: HeadState::Asleep,
+            stored: None,
+            has_met_others: false,
+            was_contended: false,
+            check_at: None,
+            lingers_until: None,
+            messages: Vec::new(),
+        }
+    }
+
+    // Events of waiting tasks.
+
+    pub(super) fn join(&mut self, since: Instant, arrival: u64, now: Instant) -> Position {
+        if self.waiters.head().is_none() {
+            self.schedule.ask_by(now);
+        }
+        self.waiters.join(since, arrival)
+    }
+
+    /// Returns this task's attempt, or `None` if `waker` is woken for it.
+    pub(super) fn poll(&mut self, position: Position, waker: &Waker, now: Instant) -> Option<Attempt> {
+        match self.waiters.role(position) {
+            Some(Role::Admitted(arrival)) => {
+                self.waiters.set_role(position, Role::Asking);
+                return Some(self.attempt_without_entry(arrival));
+            }
+            Some(Role::Absent) => self.waiters.set_role(position, Role::InLine),
+            _ => {}
+        }
+        if self.waiters.head() != Some(position) || self.next_attempt(now).is_none_or(|at| at > now) {
+            self.waiters.set_waker(position, waker);
+            return None;
+        }
+        self.head = HeadState::Asking(position, now);
+        let entry = self.entry(position.arrival);
+        let is_starving = self.has_met_others && now >= position.since + POLLS_WITHOUT_ENTRY;
+        let enqueues = self.inbox != InboxState::Closed || self.stored.is_some() || is_starving;
+        self.stored = enqueues.then_some(entry);
+        let is_newcomer = !self.has_met_others && !self.was_contended;
+        Some(Attempt {
+            queue: Some(QueueChange::Wait {
+                entry,
+                enqueues,
+                is_newcomer,
+            }),
+            permit: self.schedule.asked(),
+        })
+    }
+
+    /// Returns an attempt that yields to older entries, and may run beside the head's.
+    pub(super) fn attempt_without_entry(&self, arrival: u64) -> Attempt {
+        let change = QueueChange::Wait {
+            entry: self.entry(arrival),
+            enqueues: false,
+            is_newcomer: false,
+        };
+        Attempt {
+            queue: Some(change),
+            permit: None,
+        }
+    }
+
+    pub(super) fn refused(&mut self, position: Position, refusal: &Refusal, delays: Delays, now: Instant) {
+        if !self.end_attempt(position) {
+            self.waiters.set_role(position, Role::InLine);
+            return self.schedule.ask_after_backoff(now);
+        }
+        self.set_round_trip(refusal.round_trip);
+        self.has_met_others |= refusal.ahead.is_some();
+        self.schedule.refused(refusal, delays, now);
+        let notice = self.outsiders.refused(refusal, self.turn(), now);
+        self.messages.extend(notice.map(Message::Wait));
+        match refusal.cause {
+            Cause::Fault => self.store(None),
+            Cause::Turn(Duration::ZERO) => self.messages.push(Message::Queue(QueueChange::Resume)),
+            _ if refusal.ahead.is_none() => self.stored = None,
+            _ => {}
+        }
+    }
+
+    /// Takes a task out of the line because its time is up. Returns whether it was the head.
+    pub(super) fn time_out(&mut self, position: Position) -> bool {
+        let is_head = self.waiters.head() == Some(position);
+        self.waiters.set_role(position, Role::Late);
+        is_head
+    }
+
+    /// Returns whether this late task may ask the nodes. One at a time does, so that many timeouts cause only one request.
+    pub(super) fn poll_final_attempt(&mut self, position: Position, waker: &Waker) -> bool {
+        self.waiters.set_waker(position, waker);
+        self.waiters.begin_final_attempt(position)
+    }
+
+    /// Removes a task that was served, has given up, or was cancelled.
+    pub(super) fn leave(&mut self, position: Position, is_served: bool, now: Instant) {
+        self.waiters.leave(position);
+        if self.end_attempt(position) {
+            self.schedule.ask_by(now);
+            self.outsiders.stop_listening_if_due(now);
+            if is_served && self.id.kind == Kind::Reader {
+                self.waiters
+                    .wake_all(Role::InLine, Role::Admitted(position.arrival));
+            }
+        }
+        // Not left to the timer, because the process may be about to exit.
+        if self.waiters.head().is_none() {
+            self.store(None);
+        }
+    }
+
+    pub(super) fn begin_search(&mut self, wanted: Option<u16>, random: u16, now: Instant) -> u16 {
+        self.holders.begin_search(wanted, random, self.limit(), now)
+    }
+
+    pub(super) fn end_search(&mut self, permit: u16) {
+        self.holders.end_search(permit);
+    }
+
+    // Events of holders.
+
+    /// Records the grant of an attempt that carried this `entry`. Returns the holder's number.
+    pub(super) fn granted(
+        &mut self,
+        owner: OwnerToken,
+        entry: Option<Entry>,
+        location: Option<&'static Location<'static>>,
+        round_trip: Duration,
+        now: Instant,
+    ) -> u64 {
+        self.set_round_trip(round_trip);
+        self.stored.take_if(|stored| Some(*stored) == entry);
+        self.holders.insert(Holder {
+            permit: self.permit_of(owner),
+            since: now,
+            until: now + self.id.ttl,
+            location: location.filter(|_| self.id.kind == Kind::Exclusive),
+            entry,
+        })
+    }
+
+    /// Returns the announcement of this holder's release, and its change to the nodes' queue.
+    pub(super) fn releasing(&mut self, holder: u64, now: Instant) -> (ReleaseNotice, Option<QueueChange>) {
+        let (since, entry) = self
+            .holders
+            .get_mut(holder)
+            .map_or((now, None), |holder| (holder.since, holder.entry.take()));
+        self.was_contended = take(&mut self.has_met_others) || now >= since + LONG_HOLD;
+        let (notice, leaves_gap) = self.outsiders.releasing(now);
+        let change = match self.waiters.head() {
+            _ if leaves_gap => {
+                self.schedule.pause_until(now + self.turn());
+                self.lingers_until = Some(now + self.turn() + LINGER);
+                Some(QueueChange::Gap(entry))
+            }
+            Some(head) if !matches!(self.head, HeadState::Asking(..)) => {
+                self.stored = Some(self.entry(head.arrival));
+                self.stored.map(QueueChange::HandOver)
+            }
+            _ => entry.map(QueueChange::Leave),
+        };
+        (notice, change)
+    }
+
+    /// Records that this holder's deletions are on their way, so that the next attempt is executed after them.
+    pub(super) fn released(&mut self, holder: u64, now: Instant) {
+        let Some(holder) = self.holders.remove(holder) else {
+            return;
+        };
+        self.schedule.released(holder.permit, now);
+        // The lease was detached, or stays for its minimum hold, so no release has removed the entry.
+        self.messages
+            .extend(holder.entry.map(QueueChange::Leave).map(Message::Queue));
+    }
+
+    /// Records that this holder's lease is lost, so its permit may be free or another client's (E6).
+    pub(super) fn lost(&mut self, holder: u64, now: Instant) {
+        if let Some(holder) = self.holders.get_mut(holder) {
+            holder.until = now;
+            holder.location = None;
+            self.schedule.ask_by(now);
+        }
+    }
+
+    // Events from the nodes.
+
+    /// Records that a release or a message of this queue has left waiters on a node.
+    pub(super) fn found_waiters(&mut self, check_after: Option<Duration>, now: Instant) {
+        self.has_met_others = true;
+        self.check_at = self.check_at.max(check_after.map(|after| now + after + TICK));
+        self.lingers_until = self.lingers_until.max(Some(now + LINGER));
+    }
+
+    pub(super) fn release_was_heard(&mut self, now: Instant) {
+        self.outsiders.release_was_heard();
+        self.lingers_until = self.lingers_until.max(Some(now + LINGER));
+    }
+
+    pub(super) fn woken(&mut self, node: usize, wake_up: WakeUp, now: Instant) {
+        match wake_up {
+            _ if self.stored.is_none() => {}
+            WakeUp::Turn { permit } => self.schedule.woken(node, permit, now),
+            WakeUp::Backup { after } => self.schedule.ask_by(now + after + TICK),
+        }
+    }
+
+    pub(super) fn set_inbox(&mut self, inbox: InboxState) {
+        self.inbox = inbox;
+    }
+
+    pub(super) fn inbox_changed(&mut self, inbox: InboxState, now: Instant) {
+        self.inbox = inbox;
+        if inbox != InboxState::Closed {
+            // A wake-up may have been missed.
+            self.schedule.ask_by(now);
+        }
+    }
+
+    pub(super) fn channel_changed(&mut self, has_quorum: bool, now: Instant) {
+        self.outsiders.set_quorum(has_quorum);
+        if has_quorum {
+            self.schedule.ask_by(now);
+        }
+    }
+
+    pub(super) fn heard(&mut self, node: usize, announcement: Announcement, now: Instant) {
+        match self.outsiders.heard(announcement) {
+            Some((owner, ReleaseKind::Free)) => {
+                // Somebody has used the gap.
+                self.schedule.pause_until(now);
+                self.schedule.woken(node, self.permit_of(owner), now);
+            }
+            // Not at once: if attempts fail because there are too many, each would cause the next ones.
+            Some(_) => self.schedule.ask_after_backoff(now),
+            None => {}
+        }
+    }
+
+    // Output and time.
+
+    /// Returns the tasks to wake, and the messages to send. Call it after each event.
+    pub(super) fn take_output(&mut self, now: Instant) -> (Vec<Waker>, Vec<Message>) {
+        self.wake_head_if_due(now);
+        (self.waiters.take_woken(), take(&mut self.messages))
+    }
+
+    /// Returns when [`handle_timeout`](Self::handle_timeout) is due next.
+    pub(super) fn next_timeout(&self, now: Instant) -> Option<Instant> {
+        let of_head = match self.head {
+            HeadState::Asleep if self.is_entry_outdated() => Some(now),
+            HeadState::Asleep => self.waiters.head().and_then(|_| self.next_attempt(now)),
+            HeadState::Woken(_) | HeadState::Asking(..) => self.head_is_overdue_at(),
+        };
+        [of_head, self.check_at, self.lingers_until]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Does the work that needs no task. An early call has no effect.
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        self.lingers_until.take_if(|until| *until <= now);
+        if self.check_at.take_if(|at| *at <= now).is_some() {
+            self.messages.push(Message::Queue(QueueChange::Check));
+        }
+        if self.head_is_overdue_at().is_some_and(|at| at <= now) {
+            self.pass_over_head(now);
+        }
+        self.wake_head_if_due(now);
+        if matches!(self.head, HeadState::Asleep) && self.is_entry_outdated() {
+            self.store(self.waiters.head().map(|head| self.entry(head.arrival)));
+        }
+    }
+
+    // Questions.
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.waiters.len() == 0
+    }
+
+    /// Returns whether a new task would have to wait, as far as this client knows.
+    pub(super) fn is_busy(&self, now: Instant) -> bool {
+        !self.is_unused() || self.holders.are_full(self.limit(), now) || self.lingers_until.is_some()
+    }
+
+    pub(super) fn is_listening(&self) -> bool {
+        self.outsiders.is_listening()
+    }
+
+    /// Returns where this client's holder has requested the lock.
+    pub(super) fn holder_location(&self) -> Option<&'static Location<'static>> {
+        self.holders.location()
+    }
+
+    fn next_attempt(&self, now: Instant) -> Option<Instant> {
+        if matches!(self.head, HeadState::Asking(..)) {
+            return None;
+        }
+        if self.holders.are_full(self.limit(), now) {
+            return self.holders.first_expiry(now);
+        }
+        self.schedule.next(|signal| match signal {
+            Signal::Inbox => self.inbox != InboxState::Closed && self.stored.is_some(),
+            Signal::Channel => self.outsiders.hears_releases(),
+        })
+    }
+
+    fn wake_head_if_due(&mut self, now: Instant) {
+        let due = self
+            .waiters
+            .head()
+            .filter(|_| self.next_attempt(now).is_some_and(|at| at <= now));
+        self.head = match (self.head, due) {
+            (HeadState::Asleep, Some(_)) => HeadState::Woken(now),
+            (HeadState::Woken(_), None) => HeadState::Asleep,
+            (state, _) => state,
+        };
+        if let Some(head) = due {
+            self.waiters.wake(head);
+        }
+    }
+
+    /// Returns when the head's future counts as not being polled (W1).
+    fn head_is_overdue_at(&self) -> Option<Instant> {
+        match self.head {
+            HeadState::Woken(at) => Some(at + 2 * self.turn()),
+            HeadState::Asking(_, at) if self.waiters.len() > 1 => {
+                Some(at + self.id.request_timeout + 2 * self.turn())
+            }
+            _ => None,
+        }
+    }
+
+    /// Wakes all tasks, and keeps those in line that respond. Many may be kept unpolled together, for example in a paused stream.
+    fn pass_over_head(&mut self, now: Instant) {
+        if let HeadState::Asking(position, _) = self.head {
+            self.waiters.set_role(position, Role::Asking);
+        }
+        self.head = HeadState::Asleep;
+        self.waiters.wake_all(Role::InLine, Role::Absent);
+        self.schedule.ask_by(now);
+        self.schedule.pause_until(now + RESPONSE_TIME);
+    }
+
+    /// Returns whether the queue was waiting for this task's attempt.
+    fn end_attempt(&mut self, position: Position) -> bool {
+        let was_awaited = matches!(self.head, HeadState::Asking(asking, _) if asking == position);
+        if was_awaited {
+            self.head = HeadState::Asleep;
+        }
+        was_awaited
+    }
+
+    fn is_entry_outdated(&self) -> bool {
+        self.stored.is_some_and(|stored| {
+            self.waiters
+                .head()
+                .is_none_or(|head| head.arrival != stored.arrival)
+        })
+    }
+
+    /// Replaces or removes this client's entry on the nodes.
+    fn store(&mut self, entry: Option<Entry>) {
+        let change = entry
+            .map(QueueChange::Update)
+            .or(self.stored.map(QueueChange::Leave));
+        self.messages.extend(change.map(Message::Queue));
+        self.stored = entry;
+    }
+
+    fn entry(&self, arrival: u64) -> Entry {
+        let until_next_poll = match self.inbox {
+            InboxState::Closed => self.schedule.next_backoff(),
+            InboxState::Untested | InboxState::Counted => Duration::ZERO,
+        };
+        Entry {
+            client: self.id.client,
+            number: self.id.number,
+            arrival,
+            kind: self.id.kind,
+            turn: self.turn() + until_next_poll,
+            inbox: self.inbox,
+        }
+    }
+
+    fn turn(&self) -> Duration {
+        (SHORTEST_TURN + 2 * self.round_trip).min(LONGEST_TURN)
+    }
+
+    fn set_round_trip(&mut self, round_trip: Duration) {
+        // Zero if no node has answered.
+        if !round_trip.is_zero() {
+            self.round_trip = round_trip;
+        }
+    }
+
+    fn limit(&self) -> u16 {
+        self.id.kind.limit().unwrap_or(1)
+    }
+
+    fn permit_of(&self, owner: OwnerToken) -> u16 {
+        self.id.kind.limit().map_or(0, |_| owner.permit())
+    }
+}

@@ -1,37 +1,29 @@
-//! The tasks of this process that wait in one queue, oldest first, and their attempt in flight.
+//! The tasks of this client that wait in one queue, oldest first.
 
 use std::collections::VecDeque;
 use std::task::Waker;
 
 use tokio::time::Instant;
 
-use super::vacancies::Vacancy;
-
 /// Identifies a waiter, and orders waiters by their arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(super) since: Instant,
     number: u64,
-}
-
-/// Why a waiter asks the nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Attempt {
-    /// The state of the lock is unknown. For a semaphore, the waiter searches all permits.
-    Poll,
-    /// This permit was released, and this process is next. A lock is the permit 0.
-    Claim(u16),
-    /// An older reader of this queue was admitted, so this reader is probably admitted, too (B8).
-    Follow,
+    /// `since`, in microseconds of the nodes' time.
+    pub(super) arrival: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     InLine,
-    /// A reader that may make an [`Attempt::Follow`].
-    Admitted,
-    Following,
-    /// The waiter's time is up, and it waits only for a result to report.
+    /// The task is passed over until it is polled again.
+    Absent,
+    /// A reader that may follow the admitted reader with this arrival (B8).
+    Admitted(u64),
+    /// The task's attempt is in flight, and the others do not wait for it.
+    Asking,
+    /// The task's time is up, and it waits only for a result to report.
     Late,
 }
 
@@ -41,21 +33,10 @@ struct Waiter {
     waker: Option<Waker>,
 }
 
-/// A poll or a claim that the nodes have not answered yet.
-pub(super) struct InFlight {
-    pub(super) position: Position,
-    pub(super) attempt: Attempt,
-    /// The vacancy that the attempt asks for.
-    pub(super) vacancy: Option<Vacancy>,
-}
-
 #[derive(Default)]
 pub(super) struct Waiters {
     line: VecDeque<Waiter>,
     joined: u64,
-    /// One at a time, also for permits. Claims in parallel would be granted together, and so be released together again, which makes
-    /// every hand-over wait for all others.
-    in_flight: Option<InFlight>,
     /// The late waiter that asks the nodes for all late waiters.
     final_attempt: Option<Position>,
     /// The tasks to wake once the queue's mutex is unlocked.
@@ -63,15 +44,16 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
-    pub(super) fn is_empty(&self) -> bool {
-        self.line.is_empty()
+    pub(super) fn len(&self) -> usize {
+        self.line.len()
     }
 
-    pub(super) fn join(&mut self, since: Instant) -> Position {
+    pub(super) fn join(&mut self, since: Instant, arrival: u64) -> Position {
         self.joined += 1;
         let position = Position {
             since,
             number: self.joined,
+            arrival,
         };
         let index = self.line.partition_point(|waiter| waiter.position < position);
         let waiter = Waiter {
@@ -93,30 +75,9 @@ impl Waiters {
         }
     }
 
-    /// Returns the oldest waiter that is not already claiming or following.
     pub(super) fn head(&self) -> Option<Position> {
-        let mut in_line = self.line.iter().filter(|waiter| waiter.role == Role::InLine);
-        let head = in_line.find(|waiter| !self.is_claiming(waiter.position))?;
+        let head = self.line.iter().find(|waiter| waiter.role == Role::InLine)?;
         Some(head.position)
-    }
-
-    fn is_claiming(&self, position: Position) -> bool {
-        self.in_flight()
-            .is_some_and(|asked| asked.position == position && asked.attempt != Attempt::Poll)
-    }
-
-    pub(super) fn in_flight(&self) -> Option<&InFlight> {
-        self.in_flight.as_ref()
-    }
-
-    pub(super) fn begin_attempt(&mut self, attempt: InFlight) {
-        debug_assert!(self.in_flight.is_none());
-        self.in_flight = Some(attempt);
-    }
-
-    /// Returns the poll or the claim that this waiter has made, if any.
-    pub(super) fn end_attempt(&mut self, position: Position) -> Option<InFlight> {
-        self.in_flight.take_if(|asked| asked.position == position)
     }
 
     /// Returns whether this waiter may make the final attempt. If not, the waiter is woken when the one in flight has ended.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::node::{Action, Answer, Fault, ReleaseKind, Reply, Request, Responder};
+use crate::node::{Action, Answer, Fault, QueueChange, ReleaseKind, Reply, Request, Responder};
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::scripts::lock::Item;
@@ -22,7 +22,7 @@ pub(super) struct PendingRequest {
     /// For a renewal: why this node's confirmation will not count. Boxed, because requests are moved often.
     pub(super) rejection: Option<Box<Fault>>,
     pub(super) route: Route,
-    /// Whether the call must not declare the table of counters, because the user may have lost the right to it since the probe.
+    /// Whether the call must not declare the table of counters or a queue, because the user may lack the right to them.
     pub(super) omits_table: bool,
 }
 
@@ -78,15 +78,9 @@ impl PendingRequest {
         matches!(self.request().action, Action::Release { notice: Some(notice), .. } if notice.kind != ReleaseKind::Abandoned)
     }
 
-    /// Returns whether this is a release that is followed at once by the next task's acquire (W1), or by a status (W6).
+    /// Returns whether this is a release that is followed at once by the next task's acquire (W1).
     pub(super) fn hands_lock_over(&self) -> bool {
-        let Action::Release {
-            notice: Some(notice), ..
-        } = self.request().action
-        else {
-            return false;
-        };
-        matches!(notice.kind, ReleaseKind::HandedOver | ReleaseKind::Unannounced)
+        matches!(self.request().queue, Some(QueueChange::HandOver(_)))
     }
 }
 

@@ -154,9 +154,11 @@ impl Pipeline {
                     self.resend(link, vec![request], has_text);
                 }
             }
-            // The forbidden key may be the table, which a lock can do without (F7).
+            // The forbidden key may be the table or a queue, which a lock can do without (F7, W2).
             Err(Fault::NoPermission { .. })
-                if requests.iter().any(|pending| declares_table(pending, link)) =>
+                if requests
+                    .iter()
+                    .any(|pending| declares_optional_key(pending, link)) =>
             {
                 for pending in &mut requests {
                     pending.omits_table = true;
@@ -275,8 +277,10 @@ impl Pipeline {
     }
 }
 
-fn declares_table(pending: &PendingRequest, link: &Link) -> bool {
-    pending.item().uses_counter() && !pending.omits_table && link.target().table != TableAccess::Forbidden
+fn declares_optional_key(pending: &PendingRequest, link: &Link) -> bool {
+    let (item, target) = (pending.item(), link.target());
+    let declares_table = item.uses_counter() && target.table != TableAccess::Forbidden;
+    !pending.omits_table && (declares_table || item.declares_queue(target))
 }
 
 /// Returns the deletion of the key that a void acquire or repair has set.

@@ -132,13 +132,11 @@ impl Listeners {
         let Some(channel) = self.channels.get(&*message.channel) else {
             return;
         };
-        // Any Redis client may publish on the channel, so messages in another format are ignored.
-        let announced = message.value.as_str();
-        let Some(announced) = announced.and_then(|text| announcement::announced(&text)) else {
+        let Some(text) = message.value.as_str() else {
             return;
         };
         for (_, listener) in &channel.listeners {
-            listener.announced(announced);
+            announcement::deliver(&text, listener);
         }
     }
 }

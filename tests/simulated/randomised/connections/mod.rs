@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quorlock::LeaseHandle;
-use quorlock::simulation::lock_script::{Announcement, Incarnation};
+use quorlock::simulation::lock_script::{self, Incarnation};
 use quorlock::simulation::{Fault, Listener, OwnerToken, Reply, Request};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -224,9 +224,9 @@ impl Connections {
         listeners.into_iter().map(|(id, _)| id).collect()
     }
 
-    pub(crate) fn announced(&self, server: usize, id: u64, announcement: Announcement) {
+    pub(crate) fn announced(&self, server: usize, id: u64, message: &[u8]) {
         if let Some((_, listener)) = self.listener(server, id) {
-            listener.announced(announcement);
+            lock_script::deliver(message, &listener);
         }
     }
 

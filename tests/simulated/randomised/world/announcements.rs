@@ -1,10 +1,6 @@
 //! Pub/sub announcements of releases and waiters (W2), which use separate connections. Correctness must not depend on
 //! announcements, so the simulation drops some.
 
-use std::sync::Arc;
-
-use quorlock::simulation::lock_script::Announcement;
-
 use super::World;
 use super::event::Event;
 use crate::randomised::plan::Profile;
@@ -43,8 +39,8 @@ impl World {
         self.tell(client, server, Event::ListenersLost(client, server));
     }
 
-    pub(super) fn announce(&mut self, server: usize, key: &Arc<str>, announcement: Announcement) {
-        let subscriptions: Vec<Subscription> = self.servers[server].listeners(key).cloned().collect();
+    pub(super) fn announce(&mut self, server: usize, channel: &[u8], message: &[u8]) {
+        let subscriptions: Vec<Subscription> = self.servers[server].listeners(channel).cloned().collect();
         let lossy = matches!(self.plan.profile, Profile::Network | Profile::Everything);
         for subscription in subscriptions {
             self.tally("announced");
@@ -52,7 +48,7 @@ impl World {
                 self.tally("announcement lost");
                 continue;
             }
-            let event = Event::Announced(subscription.client, server, subscription.id, announcement);
+            let event = Event::Announced(subscription.client, server, subscription.id, message.to_vec());
             self.tell(subscription.client, server, event);
         }
     }
@@ -87,7 +83,7 @@ impl World {
                 }
             }
             Event::Announced(client, server, id, announcement) => {
-                self.clients[client].inside(|connections| connections.announced(server, id, announcement));
+                self.clients[client].inside(|connections| connections.announced(server, id, &announcement));
             }
             _ => {}
         }

@@ -1,7 +1,5 @@
 //! The events of a run.
 
-use quorlock::simulation::lock_script::Announcement;
-
 use crate::randomised::connections::{Answer, Call, Command, Delivery};
 use crate::randomised::incarnation::IncarnationId;
 use crate::randomised::plan::Trouble;
@@ -56,7 +54,7 @@ pub(crate) enum Event {
     Subscribed(usize, usize, u64),
     /// The client learns that it no longer listens.
     ListenersLost(usize, usize),
-    Announced(usize, usize, u64, Announcement),
+    Announced(usize, usize, u64, Vec<u8>),
     Write(usize, u64, Write),
     WriteOutcome(usize, u64, WriteOutcome),
     Trouble(Trouble),

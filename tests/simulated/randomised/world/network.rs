@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use quorlock::simulation::lock_script::Announcement;
 use quorlock::simulation::{Action, Fault, Reply};
 
 use super::World;
@@ -90,7 +89,7 @@ impl World {
                 (Err(Fault::OtherView(_)), _) => records.tally.count("change: earlier view refused"),
                 (Err(Fault::TooLate), _) => records.tally.count("late SET refused"),
                 (Ok(Reply::Raised { .. }), _) => records.tally.count("second round: raised"),
-                (Ok(Reply::Released { .. }), _) => {
+                (Ok(Reply::Released { .. } | Reply::PassedOn { .. }), _) => {
                     let acquire = self.clients[client].connections.acquire_of(call.request.owner);
                     if acquire.is_some_and(|acquire| records.cancelled.contains(&(client, acquire))) {
                         records.tally.count("cancelled, and cleaned");
@@ -115,11 +114,11 @@ impl World {
                 records.tally.count("counter expired");
             }
         }
-        if let Some(announced) = effects.announced {
-            if let Announcement::Status(_) = announced {
-                self.tally("waiting announced");
+        for (channel, message) in effects.published {
+            if message.starts_with(b"n") {
+                self.tally("turn started");
             }
-            self.announce(number, &call.request.key, announced);
+            self.announce(number, &channel, &message);
         }
         let (latency, tie) = (
             self.plan.latencies[client][number].draw(&mut self.rng),
@@ -252,7 +251,7 @@ fn code(answer: &Answer) -> u64 {
         Ok(Reply::Held { remaining, .. }) => remaining.map_or(2, |left| left.as_millis() as u64 * 16 + 3),
         Ok(Reply::Raised { counter }) => counter.get(),
         Ok(Reply::Extended) => 4,
-        Ok(Reply::Released { .. }) => 5,
+        Ok(Reply::Released { .. } | Reply::PassedOn { .. }) => 5,
         Ok(Reply::Missing) => 6,
         Ok(Reply::Foreign) => 7,
         Ok(Reply::Announced) => 9,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorlock::simulation::lock_script::{Announcement, Exchange};
+use quorlock::simulation::lock_script::{self, Exchange};
 use quorlock::simulation::{Action, Fault, Listener, Listening, Node, Request};
 use tokio::time::{Instant, sleep};
 
@@ -73,7 +73,7 @@ impl Node for Line {
             state.next_listener += 1;
             state.next_listener
         };
-        let (key, state) = (key.clone(), self.server.state.clone());
+        let (channel, state) = (lock_script::channel(key), self.server.state.clone());
         let distance = self.distance.clone();
         let leave = Leave(number, state.clone());
         let gone = Arc::new(());
@@ -82,12 +82,14 @@ impl Node for Line {
             sleep(round_trip / 2).await;
             // The listener may have been dropped meanwhile.
             if there.upgrade().is_some() {
-                state.lock().unwrap().listeners.push(Subscriber {
+                let mut state = state.lock().unwrap();
+                state.listeners.push(Subscriber {
                     number,
-                    key,
+                    channel,
                     listener: listener.clone(),
                     distance,
                 });
+                state.count_subscribers();
             }
             sleep(round_trip / 2).await;
             let mute = state.lock().unwrap().mute;
@@ -131,7 +133,7 @@ impl Node for Line {
             }
             tokio::time::sleep_until(executed + back).await;
             for (of, announcement) in told_at_once {
-                of.tell(announcement);
+                of.tell(&announcement);
             }
             answer
         });
@@ -145,16 +147,18 @@ impl Node for Line {
     }
 }
 
-async fn told_after(way: Duration, of: Subscriber, announcement: Announcement) {
+async fn told_after(way: Duration, of: Subscriber, announcement: Vec<u8>) {
     sleep(way).await;
-    of.tell(announcement);
+    of.tell(&announcement);
 }
 
 struct Leave(u64, Arc<Mutex<State>>);
 
 impl Drop for Leave {
     fn drop(&mut self) {
-        self.1.lock().unwrap().listeners.retain(|of| of.number != self.0);
+        let mut state = self.1.lock().unwrap();
+        state.listeners.retain(|of| of.number != self.0);
+        state.count_subscribers();
     }
 }
 

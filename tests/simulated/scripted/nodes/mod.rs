@@ -22,7 +22,7 @@ pub(crate) type Answer = Result<Reply, Fault>;
 
 /// Returns a builder whose owner tokens come from the seeded `fastrand`. The tokens decide split votes, so they must be reproducible.
 pub(crate) fn seeded() -> RedlockBuilder {
-    Redlock::builder().simulated_owner_tokens(|| fastrand::u128(..))
+    Redlock::builder().simulated_owner_tokens(crate::node_model::owner_token)
 }
 
 pub(crate) fn redlock<N: Reachable>(nodes: &[Arc<N>], builder: RedlockBuilder) -> Redlock {

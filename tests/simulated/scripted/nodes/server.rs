@@ -39,14 +39,14 @@ pub(super) struct State {
 #[derive(Clone)]
 pub(super) struct Subscriber {
     pub(super) number: u64,
-    pub(super) key: Arc<str>,
+    pub(super) channel: String,
     pub(super) listener: Listener,
     pub(super) distance: Option<Distance>,
 }
 
 impl Subscriber {
-    pub(super) fn tell(&self, announcement: Announcement) {
-        self.listener.announced(announcement);
+    pub(super) fn tell(&self, message: &[u8]) {
+        lock_script::deliver(message, &self.listener);
     }
 }
 
@@ -114,14 +114,21 @@ impl Server {
 
     /// Sends a forged announcement to the listeners.
     pub(crate) fn say(&self, key: &str, announcement: Announcement) {
-        let listeners: Vec<Subscriber> = self.state().listeners(&key.into()).cloned().collect();
-        listeners.iter().for_each(|of| of.tell(announcement));
+        let listeners: Vec<Subscriber> = self
+            .state()
+            .listeners(lock_script::channel(key).as_bytes())
+            .cloned()
+            .collect();
+        listeners
+            .iter()
+            .for_each(|of| of.listener.announced(announcement));
     }
 
     /// Cuts the connections for announcements, or restores them.
     pub(crate) fn mute(&self, mute: bool) {
         let mut state = self.state();
         state.mute = mute;
+        state.count_subscribers();
         for Subscriber { listener, .. } in &state.listeners {
             if mute {
                 listener.unsubscribed()
@@ -191,17 +198,14 @@ impl State {
     }
 
     /// Runs the lock script. Returns the answer, and the announcements with their listeners.
-    pub(super) fn execute(&mut self, exchange: Exchange) -> (Answer, Vec<(Subscriber, Announcement)>) {
+    pub(super) fn execute(&mut self, exchange: Exchange) -> (Answer, Vec<(Subscriber, Vec<u8>)>) {
         let Request {
             ref key,
             owner,
             action,
             ..
         } = exchange.request;
-        let listening: Vec<Subscriber> = self.listeners(key).cloned().collect();
-        let audience = listening.len() as u32;
         self.keyspace.now = micros();
-        self.keyspace.subscribers = [(lock_script::channel(key), audience)].into();
         let had_it = self.keyspace.string(key) == Some(&owner.value());
         let answer = match node_model::serve(&mut self.keyspace, &self.incarnation, &exchange) {
             Ok((mut replies, _)) => replies.remove(0),
@@ -215,17 +219,22 @@ impl State {
             _ => {}
         }
         let published = std::mem::take(&mut self.keyspace.effects.published);
-        let announced = published
+        let told = published
             .iter()
-            .filter_map(|(_, message)| lock_script::announced(std::str::from_utf8(message).ok()?));
-        let told = announced.flat_map(|announced| listening.iter().cloned().map(move |of| (of, announced)));
+            .flat_map(|(channel, message)| self.listeners(channel).map(|of| (of.clone(), message.to_vec())));
         (answer, told.collect())
     }
 
-    fn listeners(&self, key: &Arc<str>) -> impl Iterator<Item = &Subscriber> {
+    fn listeners(&self, channel: &[u8]) -> impl Iterator<Item = &Subscriber> {
         self.listeners
             .iter()
-            .filter(move |of| of.key == *key && !self.mute)
+            .filter(move |of| of.channel.as_bytes() == channel && !self.mute)
+    }
+
+    /// Call it after a change of `listeners` or `mute`.
+    pub(super) fn count_subscribers(&mut self) {
+        let heard = self.listeners.iter().filter(|_| !self.mute);
+        self.keyspace.subscribers = node_model::subscribers(heard.map(|of| of.channel.clone()));
     }
 
     /// Returns the number of locks' keys: those with an owner token as the value.

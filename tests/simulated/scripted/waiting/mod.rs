@@ -5,7 +5,6 @@ pub(crate) mod contention;
 pub(crate) mod crowd;
 mod order;
 pub(crate) mod queueing;
-pub(crate) mod relay;
-mod sharing;
+pub(crate) mod sharing;
 mod turns;
 pub(crate) mod worlds;

@@ -1,0 +1,125 @@
+//! Shares a lock with clients that do not use the nodes' queue: versions up to 0.2.2, and clients of custom nodes (W8).
+//!
+//! Such a holder keeps the lock among its own tasks unless it hears that another process waits. Such a waiter has no entry, and so
+//! needs a gap.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::refusal::{Cause, Refusal};
+use crate::node::{Announcement, OwnerToken, ReleaseKind, ReleaseNotice, Sender, Turn, WaitNotice, WaiterId};
+
+/// Subscribers may be mere observers, so they get a gap only after this many releases, and after this time.
+const RELEASES_BETWEEN_GAPS: u32 = 3;
+const TIME_BETWEEN_GAPS: Duration = Duration::from_millis(400);
+/// A client that gets the lock keeps listening for this long after an outsider has refused it.
+const LINGER: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Outsiders {
+    listener: Option<Listener>,
+    has_subscribers: bool,
+    /// How many releases have had subscribers since the last gap, and since when.
+    heard_releases: Option<(u32, Instant)>,
+}
+
+/// This client on the lock's channel.
+struct Listener {
+    sender: Sender,
+    refused_at: Instant,
+    has_quorum: bool,
+    has_heard_waiter: bool,
+}
+
+impl Listener {
+    fn next_sender(&mut self) -> Sender {
+        self.sender.count = self.sender.count.saturating_add(1);
+        self.sender
+    }
+}
+
+impl Outsiders {
+    pub(super) fn is_listening(&self) -> bool {
+        self.listener.is_some()
+    }
+
+    pub(super) fn hears_releases(&self) -> bool {
+        self.listener.as_ref().is_some_and(|listener| listener.has_quorum)
+    }
+
+    pub(super) fn set_quorum(&mut self, has_quorum: bool) {
+        if let Some(listener) = &mut self.listener {
+            listener.has_quorum = has_quorum;
+        }
+    }
+
+    /// Returns the announcement that this client waits, if the holder needs one.
+    pub(super) fn refused(&mut self, refusal: &Refusal, slot: Duration, now: Instant) -> Option<WaitNotice> {
+        if refusal.cause != Cause::Outsider || !refusal.is_in_front() {
+            self.listener
+                .take_if(|listener| !refusal.is_in_front() || now > listener.refused_at + LINGER);
+            return None;
+        }
+        let listener = self.listener.get_or_insert_with(|| Listener {
+            sender: Sender {
+                // Version 0.2.2 ignores this announcement from an ID with its own prefix, whose first bit is set.
+                id: WaiterId(fastrand::u64(1..1 << 63)),
+                count: 0,
+            },
+            refused_at: now,
+            has_quorum: false,
+            has_heard_waiter: false,
+        });
+        listener.refused_at = now;
+        let from = listener.next_sender();
+        listener.has_quorum.then_some(WaitNotice { from, slot })
+    }
+
+    /// Takes an announcement. Returns its owner token and its kind if it is another client's release.
+    pub(super) fn heard(&mut self, announcement: Announcement) -> Option<(OwnerToken, ReleaseKind)> {
+        let listener = self.listener.as_mut()?;
+        let own = listener.sender.id;
+        listener.has_heard_waiter |= match announcement {
+            Announcement::Status(status) => status.own.is_some(),
+            Announcement::Wait(notice) => notice.from.id != own,
+            Announcement::Release(..) | Announcement::Term => false,
+        };
+        let (owner, notice) = announcement.as_release()?;
+        notice
+            .turn
+            .is_none_or(|turn| turn.from.id != own)
+            .then_some((owner, notice.kind))
+    }
+
+    pub(super) fn release_was_heard(&mut self) {
+        self.has_subscribers = true;
+    }
+
+    /// Returns the announcement of this client's release, and whether that release leaves a gap.
+    pub(super) fn releasing(&mut self, now: Instant) -> (ReleaseNotice, bool) {
+        let mut notice = ReleaseNotice::anonymous(ReleaseKind::Free);
+        let mut leaves_gap = false;
+        if let Some(listener) = &mut self.listener {
+            // The outsiders count this client as waiting until it signs a release.
+            let from = listener.next_sender();
+            notice.turn = Some(Turn { from, next: None });
+            leaves_gap = std::mem::take(&mut listener.has_heard_waiter);
+        }
+        if std::mem::take(&mut self.has_subscribers) {
+            let (count, since) = self.heard_releases.get_or_insert((0, now));
+            *count += 1;
+            leaves_gap |= *count >= RELEASES_BETWEEN_GAPS && now >= *since + TIME_BETWEEN_GAPS;
+        }
+        if leaves_gap {
+            self.heard_releases = None;
+        }
+        (notice, leaves_gap)
+    }
+
+    /// Call it when no task relies on the channel.
+    pub(super) fn stop_listening_if_due(&mut self, now: Instant) {
+        self.listener
+            .take_if(|listener| now > listener.refused_at + LINGER);
+    }
+}

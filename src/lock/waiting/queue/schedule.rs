@@ -1,0 +1,156 @@
+//! When the head of a queue asks the nodes next (W4, W5, W7).
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::refusal::{Cause, Refusal};
+use crate::lock::keys::reservation::RENEWED_WITHIN;
+use crate::node::OwnerToken;
+use crate::protocol::tie_break;
+
+/// The turn of a client with a round trip of zero. It covers the scheduling delays of a busy host. `queue.lua` has the same time.
+pub(super) const SHORTEST_TURN: Duration = Duration::from_millis(50);
+/// The resolution of the nodes' times.
+pub(super) const TICK: Duration = Duration::from_millis(1);
+/// How long after the first wake-up a client asks without a quorum of them. The other nodes may be down, or lack the entry.
+const WAKE_UP_DELAY: Duration = Duration::from_millis(5);
+/// How much later than the entry before it a waiter asks unprompted, so that a crowd does not ask at once.
+const STAGGER: Duration = Duration::from_millis(10);
+/// The youngest entry is a backup, so it counts at most this many entries before it.
+const MOST_AHEAD_OF_BACKUP: u32 = 30;
+/// Even with a very long back-off, a waiter asks this often, which keeps its entry and its inbox alive.
+const LONGEST_PAUSE: Duration = Duration::from_secs(16);
+
+/// A waiter's delays between attempts.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Delays {
+    /// If nothing wakes the waiter.
+    pub(crate) backoff: Duration,
+    /// The limit of the next back-off.
+    pub(crate) next_backoff: Duration,
+    /// In case a wake-up is lost.
+    pub(crate) longest: Duration,
+}
+
+/// What a waiter relies on, instead of polling.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Signal {
+    Inbox,
+    Channel,
+}
+
+#[derive(Default)]
+pub(super) struct Schedule {
+    /// The earliest of the reasons to ask.
+    due: Option<Instant>,
+    /// When to ask, unless the `signal` works.
+    poll: Option<Instant>,
+    signal: Option<Signal>,
+    not_before: Option<Instant>,
+    delays: Delays,
+    /// The nodes that have sent a wake-up since the last attempt began, each with the permit that it has offered.
+    woken_by: Vec<(usize, u16)>,
+    /// Zero until the first refusal.
+    quorum: usize,
+    /// The permit that this client has released last.
+    released: Option<u16>,
+    last_holder: Option<OwnerToken>,
+}
+
+impl Schedule {
+    /// Returns when to ask. `works` tells whether this client is subscribed to a signal.
+    pub(super) fn next(&self, works: impl Fn(Signal) -> bool) -> Option<Instant> {
+        let poll = self.poll.filter(|_| !self.signal.is_some_and(works));
+        let next = self.due.into_iter().chain(poll).min()?;
+        Some(next).max(self.not_before)
+    }
+
+    pub(super) fn next_backoff(&self) -> Duration {
+        self.delays.next_backoff
+    }
+
+    pub(super) fn ask_by(&mut self, at: Instant) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
+    }
+
+    pub(super) fn ask_after_backoff(&mut self, now: Instant) {
+        self.ask_by(now + self.delays.backoff);
+    }
+
+    pub(super) fn pause_until(&mut self, until: Instant) {
+        self.not_before = Some(until);
+    }
+
+    pub(super) fn woken(&mut self, node: usize, permit: u16, now: Instant) {
+        self.woken_by.retain(|(other, _)| *other != node);
+        self.woken_by.push((node, permit));
+        let has_quorum = self.quorum > 0 && self.woken_by.len() >= self.quorum;
+        self.ask_by(if has_quorum { now } else { now + WAKE_UP_DELAY });
+    }
+
+    pub(super) fn released(&mut self, permit: u16, now: Instant) {
+        self.released = Some(permit);
+        self.ask_by(now);
+    }
+
+    /// Records the start of an attempt, which covers all earlier events. Returns the permit that is known to be free, if any.
+    pub(super) fn asked(&mut self) -> Option<u16> {
+        self.due = None;
+        let offered = tie_break::first(self.woken_by.drain(..).map(|(_, permit)| permit).collect());
+        self.released.take().or(offered.map(|(_, permit)| permit))
+    }
+
+    pub(super) fn refused(&mut self, refusal: &Refusal, delays: Delays, now: Instant) {
+        self.delays = delays;
+        self.quorum = refusal.quorum;
+        if refusal.cause == Cause::Fault {
+            // If attempts fail because there are too many, their deletions must not cause the next ones.
+            self.asked();
+        } else if self.woken_by.len() >= self.quorum {
+            self.ask_by(now);
+        }
+        self.signal = match refusal.cause {
+            Cause::Fault => None,
+            Cause::Unclear if refusal.is_backup() => None,
+            Cause::Outsider if refusal.is_in_front() => Some(Signal::Channel),
+            _ => refusal.is_stored.then_some(Signal::Inbox),
+        };
+        let ahead = u32::from(refusal.ahead.unwrap_or(0));
+        // While the lock changes hands, the turn of a polling waiter is near, and the lock would idle until its next poll.
+        let is_moving = refusal.is_stored && refusal.holder.is_some() && refusal.holder != self.last_holder;
+        self.last_holder = refusal.holder;
+        self.poll = Some(
+            now + if is_moving {
+                delays.backoff.min(STAGGER * (ahead + 1))
+            } else {
+                delays.backoff
+            },
+        );
+
+        self.ask_by(
+            now + if refusal.is_stored {
+                delays.longest.min(LONGEST_PAUSE)
+            } else {
+                delays.longest
+            },
+        );
+        if let Some(expires_in) = refusal.expires_in {
+            let ahead = if refusal.is_last {
+                ahead.min(MOST_AHEAD_OF_BACKUP)
+            } else {
+                ahead
+            };
+            self.ask_by(now + expires_in + TICK + STAGGER * ahead);
+        }
+        if refusal.must_reserve {
+            self.ask_by(now + RENEWED_WITHIN);
+        }
+        match refusal.cause {
+            // The queue checks now, and the result needs watching.
+            Cause::Turn(Duration::ZERO) => self.ask_by(now + delays.backoff.max(SHORTEST_TURN + TICK)),
+            Cause::Turn(left) if refusal.is_backup() => self.ask_by(now + left + TICK),
+            _ => {}
+        }
+    }
+}

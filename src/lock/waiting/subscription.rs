@@ -1,0 +1,104 @@
+//! A subscription to one channel on all nodes, which follows changes of the node set.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::lock::context::Context;
+use crate::node::{Announcement, ReleaseSink, WakeUp, listen_to_all};
+use crate::protocol::quorum::quorum;
+use crate::sys::mutex::lock;
+
+/// What a subscription reports. Messages come with their node's number.
+pub(super) enum Event {
+    /// The subscription has gained or lost its quorum, or may have missed messages.
+    Changed,
+    Announced(usize, Announcement),
+    /// Has the number of the entry, too.
+    Woken(usize, u32, WakeUp),
+}
+
+/// Dropping it unsubscribes.
+pub(super) struct Subscription {
+    current: Arc<Mutex<Weak<Sink>>>,
+    _task: AbortOnDropHandle<Option<()>>,
+}
+
+/// Receives the events of one view's nodes.
+struct Sink {
+    nodes: Mutex<Vec<State>>,
+    report: Arc<dyn Fn(Event) + Send + Sync>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Opening,
+    Active,
+    Interrupted,
+}
+
+impl Subscription {
+    /// Subscribes in the background, so `report` is not called before this returns, except on another thread.
+    pub(super) fn open(
+        context: &Context,
+        key: Arc<str>,
+        report: impl Fn(Event) + Send + Sync + 'static,
+    ) -> Subscription {
+        let current = Arc::<Mutex<Weak<Sink>>>::default();
+        let (set, latest, report) = (context.set.clone(), current.clone(), Arc::new(report));
+        let follow_nodes = async move {
+            loop {
+                let nodes = set.current();
+                let sink = Arc::new(Sink {
+                    nodes: Mutex::new(vec![State::Opening; nodes.members().len()]),
+                    report: report.clone(),
+                });
+                *lock(&latest) = Arc::downgrade(&sink);
+                report(Event::Changed);
+                let _listening = listen_to_all(&nodes, &key, sink);
+                set.changed_since(&nodes).await;
+            }
+        };
+        let task = context.closed.clone().run_until_cancelled_owned(follow_nodes);
+        Subscription {
+            current,
+            _task: AbortOnDropHandle::new(context.runtime.spawn(task)),
+        }
+    }
+
+    /// Returns whether every release is heard. Each holder has its key on a quorum, and two quorums share a node.
+    pub(super) fn has_quorum(&self) -> bool {
+        let sink = lock(&self.current).upgrade();
+        sink.is_some_and(|sink| has_quorum(&lock(&sink.nodes)))
+    }
+}
+
+fn has_quorum(nodes: &[State]) -> bool {
+    nodes.iter().filter(|state| **state == State::Active).count() >= quorum(nodes.len())
+}
+
+impl ReleaseSink for Sink {
+    fn set_subscribed(&self, node: usize, is_subscribed: bool) {
+        let mut nodes = lock(&self.nodes);
+        let had_quorum = has_quorum(&nodes);
+        let is_restored = is_subscribed && nodes[node] == State::Interrupted;
+        if is_subscribed {
+            nodes[node] = State::Active;
+        } else if nodes[node] == State::Active {
+            nodes[node] = State::Interrupted;
+        }
+        let is_changed = is_restored || had_quorum != has_quorum(&nodes);
+        drop(nodes);
+        if is_changed {
+            (self.report)(Event::Changed);
+        }
+    }
+
+    fn announced(&self, node: usize, announcement: Announcement) {
+        (self.report)(Event::Announced(node, announcement));
+    }
+
+    fn woken(&self, node: usize, number: u32, wake_up: WakeUp) {
+        (self.report)(Event::Woken(node, number, wake_up));
+    }
+}

@@ -1,0 +1,88 @@
+//! What requests, replies and wake-ups say about the queue of waiters that each node keeps beside a lock (W2, W5, W6).
+
+use std::time::Duration;
+
+use super::client::ClientId;
+use crate::protocol::group::Kind;
+
+/// The longest turn that an entry can store.
+pub(crate) const LONGEST_TURN: Duration = Duration::from_millis(990);
+
+/// A client's oldest waiting task, as the nodes store it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) client: ClientId,
+    /// Tells this client's entries apart. Wake-ups repeat it.
+    pub(crate) number: u32,
+    /// When the task began to wait, in microseconds of the nodes' time.
+    pub(crate) arrival: u64,
+    pub(crate) kind: Kind,
+    /// How long the nodes keep a free lock for this entry.
+    pub(crate) turn: Duration,
+    pub(crate) inbox: InboxState,
+}
+
+/// Whether wake-ups reach a client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum InboxState {
+    /// The client is not subscribed on a quorum, so it polls.
+    #[default]
+    Closed,
+    /// The client is subscribed. A node that stores the entry tests whether `PUBLISH` counts the subscriber.
+    Untested,
+    /// All nodes count the subscriber, so a wake-up that reaches nobody shows that the client is gone.
+    Counted,
+}
+
+/// The part of a request that concerns the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QueueChange {
+    /// With an acquire: yield to older entries.
+    Wait {
+        entry: Entry,
+        /// Whether a refusal stores the entry.
+        enqueues: bool,
+        /// Whether the client knows of no other waiter, and so may try plain commands first, which bypass the queue (A10).
+        is_newcomer: bool,
+    },
+    /// With the deletion of a failed attempt's key: restore the entry, and wake only older ones (W3).
+    GiveBack(Entry),
+    /// With a release that the next task's acquire follows: store that task's entry first, if others wait.
+    HandOver(Entry),
+    /// With a release: remove the entry, and leave the lock free for one turn (W8).
+    Gap(Option<Entry>),
+    /// With a release, or alone: remove the entry.
+    Leave(Entry),
+    /// Alone: store the entry.
+    Update(Entry),
+    /// Alone: start a turn if the lock is free and none runs (W6).
+    Resume,
+    /// Alone: start new turns only if an entry has missed its turn (W6).
+    Check,
+}
+
+/// A refused waiter's place in one node's queue.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueuePlace {
+    /// The number of older entries.
+    pub(crate) ahead: u16,
+    /// Whether the node has the waiter's entry.
+    pub(crate) is_stored: bool,
+    pub(crate) is_last: bool,
+    /// Whether only older entries are in the way. The refusal's remaining time is then that of their turn, or zero if none runs.
+    pub(crate) is_free: bool,
+    /// Whether the node has tested the client's inbox, and has counted a subscriber.
+    pub(crate) is_counted: bool,
+    /// Whether a holder of the semaphore will wake nobody (W8).
+    pub(crate) has_outsider: bool,
+}
+
+/// A node's message in a client's inbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WakeUp {
+    /// The entry's turn has begun. For a semaphore, this permit is free.
+    Turn { permit: u16 },
+    /// The entry is a backup, and must ask after this time.
+    Backup { after: Duration },
+}
