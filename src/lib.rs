@@ -74,11 +74,12 @@ pub use fencing::gate::{FenceGate, StaleToken};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
 pub use lock::inspect::{
-    ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, NodeMarks, Sharer,
+    ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, NodeMarks, Sharer, Waiter,
 };
 pub use lock::lease::leadership::Leadership;
 pub use lock::lease::multi::{MultiLease, MultiLeaseHandle};
 pub use lock::lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
+pub use node::inspection::WaiterKind;
 pub use node::votes::{NodeVote, Votes};
 pub use node::{ClientId, ClientInfo, Counter, GroupEntry, Holder, KeyState, KeyValue, MarkState};
 pub use options::{

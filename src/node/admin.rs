@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 
 use super::agreement::{Agreement, Export, StoredMark, Swap};
 use super::client::ClientId;
-use super::inspection::{KeyPage, MarkPage};
+use super::inspection::{KeyPage, MarkPage, StoredQueue};
 use crate::protocol::node::fault::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
@@ -20,6 +20,13 @@ pub trait Admin: Send + Sync {
     /// Lists one page of the node's keys that match the glob `pattern`.
     fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
         let _ = (pattern, from);
+        unsupported()
+    }
+
+    /// Reads the queue of each of these locks.
+    #[doc(hidden)]
+    fn queues(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredQueue>, Fault>> {
+        let _ = keys;
         unsupported()
     }
 

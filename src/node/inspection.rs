@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use super::client::ClientId;
 use super::owner::OwnerToken;
 use crate::protocol::group::Share;
 use crate::protocol::token::FencingToken;
@@ -27,6 +28,33 @@ pub struct KeyState {
     /// The auxiliary keys (fencing counter or table of counters, record of finished work, or leader's term) that hold data of an
     /// [unknown format](super::Fault::UnknownFormat). The fields above do not reflect the content of these keys.
     pub unknown_format: Vec<Arc<str>>,
+    /// The lock's queue, if it was read and has not yet been merged into the inspection's waiters.
+    pub(crate) queue: StoredQueue,
+}
+
+/// The entries of a lock's queue.
+pub(crate) type StoredQueue = Vec<StoredWaiter>;
+
+/// An entry of a lock's queue on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredWaiter {
+    pub(crate) client: ClientId,
+    /// Tells this client's entries apart.
+    pub(crate) number: u32,
+    pub(crate) arrival: SystemTime,
+    pub(crate) kind: WaiterKind,
+}
+
+/// What a [`Waiter`](crate::Waiter) waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WaiterKind {
+    /// The exclusive lock, or an election's leadership.
+    Writer,
+    /// The shared lock.
+    Reader,
+    /// A semaphore's permit.
+    Permit,
 }
 
 /// The content of a lock's key on one node.
@@ -85,6 +113,7 @@ impl KeyState {
             done_until: None,
             term: None,
             unknown_format: Vec::new(),
+            queue: Vec::new(),
         }
     }
 

@@ -51,8 +51,8 @@ impl Redlock {
         Ok(values)
     }
 
-    /// Reads from all nodes who holds a lock, without acquiring it. Takes three seconds at most. A node that does not
-    /// answer within two seconds is reported with a timeout.
+    /// Reads from all nodes who holds a lock and who waits for it, without acquiring it. Takes three seconds at most. A node that
+    /// does not answer within two seconds is reported with a timeout.
     ///
     /// The answer may be out of date when it arrives: do not use it to justify a write.
     ///
@@ -70,6 +70,13 @@ impl Redlock {
             .await
             .inspect(resource, key)
             .await)
+    }
+
+    /// For the tool. Counts the waiters ahead of this client, with one request to each node. `None` if no quorum answers.
+    #[doc(hidden)]
+    pub async fn waiters_ahead(&self, resource: &str) -> Option<usize> {
+        let key = options::key(&self.inner.prefix, resource).ok()?;
+        self.inner.inspector_of(resource).await.waiters_ahead(key).await
     }
 
     /// Lists the locks under the key prefix whose names match a Redis glob pattern (`*` for all), from all nodes,

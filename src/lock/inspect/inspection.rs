@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use super::waiters::Waiter;
 use crate::node::{Fault, Holder, KeyState, KeyValue, OwnerToken};
 use crate::protocol::group::Share;
 use crate::protocol::quorum::quorum;
@@ -24,6 +25,11 @@ pub struct Inspection {
     /// The readers, permit holders and waiting writers whose entries are on a quorum of nodes, sorted by [`Share`].
     /// Empty for a lock with a single [`owner`](Self::owner).
     pub sharers: Vec<Sharer>,
+    /// The clients that a quorum of nodes has in the lock's queue, oldest first. Empty if the queue cannot be read. Other libraries and
+    /// versions up to 0.2.2 wait outside the queue.
+    ///
+    /// Only the oldest ten come with their [descriptions](Holder::info). [`identify`](crate::Redlock::identify) looks up the others.
+    pub waiters: Vec<Waiter>,
     /// Each node, in the order in which the nodes were configured.
     pub nodes: Vec<NodeInspection>,
 }
@@ -87,6 +93,7 @@ impl Inspection {
             status: LockStatus::Unknown,
             holder: None,
             sharers: Vec::new(),
+            waiters: Vec::new(),
             nodes,
         };
         // Compute the status before dropping the readers, permit holders and waiting writers (sharers) that lack a quorum: the

@@ -3,6 +3,7 @@
 //! Each request goes to all nodes concurrently, with a fixed timeout. A node that fails is reported in the result, and
 //! does not fail the call.
 
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ use crate::sys::timer::timeout;
 
 /// How long a node may take to answer a request of an inspection. An inspection has no TTL to derive a timeout from.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many of a lock's waiters an inspection looks up. Each lookup is a request to every node.
+const DESCRIBED_WAITERS: usize = 10;
 
 /// Reads and breaks locks on one snapshot of the node list.
 #[derive(Clone)]
@@ -36,8 +39,8 @@ impl Inspector {
     pub(crate) async fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
         let keys: Arc<[Arc<str>]> = Arc::from([key]);
         let members = 0..self.nodes.members().len();
-        let answers = join_all(members.map(|node| self.read(node, keys.clone()))).await;
-        self.with_holder(Inspection::new(resource, self.on_each_node(&answers, 0)))
+        let answers = join_all(members.map(|node| self.read_with_queues(node, keys.clone()))).await;
+        self.with_clients(Inspection::new(resource, self.on_each_node(&answers, 0)))
             .await
     }
 
@@ -126,13 +129,20 @@ impl Inspector {
             .collect()
     }
 
-    /// Looks up the clients that hold the lock, and adds their descriptions to the inspection.
-    pub(super) async fn with_holder(&self, mut inspection: Inspection) -> Inspection {
-        if let Some(owner) = inspection.owner() {
-            inspection.holder = self.clients.find(owner).await;
+    /// Adds the waiters to the inspection, and looks up the descriptions of the holders and the oldest waiters.
+    pub(super) async fn with_clients(&self, mut inspection: Inspection) -> Inspection {
+        let states = inspection.nodes.iter_mut().flat_map(|node| &mut node.key);
+        inspection.waiters = self.waiters(states.flat_map(|state| take(&mut state.queue)).collect());
+        inspection.holder = inspection.owner().and_then(|owner| self.clients.holder(owner));
+        let mut clients = Vec::from_iter(&mut inspection.holder);
+        for sharer in &mut inspection.sharers {
+            sharer.holder = self.clients.holder(sharer.owner);
+            clients.extend(&mut sharer.holder);
         }
-        let sharers = inspection.sharers.iter_mut();
-        join_all(sharers.map(|sharer| async { sharer.holder = self.clients.find(sharer.owner).await })).await;
+        let oldest = inspection.waiters.iter_mut().take(DESCRIBED_WAITERS);
+        clients.extend(oldest.map(|waiter| &mut waiter.client));
+        let clients = clients.into_iter();
+        join_all(clients.map(|client| async { *client = self.clients.identify(client.clone()).await })).await;
         inspection
     }
 

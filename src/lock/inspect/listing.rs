@@ -71,7 +71,7 @@ impl Listing {
         self.inspector.context.connected().await;
         loop {
             if let Some(lock) = self.ready.front().cloned() {
-                let lock = self.inspector.with_holder(lock).await;
+                let lock = self.inspector.with_clients(lock).await;
                 self.ready.pop_front();
                 return Some(lock);
             }
@@ -277,7 +277,7 @@ impl Listing {
     async fn read(&self, node: usize, keys: Arc<[Arc<str>]>) -> Result<Vec<KeyState>, Fault> {
         match &self.faults[node] {
             Some(fault) => Err(fault.clone()),
-            None => self.inspector.read(node, keys).await,
+            None => self.inspector.read_with_queues(node, keys).await,
         }
     }
 

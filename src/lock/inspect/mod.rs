@@ -4,6 +4,7 @@
 //!
 //! * `inspector.rs`: [`Inspector`] reads one lock from all nodes, and deletes its keys.
 //! * `inspection.rs`: the result of that read, and whether it means that the lock is held.
+//! * `waiters.rs`: merges the nodes' queues into a list of [`Waiter`]s.
 //! * `locks.rs`: [`Locks`] lists all locks. `listing.rs` does the work for one partition.
 //! * `observer.rs`: [`Observer`] reads and watches the leader of an election.
 //! * `breaking.rs`: asks a holder to stop before its lock is broken.
@@ -18,6 +19,7 @@ mod listing;
 mod locks;
 mod marks;
 mod observer;
+mod waiters;
 
 pub use inspection::{Inspection, Leak, LockStatus, NodeInspection, Sharer};
 pub(crate) use inspector::Inspector;
@@ -25,3 +27,4 @@ pub use locks::Locks;
 pub use marks::NodeMarks;
 pub(crate) use observer::Observer;
 pub use observer::{ElectionState, Leader};
+pub use waiters::Waiter;

@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `inspection.rs` | reads the state of locks, and scans keys |
+//! | `queues.rs` | reads who waits for locks |
 //! | `counters.rs` | decodes a table of fencing counters, and resets a corrupt counter |
 //! | `declaring.rs` | declares a script's optional keys if the user may |
 //! | `marks.rs` | lists and deletes the completion marks of scheduled jobs |
@@ -15,5 +16,6 @@ pub(crate) mod counters;
 mod declaring;
 pub(crate) mod inspection;
 pub(crate) mod marks;
+pub(crate) mod queues;
 pub(crate) mod registrations;
 pub(crate) mod write_probe;

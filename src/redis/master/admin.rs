@@ -7,17 +7,24 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 
 use super::RedisNode;
+use crate::node::inspection::StoredQueue;
 use crate::node::{Admin, Agreement, ClientId, Export, Fault, KeyPage, MarkPage, StoredMark, Swap};
 use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
-use crate::redis::admin::{counters, inspection, marks, write_probe};
+use crate::redis::admin::{counters, inspection, marks, queues, write_probe};
 use crate::redis::heartbeat::{NodeHandle, register};
 use crate::redis::scripts::client_info;
 
 impl Admin for RedisNode {
     fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
         scan(self.handle.clone(), pattern.to_owned(), from).boxed()
+    }
+
+    fn queues(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredQueue>, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        let keys: Vec<_> = keys.iter().map(|key| queues::key(&endpoint.key(key))).collect();
+        async move { queues::read(&pipeline, &keys).await }.boxed()
     }
 
     fn marks(&self, key: Arc<str>, from: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {

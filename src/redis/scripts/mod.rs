@@ -46,6 +46,8 @@ pub(crate) const SWAP: &str = include_str!("swap.lua");
 pub(crate) const LISTS: &str = include_str!("lists.lua");
 /// Reads locks without taking them (H4).
 pub(crate) const INSPECT: &str = concat!(include_str!("marks.lua"), include_str!("inspect.lua"));
+/// Reads who waits for locks.
+pub(crate) const READ_QUEUES: &str = include_str!("read_queues.lua");
 /// Lists a lock's completion marks, the keys that record the runs of scheduled jobs (L7).
 pub(crate) const LIST_MARKS: &str = concat!(include_str!("marks.lua"), include_str!("list_marks.lua"));
 /// Deletes a key that records a scheduled job's run, so that the job may run again (L7).

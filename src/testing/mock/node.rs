@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::server::{self, Keyspace, Snapshot};
+use crate::node::inspection::StoredQueue;
 use crate::node::{
     Admin, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, Node, NodeState,
     Reply, Request,
@@ -262,6 +263,10 @@ impl Node for MockNode {
 }
 
 impl Admin for MockNode {
+    fn queues(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredQueue>, Fault>> {
+        self.answer(|keyspace| server::read_queues(keyspace, keys))
+    }
+
     fn marks(&self, key: Arc<str>, _: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {
         self.answer(|keyspace| server::list_marks(keyspace, &key))
     }

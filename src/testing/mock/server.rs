@@ -8,15 +8,17 @@ use std::time::{Duration, UNIX_EPOCH};
 
 pub use super::keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
 pub use super::lua::Runner;
+use crate::node::inspection::StoredQueue;
 use crate::node::{Fault, KeyState, MarkPage};
-use crate::redis::admin::{inspection, marks};
+use crate::redis::admin::{inspection, marks, queues};
 use crate::redis::exchange::{self, Exchange, Incarnation, Plain, Replies, Value};
-use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK};
+use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK, READ_QUEUES};
 
 thread_local! {
     // A Lua state is not `Send`. The scripts keep no state between calls, so each thread can have its own copy.
     static LOCKING: mlua::Result<Runner> = Runner::new(LOCK);
     static INSPECTING: mlua::Result<Runner> = Runner::new(INSPECT);
+    static READING_QUEUES: mlua::Result<Runner> = Runner::new(READ_QUEUES);
     static LISTING_MARKS: mlua::Result<Runner> = Runner::new(LIST_MARKS);
     static DELETING_MARK: mlua::Result<Runner> = Runner::new(DELETE_MARK);
 }
@@ -60,6 +62,12 @@ pub fn inspect(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<KeyStat
     let args = inspection::arguments(prefix, keys);
     let args: Vec<_> = args.into_iter().map(String::into_bytes).collect();
     inspection::states(prefix, keys, call(&INSPECTING, keyspace, &names, &args)?, now)
+}
+
+/// Reads the queues of locks.
+pub(super) fn read_queues(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<StoredQueue>, Fault> {
+    let keys: Vec<_> = keys.iter().map(|key| queues::key(key).into_bytes()).collect();
+    call(&READING_QUEUES, keyspace, &keys, &[]).map(queues::decode)
 }
 
 /// Lists the keys that record which scheduled jobs have run (completion marks) under the lock with this key.

@@ -6,4 +6,5 @@ mod partitions;
 mod resharding;
 pub(crate) mod status;
 pub(crate) mod top;
+mod waiters;
 pub(crate) mod window;

@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::waiters::{on_all, queue};
 use crate::support::terminal::Terminal;
 use crate::support::{PATIENCE, eventually, finish, holder, json, program, text, with};
 
@@ -80,6 +81,33 @@ async fn a_lock_is_found_and_broken() {
     assert!(!screen.screen().alternate_screen(), "{rest:?}");
     other.close_input();
     other.end().await;
+}
+
+#[tokio::test]
+async fn selected_lock_shows_its_waiters() {
+    let testbed = Testbed::start(1).await.unwrap();
+    on_all(
+        &testbed,
+        &[
+            "MSET",
+            "quorlock:job",
+            "held",
+            "quorlock:job#queue#views",
+            &queue(300),
+        ],
+    )
+    .await;
+    let mut terminal = on_a_terminal(&testbed.urls());
+    let mut screen = vt100::Parser::new(ROWS, COLUMNS, 0);
+    terminal.draws(&mut screen, "held; 300 waiters").await;
+    terminal
+        .draws(
+            &mut screen,
+            "waiter 2 (writer): client 0000000002, since 2020-01-01T00:00:02Z",
+        )
+        .await;
+    terminal.press("q");
+    assert!(terminal.end().await.0.success());
 }
 
 #[tokio::test]

@@ -1,6 +1,10 @@
-//! `quorlock show`: shows the holder of one lock, the lock's key on each node, and whether its scheduled job is done.
+//! `quorlock show`: shows the holder and the waiters of one lock, the lock's key on each node, and whether its scheduled job is done.
 
-use quorlock::{LockStatus, NodeMarks};
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt};
+use quorlock::{LockStatus, NodeMarks, Redlock, Waiter};
+use tokio::time::timeout;
 
 use crate::args::Show;
 use crate::connect::nodes::{self, observe_nodes, quorum};
@@ -10,13 +14,21 @@ use crate::output::{holder, out};
 use crate::survey::lock_text::{require_known_format, text_with_periods};
 use crate::survey::{marks, periods};
 
+/// How many waiters are looked up at once.
+const CONCURRENT_LOOKUPS: usize = 64;
+/// How long all lookups may take. Beside a hung node, each anonymous waiter takes a second.
+const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure> {
     let redlock = observe_nodes(&arguments.inspected, Some(&arguments.resource)).await?;
     let (lock, current_periods) = tokio::join!(
         redlock.inspect(&arguments.resource),
         periods::read(&redlock, &arguments.resource)
     );
-    let lock = lock.map_err(Failure::usage)?;
+    let mut lock = lock.map_err(Failure::usage)?;
+    if report.is_json() {
+        identify_all(&redlock, &mut lock.waiters).await;
+    }
     let current_periods = current_periods?;
     let forgetful = nodes::forgetful(&redlock);
     nodes::warn_of_lost_keys(&forgetful, report);
@@ -44,6 +56,14 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
         LockStatus::Free | LockStatus::Partial if is_known => exit::OK,
         _ => exit::NO_QUORUM,
     })
+}
+
+/// Looks up the descriptions that an inspection leaves out.
+async fn identify_all(redlock: &Redlock, waiters: &mut [Waiter]) {
+    let lookups = stream::iter(waiters).for_each_concurrent(CONCURRENT_LOOKUPS, async |waiter| {
+        waiter.client = redlock.identify(waiter.client.clone()).await;
+    });
+    let _ = timeout(LOOKUPS_TIMEOUT, lookups).await;
 }
 
 /// Fails if any node could not list its completion marks, the keys that record which scheduled jobs have run. A mark on a single

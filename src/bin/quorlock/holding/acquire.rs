@@ -111,10 +111,11 @@ async fn identified(redlock: &Redlock, mut error: AcquireError) -> AcquireError 
 /// Reports why the command waits, and reports again whenever that reason changes. Returns only if restarted nodes prevented a
 /// quorum and now grant locks again.
 async fn report_obstacle(redlock: &Redlock, resource: &str, mut first: Obstacle, report: &Report) {
-    if let Obstacle::Held(_, holder) = &mut first
-        && let Some(known) = holder.take()
+    if let Obstacle::Held(_, holder, ahead) = &mut first
+        && !report.is_quiet()
     {
-        *holder = Some(redlock.identify(known).await);
+        let identifying = async { Some(redlock.identify(holder.take()?).await) };
+        (*holder, *ahead) = tokio::join!(identifying, redlock.waiters_ahead(resource));
     }
     report.event(&Event::Waiting {
         resource,
@@ -160,7 +161,7 @@ enum Change {
 impl ObstacleWatch {
     fn new(first: Obstacle) -> ObstacleWatch {
         let held = match &first {
-            Obstacle::Held(votes, _) => Some(votes.clone()),
+            Obstacle::Held(votes, ..) => Some(votes.clone()),
             Obstacle::NoQuorum(_) | Obstacle::Guard(_) => None,
         };
         ObstacleWatch {
@@ -186,7 +187,7 @@ impl ObstacleWatch {
             (Some(obstacle), _) => obstacle,
             // A quorum is reachable again, so report the lock as held. Omit the holder's name, because another client may hold
             // the lock by now.
-            (None, Some(votes)) if !self.was_guarded => Obstacle::Held(votes.clone(), None),
+            (None, Some(votes)) if !self.was_guarded => Obstacle::Held(votes.clone(), None, None),
             // The first attempt saw no holder, or a restart may have erased that holder's keys. There is nothing to report until
             // the next attempt.
             (None, _) => return None,
@@ -218,7 +219,7 @@ fn missing_quorum(redlock: &Redlock) -> Option<String> {
 /// Returns the reason to wait after this error. `None` if waiting cannot help.
 fn obstacle(error: &AcquireError) -> Option<Obstacle> {
     match error {
-        AcquireError::Held { votes, holder, .. } => Some(Obstacle::Held(votes.clone(), holder.clone())),
+        AcquireError::Held { votes, holder, .. } => Some(Obstacle::Held(votes.clone(), holder.clone(), None)),
         AcquireError::NoQuorum { votes, .. } | AcquireError::TooLate { votes, .. } => {
             Some(Obstacle::NoQuorum(votes.to_string()))
         }

@@ -9,6 +9,7 @@ use quorlock::{
 use serde_json::{Value, json};
 
 use super::format::{counted, millis, short, time, utc};
+use super::waiters;
 
 /// Describes a holder: its name, and when it began to acquire the lock.
 pub(crate) fn words(holder: &Holder) -> String {
@@ -84,6 +85,9 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
     }
     for period in done {
         let _ = write!(line, ", done for {period}");
+    }
+    if let Some(waiters) = waiters::summary(lock) {
+        let _ = write!(line, "; {waiters}");
     }
     line
 }
@@ -209,6 +213,7 @@ pub(crate) fn lock_document(lock: &Inspection) -> Value {
         "remaining_ms": lock.remaining().map(millis), "fencing_token": lock.counter(), "is_counter_shared": is_counter_shared(lock),
         "done_until": lock.done_until().map(time), "unknown_format": lock.unknown_format().map(|fault| fault.to_string()),
         "sharers": lock.sharers.iter().map(sharer_document).collect::<Vec<_>>(),
+        "waiters": lock.waiters.iter().map(waiters::document).collect::<Vec<_>>(),
         "nodes": lock.nodes.iter().map(node_document).collect::<Vec<_>>(),
     })
 }

@@ -75,6 +75,10 @@ impl Report {
         self.is_json
     }
 
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.verbosity == EventLevel::Error
+    }
+
     /// Prints `event` if the verbosity level includes it.
     pub(crate) fn event(&self, event: &Event<'_>) {
         if event.weight() <= self.verbosity {
@@ -110,7 +114,7 @@ impl Report {
         // With `--quiet` and a conflict exit code of 0, a held lock is an expected skip. Print nothing,
         // because cron would mail any output. `--json` still gets the event.
         let is_skip = failure.is_contention && failure.code == exit::OK;
-        if is_skip && self.verbosity == EventLevel::Error && !self.is_json {
+        if is_skip && self.is_quiet() && !self.is_json {
             return;
         }
         self.event(&Event::Failure {

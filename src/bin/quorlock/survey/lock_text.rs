@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use quorlock::{Inspection, Leak, Occurrence};
 
 use crate::exit::{self, Failure};
-use crate::output::holder;
 use crate::output::report::escape_control_characters;
+use crate::output::{holder, waiters};
 
 /// Returns one line with the lock's name, its state and its holder.
 pub(crate) fn line(lock: &Inspection) -> String {
@@ -18,8 +18,8 @@ fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
     escape_control_characters(&format!("{}: {line}", lock.resource)) + "\n"
 }
 
-/// Returns the lock's summary line, followed by a line for each reader, permit holder or waiting writer, and
-/// a line for each node.
+/// Returns the lock's summary line, followed by a line for each reader, permit holder or waiting writer, for the oldest
+/// waiters, and for each node.
 pub(crate) fn text(lock: &Inspection) -> String {
     text_with_periods(lock, &[])
 }
@@ -28,12 +28,13 @@ pub(crate) fn text(lock: &Inspection) -> String {
 /// completed.
 pub(crate) fn text_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
     let mut text = line_with_periods(lock, done);
-    for sharer in &lock.sharers {
-        let _ = writeln!(
-            text,
-            "  {}",
-            escape_control_characters(&holder::sharer_line(sharer))
-        );
+    for line in lock
+        .sharers
+        .iter()
+        .map(holder::sharer_line)
+        .chain(waiters::lines(lock))
+    {
+        let _ = writeln!(text, "  {}", escape_control_characters(&line));
     }
     for node in &lock.nodes {
         let line = escape_control_characters(&holder::node_line(node));

@@ -1,5 +1,5 @@
 //! Draws the screen of `quorlock top`. From top to bottom: the quorum status, a table of nodes, a summary of the locks,
-//! a table of locks, and a footer with key bindings or a prompt.
+//! a table of locks, the selected lock's waiters, and a footer with key bindings or a prompt.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -15,8 +15,8 @@ use ratatui::widgets::{Cell, Paragraph, Row, Table, TableState};
 use super::fit;
 use super::state::{LATENCY_HISTORY_LEN, Mode, State, break_prompt};
 use crate::output::format::{counted, tenths};
-use crate::output::holder;
 use crate::output::report::escape_control_characters;
+use crate::output::{holder, waiters};
 use crate::survey::node_states::{self, Verdict};
 use crate::survey::surveyor::{MAX_SHOWN_LOCKS, Survey};
 
@@ -77,6 +77,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     let head_style = style(verdict.is_quorum());
     frame.render_widget(Paragraph::new(head_lines).style(head_style), head);
     draw_nodes(frame, node_area, survey, state);
+    let selected = state.selected().and_then(|row| locks.get(row));
+    let lock_area = selected.map_or(lock_area, |lock| draw_waiters(frame, lock_area, lock));
     let rows = usize::from(lock_area.height.saturating_sub(1));
     if locks.len() > rows
         && let Some(last) = lock_lines.last_mut()
@@ -135,6 +137,17 @@ fn lock_summary(survey: &Survey, state: &State, count: usize) -> String {
         let _ = write!(text, ", the first {MAX_SHOWN_LOCKS} with keys");
     }
     escape_control_characters(&text)
+}
+
+/// Draws the lock's oldest waiters in the lowest third of `area`. Returns the area that is left.
+fn draw_waiters(frame: &mut Frame<'_>, area: Rect, lock: &Inspection) -> Rect {
+    let lines = waiters::lines(lock).take(usize::from(area.height / 3));
+    let lines: Vec<Line<'_>> = lines
+        .map(|line| escape_control_characters(&line).into())
+        .collect();
+    let [rest, area] = Layout::vertical([Constraint::Min(0), height_of(&lines)]).areas(area);
+    frame.render_widget(Paragraph::new(lines), area);
+    rest
 }
 
 /// Draws the table of locks. `age` is the time since the locks were read from the nodes.
@@ -256,10 +269,14 @@ fn expiry(lock: &Inspection, age: Duration) -> String {
 }
 
 fn holder_text(lock: &Inspection) -> String {
-    match &lock.holder {
+    let holder = match &lock.holder {
         Some(holder) => escape_control_characters(&holder.name().to_string()),
         None if lock.holding_sharers().next().is_some() => holder::sharers(lock),
         None => lock.status.to_string(),
+    };
+    match lock.waiters.len() {
+        0 => holder,
+        count => format!("{holder}; {}", counted(count, "waiter")),
     }
 }
 

@@ -15,11 +15,11 @@ impl Event<'_> {
     pub(crate) fn json(&self) -> Value {
         match self {
             Event::Waiting { resource, why } => match why {
-                Obstacle::Held(votes, holder) => {
+                Obstacle::Held(votes, holder, ahead) => {
                     let remaining = votes.longest_remaining().map(millis);
                     json!({
                         "event": "waiting", "resource": resource, "reason": "held", "nodes": nodes(votes),
-                        "remaining_ms": remaining, "holder": holder.as_ref().map(holder::document),
+                        "remaining_ms": remaining, "holder": holder.as_ref().map(holder::document), "ahead": ahead,
                     })
                 }
                 Obstacle::NoQuorum(detail) | Obstacle::Guard(detail) => {

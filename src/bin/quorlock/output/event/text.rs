@@ -15,13 +15,14 @@ impl Event<'_> {
     pub(crate) fn lines(&self) -> Vec<String> {
         let line = match self {
             Event::Waiting { resource, why } => match why {
-                Obstacle::Held(votes, holder) => {
+                Obstacle::Held(votes, holder, ahead) => {
+                    let ahead = ahead_suffix(*ahead);
                     if let Some(why) = votes.group_refusal() {
-                        return vec![format!("waiting: {resource}: {why}")];
+                        return vec![format!("waiting: {resource}: {why}{ahead}")];
                     }
                     let by = holder.as_ref().map_or("another client".to_owned(), holder::words);
                     format!(
-                        "waiting: {resource} is held by {by}{}",
+                        "waiting: {resource} is held by {by}{}{ahead}",
                         expiry_suffix(votes.longest_remaining())
                     )
                 }
@@ -221,6 +222,13 @@ fn expiry_suffix(remaining: Option<Duration>) -> String {
         Some(remaining) if millis(remaining) > 0 => {
             format!(" (expires in {} unless renewed)", short(remaining))
         }
+        _ => String::new(),
+    }
+}
+
+fn ahead_suffix(ahead: Option<usize>) -> String {
+    match ahead {
+        Some(ahead @ 1..) => format!("; {} ahead", counted(ahead, "waiter")),
         _ => String::new(),
     }
 }

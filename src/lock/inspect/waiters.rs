@@ -1,0 +1,84 @@
+//! Reads who waits for a lock. The queues have a request of their own, so that an election's observers do not download them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::ready;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+use super::inspector::Inspector;
+use crate::node::inspection::{StoredQueue, WaiterKind};
+use crate::node::{Fault, Holder, KeyState};
+use crate::protocol::quorum::quorum;
+use crate::sys::timer::timeout;
+
+/// How long a count of waiters waits for the remaining nodes, once a quorum has answered.
+const GRACE: Duration = Duration::from_millis(50);
+
+/// A client in a lock's queue. It stands for all of that client's tasks that wait with the same options.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Waiter {
+    /// The client, described like a holder. [`since`](Holder::since) is when its oldest task began to wait, by the nodes' clocks.
+    pub client: Holder,
+    /// What the client waits for.
+    pub kind: WaiterKind,
+}
+
+impl Inspector {
+    /// As [`Self::read`], with each lock's queue. A queue that cannot be read counts as empty.
+    pub(super) async fn read_with_queues(
+        &self,
+        node: usize,
+        keys: Arc<[Arc<str>]>,
+    ) -> Result<Vec<KeyState>, Fault> {
+        let queues = self.with_timeout(self.nodes[node].admin().queues(&keys));
+        let (states, queues) = tokio::join!(self.read(node, keys), queues);
+        let mut states = states?;
+        for (state, queue) in states.iter_mut().zip(queues.unwrap_or_default()) {
+            state.queue = queue;
+        }
+        Ok(states)
+    }
+
+    /// Counts the waiters that are older than this client's entry, or all waiters if it has none yet.
+    pub(crate) async fn waiters_ahead(&self, key: Arc<str>) -> Option<usize> {
+        let (members, keys) = (self.nodes.members(), [key]);
+        let reads: FuturesUnordered<_> = members
+            .iter()
+            .map(|node| self.with_timeout(node.admin().queues(&keys)))
+            .collect();
+        let mut answers = reads.filter_map(|answer| ready(answer.unwrap_or_default().pop()));
+        let mut entries = Vec::new();
+        for _ in 0..quorum(members.len()) {
+            entries.extend(answers.next().await?);
+        }
+        while let Some(Some(queue)) = timeout(&self.context.runtime, GRACE, answers.next()).await {
+            entries.extend(queue);
+        }
+        let waiters = self.waiters(entries).into_iter();
+        Some(waiters.take_while(|waiter| !waiter.client.is_this_client).count())
+    }
+
+    /// Merges the entries of all nodes, oldest first. An entry needs a quorum, because a holder's entry may stay on a minority.
+    pub(super) fn waiters(&self, mut entries: StoredQueue) -> Vec<Waiter> {
+        // Copies of an entry differ in their arrival if the client's next task took over between the reads.
+        entries.sort_by_key(|entry| (entry.client, entry.number, entry.arrival));
+        let mut waiters: Vec<Waiter> = entries
+            .chunk_by(|one, other| (one.client, one.number) == (other.client, other.number))
+            .filter_map(|copies| copies.get(quorum(self.nodes.members().len()) - 1))
+            .map(|entry| Waiter {
+                client: Holder {
+                    client: entry.client,
+                    since: entry.arrival,
+                    is_this_client: entry.client == self.context.client,
+                    info: None,
+                    taken_at: None,
+                },
+                kind: entry.kind,
+            })
+            .collect();
+        waiters.sort_by_key(|waiter| waiter.client.since);
+        waiters
+    }
+}

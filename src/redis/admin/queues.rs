@@ -1,0 +1,55 @@
+//! Reads the queues of locks on one node (H4). `docs/formats.md` has their format.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use crate::node::inspection::{StoredQueue, StoredWaiter, WaiterKind};
+use crate::node::{ClientId, Fault};
+use crate::options::QUEUE_SUFFIX;
+use crate::redis::connection::pipeline::Pipeline;
+use crate::redis::scripts::READ_QUEUES;
+use crate::redis::wire::resp::{self, Value};
+
+/// The length of an entry without its leading blank.
+const ENTRY_BYTES: usize = 38;
+
+/// Returns the key of a lock's queue.
+pub(crate) fn key(lock: &str) -> String {
+    format!("{lock}{QUEUE_SUFFIX}")
+}
+
+/// Reads the queues that have these keys.
+pub(crate) async fn read(pipeline: &Pipeline, keys: &[String]) -> Result<Vec<StoredQueue>, Fault> {
+    pipeline.check_readable()?;
+    pipeline
+        .ask_one(resp::eval(READ_QUEUES, keys, &[]))
+        .await
+        .map(decode)
+}
+
+/// Decodes the reply of `read_queues.lua`, and leaves out malformed entries.
+pub(crate) fn decode(answer: Value) -> Vec<StoredQueue> {
+    let Value::List(queues) = answer else {
+        return Vec::new();
+    };
+    let texts = queues.iter().map(|queue| queue.as_str().unwrap_or_default());
+    texts
+        .map(|text| text.split(' ').filter_map(parse_entry).collect())
+        .collect()
+}
+
+fn parse_entry(entry: &str) -> Option<StoredWaiter> {
+    if entry.len() != ENTRY_BYTES || !entry.is_ascii() {
+        return None;
+    }
+    Some(StoredWaiter {
+        client: ClientId::at_end_of(&entry[..10])?,
+        number: u32::from_str_radix(&entry[10..16], 16).ok()?,
+        arrival: UNIX_EPOCH + Duration::from_micros(entry[16..32].parse().ok()?),
+        kind: match &entry[32..33] {
+            "w" => WaiterKind::Writer,
+            "r" => WaiterKind::Reader,
+            "p" => WaiterKind::Permit,
+            _ => return None,
+        },
+    })
+}
