@@ -3,7 +3,7 @@
 use quorlock::testbed::Testbed;
 use serde_json::{Value, json};
 
-use crate::support::{Running, finish, holder, json, text, with};
+use crate::support::{Running, eventually, finish, holder, json, text, with};
 use crate::testbed;
 
 const QUEUE: &str = "quorlock:job#queue#views";
@@ -164,4 +164,53 @@ async fn waiting_run_says_how_many_are_ahead() {
     testbed.nodes()[0].kill().await.unwrap();
     let mut waiter = run(urls, &["--wait", "forever", "other"]);
     while !waiter.said().await.ends_with("; 1 waiter ahead") {}
+}
+
+#[tokio::test]
+async fn waiting_processes_are_shown_until_they_hold_the_lock() {
+    let testbed = testbed().await;
+    let urls = &testbed.urls();
+    let mut held = holder(urls, "job").await;
+    let shows = async |names: &[&str]| {
+        eventually("show names the waiters", async || {
+            of_waiters(&json(urls, &["show", "job"]).await, "/client/name") == json!(names)
+        })
+        .await;
+    };
+    let names = ["first", "second", "third"];
+    let mut waiters = Vec::new();
+    for (ahead, name) in names.into_iter().enumerate() {
+        let mut waiter = run(urls, &["--json", "--name", name, "--wait", "forever", "job"]);
+        assert_eq!(waiter.event("waiting").await["ahead"], ahead);
+        shows(&names[..=ahead]).await;
+        waiters.push(waiter);
+    }
+    held.close_input();
+    // A slow process may miss its turn, so any waiter may be next.
+    eventually("the new holder has left the queue", async || {
+        let lock = json(urls, &["show", "job"]).await;
+        let others = Vec::from_iter(names.into_iter().filter(|name| lock["holder"]["name"] != *name));
+        others.len() == 2 && of_waiters(&lock, "/client/name") == json!(others)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn timeout_names_a_holder_that_the_waiter_has_not_met() {
+    let testbed = testbed().await;
+    let urls = &testbed.urls();
+    let mut later = run(urls, &["--json", "--name", "later", "other"]);
+    later.event("started").await;
+    let owner = &json(urls, &["show", "other"]).await["owner"];
+    let first = finish(with(urls, &["acquire", "job"])).await;
+    assert!(first.status.success());
+    let mut waiter = run(urls, &["--wait", "5s", "job"]);
+    while !waiter.said().await.contains("waiting: job is held") {}
+    on_all(
+        &testbed,
+        &["SET", "quorlock:job", owner.as_str().unwrap(), "EX", "60"],
+    )
+    .await;
+    let (code, said) = waiter.end().await;
+    assert!(code == Some(75) && said.contains("held by later on "), "{said}");
 }
