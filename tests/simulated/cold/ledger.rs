@@ -33,6 +33,8 @@ pub(super) struct Ledger {
     pub(super) last_sent: BTreeMap<OwnerToken, (usize, u64)>,
     /// The number of pub/sub messages that the nodes have sent, counted for each subscriber. They are too many for the log.
     pub(super) messages: u64,
+    /// What the scenario has measured. The largest value of each figure over all seeds is printed.
+    pub(super) figures: Vec<(String, u64)>,
     /// A running hash of all requests and replies, with their times.
     traffic: DefaultHasher,
     /// Whether requests and replies also go into the log.

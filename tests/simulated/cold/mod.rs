@@ -14,6 +14,7 @@
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
 //! | `busy.rs` | a scenario with long-running clients under network and clock faults |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
+//! | `queue/` | many waiters for one lock: their cost, their order, and idle time under faults |
 //! | `subscriptions.rs` | checks whom a simulated `PUBLISH` counts, and when its message arrives |
 //! | `ledger.rs` | the log of a run, and the invariants on its leases |
 //! | `replay.rs` | checks that runs repeat |
@@ -28,6 +29,7 @@ mod ledger;
 mod network;
 mod plan;
 mod process;
+mod queue;
 mod replay;
 mod scenes;
 mod server;
@@ -116,13 +118,23 @@ impl Simulation {
             return;
         }
         let (mut tally, started) = (BTreeMap::new(), Instant::now());
+        let mut figures = BTreeMap::new();
         let failures = seeds::many(
             self.seeds,
             |seed| self.check(seed),
-            |ledger| ledger.add_to(&mut tally),
+            |ledger| {
+                ledger.add_to(&mut tally);
+                for (what, value) in ledger.figures {
+                    let largest = figures.entry(what).or_default();
+                    *largest = value.max(*largest);
+                }
+            },
         );
         for (event, count) in &tally {
             println!("{count:>8} {event}");
+        }
+        for (what, largest) in &figures {
+            println!("at most {largest} {what}");
         }
         println!("in {:.1} s", started.elapsed().as_secs_f64());
         let summary: Vec<_> = failures

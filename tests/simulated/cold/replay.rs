@@ -81,7 +81,7 @@ fn a_failing_run_repeats_with_the_same_failure() {
 }
 
 /// Runs a seed on this thread and on a new one. If the runs differ, returns the first difference.
-fn run_twice(seed: u64, scenario: Scenario) -> Result<Ledger, String> {
+pub(super) fn run_twice(seed: u64, scenario: Scenario) -> Result<Ledger, String> {
     let first = simulate(seed, scenario, true);
     assert!(
         first.log.iter().any(|(_, event, _)| *event == "traffic"),

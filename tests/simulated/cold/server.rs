@@ -34,6 +34,9 @@ pub(super) struct Server {
     pub(super) subscriptions: BTreeMap<ConnectionId, BTreeSet<String>>,
     /// The encoded messages for subscribers, until the network takes them.
     pub(super) messages: Vec<(ConnectionId, Vec<u8>)>,
+    /// The name of a lock, and the number of script calls and plain acquires that had one of its keys.
+    pub(super) counted_lock: Option<&'static str>,
+    pub(super) counted_calls: u64,
 }
 
 impl Server {
@@ -50,6 +53,8 @@ impl Server {
             plain_sets: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             messages: Vec::new(),
+            counted_lock: None,
+            counted_calls: 0,
         };
         server.write_info();
         server
@@ -166,6 +171,7 @@ impl Server {
     }
 
     fn execute(&mut self, from: ConnectionId, command: &[&[u8]]) -> Resp {
+        self.count_call(command);
         match command {
             [b"UNSUBSCRIBE", channel] => self.unsubscribe(from, str::from_utf8(channel).unwrap()),
             [b"PING"] if self.subscriptions.contains_key(&from) => Resp::Array(vec![bulk("pong"), bulk("")]),
@@ -186,6 +192,17 @@ impl Server {
                 }
             },
         }
+    }
+
+    fn count_call(&mut self, command: &[&[u8]]) {
+        let Some(name) = self.counted_lock else { return };
+        let keys = match command {
+            [b"EVAL" | b"EVALSHA", _, count, words @ ..] => &words[..number(count)],
+            [b"SET", words @ ..] => &words[..1],
+            _ => return,
+        };
+        let is_for_lock = keys.iter().any(|key| String::from_utf8_lossy(key).contains(name));
+        self.counted_calls += u64::from(is_for_lock);
     }
 
     fn note_plain_set(&mut self, command: &[&[u8]], reply: &Resp) {

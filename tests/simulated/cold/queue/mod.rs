@@ -1,0 +1,32 @@
+//! Tests of the queue that the nodes keep for a contended lock, through the public API. Each waiter is a process with its own client.
+//!
+//! ```text
+//! QUORLOCK_SIM_SEEDS=300 scripts/test --test simulated --no-capture cold::queue   more seeds, with the measured figures
+//! ```
+//!
+//! | file | |
+//! |---|---|
+//! | `room.rs` | the holders and waiters of one run, and the check of exclusion with which each run ends |
+//! | `cost.rs` | messages for a grant |
+//! | `idle.rs` | how long a free lock idles under faults |
+//! | `order.rs` | the order of grants |
+//! | `leftovers.rs` | the queue's key goes with its last waiter |
+
+mod cost;
+mod idle;
+mod leftovers;
+mod order;
+mod room;
+
+use super::{Scenario, Simulation};
+
+/// Runs this many seeds, unless the environment asks for others. Three consecutive seeds cover locks, permits and readers.
+fn run(seeds: u64, scenario: Scenario) {
+    let events = &["granted", "arrived"];
+    Simulation {
+        scenario,
+        seeds,
+        events,
+    }
+    .run_many();
+}
