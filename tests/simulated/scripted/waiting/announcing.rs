@@ -1,4 +1,4 @@
-//! Nodes announce releases, so waiters in other processes need not poll (W2).
+//! Nodes wake waiters in other processes, so those need not poll (W4, W5).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorlock::simulation::lock_script::Announcement;
 use quorlock::simulation::{
-    Action, OwnerToken, ReleaseKind, ReleaseNotice, Reply, Sender, Successor, Turn, WaitNotice, WaiterId,
+    Action, OwnerToken, ReleaseKind, ReleaseNotice, Reply, Sender, Successor, Turn, WaiterId,
 };
 use quorlock::{AcquireError, Backoff, Lease, Redlock};
 use tokio::task::{JoinHandle, JoinSet};
@@ -140,24 +140,18 @@ async fn two_silent_nodes_of_five_make_no_difference() {
     passes_on(lease, waiting, ms(4 * ONE_WAY + 8)).await;
 }
 
-/// Announcements of a few nodes may be forged, or about leftovers.
+/// Announcements may be forged, or about leftovers.
 #[tokio::test(start_paused = true)]
-async fn a_minority_of_nodes_makes_no_waiter_ask() {
+async fn announcements_make_no_waiter_in_the_queue_ask() {
     let servers = servers(5);
     let (lease, waiting) = held_and_waited_for(&servers).await;
     sleep(ms(1_000)).await;
     let before = asked(&servers);
-    for _ in 0..100 {
-        servers[3].say(KEY, released(ReleaseKind::Free));
-        servers[4].say(KEY, released(ReleaseKind::HandedOver));
-        servers[4].say(KEY, released(ReleaseKind::Free));
-        sleep(ms(30)).await;
+    for server in &servers {
+        server.say(KEY, released(ReleaseKind::Free));
     }
-    assert_eq!(asked(&servers), before);
-    servers[0].say(KEY, released(ReleaseKind::Free));
-    sleep(ms(500)).await;
-    assert_eq!(asked(&servers), before + 5);
-    passes_on(lease, waiting, ms(4 * ONE_WAY + 8)).await;
+    nobody_asks(&servers, before).await;
+    passes_on(lease, waiting, AT_ONCE).await;
 }
 
 /// Every node announces hand-overs without end, but the holder has died.
@@ -261,21 +255,6 @@ async fn a_release_while_nobody_listens_yet_is_not_missed() {
     }
 }
 
-/// Without a subscription, the process would miss that the other process is waiting, and would not take turns with it.
-#[tokio::test(start_paused = true)]
-async fn a_process_subscribes_when_its_dropped_lease_has_notified_a_waiter() {
-    let servers = servers(5);
-    let (holder, waiter) = (manager(&servers), manager(&servers));
-    let lease = holder.lock("job").watchdog(false).acquire().await.unwrap();
-    let _waiting = tokio::spawn(waiter.lock("job").acquire());
-    sleep(ms(1_000)).await;
-    assert_eq!(servers[0].listeners(), 1);
-    drop(lease);
-    // The deletion, its answer, the subscription.
-    sleep(ms(3 * ONE_WAY + 5)).await;
-    assert_eq!(servers[0].listeners(), 2);
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_died_is_waited_for_until_its_keys_expire_and_no_longer() {
     let servers = servers(5);
@@ -320,7 +299,7 @@ async fn a_process_without_waiters_unsubscribes() {
     let _ = lease.release().await;
     let lease = waiting.await.unwrap().unwrap();
     let _ = lease.release().await;
-    sleep(ms(1_000)).await;
+    sleep(ms(20_000)).await;
     assert!(servers.iter().all(|server| server.listeners() == 0));
 }
 
@@ -334,7 +313,7 @@ async fn a_process_unsubscribes_some_time_after_its_last_wait() {
     assert!(waited.is_err());
     assert!(servers.iter().all(|server| server.listeners() == 1));
     let _ = lease.release().await;
-    for _ in 0..20 {
+    for _ in 0..50 {
         let lease = manager.lock("job").acquire().await.unwrap();
         sleep(ms(200)).await;
         let _ = lease.release().await;
@@ -343,55 +322,8 @@ async fn a_process_unsubscribes_some_time_after_its_last_wait() {
     assert!(servers.iter().all(|server| server.listeners() == 0));
 }
 
-/// Returns the announcement of a dead or invented process that it waits, with this slot in milliseconds.
-fn bogus(number: u64, slot: u64) -> Announcement {
-    let from = Sender {
-        id: WaiterId(number),
-        count: 1,
-    };
-    let slot = ms(slot);
-    Announcement::Wait(WaitNotice { from, slot })
-}
-
-/// Passes a lock back and forth between two processes. Returns how long each waiter waited after the release. Once both listen,
-/// `dead` processes announce that they wait.
-async fn hand_overs(servers: &[Arc<Server>], times: usize, dead: u64, slot: u64) -> Vec<Duration> {
-    let managers = [manager(servers), manager(servers)];
-    let mut waits = Vec::new();
-    let mut lease = managers[0].lock("job").acquire().await.unwrap();
-    for number in 0..times {
-        let waiting = tokio::spawn(managers[(number + 1) % 2].lock("job").forever().acquire());
-        sleep(ms(100)).await;
-        for dead in 1..=if number == 1 { dead } else { 0 } {
-            let says = bogus(dead, slot);
-            servers.iter().for_each(|server| server.say(KEY, says));
-        }
-        let given_up = Instant::now();
-        let _ = lease.release().await;
-        lease = timeout(ms(20_000), waiting).await.unwrap().unwrap().unwrap();
-        waits.push(given_up.elapsed());
-    }
-    let _ = lease.release().await;
-    waits
-}
-
 /// The time for a hand-over between processes: release, announcement, request, answer.
 const AT_ONCE: Duration = ms(4 * ONE_WAY + 8);
-
-#[tokio::test(start_paused = true)]
-async fn a_dead_process_costs_a_slot_once_and_a_crowd_of_them_no_more() {
-    // The last case has more processes than a list holds.
-    for (dead, slot) in [(1, 500), (20, 500), (200, 5), (200, 500), (300, 500)] {
-        let waits = hand_overs(&servers(5), 40, dead, slot).await;
-        let late: Vec<&Duration> = waits.iter().filter(|wait| **wait > AT_ONCE).collect();
-        let longest = waits.iter().max().unwrap();
-        println!("{dead} dead, {slot} ms: {} late, {longest:?} at most", late.len());
-        // One slot and one roll call, each of at least 40 ms and a round trip.
-        let most = AT_ONCE + ms(slot.max(40) + 2 * ONE_WAY) + ms(40 + 2 * ONE_WAY);
-        assert!(*longest < most, "{dead}: {longest:?}");
-        assert!(late.len() <= 1, "{dead}: {late:?}");
-    }
-}
 
 /// Anybody who may publish can announce without end that another process is next.
 #[tokio::test(start_paused = true)]
@@ -432,12 +364,11 @@ async fn a_forged_successor_does_not_stop_waiters_from_asking() {
     saying.abort();
     let asked = asked(&servers) - before;
     assert!((5..=15).contains(&asked), "{asked}");
-    // The forged successor's slot, and a roll call.
-    passes_on(lease, waiting, AT_ONCE + ms(500 + 40 + 4 * ONE_WAY)).await;
+    passes_on(lease, waiting, AT_ONCE).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_successor_that_crashed_is_waited_for_once() {
+async fn a_successor_that_is_cancelled_passes_its_turn_on() {
     let servers = servers(5);
     let holder = manager(&servers);
     let lease = holder.lock("job").acquire().await.unwrap();
@@ -448,12 +379,11 @@ async fn a_successor_that_crashed_is_waited_for_once() {
     }
     let given_up = Instant::now();
     let releasing = tokio::spawn(lease.release());
-    // The first waiter is named, and would have asked by now.
+    // The first waiter is woken, and would have asked by now.
     waiting.remove(0).abort();
     let next = waiting.remove(0).await.unwrap().unwrap();
     let _ = releasing.await;
-    // The slot (1.5 round trips and 5 ms), one more round trip, and the requests.
-    let most = ms(35 + 20 + 20 + 4 * ONE_WAY);
+    let most = AT_ONCE + ms(2 * ONE_WAY);
     assert!(given_up.elapsed() < most, "{:?}", given_up.elapsed());
     let _ = next.release().await;
 }

@@ -3,7 +3,9 @@
 pub(crate) mod announcing;
 pub(crate) mod contention;
 pub(crate) mod crowd;
+mod faults;
 mod order;
+mod outsiders;
 pub(crate) mod queueing;
 pub(crate) mod sharing;
 mod turns;

@@ -242,9 +242,9 @@ async fn reader_waits_for_an_older_writer_and_goes_before_a_younger_one() {
     }
 }
 
-/// Each hold outlasts many slots, and yet only the next waiter asks the nodes.
+/// Each hold outlasts a turn, so the two backups ask, too.
 #[tokio::test(start_paused = true)]
-async fn hand_over_costs_one_attempt_however_many_wait() {
+async fn hand_over_costs_three_attempts_however_many_wait() {
     fastrand::seed(7);
     let servers = servers();
     let held = PLAIN.process(&servers).lock("job").acquire().await.unwrap();
@@ -261,12 +261,11 @@ async fn hand_over_costs_one_attempt_however_many_wait() {
     let before = servers[0].acquires();
     let _ = held.release().await;
     waiters.join_all().await;
-    // A node is asked again if the release had not reached it.
     let asked = servers[0].acquires() - before;
-    assert!((WAITERS..WAITERS + 4).contains(&asked), "{asked}");
+    assert!((WAITERS..=3 * WAITERS).contains(&asked), "{asked}");
 }
 
-/// The other process is not told of a vacancy, so it depends on the holder's process to say that the hand-over has failed.
+/// The other process is not woken by the release.
 #[tokio::test(start_paused = true)]
 async fn lock_passes_on_if_the_task_it_was_kept_for_is_cancelled_or_not_polled() {
     for (is_cancelled, most) in [(true, 20), (false, 150)] {
@@ -344,9 +343,9 @@ async fn process_does_not_take_the_lock_back_after_a_long_hold() {
     }
 }
 
-/// The lock is free during a dead waiter's slot, and some waiter's routine poll is often due by then.
+/// The lock is free during a dead waiter's turn, and some waiter's routine poll is often due by then.
 #[tokio::test(start_paused = true)]
-async fn routine_poll_does_not_take_a_vacancy() {
+async fn routine_poll_does_not_pass_older_waiters() {
     for seed in 0..5 {
         fastrand::seed(seed);
         let servers = servers();
@@ -370,9 +369,9 @@ async fn routine_poll_does_not_take_a_vacancy() {
     }
 }
 
-/// The second holder has not heard yet that the process which it names has been served.
+/// The second release arrives at each moment of the first one's hand-over.
 #[tokio::test(start_paused = true)]
-async fn process_that_is_named_twice_does_not_serve_a_younger_task() {
+async fn process_that_was_just_served_does_not_serve_a_younger_task() {
     for apart in 1..10 {
         let servers = servers();
         let processes = [(); 4].map(|()| {
@@ -388,7 +387,10 @@ async fn process_that_is_named_twice_does_not_serve_a_younger_task() {
             waiters.push(tokio::spawn(request(process)));
             sleep(ms(200)).await;
         }
-        drop(first);
+        for lease in first {
+            drop(lease);
+            sleep(ms(20)).await;
+        }
         let second = try_join_all(waiters.drain(..2)).await.unwrap();
         sleep(ms(200)).await;
         for lease in second {

@@ -6,17 +6,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorlock::Redlock;
-use quorlock::simulation::lock_script::Announcement;
-use quorlock::simulation::{OwnerToken, ReleaseKind, ReleaseNotice, Sender, Successor, Turn, WaiterId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::crowd::{ONE_WAY, asked, manager, servers};
+use super::crowd::{asked, manager, servers};
 use super::worlds::{Figures, World};
 use crate::scripted::nodes::{Server, ms};
 
 /// Acquires the lock, holds it for 5 ms, and starts again at once. Returns how long each acquire waited.
-async fn work(manager: Redlock, until: Instant) -> Vec<Duration> {
+pub(super) async fn work(manager: Redlock, until: Instant) -> Vec<Duration> {
     let mut waits = Vec::new();
     while Instant::now() < until {
         let asked = Instant::now();
@@ -96,46 +94,6 @@ async fn processes_that_begin_to_wait_one_after_the_other_soon_know_of_each_othe
             is_fair,
             "{stagger_ms} ms apart: {ahead:?} grants ahead of a waiter"
         );
-    }
-}
-
-/// A process may acquire the lock during another process's hand-over. The announcement of the stale hand-over may arrive late.
-/// The next waiter must ignore that announcement. Otherwise the lock is idle, because all other processes wait for this waiter.
-#[tokio::test(start_paused = true)]
-async fn a_stale_hand_over_does_not_delay_the_next_waiter() {
-    for arrives_before_the_release in [true, false] {
-        let servers = servers(5);
-        let (other, redlock) = (manager(&servers), manager(&servers));
-        let lease = other.lock("job").acquire().await.unwrap();
-        let [first, second] = [(); 2].map(|()| tokio::spawn(redlock.lock("job").acquire()));
-        sleep(ms(1_000)).await;
-        let _ = lease.release().await;
-        let mut lease = Some(first.await.unwrap().unwrap());
-
-        let say = |kind, turn| {
-            let release = Announcement::Release(OwnerToken::random(), ReleaseNotice { kind, turn });
-            servers
-                .iter()
-                .for_each(|server| server.say("quorlock:job", release));
-        };
-        if arrives_before_the_release {
-            // The release that named the other process is late, too. The next waiter then waits for a slot.
-            let from = Sender {
-                id: WaiterId(1),
-                count: 1,
-            };
-            let next = Some(Successor {
-                id: WaiterId(2),
-                slot: ms(5),
-            });
-            say(ReleaseKind::Free, Some(Turn { from, next }));
-        } else {
-            drop(lease.take());
-        }
-        say(ReleaseKind::HandedOver, None);
-        drop(lease);
-        let next = timeout(ms(10 * ONE_WAY), second).await;
-        drop(next.expect("the lock is idle").unwrap().unwrap());
     }
 }
 

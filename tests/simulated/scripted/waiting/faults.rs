@@ -1,0 +1,153 @@
+//! Waiting beside futures that are not polled, without subscriptions, and with a damaged or a full queue (W1, W2, W7).
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use quorlock::AcquireError;
+use quorlock::simulation::Reply;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::crowd::{manager, servers};
+use super::turns::work;
+use crate::scripted::nodes::{Server, ms};
+
+const QUEUE: &str = "quorlock:job#queue#views";
+
+fn on_all(servers: &[Arc<Server>], command: &[&str]) {
+    for server in servers {
+        server.with_keyspace(|keyspace| keyspace.execute(command));
+    }
+}
+
+fn queue_of(server: &Server) -> Option<String> {
+    server.with_keyspace(|keyspace| keyspace.string(QUEUE).map(str::to_owned))
+}
+
+/// Returns a queue of old writers that never ask. `inbox` says whether the nodes can tell that they are gone.
+fn dead_waiters(count: u64, inbox: char) -> String {
+    let entries = (0..count).map(|number| format!(" {number:010x}000000{number:016}w0005{inbox}"));
+    format!("1;{}", String::from_iter(entries))
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquires_that_are_not_polled_block_nobody_and_go_on_later() {
+    // After 5 ms, the first attempt is in flight, and has the request timeout of three seconds.
+    for (count, polled_for, most) in [(1, 300, 300), (1_000, 300, 300), (1, 5, 3_300)] {
+        fastrand::seed(1);
+        let servers = servers(5);
+        let (holder, client) = (manager(&servers), manager(&servers));
+        let lease = holder.lock("job").acquire().await.unwrap();
+        let mut kept = Vec::from_iter((0..count).map(|_| Box::pin(client.lock("job").acquire())));
+        assert!(timeout(ms(polled_for), join_all(&mut kept)).await.is_err());
+        let _ = lease.release().await;
+        let later = timeout(ms(most), client.lock("job").acquire()).await;
+        let _ = later.unwrap().unwrap().release().await;
+        drop(timeout(ms(300), kept.remove(0)).await.unwrap().unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeout_names_the_current_holder() {
+    for has_older_task in [false, true] {
+        fastrand::seed(1);
+        let servers = servers(5);
+        let clients = [(); 6].map(|()| manager(&servers));
+        let first = clients[0].lock("job").acquire().await.unwrap();
+        let mut others = Vec::new();
+        for client in &clients[1..4 + usize::from(has_older_task)] {
+            others.push(tokio::spawn(client.lock("job").acquire()));
+            sleep(ms(20)).await;
+        }
+        let late = tokio::spawn(clients[4].lock("job").within(ms(5_000)).acquire());
+        sleep(ms(100)).await;
+        others.push(tokio::spawn(clients[5].lock("job").acquire()));
+        sleep(ms(500)).await;
+        let _ = first.release().await;
+        let second = others.remove(0).await.unwrap().unwrap();
+        let Err(AcquireError::Held { holder, votes, .. }) = late.await.unwrap() else {
+            panic!("not held")
+        };
+        assert_eq!(holder.map(|holder| holder.client), second.owner().client());
+        for answer in votes.iter().filter_map(|vote| vote.answer.clone()) {
+            assert!(matches!(answer, Ok(Reply::Held { holder, .. }) if holder == Some(second.owner())));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeout_does_not_call_a_free_lock_held() {
+    for limit in [1, 30, 100] {
+        fastrand::seed(1);
+        let servers = servers(5);
+        on_all(&servers, &["SET", QUEUE, &dead_waiters(100, '?')]);
+        let client = manager(&servers);
+        // The release shows the client that others wait, so its later acquires do not bypass the queue.
+        let _ = client.lock("job").acquire().await.unwrap().release().await;
+        for request in [client.lock("job"), client.lock("job").shared(), client.semaphore("job", 2)] {
+            let lease = request.within(ms(limit)).acquire().await.unwrap();
+            assert!(lease.waited() >= ms(limit));
+            let _ = lease.release().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_processes_without_subscriptions_share_the_lock() {
+    for (processes, tasks) in [(2, 1), (2, 3), (12, 1)] {
+        fastrand::seed(1);
+        let servers = Vec::from_iter((0..3).map(|number| Server::new(number, || ms(1))));
+        servers.iter().for_each(|server| server.mute(true));
+        let clients = Vec::from_iter((0..processes).map(|_| manager(&servers)));
+        let until = Instant::now() + ms(8_000);
+        let waits = join_all((0..processes * tasks).map(|task| work(clients[task % processes].clone(), until))).await;
+        let grants = Vec::from_iter(waits.iter().map(Vec::len));
+        let (fewest, all) = (grants.iter().min().unwrap(), grants.iter().sum::<usize>());
+        println!("{grants:?}");
+        assert!(all > 300 && 2 * fewest * grants.len() > all, "{grants:?}");
+        assert!(waits.iter().flatten().all(|wait| *wait < ms(2_000)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_that_cannot_be_read_stays_and_fails_no_request() {
+    for command in [["SET", QUEUE, "2;later format"], ["SET", QUEUE, "1;short"], ["RPUSH", QUEUE, "list"]] {
+        fastrand::seed(1);
+        let servers = servers(3);
+        on_all(&servers, &command);
+        let (before, until) = (queue_of(&servers[0]), Instant::now() + ms(2_000));
+        let waits = join_all((0..2).map(|_| work(manager(&servers), until))).await;
+        assert!(waits.iter().all(|waits| waits.len() > 5), "{waits:?}");
+        assert_eq!(queue_of(&servers[0]), before);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_entries_fail_no_request() {
+    for seed in 0..40 {
+        fastrand::seed(seed);
+        let servers = servers(1);
+        let mut value = dead_waiters(3, '?').into_bytes();
+        for _ in 0..fastrand::usize(1..60) {
+            let index = fastrand::usize(2..value.len());
+            value[index] = *fastrand::choice(b" ;%-+?wrpx0f").unwrap();
+        }
+        on_all(&servers, &["SET", QUEUE, str::from_utf8(&value).unwrap()]);
+        let until = Instant::now() + ms(300);
+        let works = join_all((0..2).map(|_| work(manager(&servers), until)));
+        assert!(timeout(ms(20_000), works).await.is_ok(), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_polls_beside_a_full_queue() {
+    fastrand::seed(1);
+    let (servers, full) = (servers(1), dead_waiters(1_024, '+'));
+    let lease = manager(&servers).lock("job").acquire().await.unwrap();
+    on_all(&servers, &["SET", QUEUE, &full]);
+    let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
+    sleep(ms(2_000)).await;
+    assert_eq!(queue_of(&servers[0]), Some(full));
+    let _ = lease.release().await;
+    let _lease = timeout(ms(600), waiting).await.unwrap().unwrap().unwrap();
+    assert_eq!(queue_of(&servers[0]), None);
+}
