@@ -141,10 +141,15 @@ pub(crate) fn judge(missing: &[MissingRight], prefix: &str) -> Vec<Finding> {
         let mut seen = format!(
             "the user lacks {names}, which the table of fencing counters needs: acquires are slower, and each name leaves a key for a day"
         );
-        if names.contains('~') {
+        let lacks_key = names.contains('~');
+        if lacks_key {
             seen.push_str("; beside users with that access, the order of tokens rests on the clocks");
         }
-        findings.push(Finding::warning("cannot_use_counter_table", seen, advice(&names)));
+        findings.push(Finding {
+            // The rights of 0.2.1 lack `+bitfield`, and must keep passing. Such a user still reads the table, so tokens stay in order.
+            is_optional: !lacks_key,
+            ..Finding::warning("cannot_use_counter_table", seen, advice(&names))
+        });
     }
     if names_for(missing, Purpose::Durability).is_some() {
         findings.push(settings::fsync_unreadable());

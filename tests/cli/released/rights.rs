@@ -1,6 +1,7 @@
 //! A user with the rights of an earlier release.
 
-use quorlock::testbed::{Testbed, Value};
+use common::group::Group;
+use quorlock::testbed::{SERVICE_NAME, Testbed, Value};
 
 use super::{ends, tell};
 use crate::support::json;
@@ -54,4 +55,32 @@ async fn the_rights_of_0_2_1_count_in_keys() {
     let doctor = json(&urls, &["doctor"]).await;
     assert_eq!(doctor["errors"], 0, "{doctor}");
     assert!(doctor.to_string().contains("give the user +bitfield"), "{doctor}");
+}
+
+/// On one machine, only a Sentinel group can be free of other findings.
+#[tokio::test]
+async fn the_rights_of_0_2_1_pass_a_strict_doctor() {
+    let group = Group::start(2).await;
+    for sentinel in group.0.sentinels() {
+        tell(
+            sentinel,
+            &["SENTINEL", "SET", SERVICE_NAME, "down-after-milliseconds", "5000"],
+        )
+        .await;
+    }
+    let urls = [group.url().replace("://", "://locker:pw@")];
+    // With the rights for the doctor's own checks.
+    let rights = format!("{RIGHTS} +client|setname +scan +latency|latest");
+    let without_table = rights.replace("~quorlock:*", "~quorlock:[^#]* ~quorlock:#[^c]*");
+    for (rights, code) in [(&rights, 0), (&format!("{without_table} +bitfield"), 1)] {
+        let user = format!("ACL SETUSER locker reset on >pw resetchannels {rights}");
+        for node in group.0.nodes() {
+            tell(node, &Vec::from_iter(user.split(' '))).await;
+        }
+        let said = ends(&urls, "doctor --strict", code).await;
+        assert!(
+            said.contains("[cannot_use_counter_table]") && said.contains("1 warning on"),
+            "{said}"
+        );
+    }
 }

@@ -34,9 +34,10 @@ fn count(check_up: &CheckUp, severity: Severity) -> usize {
 }
 
 fn exit_code(check_up: &CheckUp, is_strict: bool) -> u8 {
+    let needs_remedy = check_up.findings.iter().any(|finding| !finding.is_optional);
     if !check_up.has_quorum_in_reach() {
         exit::NO_QUORUM
-    } else if count(check_up, Severity::Error) > 0 || (is_strict && !check_up.findings.is_empty()) {
+    } else if count(check_up, Severity::Error) > 0 || (is_strict && needs_remedy) {
         exit::FINDINGS
     } else {
         exit::OK

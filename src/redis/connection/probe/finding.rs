@@ -21,6 +21,8 @@ pub struct Finding {
     pub seen: String,
     /// The remedy.
     pub advice: String,
+    /// Whether the remedy is only an optimisation, which `doctor --strict` does not demand.
+    pub is_optional: bool,
 }
 
 /// How much a finding matters.
@@ -59,6 +61,7 @@ impl Finding {
             node: None,
             seen: seen.into(),
             advice: advice.into(),
+            is_optional: false,
         }
     }
 
