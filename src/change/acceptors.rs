@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
 use super::survey::{NodeSnapshot, Survey};
-use crate::node::{Connector, Fault, Node, Swap};
+use crate::node::{Admin, Connector, Fault, Node, Swap};
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
@@ -208,7 +208,7 @@ impl Acceptors {
     /// Returns a node's state, after applying the compare-and-set `swap` if there is one.
     async fn read(&self, address: &Arc<str>, swap: Option<Swap>) -> Result<NodeSnapshot, Fault> {
         let agreement = self
-            .with_timeout(self.node(address)?.admin().agreement(swap))
+            .with_timeout(self.node(address)?.maintenance().agreement(swap))
             .await?;
         let acceptor = Acceptor::decode(&agreement.state).ok_or_else(|| Fault::Protocol {
             detail: "the node list stored on this node is damaged".into(),

@@ -5,6 +5,7 @@
 // | file | job |
 // |---|---|
 // | `interface.rs`, `admin.rs` | the traits `Node` and, for operators' commands, `Admin` |
+// | `maintenance.rs` | the library's way to `Admin`, which honours overrides of deprecated methods |
 // | `request.rs`, `operation.rs`, `owner.rs` | lock requests, their replies, and the owner token in each |
 // | `broadcast.rs` | one request for several nodes, with a place for each answer |
 // | `announcement.rs`, `news.rs` | pub/sub messages about releases and waiters; their names in version 0.1 |
@@ -22,6 +23,7 @@ mod client;
 pub(crate) mod health;
 pub(crate) mod inspection;
 pub(crate) mod interface;
+mod maintenance;
 mod news;
 mod nodes;
 mod operation;

@@ -1,7 +1,5 @@
 //! Custom nodes, for simulations: implement [`Node`], and pass the nodes to
 //! [`RedlockBuilder::custom_nodes`](crate::RedlockBuilder::custom_nodes).
-//!
-//! This module is not covered by semantic versioning: it changes whenever the protocol does.
 
 pub use crate::node::admin::Admin;
 pub use crate::node::agreement::{Agreement, Export, StoredMark, Swap};

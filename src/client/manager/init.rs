@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Redlock;
-use crate::node::{Agreement, ClientId, Fault, Node};
+use crate::node::{Admin, Agreement, ClientId, Fault, Node};
 use crate::options::{CLIENT_SUFFIX, PROBE_SUFFIX, RECORD_SUFFIX, TABLE_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
@@ -54,7 +54,7 @@ impl Redlock {
     /// Some nodes may keep their guard.
     pub async fn declare_new(&self) -> Result<(), InitError> {
         self.check_new().await?;
-        let declared = self.ask_all_nodes(|node| node.admin().declare_new()).await;
+        let declared = self.ask_all_nodes(|node| node.maintenance().declare_new()).await;
         declared.map(drop).map_err(unavailable)
     }
 
@@ -123,7 +123,7 @@ fn unavailable((node, fault): (Arc<str>, Fault)) -> InitError {
 }
 
 async fn read_use(node: Arc<dyn Node>, pattern: String, guard: Option<Duration>) -> Result<NodeUse, Fault> {
-    let state = node.admin().agreement(None).await?;
+    let state = node.maintenance().agreement(None).await?;
     let sign = match sign_in_records(&*node, &state, guard).await? {
         Some(sign) => Some(sign.to_owned()),
         None => sign_in_keys(&*node, &pattern).await?,
@@ -150,7 +150,9 @@ async fn sign_in_records(
         Some(Fault::Replaced { .. }) => Some("was emptied or replaced after a client had used it"),
         Some(Fault::OtherNodes(_)) => Some("serves another list of nodes"),
         None if !state.used_lists.is_empty() => Some("already grants locks, and clients use it"),
-        _ if node.admin().was_used_before_guard().await? => Some("was used before its restart guard began"),
+        _ if node.maintenance().was_used_before_guard().await? => {
+            Some("was used before its restart guard began")
+        }
         _ => None,
     })
 }
@@ -159,10 +161,10 @@ async fn sign_in_records(
 async fn sign_in_keys(node: &dyn Node, pattern: &str) -> Result<Option<String>, Fault> {
     let mut next = Some(0);
     while let Some(from) = next {
-        let page = node.admin().scan(pattern, from).await?;
+        let page = node.maintenance().scan(pattern, from).await?;
         for key in &page.keys {
             if let Some(client) = key.strip_suffix(CLIENT_SUFFIX).and_then(ClientId::at_end_of) {
-                if node.admin().has_held_lock(client).await? {
+                if node.maintenance().has_held_lock(client).await? {
                     return Ok(Some("is used by a client that has held a lock".into()));
                 }
             } else if key.ends_with(TABLE_SUFFIX)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::Redlock;
-use crate::node::{Agreement, Fault, Node};
+use crate::node::{Admin, Agreement, Fault, Node};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
@@ -153,17 +153,17 @@ impl Redlock {
     }
 
     async fn read_states(&self) -> Result<Vec<Agreement>, WindowError> {
-        self.on_all_nodes(|node| node.admin().agreement(None)).await
+        self.on_all_nodes(|node| node.maintenance().agreement(None)).await
     }
 
     async fn shorten_registrations(&self, longest: Duration) -> Result<(), WindowError> {
-        self.on_all_nodes(|node| node.admin().shorten_registrations(longest))
+        self.on_all_nodes(|node| node.maintenance().shorten_registrations(longest))
             .await?;
         Ok(())
     }
 
     async fn store_on_all_nodes(&self, window: Window) -> Result<(), WindowError> {
-        self.on_all_nodes(|node| node.admin().store_window(window))
+        self.on_all_nodes(|node| node.maintenance().store_window(window))
             .await?;
         Ok(())
     }

@@ -14,7 +14,8 @@ use crate::lock::holders::Clients;
 use crate::lock::round::{Round, ask};
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{
-    Action, Fault, KeyState, Node, Nodes, Operation, OwnerToken, ReleaseKind, ReleaseNotice, Reply, Request,
+    Action, Admin, Fault, KeyState, Node, Nodes, Operation, OwnerToken, ReleaseKind, ReleaseNotice, Reply,
+    Request,
 };
 use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
@@ -79,7 +80,7 @@ impl Inspector {
     /// Counters follow those clocks, so such a value is corrupt (F5).
     pub(crate) async fn break_counter(&self, key: Arc<str>) -> Votes {
         let threshold = self.nodes.time().get().saturating_add(TEN_YEARS);
-        self.delete_on_all(|node| node.admin().delete_counter(key.clone(), threshold))
+        self.delete_on_all(|node| node.maintenance().delete_counter(key.clone(), threshold))
             .await
     }
 
@@ -104,7 +105,7 @@ impl Inspector {
     /// Sends a test write to each node. Returns the latency or the fault of each write, in the order of the nodes.
     pub(crate) async fn check_writes(&self) -> Vec<Result<Duration, Fault>> {
         let members = self.nodes.members().iter();
-        join_all(members.map(|node| self.with_timeout(node.admin().check_write()))).await
+        join_all(members.map(|node| self.with_timeout(node.maintenance().check_write()))).await
     }
 
     /// Picks the state of one key out of each node's answer. `key` is an index into the keys that were requested.

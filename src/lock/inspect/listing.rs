@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
-use crate::node::{Fault, KeyState, KeyValue};
+use crate::node::{Admin, Fault, KeyState, KeyValue};
 use crate::options::{COUNTER_SUFFIX, is_reserved, literal};
 use crate::sys::timer::sleep_until;
 
@@ -109,7 +109,7 @@ impl Listing {
         if self.cursor == 0 && self.pattern == 0 {
             self.connection = connection;
         }
-        let scan = node.admin().scan(&self.patterns[self.pattern], self.cursor);
+        let scan = node.maintenance().scan(&self.patterns[self.pattern], self.cursor);
         let page = match self.inspector.with_timeout(scan).await {
             Ok(_) if self.connection != connection => Err(Fault::Disconnected {
                 reason: "the connection was reopened while the locks were being listed; list them again"
@@ -302,7 +302,7 @@ mod tests {
 
     use super::*;
     use crate::Redlock;
-    use crate::node::{Admin, KeyPage, OwnerToken, Reply, Request};
+    use crate::node::{KeyPage, OwnerToken, Reply, Request};
     use crate::testing::simulation::Node;
 
     /// A node with one lock. The lock is released after `held_for` reads, counted over all nodes.

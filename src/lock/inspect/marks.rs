@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::inspector::Inspector;
 use crate::node::votes::Votes;
-use crate::node::{Fault, MarkState, Node};
+use crate::node::{Admin, Fault, MarkState, Node};
 
 /// The completion marks of one lock on one node. They record which scheduled work is done. Returned by
 /// [`Redlock::marks`](crate::Redlock::marks).
@@ -36,7 +36,9 @@ impl Inspector {
         let mut by_name = BTreeMap::new();
         let mut next = Some(0);
         while let Some(from) = next {
-            let page = self.with_timeout(node.admin().marks(key.clone(), from)).await?;
+            let page = self
+                .with_timeout(node.maintenance().marks(key.clone(), from))
+                .await?;
             by_name.extend(page.marks.into_iter().map(|mark| (mark.name.clone(), mark)));
             next = page.next;
         }
@@ -44,7 +46,7 @@ impl Inspector {
     }
 
     pub(crate) async fn break_mark(&self, key: Arc<str>, name: Arc<str>) -> Votes {
-        self.delete_on_all(|node| node.admin().delete_mark(key.clone(), name.clone()))
+        self.delete_on_all(|node| node.maintenance().delete_mark(key.clone(), name.clone()))
             .await
     }
 }

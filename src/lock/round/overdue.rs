@@ -5,10 +5,15 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::Instant;
+
 use crate::lock::context::Context;
-use crate::node::Fault;
 use crate::node::health::{self, Health, NodeHealth};
 use crate::node::votes::Votes;
+use crate::node::{Fault, Nodes};
+use crate::sys::timer::sleep_until;
 
 /// Returns whether a retry may succeed. If `votes` show a transient fault, such as a closed connection, first waits up to `limit`
 /// for a quorum to recover.
@@ -17,9 +22,10 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
     let was_outdated = nodes.lists().is_joint()
         || votes
             .any_fault(|fault| matches!(fault, Fault::Unregistered | Fault::OtherView(_) | Fault::NoMember));
+    let mut overdue = overdue_of(&nodes);
     if !was_outdated {
         let was_closed = votes.any_fault(Fault::is_connection_closed);
-        if !was_closed || !Health::of(&context.set, &nodes, None).can_recover() {
+        if !was_closed || (overdue.is_empty() && !Health::of(&context.set, &nodes, None).can_recover()) {
             return false;
         }
     }
@@ -31,12 +37,35 @@ pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context)
             node.grants_locks() && (was_outdated || !failed_otherwise)
         })
     };
+    let deadline = Instant::now() + limit;
+    if !overdue.is_empty() {
+        let reconnected = async {
+            // Twice, because a connection may turn out to be closed only after the wait for its node.
+            for _ in 0..2 {
+                while !has_quorum(&Health::of(&context.set, &nodes, None)) && overdue.next().await.is_some() {
+                }
+                overdue.extend(overdue_of(&nodes));
+            }
+        };
+        tokio::select! {
+            biased;
+            () = reconnected => {}
+            () = sleep_until(&context.runtime, deadline) => {}
+        }
+    }
+    let limit = deadline.saturating_duration_since(Instant::now());
     let health = health::wait_until(&context.runtime, &context.set, &nodes, limit, |health| {
         has_quorum(health) || !health.nodes.iter().any(|node| node.is_recovering)
     })
     .await;
     // After a change of the node set, even a failing retry is useful: its error names the new nodes that are missing.
     has_quorum(&health) || votes.any_fault(|fault| matches!(fault, Fault::OtherView(_)))
+}
+
+/// Returns the reconnections of the custom nodes that override the deprecated `Node::overdue`.
+#[allow(deprecated)]
+fn overdue_of(nodes: &Nodes) -> FuturesUnordered<BoxFuture<'static, ()>> {
+    nodes.iter().filter_map(|node| node.overdue()).collect()
 }
 
 /// Returns whether `votes` show a flushed node. If so, first waits up to `limit` until the failed nodes have been probed again.

@@ -4,6 +4,7 @@
 pub(crate) mod acquiring;
 mod changing;
 mod cleaning;
+mod deprecated_node;
 pub(crate) mod holding;
 mod lock_script;
 mod nodes;
