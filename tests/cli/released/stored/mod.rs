@@ -1,9 +1,10 @@
 //! What each release has stored opens whole.
 //!
 //! A fixture has a line for each key: its name, its life in milliseconds or `-`, and its value. Words in braces stand for what
-//! depends on the test's servers and on the time.
+//! depends on the test's servers and on the time. The value `cells NUMBER=COUNTER ...` stands for a binary table of counters.
 
 mod of_0_2_1;
+mod of_0_2_2;
 mod until_0_2_0;
 
 use std::fs;
@@ -44,7 +45,7 @@ impl Stored {
                 if is_of_other_shard {
                     continue;
                 }
-                tell(node, &["SET", key, &value.trim_start().replace("\\n", "\n")]).await;
+                store(node, key, value.trim_start()).await;
                 if life != "-" {
                     tell(node, &["PEXPIRE", key, life]).await;
                 }
@@ -57,6 +58,7 @@ impl Stored {
         let words = [
             ("{run_id}", common::info(node, "run_id").await),
             ("{evicted_keys}", common::info(node, "evicted_keys").await),
+            ("{master_replid}", common::info(node, "master_replid").await),
             ("{node}", self.address(0)),
             ("{other}", self.address(1)),
             ("{service}", SERVICE_NAME.to_owned()),
@@ -125,5 +127,20 @@ impl Stored {
             acquired["fencing_token"].as_u64() > Some(self.in_an_hour_us()),
             "{acquired}"
         );
+    }
+}
+
+async fn store(node: &TestNode, key: &str, value: &str) {
+    let Some(cells) = value.strip_prefix("cells ") else {
+        tell(node, &["SET", key, &value.replace("\\n", "\n")]).await;
+        return;
+    };
+    for cell in cells.split(' ') {
+        let (number, counter) = cell.split_once('=').unwrap();
+        tell(
+            node,
+            &["BITFIELD", key, "SET", "i64", &format!("#{number}"), counter],
+        )
+        .await;
     }
 }
