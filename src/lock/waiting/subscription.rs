@@ -11,7 +11,7 @@ use crate::sys::mutex::lock;
 
 /// What a subscription reports. Messages come with their node's number.
 pub(super) enum Event {
-    /// The subscription has gained or lost its quorum, or may have missed messages.
+    /// The subscription has lost its quorum, or a node has joined that quorum.
     Changed,
     Announced(usize, Announcement),
     /// Has the number of the entry, too.
@@ -26,15 +26,8 @@ pub(super) struct Subscription {
 
 /// Receives the events of one view's nodes.
 struct Sink {
-    nodes: Mutex<Vec<State>>,
+    is_subscribed: Mutex<Vec<bool>>,
     report: Arc<dyn Fn(Event) + Send + Sync>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    Opening,
-    Active,
-    Interrupted,
 }
 
 impl Subscription {
@@ -50,7 +43,7 @@ impl Subscription {
             loop {
                 let nodes = set.current();
                 let sink = Arc::new(Sink {
-                    nodes: Mutex::new(vec![State::Opening; nodes.members().len()]),
+                    is_subscribed: Mutex::new(vec![false; nodes.members().len()]),
                     report: report.clone(),
                 });
                 *lock(&latest) = Arc::downgrade(&sink);
@@ -69,25 +62,24 @@ impl Subscription {
     /// Returns whether every release is heard. Each holder has its key on a quorum, and two quorums share a node.
     pub(super) fn has_quorum(&self) -> bool {
         let sink = lock(&self.current).upgrade();
-        sink.is_some_and(|sink| has_quorum(&lock(&sink.nodes)))
+        sink.is_some_and(|sink| has_quorum(&lock(&sink.is_subscribed)))
     }
 }
 
-fn has_quorum(nodes: &[State]) -> bool {
-    nodes.iter().filter(|state| **state == State::Active).count() >= quorum(nodes.len())
+fn has_quorum(nodes: &[bool]) -> bool {
+    nodes.iter().filter(|is_subscribed| **is_subscribed).count() >= quorum(nodes.len())
 }
 
 impl ReleaseSink for Sink {
     fn set_subscribed(&self, node: usize, is_subscribed: bool) {
-        let mut nodes = lock(&self.nodes);
+        let mut nodes = lock(&self.is_subscribed);
         let had_quorum = has_quorum(&nodes);
-        let is_restored = is_subscribed && nodes[node] == State::Interrupted;
-        if is_subscribed {
-            nodes[node] = State::Active;
-        } else if nodes[node] == State::Active {
-            nodes[node] = State::Interrupted;
-        }
-        let is_changed = is_restored || had_quorum != has_quorum(&nodes);
+        nodes[node] = is_subscribed;
+        let is_changed = if has_quorum(&nodes) {
+            is_subscribed
+        } else {
+            had_quorum
+        };
         drop(nodes);
         if is_changed {
             (self.report)(Event::Changed);

@@ -56,6 +56,8 @@ pub(super) struct Schedule {
     /// The permit that this client has released last.
     released: Option<u16>,
     last_holder: Option<OwnerToken>,
+    /// When this waiter has last found the lock free, or with a new holder.
+    changed_at: Option<Instant>,
 }
 
 impl Schedule {
@@ -117,24 +119,19 @@ impl Schedule {
             _ => refusal.is_stored.then_some(Signal::Inbox),
         };
         let ahead = u32::from(refusal.ahead.unwrap_or(0));
-        // While the lock changes hands, the turn of a polling waiter is near, and the lock would idle until its next poll.
-        let is_moving = refusal.is_stored && refusal.holder.is_some() && refusal.holder != self.last_holder;
-        self.last_holder = refusal.holder;
-        self.poll = Some(
-            now + if is_moving {
-                delays.backoff.min(STAGGER * (ahead + 1))
-            } else {
-                delays.backoff
-            },
-        );
-
-        self.ask_by(
-            now + if refusal.is_stored {
-                delays.longest.min(LONGEST_PAUSE)
-            } else {
-                delays.longest
-            },
-        );
+        if refusal.holder != self.last_holder || matches!(refusal.cause, Cause::Turn(_)) {
+            (self.last_holder, self.changed_at) = (refusal.holder, Some(now));
+        }
+        let (mut poll, mut longest) = (delays.backoff, delays.longest);
+        if refusal.is_stored {
+            longest = longest.min(LONGEST_PAUSE);
+            // While the lock changes hands, this waiter's turn is near, and the lock would idle until its next poll.
+            if let Some(changed_at) = self.changed_at {
+                poll = poll.min(STAGGER * (ahead + 1) + (now - changed_at) / 2);
+            }
+        }
+        self.poll = Some(now + poll);
+        self.ask_by(now + longest);
         if let Some(expires_in) = refusal.expires_in {
             let ahead = if refusal.is_last {
                 ahead.min(MOST_AHEAD_OF_BACKUP)

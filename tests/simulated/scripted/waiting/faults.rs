@@ -83,7 +83,11 @@ async fn timeout_does_not_call_a_free_lock_held() {
         let client = manager(&servers);
         // The release shows the client that others wait, so its later acquires do not bypass the queue.
         let _ = client.lock("job").acquire().await.unwrap().release().await;
-        for request in [client.lock("job"), client.lock("job").shared(), client.semaphore("job", 2)] {
+        for request in [
+            client.lock("job"),
+            client.lock("job").shared(),
+            client.semaphore("job", 2),
+        ] {
             let lease = request.within(ms(limit)).acquire().await.unwrap();
             assert!(lease.waited() >= ms(limit));
             let _ = lease.release().await;
@@ -99,7 +103,8 @@ async fn busy_processes_without_subscriptions_share_the_lock() {
         servers.iter().for_each(|server| server.mute(true));
         let clients = Vec::from_iter((0..processes).map(|_| manager(&servers)));
         let until = Instant::now() + ms(8_000);
-        let waits = join_all((0..processes * tasks).map(|task| work(clients[task % processes].clone(), until))).await;
+        let waits =
+            join_all((0..processes * tasks).map(|task| work(clients[task % processes].clone(), until))).await;
         let grants = Vec::from_iter(waits.iter().map(Vec::len));
         let (fewest, all) = (grants.iter().min().unwrap(), grants.iter().sum::<usize>());
         println!("{grants:?}");
@@ -110,7 +115,11 @@ async fn busy_processes_without_subscriptions_share_the_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn queue_that_cannot_be_read_stays_and_fails_no_request() {
-    for command in [["SET", QUEUE, "2;later format"], ["SET", QUEUE, "1;short"], ["RPUSH", QUEUE, "list"]] {
+    for command in [
+        ["SET", QUEUE, "2;later format"],
+        ["SET", QUEUE, "1;short"],
+        ["RPUSH", QUEUE, "list"],
+    ] {
         fastrand::seed(1);
         let servers = servers(3);
         on_all(&servers, &command);

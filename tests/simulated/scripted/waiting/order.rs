@@ -136,7 +136,14 @@ impl Scene {
 #[tokio::test(start_paused = true)]
 async fn short_lived_processes_are_served_in_order() {
     for seed in 0..3 {
-        for (permits, hold) in [(None, 1), (None, 60), (Some(1), 1), (Some(1), 60), (Some(3), 300)] {
+        // Permits that are free together are taken in any order, so the releases are further apart than the turns of dead waiters.
+        for (permits, hold) in [
+            (None, 1),
+            (None, 60),
+            (Some(1), 1),
+            (Some(1), 60),
+            (Some(3), 3_000),
+        ] {
             for (has_hung_node, has_losses) in [(false, false), (true, false), (false, true), (true, true)] {
                 let scene = Scene {
                     seed,

@@ -8,14 +8,19 @@ use super::crowd::{asked, manager, servers};
 use crate::scripted::nodes::{ms, redlock};
 
 const KEY: &str = "quorlock:job";
-const FREE: ReleaseNotice = ReleaseNotice { kind: ReleaseKind::Free, turn: None };
+const FREE: ReleaseNotice = ReleaseNotice {
+    kind: ReleaseKind::Free,
+    turn: None,
+};
 
 #[tokio::test(start_paused = true)]
 async fn only_the_two_oldest_waiters_watch_an_outsider() {
     const WAITERS: usize = 20;
     let earlier = OwnerToken::from(1);
     // An earlier version announces its release. Behind another library, the two oldest waiters and the youngest one poll.
-    for (value, listeners, most_attempts, within) in [(earlier.value(), 2, 0, 30), ("other".to_owned(), 0, 45, 550)] {
+    for (value, listeners, most_attempts, within) in
+        [(earlier.value(), 2, 0, 30), ("other".to_owned(), 0, 45, 550)]
+    {
         fastrand::seed(1);
         let (servers, mut waiters) = (servers(1), JoinSet::new());
         servers[0].with_keyspace(|keyspace| keyspace.execute(&["SET", KEY, &value, "PX", "60000"]));
@@ -27,11 +32,19 @@ async fn only_the_two_oldest_waiters_watch_an_outsider() {
         sleep(ms(1_000)).await;
         let before = asked(&servers);
         sleep(ms(3_000)).await;
-        assert!(asked(&servers) - before <= most_attempts, "{}", asked(&servers) - before);
+        assert!(
+            asked(&servers) - before <= most_attempts,
+            "{}",
+            asked(&servers) - before
+        );
         assert_eq!(servers[0].listeners(), WAITERS + listeners);
         servers[0].with_keyspace(|keyspace| keyspace.execute(&["DEL", KEY]));
         servers[0].say(KEY, Announcement::Release(earlier, FREE));
-        let (_lease, first) = timeout(ms(within), waiters.join_next()).await.unwrap().unwrap().unwrap();
+        let (_lease, first) = timeout(ms(within), waiters.join_next())
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
         assert_eq!(first, 0);
     }
 }
@@ -41,10 +54,20 @@ async fn waiter_listens_if_any_permit_has_an_outsider() {
     for seed in 0..8 {
         fastrand::seed(seed);
         let servers = servers(1);
-        let earlier = redlock(&servers, quorlock::Redlock::builder().simulated_owner_tokens(|| 1 << 100));
+        let earlier = redlock(
+            &servers,
+            quorlock::Redlock::builder().simulated_owner_tokens(|| 1 << 100),
+        );
         let (client, mut held) = (manager(&servers), Vec::new());
         for holder in [&earlier, &client, &client] {
-            held.push(holder.semaphore("job", 3).watchdog(false).acquire().await.unwrap());
+            held.push(
+                holder
+                    .semaphore("job", 3)
+                    .watchdog(false)
+                    .acquire()
+                    .await
+                    .unwrap(),
+            );
         }
         let waiting = tokio::spawn(manager(&servers).semaphore("job", 3).acquire());
         sleep(ms(2_000)).await;

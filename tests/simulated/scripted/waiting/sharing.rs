@@ -195,7 +195,8 @@ async fn busy_semaphore_needs_few_attempts() {
         "{grants} grants, {}",
         fewest_grants(&waits)
     );
-    assert!(asked < grants * 9 / 8, "{asked} attempts for {grants} grants");
+    // The winner asks, its client's next task takes a place, and up to two backups ask.
+    assert!(asked < grants * 7 / 2, "{asked} attempts for {grants} grants");
     tasks.shutdown().await;
 }
 
