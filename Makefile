@@ -64,8 +64,8 @@ demo-fencing: setup
 quick: setup-nextest
 	scripts/test $(WITHOUT_SERVERS)
 
-# Tests that share servers run in one process, because starting servers takes longer than most of them. The programs of the
-# releases compile with all features in the first line, and with none in the last.
+# Tests that share servers run in one process, because starting servers takes longer than most of them. The program of the
+# releases compiles with all features in the first line, and with none in the last.
 test: setup-tests
 	scripts/test $(WITHOUT_SERVERS) --test servers --test cli -- $(addprefix --skip ,$(SHARING))
 	$(LIMITED) --test servers -- --test-threads 24 $(SHARING)
@@ -209,7 +209,7 @@ resources: setup-long
 	QUORLOCK_LEASES=100000 $(TRIAL) --release --test long resources::
 
 # Older scripts are not linted.
-SCRIPTS := .ci/run tests/released/*/script.sh \
+SCRIPTS := .ci/run tests/released/script.sh \
 	$(addprefix scripts/,compat fuzz install-test install-tool matrix off-disk portability record-release stress test tools)
 
 lint:

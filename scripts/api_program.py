@@ -2,8 +2,8 @@
 
     python3 scripts/api_program.py SOURCE > program.rs
 
-SOURCE is the release's source. The items come from rustdoc's JSON, once for each feature. Hidden items and those of the
-feature `simulation` are left out. A line that the release itself does not compile is left out and reported.
+SOURCE is the release's source. The items come from rustdoc's JSON, once for each feature. Hidden items are left out.
+A line that the release itself does not compile is left out and reported.
 """
 
 import json
@@ -17,7 +17,7 @@ from typing import Any
 
 Json = Any
 
-NO_PROMISE = {"default", "cli", "simulation"}
+NO_PROMISE = {"default", "cli"}
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "UnsafeUnpin", "TrivialClone", "Drop"}
 # Rustdoc knows where other crates define an item, not where they export it.
 EXPORTS = {
@@ -27,6 +27,7 @@ EXPORTS = {
     "rustls::error::Error": "rustls::Error",
     "serde_core::de::Deserialize": "serde::Deserialize",
     "serde_core::ser::Serialize": "serde::Serialize",
+    "tokio::time::instant::Instant": "tokio::time::Instant",
     "tokio_util::sync::cancellation_token::CancellationToken": "tokio_util::sync::CancellationToken",
 }
 
@@ -271,7 +272,7 @@ def main() -> None:
     plain = read(source, "")
     lines = [f"const _: () = {{ {line} }};" for line in plain]
     for feature in sorted(set(features) - NO_PROMISE):
-        # The items of a feature that this one turns on are recorded under their own feature, or are not promised.
+        # The items of a feature that this one turns on are recorded under their own feature.
         implied = ",".join(name for name in features[feature] if name in features)
         inherited = read(source, implied) if implied else plain
         own = [line for line in read(source, feature) if line not in inherited]
@@ -280,7 +281,7 @@ def main() -> None:
         for line, reason in errors.items():
             print(f"left out:{reason}\n  {line}", file=sys.stderr)
         lines = [line for line in lines if line not in errors]
-    print("// Written by scripts/api_program.py.", *lines, sep="\n")
+    print(*lines, sep="\n")
 
 
 if __name__ == "__main__":

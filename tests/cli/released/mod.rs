@@ -1,4 +1,4 @@
-//! What was released keeps working. `tests/released/` has the records of each release.
+//! What was released keeps working. `tests/released/` has the records of all releases.
 
 mod beside;
 mod interface;
@@ -22,29 +22,16 @@ fn records() -> PathBuf {
     common::root().join("tests/released")
 }
 
-/// Checks that today's facts include those that each release has in its file of this name. With `QUORLOCK_RECORD=RELEASE`, first
-/// writes that release's file.
+/// Checks that today's facts include the released facts in this file. With `QUORLOCK_RECORD` set, then adds the new facts to the file.
 fn assert_kept(file: &str, today: &BTreeSet<String>) {
-    if let Some(release) = env::var_os("QUORLOCK_RECORD") {
+    let path = records().join(file);
+    let released = fs::read_to_string(&path).unwrap();
+    assert!(!released.is_empty(), "{file} is empty");
+    let gone: Vec<&str> = released.lines().filter(|fact| !today.contains(*fact)).collect();
+    assert!(gone.is_empty(), "{file} has what is gone today: {gone:#?}");
+    if env::var_os("QUORLOCK_RECORD").is_some() {
         let lines: String = today.iter().map(|fact| format!("{fact}\n")).collect();
-        fs::write(records().join(release).join(file), lines).unwrap();
-    }
-    let folders = fs::read_dir(records())
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    let files: Vec<PathBuf> = folders
-        .map(|folder| folder.join(file))
-        .filter(|file| file.exists())
-        .collect();
-    assert!(!files.is_empty(), "no release has a {file}");
-    for file in files {
-        let released = fs::read_to_string(&file).unwrap();
-        let gone: Vec<&str> = released.lines().filter(|fact| !today.contains(*fact)).collect();
-        assert!(
-            gone.is_empty(),
-            "{} has what is gone today: {gone:#?}",
-            file.display()
-        );
+        fs::write(path, lines).unwrap();
     }
 }
 
