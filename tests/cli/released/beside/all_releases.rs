@@ -8,26 +8,8 @@ use serde_json::json;
 use super::{Release, TODAY, Tool, both_ways, end};
 use crate::support::{Running, eventually, finish, numbers, text};
 
-/// Makes a test of each function for each release.
-macro_rules! for_each_release {
-    ($($name:ident),* $(,)?) => {$(
-        mod $name {
-            #[tokio::test]
-            #[ignore = "make compat"]
-            async fn v0_2_0() {
-                super::$name(super::Release::V0_2_0).await;
-            }
-
-            #[tokio::test]
-            #[ignore = "make compat"]
-            async fn v0_2_1() {
-                super::$name(super::Release::V0_2_1).await;
-            }
-        }
-    )*};
-}
-
 for_each_release![
+    since V0_2_0:
     releases_exclude_each_other_and_tokens_rise,
     holders_and_release_announcements_are_compatible,
     no_release_starves_the_other,
@@ -62,7 +44,7 @@ async fn releases_exclude_each_other_and_tokens_rise(release: Release) {
 async fn no_release_starves_the_other(release: Release) {
     let kinds: &[&str] = match release {
         Release::V0_2_0 => &["job"],
-        Release::V0_2_1 => &["job", "--permits 1 pool"],
+        Release::V0_2_1 | Release::V0_2_2 => &["job", "--permits 1 pool"],
     };
     both_ways(release, 3, async |one, other, _| {
         for kind in kinds {

@@ -1,9 +1,9 @@
-//! Earlier releases know only counter keys, and today's tool counts in the table. Tokens must rise across them (F7).
+//! Releases up to 0.2.1 know only counter keys, and today's tool counts in the table. Tokens must rise across them (F7).
 
 use common::{cells, tell};
 use quorlock::testbed::{Testbed, Value};
 
-use super::{Release, TODAY, Tool};
+use super::{Release, TODAY, Tool, both_ways};
 
 const HOUR: u64 = 3_600_000_000;
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
@@ -79,4 +79,24 @@ async fn earlier_releases_take_table_for_no_lock() {
             assert!(!said.contains("#counters"), "{words}: {said}");
         }
     }
+}
+
+#[tokio::test]
+#[ignore = "make compat"]
+async fn table_is_shared_with_0_2_2() {
+    both_ways(Release::V0_2_2, 3, async |one, other, testbed| {
+        let mut last = one.token("now").await + HOUR;
+        for node in testbed.nodes() {
+            cells::set(node, "job", last).await;
+        }
+        for (turn, tool) in [one, other, one, other].into_iter().enumerate() {
+            // Each name is new, so only the cell can carry the lead.
+            let token = tool
+                .token(&cells::neighbour("job", &format!("other{turn}")))
+                .await;
+            assert!(token > last, "{} got {token} after {last}", tool.path);
+            last = token;
+        }
+    })
+    .await;
 }

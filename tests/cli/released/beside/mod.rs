@@ -1,6 +1,26 @@
 //! The tool of each release beside today's, on the same nodes. `make compat` builds those tools, and runs these tests.
 
+/// Makes a test of each function for each release since the named one.
+macro_rules! for_each_release {
+    (since V0_2_0: $($name:ident),* $(,)?) => {
+        $(for_each_release!($name: v0_2_0 V0_2_0, v0_2_1 V0_2_1, v0_2_2 V0_2_2);)*
+    };
+    (since V0_2_1: $($name:ident),* $(,)?) => {
+        $(for_each_release!($name: v0_2_1 V0_2_1, v0_2_2 V0_2_2);)*
+    };
+    ($name:ident: $($test:ident $release:ident),*) => {
+        mod $name {$(
+            #[tokio::test]
+            #[ignore = "make compat"]
+            async fn $test() {
+                super::$name(super::Release::$release).await;
+            }
+        )*}
+    };
+}
+
 mod all_releases;
+mod busy;
 mod counters;
 mod since_0_2_1;
 
@@ -25,6 +45,7 @@ const FOR_A_CHANGE: [(&str, &str); 3] = [
 enum Release {
     V0_2_0,
     V0_2_1,
+    V0_2_2,
 }
 
 impl Release {
@@ -33,6 +54,7 @@ impl Release {
         let variable = match self {
             Release::V0_2_0 => "QUORLOCK_TOOL_0_2_0",
             Release::V0_2_1 => "QUORLOCK_TOOL_0_2_1",
+            Release::V0_2_2 => "QUORLOCK_TOOL_0_2_2",
         };
         env::var(variable).unwrap_or_else(|_| panic!("{variable} is not set: run `make compat`"))
     }
