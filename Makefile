@@ -118,7 +118,7 @@ examples: setup
 
 # Not for their figures: that takes an optimised build and a quiet machine.
 benches-run: setup-bench
-	scripts/off-disk $(CARGO) test --quiet $(ALL) --bench uncontended --bench contended --bench composite --bench partitions
+	scripts/off-disk $(CARGO) test --quiet $(ALL) --bench uncontended --bench contended --bench fleet --bench composite --bench partitions
 
 compat: setup-tests
 	scripts/compat
@@ -235,6 +235,7 @@ bench: setup-bench
 bench-quick: setup-bench
 	$(CARGO) bench --package quorlock-benches --bench uncontended -- --quick
 	$(CARGO) bench --package quorlock-benches --bench contended -- --quick
+	$(CARGO) bench --package quorlock-benches --bench fleet -- --quick
 
 compose-test: setup-tests
 	scripts/docker-engine scripts/compose-test

@@ -56,7 +56,7 @@ fn legend(area: &Area<'_>, entries: &[String]) -> Drawn {
 pub(crate) struct Panel<'a> {
     pub(crate) x: &'a str,
     pub(crate) y: &'a str,
-    /// The same for all panels of a chart, so that they can be compared.
+    /// The same for panels that are to be compared.
     pub(crate) top: f64,
     /// In the order of the legend.
     pub(crate) lines: Vec<Vec<(f64, f64)>>,

@@ -2,6 +2,7 @@
 #![allow(dead_code)] // Each uses only a part.
 
 pub(crate) mod charts;
+pub(crate) mod info;
 pub(crate) mod report;
 pub(crate) mod sockets;
 pub(crate) mod stats;
@@ -12,8 +13,10 @@ use std::time::Duration;
 
 use quorlock::{Lease, RedlockBuilder, ReleaseOutcome};
 
+pub(crate) type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
 /// Does what `quorlock init` does, and outlasts the nodes' first second, in which grants create counter keys (F5, F7).
-pub(crate) async fn init(builder: RedlockBuilder) -> Result<(), Box<dyn Error>> {
+pub(crate) async fn init(builder: RedlockBuilder) -> Outcome {
     let redlock = builder.connect().await?;
     if redlock.ready_in() == Some(Duration::ZERO) {
         // Nodes that sync each write have no restart guard.

@@ -10,6 +10,7 @@ mod bench;
 mod commands;
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../contender/mod.rs"]
 mod contender;
 mod floor;
 mod plan;

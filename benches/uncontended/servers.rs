@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use quorlock::testbed::{TestNode, Testbed, TestbedBuilder};
 
 use crate::Outcome;
+use crate::common::info::{field, info};
 use crate::common::init;
 use crate::contender::Quorlock;
 use crate::distance::Distances;
@@ -78,14 +79,4 @@ pub(crate) async fn calls(testbed: &Testbed, command: &str) -> Outcome<f64> {
         }
     }
     Ok(calls / testbed.nodes().len() as f64)
-}
-
-async fn info(node: &TestNode, section: &str) -> Outcome<String> {
-    let info = node.command(&["INFO", section]).await?;
-    Ok(info.as_str().ok_or("INFO returned no text")?.to_owned())
-}
-
-fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }

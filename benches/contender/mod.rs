@@ -1,3 +1,5 @@
+//! The locks that the benchmarks `contended` and `fleet` compare, and their servers.
+
 pub(crate) mod advisory;
 pub(crate) mod etcd;
 pub(crate) mod etcd_server;

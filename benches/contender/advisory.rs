@@ -59,6 +59,9 @@ impl Advisory {
     async fn open(address: &str, polls: bool) -> Result<Advisory, tokio_postgres::Error> {
         let (client, connection) = tokio_postgres::connect(address, NoTls).await?;
         tokio::spawn(connection); // ends with the client
+
+        // By default, each session searches the whole queue for a deadlock after a second, which stalls a long queue.
+        client.batch_execute("SET deadlock_timeout = '1h'").await?;
         let how = if polls {
             "pg_try_advisory_lock"
         } else {

@@ -1,0 +1,61 @@
+//! The results of the turns.
+
+use serde::Serialize;
+
+use crate::common::stats::median;
+use crate::contender::ContenderKind;
+use crate::plan::Load;
+
+/// Of one turn.
+#[derive(Serialize)]
+pub(crate) struct Figures {
+    pub(crate) seconds: f64,
+    pub(crate) grants_per_s: f64,
+    pub(crate) wait_p50_ms: f64,
+    pub(crate) wait_p99_ms: f64,
+    pub(crate) longest_wait_ms: f64,
+    pub(crate) failed_acquires: usize,
+    /// One server's CPU time for a grant.
+    pub(crate) server_us: f64,
+    /// By one server, for a grant.
+    pub(crate) replicated_bytes: f64,
+}
+
+pub(crate) type Figure = fn(&Figures) -> f64;
+
+pub(crate) const RATE: Figure = |turn| turn.grants_per_s;
+pub(crate) const P99: Figure = |turn| turn.wait_p99_ms;
+
+/// The turns of one contender under one load.
+pub(crate) struct Series {
+    pub(crate) load: Load,
+    pub(crate) who: ContenderKind,
+    pub(crate) rounds: Vec<Figures>,
+}
+
+impl Series {
+    pub(crate) fn new(load: Load, who: ContenderKind) -> Series {
+        Series {
+            load,
+            who,
+            rounds: Vec::new(),
+        }
+    }
+
+    pub(crate) fn label(&self) -> String {
+        format!("{}: {}", self.load, self.who.name())
+    }
+
+    pub(crate) fn median(&self, figure: Figure) -> f64 {
+        median(self.rounds.iter().map(figure))
+    }
+
+    /// Returns the median of the rounds' ratios; NaN without a base.
+    pub(crate) fn ratio(&self, base: Option<&Series>, figure: Figure) -> f64 {
+        let pairs = self
+            .rounds
+            .iter()
+            .zip(base.into_iter().flat_map(|base| &base.rounds));
+        median(pairs.map(|(own, base)| figure(own) / figure(base)))
+    }
+}

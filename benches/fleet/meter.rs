@@ -1,0 +1,145 @@
+//! Reads what the servers have spent, and how many clients they have.
+
+use std::fs;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use quorlock::testbed::TestNode;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::Client;
+
+use crate::common::{Outcome, info, wire};
+use crate::contender::ContenderKind;
+use crate::contender::servers::Servers;
+use crate::postgres;
+
+const READING_TIMEOUT: Duration = Duration::from_secs(2);
+const SETTLING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// One server's totals so far, as the mean of all servers. NaN stands for a figure that could not be read.
+#[derive(Clone, Copy)]
+pub(crate) struct Spent {
+    pub(crate) cpu_us: f64,
+    pub(crate) replicated_bytes: f64,
+}
+
+pub(crate) struct Meter<'a> {
+    nodes: &'a [TestNode],
+    database: Option<Client>,
+    max_sessions: usize,
+}
+
+impl Meter<'_> {
+    pub(crate) async fn attach(servers: &Servers) -> Outcome<Meter<'_>> {
+        let nodes = servers.testbed.nodes();
+        try_join_all(nodes.iter().map(start_backlog)).await?;
+        let mut meter = Meter {
+            nodes,
+            database: None,
+            max_sessions: 0,
+        };
+        if let Some(address) = servers.addresses().postgres {
+            let database = postgres::connect(&address.parse()?).await;
+            let row = database.query_one("SHOW max_connections", &[]).await?;
+            meter.max_sessions = row.get::<_, &str>(0).parse()?;
+            meter.database = Some(database);
+        }
+        Ok(meter)
+    }
+
+    /// Returns whether the server accepts the sessions of so many tasks, beside the meter's own.
+    pub(crate) fn has_room(&self, who: ContenderKind, tasks: usize) -> bool {
+        who.is_redis() || tasks < self.max_sessions
+    }
+
+    /// Never fails, because a contender that overloads its servers still has a rate.
+    pub(crate) async fn read(&self, who: ContenderKind) -> Spent {
+        if who.is_redis() {
+            let pids = self.nodes.iter().filter_map(TestNode::pid);
+            Spent {
+                cpu_us: pids.map(cpu_us).sum::<f64>() / self.nodes.len() as f64,
+                replicated_bytes: or_unknown(self.mean("replication", "master_repl_offset")).await,
+            }
+        } else {
+            let sum = async {
+                Ok(self
+                    .sessions()
+                    .await?
+                    .into_iter()
+                    .map(cpu_us)
+                    .reduce(|a, b| a + b)
+                    .ok_or("no session")?)
+            };
+            Spent {
+                cpu_us: or_unknown(sum).await,
+                // Advisory locks are not replicated.
+                replicated_bytes: f64::NAN,
+            }
+        }
+    }
+
+    /// Waits until the servers have closed all clients' connections, so that a turn does not pay for the turn before.
+    pub(crate) async fn until_idle(&self) -> Outcome {
+        until("the servers still have clients", async || {
+            let clients = or_unknown(self.mean("clients", "connected_clients")).await;
+            Ok(clients <= 1.0 && self.sessions().await?.is_empty())
+        })
+        .await
+    }
+
+    async fn mean(&self, section: &str, name: &str) -> Outcome<f64> {
+        let all = try_join_all(self.nodes.iter().map(|node| info::number(node, section, name))).await?;
+        Ok(all.iter().sum::<f64>() / all.len() as f64)
+    }
+
+    /// Returns the process IDs of the other sessions of PostgreSQL.
+    async fn sessions(&self) -> Outcome<Vec<u32>> {
+        let Some(database) = &self.database else {
+            return Ok(Vec::new());
+        };
+        let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
+        let rows = database.query(query, &[]).await?;
+        Ok(rows
+            .iter()
+            .map(|row| row.get::<_, i32>(0).cast_unsigned())
+            .collect())
+    }
+}
+
+/// Poses as a replica for a moment. From then on, the master writes and counts its replication stream, and no replica needs a core.
+async fn start_backlog(node: &TestNode) -> Outcome {
+    node.command(&["CONFIG", "SET", "repl-backlog-ttl", "0"]).await?;
+    let mut replica = TcpStream::connect(node.direct_addr()).await?;
+    replica.write_all(&wire::command(&["PSYNC", "?", "-1"])).await?;
+    until("a node has no replication backlog", async || {
+        Ok(info::number(node, "replication", "repl_backlog_active").await? > 0.0)
+    })
+    .await
+}
+
+/// Asks Linux, which answers at once even for an overloaded server.
+fn cpu_us(pid: u32) -> f64 {
+    let text = fs::read_to_string(format!("/proc/{pid}/schedstat")).unwrap_or_default();
+    let nanoseconds = text.split(' ').next().and_then(|word| word.parse().ok());
+    nanoseconds.unwrap_or(f64::NAN) / 1e3
+}
+
+async fn or_unknown(reading: impl Future<Output = Outcome<f64>>) -> f64 {
+    match timeout(READING_TIMEOUT, reading).await {
+        Ok(Ok(value)) => value,
+        _ => f64::NAN,
+    }
+}
+
+async fn until(otherwise: &str, holds: impl AsyncFn() -> Outcome<bool>) -> Outcome {
+    let polling = async {
+        while !holds().await? {
+            sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
+    };
+    let outcome = timeout(SETTLING_TIMEOUT, polling).await;
+    outcome.map_err(|_| format!("{otherwise} after {SETTLING_TIMEOUT:?}"))?
+}
