@@ -110,18 +110,20 @@ async fn identified(redlock: &Redlock, mut error: AcquireError) -> AcquireError 
 
 /// Reports why the command waits, and reports again whenever that reason changes. Returns only if restarted nodes prevented a
 /// quorum and now grant locks again.
-async fn report_obstacle(redlock: &Redlock, resource: &str, mut first: Obstacle, report: &Report) {
-    if let Obstacle::Held(_, holder, ahead) = &mut first
+async fn report_obstacle(redlock: &Redlock, resource: &str, first: Obstacle, report: &Report) {
+    let mut watch = ObstacleWatch::new(first.clone());
+    let mut notice = FirstNotice {
+        resource,
+        why: first,
+        report,
+    };
+    if let Obstacle::Held(_, holder, ahead) = &mut notice.why
         && !report.is_quiet()
     {
-        let identifying = async { Some(redlock.identify(holder.take()?).await) };
+        let identifying = async { Some(redlock.identify(holder.clone()?).await) };
         (*holder, *ahead) = tokio::join!(identifying, redlock.waiters_ahead(resource));
     }
-    report.event(&Event::Waiting {
-        resource,
-        why: &first,
-    });
-    let mut watch = ObstacleWatch::new(first);
+    drop(notice);
     loop {
         redlock
             .wait_for_nodes(Duration::MAX, |_| {
@@ -141,6 +143,22 @@ async fn report_obstacle(redlock: &Redlock, resource: &str, mut first: Obstacle,
             }
             None => {}
         }
+    }
+}
+
+/// Reports the wait when dropped, so also if the wait ends before the nodes have sent the details.
+struct FirstNotice<'a> {
+    resource: &'a str,
+    why: Obstacle,
+    report: &'a Report,
+}
+
+impl Drop for FirstNotice<'_> {
+    fn drop(&mut self) {
+        self.report.event(&Event::Waiting {
+            resource: self.resource,
+            why: &self.why,
+        });
     }
 }
 
