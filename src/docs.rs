@@ -79,6 +79,8 @@ mod repository {
     mod benchmarks {
         #[doc = include_str!("../docs/benchmarks/composite.md")]
         mod composite {}
+        #[doc = include_str!("../docs/benchmarks/fleet.md")]
+        mod fleet {}
         #[doc = include_str!("../docs/benchmarks/contended.md")]
         mod contended {}
         #[doc = include_str!("../docs/benchmarks/partitions.md")]

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use servers::{Addresses, Server};
 
-/// The TTL of contenders whose locks expire. None does during the benchmark.
-pub(crate) const TTL: Duration = Duration::from_secs(10);
+/// The TTL of contenders whose locks expire: quorlock's default. None does during the benchmark.
+pub(crate) const TTL: Duration = Duration::from_secs(30);
 
 pub(crate) type Failure = String;
 

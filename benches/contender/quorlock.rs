@@ -23,6 +23,8 @@ impl Contender for Quorlock {
             .urls(&addresses.redis)
             .ttl(TTL)
             .fencing(who != ContenderKind::QuorlockPlain)
+            // A fair wait among 1,000 clients takes about as long as the default limit.
+            .within(Duration::from_secs(60))
             .restart_guard(false)
             .connect_timeout(Duration::from_secs(30));
         let redlock = builder.connect().await.map_err(|error| error.to_string())?;

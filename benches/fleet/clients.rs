@@ -94,6 +94,8 @@ fn run(job: &Arc<Job>, ready: oneshot::Sender<()>, stopped: oneshot::Receiver<()
 async fn compete<C: Contender>(job: &Arc<Job>, ready: oneshot::Sender<()>) -> Result<(), Failure> {
     let connecting = stream::iter(0..job.load.clients).map(|client| connect::<C>(job, client));
     let waiters = connecting.buffered(CONNECTING_AT_ONCE).try_concat().await?;
+    // Tokens of a new key prefix's first second are ahead of the clock, which leaves counter keys and rules out plain commands.
+    sleep(Duration::from_millis(1_100)).await;
     let _ = ready.send(());
     let mut tasks = JoinSet::new();
     for (task, waiter) in waiters.into_iter().enumerate() {

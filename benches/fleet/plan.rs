@@ -86,7 +86,7 @@ impl Plan {
         self.warm_up.unwrap_or(match self.acquires {
             Some(_) => Duration::ZERO,
             None if self.quick => Duration::from_millis(50),
-            None => self.lap(load).max(Duration::from_millis(500)),
+            None => (2 * self.lap(load)).max(Duration::from_millis(500)),
         })
     }
 

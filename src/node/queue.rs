@@ -42,8 +42,8 @@ pub(crate) enum QueueChange {
         entry: Entry,
         /// Whether a refusal stores the entry.
         enqueues: bool,
-        /// Whether the client knows of no other waiter, and so may try plain commands first, which bypass the queue (A10).
-        is_newcomer: bool,
+        /// Whether plain commands may be tried first, which ignore the queue (A10): the client has its turn, or knows of no other waiter.
+        may_bypass: bool,
     },
     /// With the deletion of a failed attempt's key: restore the entry, and wake only older ones (W3).
     GiveBack(Entry),

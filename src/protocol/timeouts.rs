@@ -79,8 +79,9 @@ pub(crate) const PUBSUB_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const MIN_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// Longest delay before reconnecting. The usual lasting cause is a missing permission, which a quick retry does not fix.
 pub(crate) const MAX_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_secs(10);
-/// Interval and timeout of `PING`. A subscriber sends nothing else, so only a ping reveals a dead connection.
-pub(crate) const PUBSUB_PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval and timeout of `PING`. A subscriber sends nothing else, so only a ping reveals a dead connection. One node's wake-up
+/// suffices, and a crowd's pings would take more of the servers' time than its locks.
+pub(crate) const PUBSUB_PING_INTERVAL: Duration = Duration::from_secs(4);
 /// How often the subscriptions on a cluster are repeated. Shorter than the poll of a waiter that relies on them, by default 8 s or more.
 pub(crate) const PUBSUB_RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(5);
 

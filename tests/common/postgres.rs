@@ -24,7 +24,7 @@ folder=$(mktemp -d "$2/quorlock-postgres-XXXXXX") && cd "$folder" || exit 1
         cat >>data/postgresql.conf <<SETTINGS &&
 listen_addresses = ''
 unix_socket_directories = '$folder'
-max_connections = 300
+max_connections = 1100
 shared_buffers = 32MB
 fsync = off
 full_page_writes = off

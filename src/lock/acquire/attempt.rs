@@ -22,11 +22,14 @@ use crate::protocol::group::Barrier;
 use crate::protocol::quorum::{Verdict, Vote};
 use crate::sys::clock::Moment;
 use crate::sys::metrics::{self, Label};
-use crate::sys::spans;
 use crate::sys::timer::timeout;
+use crate::sys::{host, spans};
 
-/// How long a refused waiter waits for the replies of the slower nodes.
+/// How long a refused waiter waits for the replies of the slower nodes, unless the others have taken longer.
 const SLOW_REPLIES: Duration = Duration::from_millis(10);
+/// Behind this many entries, a waiter does not look up a holder that has had the lock for less than `NEW_HOLD`.
+const FAR_BACK: u16 = 4;
+const NEW_HOLD: Duration = Duration::from_millis(40);
 
 impl Acquire {
     /// Tries to acquire the lock, or any permit of the semaphore, without waiting for a holder.
@@ -111,9 +114,10 @@ impl Acquire {
             claim.round.settle(|tally| tally.responsive().is_some()).await;
             if claim.entry().is_some() && claim.round.tally().responsive() == Some(true) {
                 // Otherwise the slower nodes might not get the entry, and would each need a deletion.
+                let limit = SLOW_REPLIES.max(claim.round.round_trip());
                 Box::pin(timeout(
                     &self.context.runtime,
-                    SLOW_REPLIES,
+                    limit,
                     claim.round.settle(|_| false),
                 ))
                 .await;
@@ -206,7 +210,17 @@ impl Acquire {
             // hold the lock, so keep the refusals.
             votes = round.votes();
         }
-        if let Some(holder) = votes.holder() {
+        // Far back in a queue that moves, the holder will have changed before any error names it.
+        let is_far_back = round
+            .asked()
+            .filter_map(|node| round.place(node))
+            .any(|place| place.ahead >= FAR_BACK);
+        let is_new = |holder: &OwnerToken| {
+            holder
+                .began()
+                .is_some_and(|began| began + NEW_HOLD > host::wall_time())
+        };
+        if let Some(holder) = votes.holder().filter(|holder| !(is_far_back && is_new(holder))) {
             self.clients.look_up(holder);
         }
         let kind = if is_blocked_by_own_keys && is_held_by_readers && votes.responsive() {

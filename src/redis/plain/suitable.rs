@@ -18,7 +18,7 @@ pub(crate) fn is_suitable(item: &Item<'_>, target: &Target, now: i64) -> bool {
         || matches!(
             request.queue,
             Some(QueueChange::Wait {
-                is_newcomer: false,
+                may_bypass: false,
                 ..
             })
         )

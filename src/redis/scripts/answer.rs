@@ -167,8 +167,10 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
     }
 }
 
-/// Decodes a refusal into its remaining time, the holder, and the reason that `group.lua` has given, if any.
-fn refusal(fields: &[Value]) -> Result<(Option<Duration>, Option<OwnerToken>, Option<Barrier>), Fault> {
+/// A refusal's remaining time, the holder, and the reason that `group.lua` has given, if any.
+type Refusal = (Option<Duration>, Option<OwnerToken>, Option<Barrier>);
+
+fn refusal(fields: &[Value]) -> Result<Refusal, Fault> {
     let [Value::Integer(left), holder, why @ ..] = fields else {
         return Err(protocol_fault(
             "a held key without its remaining time and its holder".into(),

@@ -13,12 +13,6 @@ local function failed(reply) return type(reply) == 'table' and reply.err or fals
 
 local function digits(number) return ('%.0f'):format(number) end
 
--- The node's time in microseconds, once a request with a time window has read it. The script then returns it.
-local now
-
--- Returns the node's time, which is the same for a whole call. Does not set `now`, because the client expects no time in the reply to a
--- release or a raise.
-local time_of_call
 local function micros()
   if not time_of_call then
     local time = redis.call('TIME')

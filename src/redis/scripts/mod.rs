@@ -1,6 +1,6 @@
 //! All Lua scripts, and the encoding of their arguments and replies. Each script documents its keys and arguments in its first lines.
 //!
-//! The *lock script* is `short.lua`, `group.lua`, `queue.lua`, `counter.lua`, `marks.lua` and `lock.lua`, concatenated. The constants below describe the others.
+//! The *lock script* is `short.lua`, `busy.lua`, `group.lua`, `queue.lua`, `counter.lua`, `marks.lua` and `lock.lua`, concatenated. The constants below describe the others.
 //! `docs/design/README.md` says what a change to a script may touch.
 //!
 //! | file | job |
@@ -28,6 +28,7 @@ pub(crate) use script::Script;
 /// Acquires, renews and releases locks.
 pub(crate) const LOCK: &str = concat!(
     include_str!("short.lua"),
+    include_str!("busy.lua"),
     include_str!("group.lua"),
     include_str!("queue.lua"),
     include_str!("counter.lua"),

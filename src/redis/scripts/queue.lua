@@ -1,16 +1,11 @@
--- The queue of a lock's waiters (W2, W5, W6). group.lua precedes this text, and lock.lua calls it. docs/formats.md has the format.
+-- The queue of a lock's waiters (W2, W5, W6). busy.lua has its constants, and lock.lua calls it. docs/formats.md has the format.
 --
 -- In Lua, a queue is a table of the lock's `key`, the texts of its `turns` and `entries`, and `is_changed`. Entries have a fixed width and
 -- are sorted by arrival, so no operation parses more than a few. An entry's index is the number of older entries.
 --
 -- Nothing here may fail a request. So errors of commands are ignored, and fields that are no numbers get defaults.
 
-local WIDTH, ID_WIDTH, TURN_WIDTH = 39, 17, 33
-local MOST_WAITERS, MOST_WOKEN = 1024, 8
--- In milliseconds. Every waiter asks several times within the queue's life.
-local QUEUE_LIFE, SHORTEST_TURN, LONGEST_TURN = '60000', 50, 990
--- The flags of a waiter's place.
-local STORED, LAST, FREE, COUNTED, OUTSIDER = 1, 2, 4, 8, 16
+local MOST_WOKEN = 8
 
 -- Returns the lock's queue. Returns nothing if the value may not be read, or has another format.
 local function read_queue(key)
@@ -68,8 +63,7 @@ local function put(queue, entry)
   index = count_older(queue, entry)
   if index < MOST_WAITERS then
     local younger = sub(queue.entries, index * WIDTH + 1, (MOST_WAITERS - 1) * WIDTH)
-    queue.entries, queue.is_changed = (younger == '' and index * WIDTH == #queue.entries and queue.entries
-      or sub(queue.entries, 1, index * WIDTH)) .. entry .. younger, true
+    queue.entries, queue.is_changed = sub(queue.entries, 1, index * WIDTH) .. entry .. younger, true
   end
   return index
 end
@@ -82,7 +76,7 @@ end
 -- Sends a wake-up to an entry. If its client is known to be gone, drops the entry and returns false.
 local function tell(queue, index, letter, number)
   local entry = entry_at(queue, index)
-  if publish_to(entry, letter .. sub(entry, 12, ID_WIDTH) .. number) ~= 0 or sub(entry, -1) ~= '+' then return true end
+  if publish_to(entry, letter .. sub(entry, 12, ID_WIDTH) .. ('%03d'):format(number)) ~= 0 or sub(entry, -1) ~= '+' then return true end
   remove_at(queue, index)
   return false
 end
@@ -140,7 +134,8 @@ local function permit_to_offer(queue, free)
 end
 
 -- Starts a turn for each entry that can be granted, and for `least` entries in any case, but stops at the entry `before`. `value` is that of the
--- lock's key. Returns how many entries have a turn, and the time until the last of these turns ends.
+-- lock's key. An entry that must yield is only told to ask, because a woken writer may bypass the queue.
+-- Returns how many entries have a turn, and the time until the last of these turns ends.
 local function start_turns(queue, value, least, before)
   local group = not value and '' or read_group(value)
   -- Beside readers, a writer needs its turn only to reserve the lock (B7).
@@ -149,11 +144,12 @@ local function start_turns(queue, value, least, before)
   while index < #queue.entries / WIDTH do
     local entry = entry_at(queue, index)
     local free, id = free_permits(entry, group), sub(entry, 1, ID_WIDTH)
-    if entry == before or free and #free == 0 or index >= least and must_yield(queue, index, entry, free) then break end
+    local yields = must_yield(queue, index, entry, free)
+    if entry == before or free and #free == 0 or yields and index >= least then break end
     local running, permit = queue.turns:find(id, 1, true), free and permit_to_offer(queue, free) or 0
     if running then
       index, longest = index + 1, math.max(longest, time_left(sub(queue.turns, running + 17, running + 29)))
-    elseif tell(queue, index, 'n', permit) then
+    elseif tell(queue, index, yields and 'b' or 'n', yields and 0 or permit) then
       local length = 10 * (entry:match('^%d%d', 37) or 5)
       queue.turns, queue.is_changed = queue.turns .. id .. ('%013.0f%03d'):format(millis() + length, permit), true
       index, longest = index + 1, math.max(longest, length)
@@ -166,8 +162,9 @@ end
 -- the turn, or zero if it need not. Returns nothing if nobody waits.
 local function advance(queue, change, entry, has_expiry_changed)
   local index, needs_backups = entry ~= '' and index_of(queue, entry), has_expiry_changed or change == 'y'
-  -- A waiter at either end may have been the only one to know the holder's expiry.
-  if index == 0 or index == #queue.entries / WIDTH - 1 then needs_backups = true end
+  -- A waiter at either end may have been the only one to know the holder's expiry, unless its turn has told the backups.
+  local is_at_end = index == 0 or index == #queue.entries / WIDTH - 1
+  if is_at_end and not queue.turns:find(sub(entry, 1, ID_WIDTH), 1, true) then needs_backups = true end
   if change == 'b' then
     put(queue, entry)
     start_turns(queue, try('GET', queue.key), 0, entry)
@@ -200,6 +197,10 @@ end
 local function attempt_in_order(key, change, entry, attempt)
   local queue = read_queue(key)
   if not queue then return attempt() end
+  local subscribers = change == 'e' and sub(entry, -1) == '?' and publish_to(entry, '')
+  local is_counted = type(subscribers) == 'number' and subscribers > 0
+  if is_counted then entry = sub(entry, 1, -2) .. '+' end
+  local was_empty = queue.entries == ''
   local index = change == 'e' and put(queue, entry) or count_older(queue, entry)
   local group = sub(entry, 34, 34) == 'p' and read_group(try('GET', key)) or ''
   local free = index > 0 and free_permits(entry, group)
@@ -210,17 +211,10 @@ local function attempt_in_order(key, change, entry, attempt)
   local has_entry = change == 'e' and index < MOST_WAITERS
   if type(result) ~= 'table' or type(result[2]) ~= 'string' then
     if has_entry then remove_at(queue, index) end
-    write_queue(queue)
+    if not was_empty then write_queue(queue) end
     return result
   end
-  local flags = (result.is_free and FREE or 0) + (index + 1 >= #queue.entries / WIDTH and LAST or 0)
-  if has_entry and sub(entry, -1) == '?' then
-    local subscribers = publish_to(entry, '')
-    if type(subscribers) == 'number' and subscribers > 0 then
-      put(queue, sub(entry, 1, -2) .. '+')
-      flags = flags + COUNTED
-    end
-  end
+  local flags = (result.is_free and FREE or 0) + (index + 1 >= #queue.entries / WIDTH and LAST or 0) + (is_counted and COUNTED or 0)
   if has_entry and not queue.is_changed then try('PEXPIRE', key .. QUEUE, QUEUE_LIFE) end
   if write_queue(queue) and has_entry then flags = flags + STORED end
   -- A refusal names only one holder of a semaphore. The others' owner tokens may lack the mark of a client that uses the queue (H1).

@@ -1,4 +1,4 @@
--- The lock script's fast path: the owner's release of a lock that has no queue. The rest falls through to lock.lua, which follows and
+-- The lock script's fast path: the owner's release of a lock that has no queue. The rest falls through to busy.lua and lock.lua, which
 -- describes the arguments. A request that is answered here has the same effect as in lock.lua. Any other request is left without effect.
 --
 -- A Redis command costs as much as a hundred lines of Lua, so this path minimises commands. It defines no functions, because each
@@ -8,10 +8,13 @@ local try, fields, byte, sub, type = redis.pcall, struct.unpack, string.byte, st
 local QUEUE, last = '#queue#views', #ARGV
 local stamp, open, answer = ARGV[last], last - 1, { nil }
 local channel = #stamp == 34 and '#free' or '#free' .. stamp:match('^%S*', 35)
+-- The values of the lock and its queue, if the call is one release. busy.lua need not read them again.
+local values_of_release
 
 if open == 1 and byte(ARGV[1]) == 114 then
   local key, _, token, announcement = KEYS[1], fields('<Bc36s', ARGV[1])
   local values = try('MGET', key, key .. QUEUE)
+  values_of_release = values
   if values[1] == token and not values[2] and type(try('DEL', key)) == 'number' then
     local listeners = announcement ~= '' and try('PUBLISH', key .. channel, announcement)
     answer[1], open = type(listeners) == 'number' and listeners > 0 and 1 or 0, 0

@@ -15,8 +15,10 @@ pub(super) struct Holder {
     pub(super) until: Instant,
     /// Where the lease was requested. `None` once it is lost.
     pub(super) location: Option<&'static Location<'static>>,
-    /// The entry that nodes may have kept because they refused this holder.
+    /// The entry that nodes may have kept, because they refused this holder or granted its plain `SET`.
     pub(super) entry: Option<Entry>,
+    /// When to remove that entry, unless the release has done so.
+    pub(super) leaves_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -59,6 +61,17 @@ impl Holders {
 
     pub(super) fn first_expiry(&self, now: Instant) -> Option<Instant> {
         self.current(now).map(|holder| holder.until).min()
+    }
+
+    pub(super) fn next_leave(&self) -> Option<Instant> {
+        self.all.iter().filter_map(|(_, holder)| holder.leaves_at).min()
+    }
+
+    pub(super) fn take_due_entries(&mut self, now: Instant) -> impl Iterator<Item = Entry> {
+        self.all.iter_mut().filter_map(move |(_, holder)| {
+            holder.leaves_at.take_if(|at| *at <= now)?;
+            holder.entry.take()
+        })
     }
 
     /// Records a search for the `wanted` permit, or else for the first unused one from `start` on. Returns its number.

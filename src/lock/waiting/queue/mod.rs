@@ -38,7 +38,7 @@ pub(super) use waiters::Position;
 use waiters::{Role, Waiters};
 
 /// A queue remembers other waiters for this long after its last task has gone, because a task often asks again soon.
-const LINGER: Duration = Duration::from_millis(300);
+const LINGER: Duration = Duration::from_millis(50);
 /// After a hold of this length, other waiters may have gathered unnoticed.
 const LONG_HOLD: Duration = Duration::from_millis(100);
 /// A polling task stores an entry only after this wait, because the lock idles during its turn (W7).
@@ -148,12 +148,14 @@ impl Queue {
         let is_starving = self.has_met_others && now >= position.since + POLLS_WITHOUT_ENTRY;
         let enqueues = self.inbox != InboxState::Closed || self.stored.is_some() || is_starving;
         self.stored = enqueues.then_some(entry);
-        let is_newcomer = !self.has_met_others && !self.was_contended;
+        // On the lock's channel, a release wakes more than one waiter.
+        let has_turn = self.schedule.has_turn() && !self.is_listening();
+        let may_bypass = has_turn || !self.has_met_others && !self.was_contended;
         Some(Attempt {
             queue: Some(QueueChange::Wait {
                 entry,
                 enqueues,
-                is_newcomer,
+                may_bypass,
             }),
             permit: self.schedule.asked(),
         })
@@ -164,7 +166,7 @@ impl Queue {
         let change = QueueChange::Wait {
             entry: self.entry(arrival),
             enqueues: false,
-            is_newcomer: false,
+            may_bypass: false,
         };
         Attempt {
             queue: Some(change),
@@ -180,6 +182,10 @@ impl Queue {
         self.set_round_trip(refusal.round_trip);
         self.has_met_others |= refusal.ahead.is_some();
         self.schedule.refused(refusal, delays, now);
+        if refusal.is_backup() || matches!(refusal.cause, Cause::Holder) {
+            // The turn is over, or the head watches it.
+            self.check_at = None;
+        }
         let notice = self.outsiders.refused(refusal, self.turn(), now);
         self.messages.extend(notice.map(Message::Wait));
         match refusal.cause {
@@ -247,6 +253,7 @@ impl Queue {
             until: now + self.id.ttl,
             location: location.filter(|_| self.id.kind == Kind::Exclusive),
             entry,
+            leaves_at: (entry.is_some() && self.has_met_others).then(|| now + self.turn()),
         })
     }
 
@@ -362,10 +369,15 @@ impl Queue {
             HeadState::Asleep => self.waiters.head().and_then(|_| self.next_attempt(now)),
             HeadState::Woken(_) | HeadState::Asking(..) => self.head_is_overdue_at(),
         };
-        [of_head, self.check_at, self.lingers_until]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            of_head,
+            self.check_at,
+            self.lingers_until,
+            self.holders.next_leave(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Does the work that needs no task. An early call has no effect.
@@ -374,6 +386,9 @@ impl Queue {
         if self.check_at.take_if(|at| *at <= now).is_some() {
             self.messages.push(Message::Queue(QueueChange::Check));
         }
+        let entries = self.holders.take_due_entries(now);
+        self.messages
+            .extend(entries.map(QueueChange::Leave).map(Message::Queue));
         if self.head_is_overdue_at().is_some_and(|at| at <= now) {
             self.pass_over_head(now);
         }
@@ -484,12 +499,18 @@ impl Queue {
             InboxState::Closed => self.schedule.next_backoff(),
             InboxState::Untested | InboxState::Counted => Duration::ZERO,
         };
+        let needed = self.turn() + until_next_poll;
+        // A changed entry makes each node rewrite its queue.
+        let unchanged = self
+            .stored
+            .map(|stored| stored.turn)
+            .filter(|turn| (needed * 2 / 3..needed * 4).contains(turn));
         Entry {
             client: self.id.client,
             number: self.id.number,
             arrival,
             kind: self.id.kind,
-            turn: self.turn() + until_next_poll,
+            turn: unchanged.unwrap_or(needed),
             inbox: self.inbox,
         }
     }

@@ -87,8 +87,11 @@ impl Schedule {
     pub(super) fn woken(&mut self, node: usize, permit: u16, now: Instant) {
         self.woken_by.retain(|(other, _)| *other != node);
         self.woken_by.push((node, permit));
-        let has_quorum = self.quorum > 0 && self.woken_by.len() >= self.quorum;
-        self.ask_by(if has_quorum { now } else { now + WAKE_UP_DELAY });
+        self.ask_by(if self.has_turn() { now } else { now + WAKE_UP_DELAY });
+    }
+
+    pub(super) fn has_turn(&self) -> bool {
+        self.quorum > 0 && self.woken_by.len() >= self.quorum
     }
 
     pub(super) fn released(&mut self, permit: u16, now: Instant) {
@@ -109,7 +112,7 @@ impl Schedule {
         if refusal.cause == Cause::Fault {
             // If attempts fail because there are too many, their deletions must not cause the next ones.
             self.asked();
-        } else if self.woken_by.len() >= self.quorum {
+        } else if self.has_turn() {
             self.ask_by(now);
         }
         self.signal = match refusal.cause {
@@ -130,6 +133,10 @@ impl Schedule {
                 poll = poll.min(STAGGER * (ahead + 1) + (now - changed_at) / 2);
             }
         }
+        if refusal.ahead.is_some() {
+            // A crowd that arrives at once slows the nodes down, and would poll many times before it has subscribed.
+            poll = poll.max(2 * refusal.round_trip);
+        }
         self.poll = Some(now + poll);
         self.ask_by(now + longest);
         if let Some(expires_in) = refusal.expires_in {
@@ -144,9 +151,12 @@ impl Schedule {
             self.ask_by(now + RENEWED_WITHIN);
         }
         match refusal.cause {
+            _ if !refusal.is_backup() => {}
             // The queue checks now, and the result needs watching.
-            Cause::Turn(Duration::ZERO) => self.ask_by(now + delays.backoff.max(SHORTEST_TURN + TICK)),
-            Cause::Turn(left) if refusal.is_backup() => self.ask_by(now + left + TICK),
+            Cause::Turn(Duration::ZERO) => {
+                self.ask_by(now + delays.backoff.max(poll).max(SHORTEST_TURN + TICK))
+            }
+            Cause::Turn(left) => self.ask_by(now + left + TICK),
             _ => {}
         }
     }

@@ -4,6 +4,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 
 use tokio::time::Instant;
 
+use crate::node::Request;
 use crate::protocol::timeouts::SCRIPT_PREFERENCE;
 use crate::redis::scripts::lock::Target;
 use crate::redis::scripts::table::Cell;
@@ -26,8 +27,7 @@ impl ScriptedCells {
             .insert(Cell::of(&target.prefix, key), Preference { until, was_held });
     }
 
-    /// Records that this client has released the lock. Its next attempt probably finds the lock free, because a waiter asks only in
-    /// its turn.
+    /// Records that this client has released the lock. Its next attempt probably finds the lock free.
     pub(super) fn released(&mut self, target: &Target, key: &str) {
         if !self.0.is_empty()
             && let Entry::Occupied(entry) = self.0.entry(Cell::of(&target.prefix, key))
@@ -37,8 +37,14 @@ impl ScriptedCells {
         }
     }
 
-    pub(super) fn contains(&self, target: &Target, key: &str) -> bool {
-        !self.0.is_empty() && self.0.contains_key(&Cell::of(&target.prefix, key))
+    pub(super) fn contains(&self, target: &Target, request: &Request) -> bool {
+        // A waiter knows better whether the lock is still held.
+        let applies = |preference: &Preference| !preference.was_held || request.queue.is_none();
+        !self.0.is_empty()
+            && self
+                .0
+                .get(&Cell::of(&target.prefix, &request.key))
+                .is_some_and(applies)
     }
 
     pub(super) fn forget_expired(&mut self, now: Instant) {

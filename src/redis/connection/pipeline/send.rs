@@ -110,7 +110,7 @@ impl Pipeline {
             let request = pending.request();
             let is_plain = plain::is_suitable(&pending.item(), target, node_time)
                 && round_trip.saturating_mul(MIN_ROUND_TRIPS) <= pending.timeout()
-                && !state.scripted_cells.contains(target, &request.key)
+                && !state.scripted_cells.contains(target, request)
                 && !state.unchecked.contains(request)
                 // The script call goes first, and no later request of the same attempt may overtake its acquire (T1).
                 && !requests[index + 1..]

@@ -1,25 +1,19 @@
 //! Parses the reply to `INFO`, which has one `name:value` field per line, and hides the differences between Redis and
 //! Valkey.
 
-use std::collections::HashMap;
-
-/// The fields of an `INFO`, by name.
+/// The fields of an `INFO`, by name. Each heartbeat reads a few of some 200, so they are searched and not indexed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Info(HashMap<String, String>);
+pub(crate) struct Info(String);
 
 impl Info {
     pub(crate) fn read(text: &str) -> Info {
-        let fields = text.lines().filter_map(|line| line.trim_end().split_once(':'));
-        Info(
-            fields
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
-        )
+        Info(format!("\n{text}"))
     }
 
     /// Returns a field. `None` if the server does not have it.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+        let (_, rest) = self.0.split_once(&format!("\n{name}:"))?;
+        Some(rest.lines().next().unwrap_or_default().trim_end())
     }
 
     /// Returns a numeric field. `None` if it is missing or is not a number.

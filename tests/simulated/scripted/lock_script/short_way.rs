@@ -1,4 +1,4 @@
-//! Checks on random keyspaces and calls that the fast path, `short.lua`, has the same effect as the general `lock.lua`.
+//! Checks on random keyspaces and calls that the fast paths, `short.lua` and `busy.lua`, have the same effect as the general `lock.lua`.
 
 use super::*;
 use crate::node_model::Runner;
@@ -13,7 +13,11 @@ fn variant(has_short_way: bool) -> Runner {
         ["if open == 1 and", "if open == 0 then", "local GROUP"].map(|line| text.find(line).unwrap());
     Runner::new(&match has_short_way {
         true => format!("{} return 'general'", &text[..general]),
-        false => format!("{}{}", &text[..begin], &text[end..]),
+        false => format!(
+            "{}{}",
+            &text[..begin],
+            text[end..].replacen("if not answer[i] then", "if false then", 1)
+        ),
     })
     .unwrap()
 }
@@ -62,6 +66,55 @@ fn node(random: &mut Rng) -> Script {
     script
 }
 
+/// Returns a waiter's entry. Clients arrive in the order of their numbers, unless the entry is another task's.
+fn entry(client: u64, random: &mut Rng) -> String {
+    let (arrival, rest) = match random.u8(..40) {
+        0 => (10 * client + 1, "w0005+"),
+        1 => (
+            10 * client,
+            ["r0005+", "p0105+", "w0005?", "w0055-", "w0012+"][random.usize(..5)],
+        ),
+        _ => (10 * client, "w0005+"),
+    };
+    format!(" {client:010x}000000{arrival:016}{rest}")
+}
+
+/// Gives each lock a queue, and most acquires and releases an entry.
+fn add_waiters(script: &mut Script, requests: &mut [Vec<u8>], random: &mut Rng) {
+    for client in 0..7 {
+        let inbox = lock_script::channel(&format!("{client:010x}#client"));
+        script.keyspace.subscribers.insert(inbox, mostly(random, &[1, 0]));
+    }
+    let trouble = std::mem::replace(&mut script.keyspace.trouble, Trouble::None);
+    for key in KEYS {
+        let clients = mostly(random, &[0, 1])..random.u64(..7);
+        let entries = Vec::from_iter(clients.map(|client| entry(client, random)));
+        let ends = NOW / MILLISECOND + mostly(random, &[20, 0, 5_000]);
+        let turns = entries.iter().take(mostly(random, &[1, 2]) * random.usize(..2));
+        let turns = String::from_iter(turns.map(|entry| format!("{}{ends}000", &entry[..17])));
+        let (queue, value) = (
+            format!("{key}#queue#views"),
+            format!("1{turns};{}", entries.concat()),
+        );
+        match random.u8(..20) {
+            0 => drop(script.command(&["RPUSH", &queue, "item"])),
+            1 => drop(script.command(&["SET", &queue, "2;later"])),
+            _ if entries.is_empty() => {}
+            _ => drop(script.command(&["SET", &queue, &value, "PX", "9000"])),
+        }
+    }
+    script.keyspace.trouble = trouble;
+    for request in requests {
+        let (change, client) = match request[0] {
+            b'a' | b's' => (mostly(random, b"eo"), random.u64(..7)),
+            b'r' if random.bool() => (mostly(random, b"lhy"), mostly(random, &[0, 1, 6])),
+            _ => continue,
+        };
+        request.push(change);
+        request.extend(entry(client, random).bytes());
+    }
+}
+
 fn exchange(random: &mut Rng) -> Exchange {
     let counting = fencing(
         mostly(random, &[NOW, NOW - 3 * SECOND, NOW + 3 * SECOND]),
@@ -105,7 +158,10 @@ fn run(runner: &Runner, seed: u64) -> (Resp, String) {
     let random = &mut Rng::with_seed(seed);
     let mut script = node(random);
     let exchanges = Vec::from_iter((0..random.usize(1..5)).map(|_| exchange(random)));
-    let (keys, args) = lock_script::arguments(&script.incarnation, &exchanges);
+    let (keys, mut args) = lock_script::arguments(&script.incarnation, &exchanges);
+    if seed % 2 == 1 {
+        add_waiters(&mut script, &mut args[..exchanges.len()], random);
+    }
     let answer = runner.run(
         &mut script.keyspace,
         keys.iter().map(Vec::as_slice),
