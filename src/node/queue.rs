@@ -45,7 +45,7 @@ pub(crate) enum QueueChange {
         /// Whether plain commands may be tried first, which ignore the queue (A10): the client has its turn, or knows of no other waiter.
         may_bypass: bool,
     },
-    /// With the deletion of a failed attempt's key: restore the entry, and wake only older ones (W3).
+    /// With the deletion of a failed attempt's key: restore the entry, and wake the oldest entry if that is another (W3).
     GiveBack(Entry),
     /// With a release that the next task's acquire follows: store that task's entry first, if others wait.
     HandOver(Entry),

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::waiters::Waiter;
+use crate::node::inspection::WaiterKind;
 use crate::node::{Fault, Holder, KeyState, KeyValue, OwnerToken};
 use crate::protocol::group::Share;
 use crate::protocol::quorum::quorum;
@@ -84,6 +84,16 @@ impl fmt::Display for LockStatus {
             LockStatus::Unknown => "unknown, because too few nodes answered",
         })
     }
+}
+
+/// A client in a lock's queue. It stands for all of that client's tasks that wait with the same options.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Waiter {
+    /// The client, described like a holder. [`since`](Holder::since) is when its oldest task began to wait, by the nodes' clocks.
+    pub client: Holder,
+    /// What the client waits for.
+    pub kind: WaiterKind,
 }
 
 impl Inspection {

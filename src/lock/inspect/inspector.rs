@@ -13,6 +13,7 @@ use super::inspection::{Inspection, NodeInspection};
 use crate::lock::context::Context;
 use crate::lock::holders::Clients;
 use crate::lock::round::{Round, ask};
+use crate::node::inspection::WaiterKind;
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{
     Action, Admin, Fault, KeyState, Node, Nodes, Operation, OwnerToken, ReleaseKind, ReleaseNotice, Reply,
@@ -134,6 +135,15 @@ impl Inspector {
     pub(super) async fn with_clients(&self, mut inspection: Inspection) -> Inspection {
         let states = inspection.nodes.iter_mut().flat_map(|node| &mut node.key);
         inspection.waiters = self.waiters(states.flat_map(|state| take(&mut state.queue)).collect());
+        // A writer's entry stays for the first moments of its hold (W5).
+        let holder = inspection.owner().and_then(|owner| owner.client());
+        if inspection
+            .waiters
+            .first()
+            .is_some_and(|first| first.kind == WaiterKind::Writer && Some(first.client.client) == holder)
+        {
+            inspection.waiters.remove(0);
+        }
         inspection.holder = inspection.owner().and_then(|owner| self.clients.holder(owner));
         let mut clients = Vec::from_iter(&mut inspection.holder);
         for sharer in &mut inspection.sharers {

@@ -21,10 +21,9 @@ mod marks;
 mod observer;
 mod waiters;
 
-pub use inspection::{Inspection, Leak, LockStatus, NodeInspection, Sharer};
+pub use inspection::{Inspection, Leak, LockStatus, NodeInspection, Sharer, Waiter};
 pub(crate) use inspector::Inspector;
 pub use locks::Locks;
 pub use marks::NodeMarks;
 pub(crate) use observer::Observer;
 pub use observer::{ElectionState, Leader};
-pub use waiters::Waiter;

@@ -6,24 +6,15 @@ use std::time::Duration;
 use futures_util::future::ready;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use super::inspection::Waiter;
 use super::inspector::Inspector;
-use crate::node::inspection::{StoredQueue, WaiterKind};
+use crate::node::inspection::StoredQueue;
 use crate::node::{Fault, Holder, KeyState};
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::timeout;
 
 /// How long a count of waiters waits for the remaining nodes, once a quorum has answered.
 const GRACE: Duration = Duration::from_millis(50);
-
-/// A client in a lock's queue. It stands for all of that client's tasks that wait with the same options.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Waiter {
-    /// The client, described like a holder. [`since`](Holder::since) is when its oldest task began to wait, by the nodes' clocks.
-    pub client: Holder,
-    /// What the client waits for.
-    pub kind: WaiterKind,
-}
 
 impl Inspector {
     /// As [`Self::read`], with each lock's queue. A queue that cannot be read counts as empty.

@@ -67,13 +67,13 @@ for i = 1, last - 1 do
       local is_current = record and sub(record, 1, 34) == stamp and byte(record, -17) ~= 64
       if not is_current or time_of_call > latest or time_of_call < earliest or has_turn then break end
       local index = ((own or #queue + 1) - first) / WIDTH
-      local is_in_place = own and index % 1 == 0 and sub(queue, own, own + WIDTH - 1) == entry
+      local is_in_place = own and index > 0 and index % 1 == 0 and sub(queue, own, own + WIDTH - 1) == entry
       local is_youngest = not own and index < MOST_WAITERS and (index == 0 or sub(queue, -22, -7) < sub(entry, 18, 33))
       local is_held = holder and #holder == 36 and holder ~= token
       local left = (is_in_place or is_youngest) and (is_held or not holder and index > 0) and try('PTTL', key)
       if type(left) ~= 'number' or not is_held and left ~= -2 then break end
       if own then
-        try('PEXPIRE', key .. QUEUE, QUEUE_LIFE)
+        if try('PEXPIRE', key .. QUEUE, QUEUE_LIFE) ~= 1 then break end
       elseif try('SET', key .. QUEUE, queue .. entry, 'PX', QUEUE_LIFE).err then
         break
       end

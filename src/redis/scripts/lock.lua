@@ -32,7 +32,7 @@
 -- An acquire or a deletion may end with a change of the queue (queue.lua): a letter, and an entry as it is stored.
 --   e  yield to older entries, and store the entry if refused    l  remove the entry
 --   o  yield to older entries                                    u  store the entry
---   b  restore the entry, and wake only older ones               h  store the entry, if others wait
+--   b  restore the entry, and wake only the oldest               h  store the entry, if others wait
 --   c  (no entry) wake only if a turn was missed                 y  remove the entry, if given, and tell only the backups
 --
 -- After the locks, KEYS has the incarnation record, whose random ID changes if the server may have lost keys. ARGV ends at the same
@@ -261,13 +261,13 @@ local NUMBERS = { a = 'dddddddd', s = 'ddd', m = 'dddddddd', e = 'ddd', f = 'ddd
 local refusal
 
 -- Passes the lock on after a deletion that has this `result`. Returns the request's answer.
-local function pass_on(key, operation, result, change, entry)
+local function pass_on(key, has_expiry_changed, result, change, entry)
   local is_done = result == DONE or result == NOTIFIED
   -- A node that has refused the holder still has its entry. Apart from that, a late or repeated deletion changes nothing.
   if not is_done and (entry == '' or change == 'b') then return result end
   local queue = read_queue(key)
   if not queue or not is_done and not index_of(queue, entry) then return result end
-  local check_after = advance(queue, change, entry, operation == 'k')
+  local check_after = advance(queue, change, entry, has_expiry_changed)
   return is_done and check_after and { result, check_after } or result
 end
 
@@ -277,7 +277,8 @@ local function execute(key, request)
   local operation, latest, rest = arguments[1], arguments[5], arguments[#arguments]
   local change, entry = sub(request, rest, rest), sub(request, rest + 1)
   if run == release or run == keep or run == queue_only then
-    return pass_on(key, operation, run(operation, key, unpack(arguments, 2)), change, entry)
+    -- A failed attempt has an announcement if others may have taken it for the holder.
+    return pass_on(key, run == keep or operation == 'b' and arguments[3] ~= '', run(operation, key, unpack(arguments, 2)), change, entry)
   end
   local has_window = run == acquire or run == extend
   if has_window then now = micros() end

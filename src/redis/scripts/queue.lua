@@ -98,12 +98,20 @@ local function free_permits(entry, group)
   return free
 end
 
--- Returns whether the entry at this index must leave the lock to older ones. `free` is the result of `free_permits`.
+-- Returns whether the entry at this index must leave a free lock to older ones. `free` is the result of `free_permits`.
 local function must_yield(queue, index, entry, free)
-  if free then return index >= #free end
-  if sub(entry, 34, 34) ~= 'r' then return index > 0 end
-  -- The letter of a writer occurs nowhere else in an entry.
-  return (queue.entries:find('w', 1, true) or math.huge) <= index * WIDTH
+  if not free then
+    -- The letter of a writer occurs nowhere else in an entry.
+    return index > 0 and (sub(entry, 34, 34) ~= 'r' or (queue.entries:find('w', 1, true) or math.huge) <= index * WIDTH)
+  end
+  if #free == 0 or index < #free then return false end
+  -- An older entry with a lower limit may have no use for any of these permits (B5).
+  local rivals = 0
+  for older = 0, index - 1 do
+    if tonumber(queue.entries:match('^p(%x%x)', older * WIDTH + 34) or 'ff', 16) >= free[1] then rivals = rivals + 1 end
+    if rivals == #free then return true end
+  end
+  return false
 end
 
 -- Returns the time left of a turn. A clock that was set back must not prolong the turn.
@@ -125,49 +133,55 @@ local function drop_late(queue)
   return dropped
 end
 
--- Returns a free permit that no running turn was offered, so that woken clients ask for different ones.
-local function permit_to_offer(queue, free)
-  for _, number in ipairs(free) do
-    if not (queue.turns .. ' '):find(('%03d '):format(number), 1, true) then return number end
-  end
-  return free[1]
-end
-
--- Starts a turn for each entry that can be granted, and for `least` entries in any case, but stops at the entry `before`. `value` is that of the
--- lock's key. An entry that must yield is only told to ask, because a woken writer may bypass the queue.
--- Returns how many entries have a turn, and the time until the last of these turns ends.
-local function start_turns(queue, value, least, before)
+-- Starts a turn for each of the first `most` entries that can be granted, and for `least` entries in any case. An entry that must yield is
+-- only told to ask, because a woken writer may bypass the queue. Returns the index behind the last entry with a turn, and the time until
+-- all these turns have ended.
+local function start_turns(queue, least, most)
+  local value = try('GET', queue.key)
   local group = not value and '' or read_group(value)
   -- Beside readers, a writer needs its turn only to reserve the lock (B7).
   if not group or has_share(group, 'r') and has_share(group, 'w') then return 0, 0 end
-  local index, longest = 0, 0
-  while index < #queue.entries / WIDTH do
+  local ends, offered, free_by_kind = {}, {}, {}
+  for turn in queue.turns:gmatch(' %x+') do ends[sub(turn, 1, ID_WIDTH)], offered[tonumber(turn:match('%d%d%d$') or 0)] = sub(turn, 18, 30), true end
+  local index, behind, longest, started = 0, 0, 0, {}
+  while index < math.min(#queue.entries / WIDTH, most) do
     local entry = entry_at(queue, index)
-    local free, id = free_permits(entry, group), sub(entry, 1, ID_WIDTH)
+    local id, kind = sub(entry, 1, ID_WIDTH), sub(entry, 34, 36)
+    free_by_kind[kind] = free_by_kind[kind] or free_permits(entry, group)
+    local free = free_by_kind[kind]
     local yields = must_yield(queue, index, entry, free)
-    if entry == before or free and #free == 0 or yields and index >= least then break end
-    local running, permit = queue.turns:find(id, 1, true), free and permit_to_offer(queue, free) or 0
-    if running then
-      index, longest = index + 1, math.max(longest, time_left(sub(queue.turns, running + 17, running + 29)))
-    elseif tell(queue, index, yields and 'b' or 'n', yields and 0 or permit) then
-      local length = 10 * (entry:match('^%d%d', 37) or 5)
-      queue.turns, queue.is_changed = queue.turns .. id .. ('%013.0f%03d'):format(millis() + length, permit), true
-      index, longest = index + 1, math.max(longest, length)
+    if yields and index >= least then break end
+    if free and #free == 0 then
+      index = index + 1
+    elseif ends[id] then
+      index, behind, longest = index + 1, index + 1, math.max(longest, time_left(ends[id]))
+    else
+      -- Woken clients should ask for different permits.
+      local choice = 1
+      while free and choice < #free and offered[free[choice]] do choice = choice + 1 end
+      local permit, length = free and free[choice] or 0, 10 * (entry:match('^%d%d', 37) or 5)
+      if tell(queue, index, yields and 'b' or 'n', yields and 0 or permit) then
+        started[#started + 1], offered[permit] = id .. ('%013.0f%03d'):format(millis() + length, permit), true
+        index, behind, longest = index + 1, index + 1, math.max(longest, length)
+      end
     end
   end
-  return index, longest
+  if #started > 0 then queue.turns, queue.is_changed = queue.turns .. table.concat(started), true end
+  return behind, longest
 end
 
 -- Makes a deletion's change to the queue, as lock.lua describes it, and wakes whoever is next. Returns after how many ms the caller must check
--- the turn, or zero if it need not. Returns nothing if nobody waits.
+-- the turn, or zero if it need not. Returns nothing if nobody waits. With `has_expiry_changed`, waiters may be asleep until an
+-- expiry that is gone.
 local function advance(queue, change, entry, has_expiry_changed)
   local index, needs_backups = entry ~= '' and index_of(queue, entry), has_expiry_changed or change == 'y'
   -- A waiter at either end may have been the only one to know the holder's expiry, unless its turn has told the backups.
   local is_at_end = index == 0 or index == #queue.entries / WIDTH - 1
   if is_at_end and not queue.turns:find(sub(entry, 1, ID_WIDTH), 1, true) then needs_backups = true end
   if change == 'b' then
-    put(queue, entry)
-    start_turns(queue, try('GET', queue.key), 0, entry)
+    -- Only the oldest entry is woken. On a node that has missed the holder's key, each woken entry gives back, too.
+    if put(queue, entry) > 0 then start_turns(queue, 0, 1) end
+    if has_expiry_changed then tell_backups(queue, 1, SHORTEST_TURN) end
     write_queue(queue)
     return
   elseif change == 'u' or change == 'h' and queue.entries ~= '' then
@@ -178,7 +192,7 @@ local function advance(queue, change, entry, has_expiry_changed)
   end
   local dropped, woken, delay = drop_late(queue), 0, 0
   if queue.entries ~= '' and change ~= 'y' and (change ~= 'c' or dropped > 0) then
-    woken, delay = start_turns(queue, try('GET', queue.key), math.min(2 * dropped, MOST_WOKEN))
+    woken, delay = start_turns(queue, math.min(2 * dropped, MOST_WOKEN), MOST_WAITERS)
   end
   if woken > 0 or needs_backups then tell_backups(queue, woken, woken > 0 and delay or SHORTEST_TURN) end
   local is_written = write_queue(queue)
@@ -203,8 +217,7 @@ local function attempt_in_order(key, change, entry, attempt)
   local was_empty = queue.entries == ''
   local index = change == 'e' and put(queue, entry) or count_older(queue, entry)
   local group = sub(entry, 34, 34) == 'p' and read_group(try('GET', key)) or ''
-  local free = index > 0 and free_permits(entry, group)
-  local yields = index > 0 and must_yield(queue, index, entry, free) and not (free and #free == 0)
+  local yields = index > 0 and must_yield(queue, index, entry, free_permits(entry, group))
   -- A younger writer waits for this reader, so its reservation must not keep this reader out.
   local is_before_writer = not yields and sub(entry, 34, 34) == 'r' and queue.entries:find('w', 1, true)
   local result = attempt(yields and kept_for_others(queue), is_before_writer)
@@ -215,8 +228,12 @@ local function attempt_in_order(key, change, entry, attempt)
     return result
   end
   local flags = (result.is_free and FREE or 0) + (index + 1 >= #queue.entries / WIDTH and LAST or 0) + (is_counted and COUNTED or 0)
-  if has_entry and not queue.is_changed then try('PEXPIRE', key .. QUEUE, QUEUE_LIFE) end
-  if write_queue(queue) and has_entry then flags = flags + STORED end
+  if not write_queue(queue) or has_entry and not queue.is_changed and failed(try('PEXPIRE', key .. QUEUE, QUEUE_LIFE)) then
+    -- No turn would ever end on this node. If the node refuses all writes, the client must see that error.
+    if result.is_free then return attempt() end
+  elseif has_entry then
+    flags = flags + STORED
+  end
   -- A refusal names only one holder of a semaphore. The others' owner tokens may lack the mark of a client that uses the queue (H1).
   if select(2, group:gsub('%-7a7%x%-%x+%-%x+:', '')) < select(2, group:gsub('/', '')) then flags = flags + OUTSIDER end
   return { 'q', index, flags, unpack(result) }

@@ -126,8 +126,12 @@ async fn waiters_listen_again_after_their_slot_has_left_and_returned() {
     let urls = [cluster.url()];
     let _holder = holder(&urls, "job").await;
     let _waiter = Running::start(with(&urls, &["run", "--wait", "forever", "job", "--", "true"]));
-    eventually("both listen", async || subscriptions(master).await == [2]).await;
+    // The holder listens on the lock's channel, and the waiter on its inbox.
+    eventually("both listen", async || subscriptions(master).await == [1, 1]).await;
     cluster.move_slot(2_730, 0, 1, Duration::ZERO).await;
     cluster.move_slot(2_730, 1, 0, Duration::ZERO).await;
-    eventually("both listen again", async || subscriptions(master).await == [2]).await;
+    eventually("both listen again", async || {
+        subscriptions(master).await == [1, 1]
+    })
+    .await;
 }

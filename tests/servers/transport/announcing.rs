@@ -1,4 +1,4 @@
-//! Announcements of releases, over connections of their own (W2, T5).
+//! Wake-ups, over connections of their own (W5, T5).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -7,8 +7,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{Lease, Redlock, ReleaseOutcome};
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -16,14 +14,21 @@ use crate::transport::{PATIENCE, connect, eventually, testbed};
 use common::log::Log;
 use common::{MOMENT, ask, unguarded};
 
-const CHANNEL: &str = "quorlock:job#free";
-
-async fn listeners(node: &TestNode) -> i64 {
-    let reply = node.command(&["PUBSUB", "NUMSUB", CHANNEL]).await.unwrap();
-    reply.as_array().unwrap()[1].as_int().unwrap()
+/// Returns the inboxes that have a subscriber.
+async fn inboxes(node: &TestNode) -> Vec<String> {
+    let reply = node
+        .command(&["PUBSUB", "CHANNELS", "*#client#free"])
+        .await
+        .unwrap();
+    let names = reply.as_array().unwrap().iter();
+    names.map(|name| name.as_str().unwrap().to_owned()).collect()
 }
 
-async fn all_listen(testbed: &Testbed, listeners_each: i64) {
+async fn listeners(node: &TestNode) -> usize {
+    inboxes(node).await.len()
+}
+
+async fn all_listen(testbed: &Testbed, listeners_each: usize) {
     for node in testbed.nodes() {
         eventually("the expected number of clients has subscribed", async || {
             listeners(node).await == listeners_each
@@ -41,7 +46,7 @@ async fn asked(testbed: &Testbed) -> u64 {
     asked
 }
 
-/// Waits until a new waiter is quiet. It asks once more when it has subscribed (W2).
+/// Waits until a new waiter is quiet. It asks once more when it has subscribed (W4).
 async fn stops_asking(testbed: &Testbed) {
     eventually("the waiter stops asking", async || {
         let before = asked(testbed).await;
@@ -59,34 +64,6 @@ async fn ears(node: &TestNode) -> usize {
         .lines()
         .filter(|line| !line.is_empty())
         .count()
-}
-
-/// A process whose releases are heard (here by an operator) subscribes for a while, to learn of waiters.
-#[tokio::test]
-async fn holder_subscribes_when_releases_have_listeners() {
-    let testbed = testbed(3, false).await;
-    let mut watching = Vec::new();
-    for node in testbed.nodes() {
-        let mut client = TcpStream::connect(node.addr()).await.unwrap();
-        client.write_all(b"PSUBSCRIBE *\r\n").await.unwrap();
-        watching.push(client);
-        eventually("the operator has subscribed", async || {
-            node.command(&["PUBSUB", "NUMPAT"]).await.unwrap().as_int() == Some(1)
-        })
-        .await;
-    }
-    let holder = connect(&testbed).await;
-    // A lease that is renewed subscribes, too.
-    let lease = holder.lock("job").watchdog(false).acquire().await.unwrap();
-    all_listen(&testbed, 0).await;
-    assert_eq!(lease.release().await, ReleaseOutcome::Released);
-    for node in testbed.nodes() {
-        eventually("holder subscribed", async || {
-            common::calls(node, "subscribe").await == 1
-        })
-        .await;
-    }
-    all_listen(&testbed, 0).await;
 }
 
 #[tokio::test]
@@ -152,7 +129,7 @@ async fn contend(managers: Vec<Redlock>, times: usize) {
     lives.join_all().await;
 }
 
-/// Frozen processes have announced that they wait. `tests/simulated/scripted/waiting/turns.rs` measures what they cost.
+/// Frozen processes have their entries. `tests/simulated/scripted/waiting/turns.rs` measures what they cost.
 #[tokio::test]
 async fn stopped_waiters_do_not_block_others() {
     let testbed = testbed(3, false).await;
@@ -238,7 +215,7 @@ async fn locks_work_without_pubsub_rights() {
     }
 }
 
-/// Any client may publish in the channel.
+/// Any client may publish in an inbox.
 #[tokio::test]
 async fn other_messages_in_the_channel_are_ignored() {
     let testbed = testbed(3, false).await;
@@ -249,12 +226,18 @@ async fn other_messages_in_the_channel_are_ignored() {
     all_listen(&testbed, 1).await;
     stops_asking(&testbed).await;
     let before = asked(&testbed).await;
+    let inbox = inboxes(&testbed.nodes()[0]).await.remove(0);
     let token = "6b0f3c5e-6a0e-4f0b-9d55-2f0c1d5f2a11";
     let long = "x".repeat(100_000);
     for said in [
         "",
         "f",
         "hello",
+        "n000000",
+        "n00000ü000",
+        "n000001000",
+        "b000000-1",
+        &format!("f{token}"),
         token,
         &format!("x{token}"),
         &format!("f{token}0"),
@@ -263,31 +246,27 @@ async fn other_messages_in_the_channel_are_ignored() {
         "\u{0}",
     ] {
         for node in testbed.nodes() {
-            node.command(&["PUBLISH", CHANNEL, said]).await.unwrap();
+            node.command(&["PUBLISH", &inbox, said]).await.unwrap();
         }
     }
     sleep(3 * MOMENT).await;
     assert_eq!(asked(&testbed).await, before);
-    // A forged announcement makes the waiter ask once. The failed attempt may send deletions.
-    for node in testbed.nodes() {
-        node.command(&["PUBLISH", CHANNEL, &format!("f{token}")])
-            .await
-            .unwrap();
-    }
+    // A forged wake-up makes the waiter ask once. The failed attempt may send deletions.
+    let forged = ["PUBLISH", &inbox, "n000000000"];
+    testbed.nodes()[0].command(&forged).await.unwrap();
     eventually("the waiter asks", async || asked(&testbed).await >= before + 3).await;
     sleep(3 * MOMENT).await;
-    // The waiter also announces itself again: a release that names no process is a roll call.
-    assert!(asked(&testbed).await <= before + 3 * 3);
+    assert!(asked(&testbed).await <= before + 2 * 3);
     assert!(lease.is_held());
     assert!(!waiting.is_finished());
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     let _ = timeout(PATIENCE, waiting).await.unwrap().unwrap().unwrap();
 }
 
-/// More announcements than the buffer holds, and each one is valid.
+/// More wake-ups than the buffer holds, and each one is valid.
 #[tokio::test]
 async fn announcement_flood_loses_no_wake_up() {
-    let flood = "for i = 1, 20000 do redis.call('PUBLISH', KEYS[1], ('f6b0f3c5e-6a0e-4f0b-9d55-%012x'):format(i)) end";
+    let flood = "for i = 1, 20000 do redis.call('PUBLISH', KEYS[1], 'n000000000') end";
     let testbed = testbed(3, false).await;
     // Reading the flood keeps the one thread of this test busy for seconds.
     let patient = || unguarded(testbed.urls()).ttl(10 * PATIENCE).connect();
@@ -299,7 +278,8 @@ async fn announcement_flood_loses_no_wake_up() {
         all_listen(&testbed, 1).await;
         let before = asked(&testbed).await;
         for node in &testbed.nodes()[..flooded] {
-            let flood = ["EVAL", flood, "1", CHANNEL].map(str::as_bytes);
+            let inbox = inboxes(node).await.remove(0);
+            let flood = ["EVAL", flood, "1", &inbox].map(str::as_bytes);
             ask::<()>(&node.url(), &flood).await.unwrap();
         }
         assert!(lease.is_held() && !waiting.is_finished());
@@ -310,8 +290,6 @@ async fn announcement_flood_loses_no_wake_up() {
         // Far fewer than announcements: the waiter makes one attempt at a time.
         assert!(asked < 2_000, "{asked}");
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
-        // A holder that still listens would hear the next waiter, and stay subscribed to name it.
-        all_listen(&testbed, 0).await;
     }
 }
 
@@ -351,6 +329,7 @@ async fn any_user_name_and_password_can_subscribe() {
         let waiting = tokio::spawn(waiter.lock("job").forever().acquire());
         all_listen(&testbed, 1).await;
         waiting.abort();
+        waiter.shutdown().await;
         all_listen(&testbed, 0).await;
     }
 }

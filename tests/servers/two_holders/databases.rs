@@ -28,22 +28,26 @@ async fn releases_do_not_wake_waiters_in_other_database() {
     };
     eventually("the waiter has subscribed", async || !channels().await.is_empty()).await;
 
-    // Subscribes to the waiter's channels.
+    // Subscribes to the waiter's inbox, and to the channel of its lock.
     let server = redis::Client::open(node.url()).unwrap();
     let mut heard = server.get_async_pubsub().await.unwrap();
-    for channel in channels().await {
+    for channel in channels()
+        .await
+        .into_iter()
+        .chain(["quorlock:job#free".to_owned()])
+    {
         heard.subscribe(channel).await.unwrap();
     }
     let other = one.lock("job").acquire().await.unwrap();
     for lease in [other, held] {
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
     }
-    // The first release heard must be the one that the waiter waits for. The waiter announces itself before.
+    // The first release heard must be the one that the waiter waits for. An empty message tests its inbox.
     let mut messages = heard.on_message();
     let released = loop {
         let message = timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
         let message: String = message.get_payload().unwrap();
-        if !message.starts_with('w') {
+        if !message.is_empty() {
             break message;
         }
     };

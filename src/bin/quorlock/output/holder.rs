@@ -4,12 +4,12 @@ use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
 use quorlock::{
-    Holder, Inspection, KeyState, KeyValue, LockStatus, NodeInspection, Occurrence, Share, Sharer,
+    Holder, Inspection, KeyState, KeyValue, LockStatus, NodeInspection, Occurrence, Share, Sharer, Waiter,
+    WaiterKind,
 };
 use serde_json::{Value, json};
 
 use super::format::{counted, millis, short, time, utc};
-use super::waiters;
 
 /// Describes a holder: its name, and when it began to acquire the lock.
 pub(crate) fn words(holder: &Holder) -> String {
@@ -86,7 +86,7 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
     for period in done {
         let _ = write!(line, ", done for {period}");
     }
-    if let Some(waiters) = waiters::summary(lock) {
+    if let Some(waiters) = waiters_summary(lock) {
         let _ = write!(line, "; {waiters}");
     }
     line
@@ -213,7 +213,7 @@ pub(crate) fn lock_document(lock: &Inspection) -> Value {
         "remaining_ms": lock.remaining().map(millis), "fencing_token": lock.counter(), "is_counter_shared": is_counter_shared(lock),
         "done_until": lock.done_until().map(time), "unknown_format": lock.unknown_format().map(|fault| fault.to_string()),
         "sharers": lock.sharers.iter().map(sharer_document).collect::<Vec<_>>(),
-        "waiters": lock.waiters.iter().map(waiters::document).collect::<Vec<_>>(),
+        "waiters": lock.waiters.iter().map(waiter_document).collect::<Vec<_>>(),
         "nodes": lock.nodes.iter().map(node_document).collect::<Vec<_>>(),
     })
 }
@@ -274,4 +274,43 @@ pub(crate) fn node_line(node: &NodeInspection) -> String {
         let _ = write!(line, ", counter {counter}");
     }
     line
+}
+
+/// How many waiters get a line. An inspection has the descriptions of as many.
+const MAX_WAITER_LINES: usize = 10;
+
+/// Returns the number of waiters, and names the oldest. `None` if nobody waits.
+fn waiters_summary(lock: &Inspection) -> Option<String> {
+    let oldest = words(&lock.waiters.first()?.client);
+    Some(format!(
+        "{}, next is {oldest}",
+        counted(lock.waiters.len(), "waiter")
+    ))
+}
+
+/// Returns a line for each of the oldest waiters, and one line for all others.
+pub(crate) fn waiter_lines(lock: &Inspection) -> impl Iterator<Item = String> {
+    let others = lock.waiters.len().saturating_sub(MAX_WAITER_LINES);
+    (1..=MAX_WAITER_LINES)
+        .zip(&lock.waiters)
+        .map(|(place, waiter)| {
+            format!(
+                "waiter {place} ({}): {}",
+                waiter_kind(waiter),
+                words(&waiter.client)
+            )
+        })
+        .chain((others > 0).then(|| format!("and {others} more; `quorlock show --json` lists all")))
+}
+
+fn waiter_document(waiter: &Waiter) -> Value {
+    json!({"kind": waiter_kind(waiter), "client": document(&waiter.client)})
+}
+
+fn waiter_kind(waiter: &Waiter) -> &'static str {
+    match waiter.kind {
+        WaiterKind::Reader => "reader",
+        WaiterKind::Permit => "permit",
+        _ => "writer",
+    }
 }

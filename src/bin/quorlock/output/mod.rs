@@ -11,7 +11,6 @@
 //! | `stream.rs` | blocking I/O on standard streams that may be in non-blocking mode |
 //! | `format.rs` | formats times, durations, counts and JSON lines |
 //! | `holder.rs` | formats an inspected lock and its holders |
-//! | `waiters.rs` | formats the waiters of an inspected lock |
 //! | `http.rs` | a small HTTP server for metrics and health checks |
 
 pub(crate) mod event;
@@ -24,4 +23,3 @@ pub(crate) mod progress;
 pub(crate) mod question;
 pub(crate) mod report;
 pub(crate) mod stream;
-pub(crate) mod waiters;

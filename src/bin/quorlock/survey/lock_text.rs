@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use quorlock::{Inspection, Leak, Occurrence};
 
 use crate::exit::{self, Failure};
+use crate::output::holder;
 use crate::output::report::escape_control_characters;
-use crate::output::{holder, waiters};
 
 /// Returns one line with the lock's name, its state and its holder.
 pub(crate) fn line(lock: &Inspection) -> String {
@@ -32,7 +32,7 @@ pub(crate) fn text_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
         .sharers
         .iter()
         .map(holder::sharer_line)
-        .chain(waiters::lines(lock))
+        .chain(holder::waiter_lines(lock))
     {
         let _ = writeln!(text, "  {}", escape_control_characters(&line));
     }

@@ -212,6 +212,14 @@ impl Queue {
     /// Removes a task that was served, has given up, or was cancelled.
     pub(super) fn leave(&mut self, position: Position, is_served: bool, now: Instant) {
         self.waiters.leave(position);
+        if is_served
+            || self
+                .stored
+                .is_some_and(|stored| stored.arrival == position.arrival)
+        {
+            // The next task may be younger than another client's.
+            self.schedule.end_turn();
+        }
         if self.end_attempt(position) {
             self.schedule.ask_by(now);
             self.outsiders.stop_listening_if_due(now);

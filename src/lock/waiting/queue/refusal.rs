@@ -69,6 +69,9 @@ impl Refusal {
             (Some(_), _) => Cause::Outsider,
             (None, _) => Cause::Unclear,
         };
+        let is_last = places().any(|place| place.is_last);
+        // The releases of outsiders do not drop an older writer that has died.
+        let stands_in = cause == Cause::Outsider || cause == Cause::Unclear && is_last;
         Refusal {
             cause,
             holder,
@@ -77,10 +80,10 @@ impl Refusal {
             // A node that has granted the lock gets the entry back (W3).
             is_stored: places().any(|place| place.is_stored)
                 && places().filter(|place| place.is_stored).count() + votes.yes() >= quorum,
-            is_last: places().any(|place| place.is_last),
+            is_last,
             quorum,
             round_trip: failure.round_trip,
-            must_reserve: barrier == Some(Barrier::Readers) && ahead.unwrap_or(0) == 0,
+            must_reserve: barrier == Some(Barrier::Readers) && (ahead.unwrap_or(0) == 0 || stands_in),
         }
     }
 

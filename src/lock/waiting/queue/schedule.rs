@@ -19,6 +19,8 @@ const WAKE_UP_DELAY: Duration = Duration::from_millis(5);
 const STAGGER: Duration = Duration::from_millis(10);
 /// The youngest entry is a backup, so it counts at most this many entries before it.
 const MOST_AHEAD_OF_BACKUP: u32 = 30;
+/// How often the youngest entry asks while an outsider holds the lock, in case the two listening entries have died.
+const POLL_BEHIND_OUTSIDER: Duration = Duration::from_millis(500);
 /// Even with a very long back-off, a waiter asks this often, which keeps its entry and its inbox alive.
 const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 
@@ -94,6 +96,10 @@ impl Schedule {
         self.quorum > 0 && self.woken_by.len() >= self.quorum
     }
 
+    pub(super) fn end_turn(&mut self) {
+        self.woken_by.clear();
+    }
+
     pub(super) fn released(&mut self, permit: u16, now: Instant) {
         self.released = Some(permit);
         self.ask_by(now);
@@ -152,6 +158,7 @@ impl Schedule {
         }
         match refusal.cause {
             _ if !refusal.is_backup() => {}
+            Cause::Outsider if !refusal.is_in_front() => self.ask_by(now + POLL_BEHIND_OUTSIDER),
             // The queue checks now, and the result needs watching.
             Cause::Turn(Duration::ZERO) => {
                 self.ask_by(now + delays.backoff.max(poll).max(SHORTEST_TURN + TICK))

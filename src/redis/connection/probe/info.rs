@@ -12,7 +12,7 @@ impl Info {
 
     /// Returns a field. `None` if the server does not have it.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        let (_, rest) = self.0.split_once(&format!("\n{name}:"))?;
+        let (_, rest) = self.0.rsplit_once(&format!("\n{name}:"))?;
         Some(rest.lines().next().unwrap_or_default().trim_end())
     }
 

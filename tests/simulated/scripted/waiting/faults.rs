@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorlock::AcquireError;
-use quorlock::simulation::Reply;
+use quorlock::simulation::{OwnerToken, Reply};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::crowd::{manager, servers};
 use super::turns::work;
 use crate::scripted::nodes::{Server, ms};
 
+const KEY: &str = "quorlock:job";
 const QUEUE: &str = "quorlock:job#queue#views";
 
 fn on_all(servers: &[Arc<Server>], command: &[&str]) {
@@ -159,4 +160,75 @@ async fn waiter_polls_beside_a_full_queue() {
     let _ = lease.release().await;
     let _lease = timeout(ms(600), waiting).await.unwrap().unwrap().unwrap();
     assert_eq!(queue_of(&servers[0]), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_waiters_hide_no_release_of_an_outsider() {
+    fastrand::seed(1);
+    let servers = servers(3);
+    on_all(
+        &servers,
+        &["SET", KEY, &OwnerToken::from(1).value(), "PX", "30000"],
+    );
+    on_all(&servers, &["SET", QUEUE, &dead_waiters(2, '+')]);
+    let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
+    sleep(ms(2_000)).await;
+    on_all(&servers, &["DEL", KEY]);
+    drop(timeout(ms(700), waiting).await.unwrap().unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn writer_behind_a_dead_one_keeps_the_readers_of_outsiders_out() {
+    fastrand::seed(1);
+    let servers = servers(3);
+    let readers = format!("v2 group {}:r:9999999999999", OwnerToken::from(1).value());
+    on_all(&servers, &["SET", KEY, &readers]);
+    on_all(&servers, &["SET", QUEUE, &dead_waiters(1, '+')]);
+    let _waiting = tokio::spawn(manager(&servers).lock("job").acquire());
+    sleep(ms(5_000)).await;
+    assert!(
+        manager(&servers)
+            .lock("job")
+            .shared()
+            .try_acquire()
+            .await
+            .unwrap_err()
+            .is_held()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_waiter_with_a_lower_limit_keeps_no_permit_idle() {
+    fastrand::seed(1);
+    let servers = servers(3);
+    let permit = |limit| manager(&servers).semaphore("job", limit).acquire();
+    let (_low, high) = (permit(1).await.unwrap(), permit(2).await.unwrap());
+    let _older = tokio::spawn(permit(1));
+    sleep(ms(200)).await;
+    let younger = tokio::spawn(permit(2));
+    sleep(ms(500)).await;
+    let _ = high.release().await;
+    drop(timeout(ms(50), younger).await.unwrap().unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_without_the_holders_key_causes_no_flood_of_attempts() {
+    fastrand::seed(1);
+    let servers = servers(3);
+    let _lease = manager(&servers)
+        .lock("job")
+        .watchdog(false)
+        .acquire()
+        .await
+        .unwrap();
+    for _ in 0..30 {
+        tokio::spawn(manager(&servers).lock("job").shared().acquire());
+        sleep(ms(100)).await;
+    }
+    on_all(&servers[..1], &["DEL", KEY]);
+    let before = servers[1].acquires();
+    sleep(ms(12_000)).await;
+    // Each reader polls once, and wakes the oldest.
+    let asked = servers[1].acquires() - before;
+    assert!((30..=60).contains(&asked), "{asked}");
 }

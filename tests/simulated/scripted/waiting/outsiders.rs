@@ -17,9 +17,9 @@ const FREE: ReleaseNotice = ReleaseNotice {
 async fn only_the_two_oldest_waiters_watch_an_outsider() {
     const WAITERS: usize = 20;
     let earlier = OwnerToken::from(1);
-    // An earlier version announces its release. Behind another library, the two oldest waiters and the youngest one poll.
+    // The youngest waiter polls. Behind another library, the two oldest poll, too.
     for (value, listeners, most_attempts, within) in
-        [(earlier.value(), 2, 0, 30), ("other".to_owned(), 0, 45, 550)]
+        [(earlier.value(), 2, 6, 30), ("other".to_owned(), 0, 45, 550)]
     {
         fastrand::seed(1);
         let (servers, mut waiters) = (servers(1), JoinSet::new());

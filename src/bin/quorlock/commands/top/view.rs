@@ -15,8 +15,8 @@ use ratatui::widgets::{Cell, Paragraph, Row, Table, TableState};
 use super::fit;
 use super::state::{LATENCY_HISTORY_LEN, Mode, State, break_prompt};
 use crate::output::format::{counted, tenths};
+use crate::output::holder;
 use crate::output::report::escape_control_characters;
-use crate::output::{holder, waiters};
 use crate::survey::node_states::{self, Verdict};
 use crate::survey::surveyor::{MAX_SHOWN_LOCKS, Survey};
 
@@ -141,7 +141,7 @@ fn lock_summary(survey: &Survey, state: &State, count: usize) -> String {
 
 /// Draws the lock's oldest waiters in the lowest third of `area`. Returns the area that is left.
 fn draw_waiters(frame: &mut Frame<'_>, area: Rect, lock: &Inspection) -> Rect {
-    let lines = waiters::lines(lock).take(usize::from(area.height / 3));
+    let lines = holder::waiter_lines(lock).take(usize::from(area.height / 3));
     let lines: Vec<Line<'_>> = lines
         .map(|line| escape_control_characters(&line).into())
         .collect();
