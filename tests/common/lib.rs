@@ -226,3 +226,13 @@ pub async fn master_with_replica(builder: TestbedBuilder) -> Testbed {
     .await;
     testbed
 }
+
+/// Returns the inboxes that have a subscriber: one for each client that waits, or has just waited.
+pub async fn inboxes(node: &quorlock::testbed::TestNode) -> Vec<String> {
+    let reply = node
+        .command(&["PUBSUB", "CHANNELS", "*#client#free"])
+        .await
+        .unwrap();
+    let names = reply.as_array().unwrap().iter();
+    names.map(|name| name.as_str().unwrap().to_owned()).collect()
+}

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::inbox::Inbox;
 use super::queue::{Message, Queue};
@@ -21,6 +21,8 @@ use crate::sys::mutex::lock;
 
 /// The timeout of the queue's own requests. No caller waits for their replies.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a shutdown waits for the other nodes to answer such a request, once a quorum has.
+const SLOW_NODES_AT_SHUTDOWN: Duration = Duration::from_millis(20);
 
 /// What all queues of a client use.
 pub(super) struct Client {
@@ -152,8 +154,12 @@ impl SharedQueue {
                     shared.update(|state, now| state.queue.found_waiters(check_after, now));
                 }
             }
-            drop((shared, unfinished));
-            round.settle(|_| false).await;
+            let closed = shared.client.context.closed.clone();
+            drop(shared);
+            // Dropping the round cancels the requests that are not sent yet.
+            closed.run_until_cancelled(round.settle(|_| false)).await;
+            let _ = timeout(SLOW_NODES_AT_SHUTDOWN, round.settle(|_| false)).await;
+            drop(unfinished);
         });
     }
 

@@ -192,7 +192,9 @@ local function advance(queue, change, entry, has_expiry_changed)
   end
   local dropped, woken, delay = drop_late(queue), 0, 0
   if queue.entries ~= '' and change ~= 'y' and (change ~= 'c' or dropped > 0) then
-    woken, delay = start_turns(queue, math.min(2 * dropped, MOST_WOKEN), MOST_WAITERS)
+    -- Turns differ in length, so others of the same batch may still be running.
+    local least = dropped > 0 and math.min(2 * dropped + #queue.turns / TURN_WIDTH, MOST_WOKEN) or 0
+    woken, delay = start_turns(queue, least, MOST_WAITERS)
   end
   if woken > 0 or needs_backups then tell_backups(queue, woken, woken > 0 and delay or SHORTEST_TURN) end
   local is_written = write_queue(queue)

@@ -1,12 +1,11 @@
 //! Managers that wait: their connections for announcements.
 
 use futures_util::future::join_all;
-use quorlock::testbed::TestNode;
 use tokio::task::JoinSet;
 
 use crate::resources::measure::Usage;
 use crate::resources::{nothing_is_left, testbed};
-use common::{connect, eventually};
+use common::{connect, eventually, inboxes};
 
 const NODES: usize = 5;
 /// Enough for their memory to stand out.
@@ -31,7 +30,10 @@ pub(crate) async fn listen() {
         waiting.spawn(manager.lock("job").forever().acquire());
     }
     for node in testbed.nodes() {
-        eventually("all have subscribed", async || listeners(node).await >= MANAGERS).await;
+        eventually("all have subscribed", async || {
+            inboxes(node).await.len() >= MANAGERS
+        })
+        .await;
     }
     let listening = Usage::now(&testbed).await;
     let each = listening.each(&connected, MANAGERS);
@@ -42,11 +44,4 @@ pub(crate) async fn listen() {
     drop((lease, holder, managers));
     nothing_is_left(&testbed, &before).await;
     assert!(each <= MOST_EACH, "a manager takes {each} bytes");
-}
-
-async fn listeners(node: &TestNode) -> usize {
-    let counted = ["PUBSUB", "NUMSUB", "quorlock:job#free"];
-    let answer = node.command(&counted).await.unwrap();
-    let listeners = answer.as_array().unwrap()[1].as_int().unwrap();
-    usize::try_from(listeners).unwrap()
 }

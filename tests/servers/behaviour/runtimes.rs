@@ -9,7 +9,6 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use quorlock::node::{Fault, NodeState};
 use quorlock::{
@@ -151,26 +150,12 @@ async fn a_lease_may_be_taken_from_another_runtime(world: &World) {
     assert_eq!(PANICS.load(Relaxed), 0, "a task used a runtime that has ended");
 }
 
-/// Subscribes at once. The returned future completes when a process announces that it waits.
+/// Returns a future that completes when the nodes list a waiter.
 async fn waits(world: &World, resource: &str) -> impl Future<Output = ()> {
-    let node = redis::Client::open(world.live()[0].as_str()).unwrap();
-    let mut announced = node.get_async_pubsub().await.unwrap();
-    announced
-        .psubscribe(format!("quorlock:{resource}#free*"))
-        .await
-        .unwrap();
+    let observer = world.redlock().await;
     async move {
-        let mut messages = announced.on_message();
-        let says = async {
-            while let Some(message) = messages.next().await {
-                if message.get_payload::<String>().unwrap().starts_with('s') {
-                    return;
-                }
-            }
-        };
-        timeout(PATIENCE, says)
-            .await
-            .expect("no process announced that it waits");
+        let is_listed = async || !observer.inspect(resource).await.unwrap().waiters.is_empty();
+        common::eventually("a process waits", is_listed).await;
     }
 }
 
@@ -179,7 +164,7 @@ async fn a_lock_needs_no_timers_where_it_is_used(world: &World) {
     let redlock = world.redlock().await;
     let other = world.redlock().await;
     for from in ELSEWHERE {
-        // The waiter announces itself, and is notified of the release.
+        // The waiter takes its place, and is woken by the release.
         let resource = world.resource("job");
         let lock = |redlock: &Redlock| redlock.lock(resource.as_str()).ttl(world.ttl());
         let held = lock(&other).acquire().await.unwrap();

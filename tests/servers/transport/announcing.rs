@@ -12,17 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::transport::{PATIENCE, connect, eventually, testbed};
 use common::log::Log;
-use common::{MOMENT, ask, unguarded};
-
-/// Returns the inboxes that have a subscriber.
-async fn inboxes(node: &TestNode) -> Vec<String> {
-    let reply = node
-        .command(&["PUBSUB", "CHANNELS", "*#client#free"])
-        .await
-        .unwrap();
-    let names = reply.as_array().unwrap().iter();
-    names.map(|name| name.as_str().unwrap().to_owned()).collect()
-}
+use common::{MOMENT, ask, inboxes, unguarded};
 
 async fn listeners(node: &TestNode) -> usize {
     inboxes(node).await.len()
@@ -76,7 +66,14 @@ async fn remote_waiter_retries_only_when_notified() {
         0,
         "a process subscribes although none waits"
     );
-    let waiting = tokio::spawn(waiter.lock("job").forever().acquire());
+    let waiting = tokio::spawn(
+        waiter
+            .lock("job")
+            .ttl(2 * PATIENCE)
+            .watchdog(false)
+            .forever()
+            .acquire(),
+    );
     all_listen(&testbed, 1).await;
     stops_asking(&testbed).await;
     assert_eq!(lease.release().await, ReleaseOutcome::Released);

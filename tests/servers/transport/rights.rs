@@ -1,7 +1,6 @@
 //! Nodes that become replicas, and users with restricted rights.
 
 use quorlock::node::{Fault, NodeState, Unfit};
-use quorlock::testbed::Value;
 use quorlock::{AcquireError, Redlock, ReleaseOutcome};
 
 use crate::transport::{connect, eventually, only_fault, testbed};
@@ -97,11 +96,12 @@ async fn the_rights_in_the_manual_are_enough() {
         let elsewhere = Redlock::connect([&url]).await.unwrap();
         let waiting = tokio::spawn(async move { elsewhere.lock("x").acquire().await });
         eventually("the waiter has subscribed", async || {
-            let listeners = ["PUBSUB", "NUMSUB", "quorlock:x#free"];
-            let Value::Array(Some(answer)) = node.command(&listeners).await.unwrap() else {
-                unreachable!()
-            };
-            answer[1].as_int() == Some(1)
+            node.command(&["EXISTS", "quorlock:x#queue#views"])
+                .await
+                .unwrap()
+                .as_int()
+                == Some(1)
+                && !common::inboxes(node).await.is_empty()
         })
         .await;
         assert_eq!(lease.release().await, ReleaseOutcome::Released);

@@ -511,8 +511,9 @@ impl Queue {
         // A changed entry makes each node rewrite its queue.
         let unchanged = self
             .stored
+            .filter(|stored| stored.inbox != InboxState::Closed)
             .map(|stored| stored.turn)
-            .filter(|turn| (needed * 2 / 3..needed * 4).contains(turn));
+            .filter(|turn| (needed * 2 / 3..needed * 3 / 2).contains(turn));
         Entry {
             client: self.id.client,
             number: self.id.number,

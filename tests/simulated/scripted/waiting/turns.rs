@@ -61,14 +61,18 @@ async fn no_waiter_starves_and_the_lock_is_hardly_ever_idle() {
         assert!(grants > 60_000 / 20, "{grants}");
         assert!(*longest < 20 * mean, "{longest:?}");
         assert!(most <= 2 * fewest, "{fewest} to {most}");
-        // Each node once for each grant, and sometimes for a refused attempt.
-        assert!(asked(&servers) <= grants * 5 * 5 / 2, "{}", asked(&servers));
+        // A waiter asks each node to take its place, as a backup, and in its turn.
+        assert!(
+            asked(&servers) <= grants * 5 * 3 + 5 * 4 * processes,
+            "{}",
+            asked(&servers)
+        );
     }
 }
 
-/// A process that begins to listen has missed what the others have announced before. The process must soon learn of all waiters.
+/// A process has no entry until it has subscribed.
 #[tokio::test(start_paused = true)]
-async fn processes_that_begin_to_wait_one_after_the_other_soon_know_of_each_other() {
+async fn processes_that_begin_to_wait_one_after_the_other_soon_take_turns() {
     const PROCESSES: u64 = 5;
     for stagger_ms in 0..10 {
         fastrand::seed(7);
@@ -147,21 +151,24 @@ async fn a_process_that_never_has_to_wait_hears_of_one_that_has_to() {
     nobody_starves(&world, &world.run().await);
 }
 
-/// The stopped processes have announced that they wait. After the first slot that passes unused, all slots are shortened.
+/// The stopped processes are dropped in batches of 1, 2, 4 and then 8, of which each costs one turn.
 #[tokio::test(start_paused = true)]
-async fn stopped_processes_cost_hardly_anything() {
+async fn stopped_processes_cost_one_turn_for_each_batch() {
     let world = |frozen| World {
         frozen,
         length: 15,
         ..World::new(&[(1, 4); 3], 2)
     };
     let without = world((0, 1)).run().await;
-    for (frozen, slot) in [((20, 80), 245), ((200, 1), 8)] {
+    for (frozen, idle) in [((20, 80), 5 * 440), ((200, 1), 28 * 60)] {
         let with = world(frozen).run().await;
         println!("without: {without}\nwith {frozen:?}: {with}");
-        assert!(with.total() * 10 > without.total() * 9, "{frozen:?}: {with}");
         assert!(
-            with.longest < 2 * without.longest + ms(slot),
+            with.total() * 15_000 > without.total() * (14_500 - idle as usize),
+            "{frozen:?}: {with}"
+        );
+        assert!(
+            with.longest < 2 * without.longest + ms(idle),
             "{frozen:?}: {with}"
         );
     }
@@ -200,7 +207,7 @@ async fn waiters_that_give_up_do_not_delay_the_others() {
         );
         assert!(longest.iter().all(|longest| *longest < ms(1_000)), "{longest:?}");
     }
-    // Each of 200 visits takes time, and afterwards costs a slot or two.
+    // Each of 200 visits takes time, and afterwards costs a hand-over or two.
     assert!(
         grants[1] * 10 > grants[0] * 8 && grants[2] * 10 > grants[0] * 6,
         "{grants:?}"
@@ -268,8 +275,7 @@ async fn a_waiter_that_gives_up_leaves_no_other_asleep() {
             life.unwrap();
         }
         let idle = idle.lock().unwrap().longest;
-        // A task may give up just after its grant: the deletion takes some round trips. A named process that gave up costs its
-        // slot.
+        // A task may give up just after its grant: the deletion takes some round trips.
         assert!(idle < ms(500), "seed {seed}: {idle:?}");
         longest = longest.max(idle);
         for manager in &managers {
