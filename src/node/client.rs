@@ -13,7 +13,7 @@ use std::time::SystemTime;
 pub struct ClientId(u64);
 
 impl ClientId {
-    /// The first 8 bits of the ID of a client whose releases wake the nodes' queue (W8). `queue.lua` has the same digits.
+    /// The first 8 bits of the ID of a client whose releases wake the nodes' queue (W8).
     const QUEUE_MARK: u64 = 0xa7;
 
     /// Parses the last 10 characters of `text` as a client ID, in the format of `Display`.

@@ -74,8 +74,6 @@ pub struct QueuePlace {
     pub(crate) is_free: bool,
     /// Whether the node has tested the client's inbox, and has counted a subscriber.
     pub(crate) is_counted: bool,
-    /// Whether a holder of the semaphore will wake nobody (W8).
-    pub(crate) has_outsider: bool,
 }
 
 /// A node's message in a client's inbox.

@@ -13,13 +13,12 @@ use crate::node::{
 
 /// Stands for a place that is missing.
 const NOBODY: &str = ".";
-/// The largest number of 12 hexadecimal digits. In microseconds, that is almost nine years.
-const MAX_MICROS: u64 = (1 << 48) - 1;
 
 pub(super) fn write(announcement: Announcement, to: &mut BytesMut) {
     match announcement {
         Announcement::Release(owner, notice) => write_release(&owner.text(), notice, to),
-        Announcement::Status(status) => write_status(status, to),
+        // Only version 0.2.2 sends a status.
+        Announcement::Status(_) => {}
         Announcement::Wait(WaitNotice { from, slot }) => {
             to.put_u8(b'w');
             sender(from, to);
@@ -41,64 +40,15 @@ pub(super) fn write_release(owner: &[u8], ReleaseNotice { kind, turn }: ReleaseN
     if let Some(Turn { from, next }) = turn {
         sender(from, to);
         if let Some(Successor { id, slot }) = next {
-            hexadecimal::<16>(id.0, to);
+            let _ = write!(to, "{:016x}", id.0);
             write_slot(slot, to);
         }
     }
 }
 
-fn write_status(status: StatusNotice, to: &mut BytesMut) {
-    to.put_u8(b's');
-    sender(status.from, to);
-    match status.event {
-        StatusEvent::Update => to.put_u8(b'u'),
-        StatusEvent::Joined => to.put_u8(b'j'),
-        StatusEvent::RollCall => to.put_u8(b'r'),
-        StatusEvent::ReaderAdmitted => to.put_u8(b'a'),
-        StatusEvent::Released { owner } => {
-            to.put_u8(b'f');
-            to.extend_from_slice(&owner.text());
-        }
-        StatusEvent::Held { owner, remaining } => {
-            to.put_u8(b'h');
-            to.extend_from_slice(&owner.text());
-            write_duration(remaining, to);
-        }
-    }
-    match status.own {
-        Some(place) => write_place(place, to),
-        None => to.extend_from_slice(NOBODY.as_bytes()),
-    }
-    match status.oldest_peer {
-        Some((id, place)) => {
-            hexadecimal::<16>(id.0, to);
-            write_place(place, to);
-        }
-        None => to.extend_from_slice(NOBODY.as_bytes()),
-    }
-}
-
-fn write_place(Place { waited, slot }: Place, to: &mut BytesMut) {
-    write_duration(waited, to);
-    write_slot(slot, to);
-}
-
-fn write_duration(duration: Duration, to: &mut BytesMut) {
-    let micros = u64::try_from(duration.as_micros()).unwrap_or(MAX_MICROS);
-    hexadecimal::<12>(micros.min(MAX_MICROS), to);
-}
-
 /// Appends the publishing process: its ID in 16 hexadecimal digits, and its count of published messages in 8.
 fn sender(Sender { id, count }: Sender, to: &mut BytesMut) {
-    hexadecimal::<16>(id.0, to);
-    hexadecimal::<8>(count.into(), to);
-}
-
-/// Appends a number as `N` hexadecimal digits. This runs at least twice for each release, and `write!` is several times slower.
-fn hexadecimal<const N: usize>(number: u64, to: &mut BytesMut) {
-    let digits: [u8; N] =
-        std::array::from_fn(|place| b"0123456789abcdef"[(number >> (4 * (N - 1 - place))) as usize % 16]);
-    to.extend_from_slice(&digits);
+    let _ = write!(to, "{:016x}{count:08x}", id.0);
 }
 
 fn write_slot(slot: Duration, to: &mut BytesMut) {
@@ -147,7 +97,7 @@ pub(crate) fn announced(text: &str) -> Option<Announcement> {
         _ => return None,
     };
     let owner = OwnerToken::from_value(field(&mut rest, 36)?)?;
-    // The message ends here if the lock was abandoned, or if an earlier version published it.
+    // The message ends here unless its sender takes turns with others on the channel.
     let turn = if rest.is_empty() {
         None
     } else {

@@ -6,7 +6,7 @@ local WIDTH, ID_WIDTH, TURN_WIDTH, MOST_WAITERS = 39, 17, 33, 1024
 -- In milliseconds. Every waiter asks several times within the queue's life.
 local QUEUE_LIFE, SHORTEST_TURN, LONGEST_TURN = '60000', 50, 990
 -- The flags of a waiter's place.
-local STORED, LAST, FREE, COUNTED, OUTSIDER = 1, 2, 4, 8, 16
+local STORED, LAST, FREE, COUNTED = 1, 2, 4, 8
 -- The node's time in microseconds, which is the same for a whole call. `now` is set only once a request with a time window has read the
 -- time, because the client expects no time in the reply to other requests.
 local time_of_call, now

@@ -236,7 +236,5 @@ local function attempt_in_order(key, change, entry, attempt)
   elseif has_entry then
     flags = flags + STORED
   end
-  -- A refusal names only one holder of a semaphore. The others' owner tokens may lack the mark of a client that uses the queue (H1).
-  if select(2, group:gsub('%-7a7%x%-%x+%-%x+:', '')) < select(2, group:gsub('/', '')) then flags = flags + OUTSIDER end
   return { 'q', index, flags, unpack(result) }
 end

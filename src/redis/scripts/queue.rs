@@ -13,7 +13,6 @@ const STORED: i64 = 1;
 const LAST: i64 = 2;
 const FREE: i64 = 4;
 const COUNTED: i64 = 8;
-const OUTSIDER: i64 = 16;
 
 /// Appends the change's letter and its entry.
 pub(super) fn write(change: QueueChange, to: &mut BytesMut) {
@@ -60,7 +59,6 @@ pub(super) fn place(ahead: i64, flags: i64) -> QueuePlace {
         is_last: flags & LAST != 0,
         is_free: flags & FREE != 0,
         is_counted: flags & COUNTED != 0,
-        has_outsider: flags & OUTSIDER != 0,
     }
 }
 

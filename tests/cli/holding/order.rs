@@ -1,6 +1,6 @@
 //! Real processes get a lock or a permit in the order of their arrival.
 //!
-//! A process that is kept from running for longer than its slot loses its turn, so these tests need a quiet machine.
+//! A process that is kept from running for 50 ms loses its turn, so these tests need a quiet machine.
 
 use std::time::Duration;
 

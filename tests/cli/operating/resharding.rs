@@ -126,12 +126,10 @@ async fn waiters_listen_again_after_their_slot_has_left_and_returned() {
     let urls = [cluster.url()];
     let _holder = holder(&urls, "job").await;
     let _waiter = Running::start(with(&urls, &["run", "--wait", "forever", "job", "--", "true"]));
-    // The holder listens on the lock's channel, and the waiter on its inbox.
-    eventually("both listen", async || subscriptions(master).await == [1, 1]).await;
+    // Both listen on the lock's channel, and the waiter also on its inbox.
+    let listen = async || subscriptions(master).await.into_iter().sum::<i64>() == 3;
+    eventually("both listen", listen).await;
     cluster.move_slot(2_730, 0, 1, Duration::ZERO).await;
     cluster.move_slot(2_730, 1, 0, Duration::ZERO).await;
-    eventually("both listen again", async || {
-        subscriptions(master).await == [1, 1]
-    })
-    .await;
+    eventually("both listen again", listen).await;
 }

@@ -36,8 +36,18 @@ async fn asked(testbed: &Testbed) -> u64 {
     asked
 }
 
-/// Waits until a new waiter is quiet. It asks once more when it has subscribed (W4).
+/// Waits until a new waiter is quiet. It asks once more after each subscription (W4, W8).
 async fn stops_asking(testbed: &Testbed) {
+    for node in testbed.nodes() {
+        eventually("the waiter listens on the lock's channel", async || {
+            let channels = node
+                .command(&["PUBSUB", "CHANNELS", "quorlock:job#free"])
+                .await
+                .unwrap();
+            !channels.as_array().unwrap().is_empty()
+        })
+        .await;
+    }
     eventually("the waiter stops asking", async || {
         let before = asked(testbed).await;
         sleep(5 * MOMENT).await;

@@ -65,6 +65,8 @@ impl Subscription {
     }
 }
 
+type ChannelAndMessage = (Arc<[u8]>, Arc<[u8]>);
+
 /// Effects of a request that its answer does not show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Effects {
@@ -72,7 +74,7 @@ pub(crate) struct Effects {
     pub(crate) healed: bool,
     pub(crate) late_cleaned: bool,
     pub(crate) counter_expired: bool,
-    pub(crate) published: Vec<(Arc<[u8]>, Arc<[u8]>)>,
+    pub(crate) published: Vec<ChannelAndMessage>,
 }
 
 #[derive(Debug)]

@@ -222,7 +222,7 @@ impl Queue {
         }
         if self.end_attempt(position) {
             self.schedule.ask_by(now);
-            self.outsiders.stop_listening_if_due(now);
+            self.outsiders.stop_waiting(now);
             if is_served && self.id.kind == Kind::Reader {
                 self.waiters
                     .wake_all(Role::InLine, Role::Admitted(position.arrival));
@@ -230,6 +230,7 @@ impl Queue {
         }
         // Not left to the timer, because the process may be about to exit.
         if self.waiters.head().is_none() {
+            self.outsiders.stop_waiting(now);
             self.store(None);
         }
     }
@@ -382,6 +383,7 @@ impl Queue {
             self.check_at,
             self.lingers_until,
             self.holders.next_leave(),
+            self.outsiders.next_timeout(),
         ]
         .into_iter()
         .flatten()
@@ -390,6 +392,7 @@ impl Queue {
 
     /// Does the work that needs no task. An early call has no effect.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
+        self.outsiders.handle_timeout(now);
         self.lingers_until.take_if(|until| *until <= now);
         if self.check_at.take_if(|at| *at <= now).is_some() {
             self.messages.push(Message::Queue(QueueChange::Check));

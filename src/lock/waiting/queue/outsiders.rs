@@ -15,10 +15,14 @@ const RELEASES_BETWEEN_GAPS: u32 = 3;
 const TIME_BETWEEN_GAPS: Duration = Duration::from_millis(400);
 /// A client that gets the lock keeps listening for this long after an outsider has refused it.
 const LINGER: Duration = Duration::from_secs(1);
+/// Behind any holder, the oldest entries listen after this time. The lock may be released or broken by an earlier version, or by a user
+/// who may not use the queue.
+const LISTEN_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Outsiders {
     listener: Option<Listener>,
+    listens_at: Option<Instant>,
     has_subscribers: bool,
     /// How many releases have had subscribers since the last gap, and since when.
     heard_releases: Option<(u32, Instant)>,
@@ -27,12 +31,26 @@ pub(super) struct Outsiders {
 /// This client on the lock's channel.
 struct Listener {
     sender: Sender,
-    refused_at: Instant,
+    /// Until when the subscription stays even if no task relies on it.
+    until: Instant,
     has_quorum: bool,
     has_heard_waiter: bool,
 }
 
 impl Listener {
+    fn new(now: Instant) -> Listener {
+        Listener {
+            sender: Sender {
+                // Version 0.2.2 ignores a `WaitNotice` from an ID with its own prefix, whose first bit is set.
+                id: WaiterId(fastrand::u64(1..1 << 63)),
+                count: 0,
+            },
+            until: now,
+            has_quorum: false,
+            has_heard_waiter: false,
+        }
+    }
+
     fn next_sender(&mut self) -> Sender {
         self.sender.count = self.sender.count.saturating_add(1);
         self.sender
@@ -56,22 +74,14 @@ impl Outsiders {
 
     /// Returns the announcement that this client waits, if the holder needs one.
     pub(super) fn refused(&mut self, refusal: &Refusal, slot: Duration, now: Instant) -> Option<WaitNotice> {
+        self.listener.take_if(|_| !refusal.is_in_front());
+        self.listens_at =
+            (refusal.is_in_front() && refusal.cause == Cause::Holder).then(|| now + LISTEN_AFTER);
         if refusal.cause != Cause::Outsider || !refusal.is_in_front() {
-            self.listener
-                .take_if(|listener| !refusal.is_in_front() || now > listener.refused_at + LINGER);
             return None;
         }
-        let listener = self.listener.get_or_insert_with(|| Listener {
-            sender: Sender {
-                // Version 0.2.2 ignores this announcement from an ID with its own prefix, whose first bit is set.
-                id: WaiterId(fastrand::u64(1..1 << 63)),
-                count: 0,
-            },
-            refused_at: now,
-            has_quorum: false,
-            has_heard_waiter: false,
-        });
-        listener.refused_at = now;
+        let listener = self.listener.get_or_insert_with(|| Listener::new(now));
+        listener.until = now + LINGER;
         let from = listener.next_sender();
         listener.has_quorum.then_some(WaitNotice { from, slot })
     }
@@ -118,8 +128,18 @@ impl Outsiders {
     }
 
     /// Call it when no task relies on the channel.
-    pub(super) fn stop_listening_if_due(&mut self, now: Instant) {
-        self.listener
-            .take_if(|listener| now > listener.refused_at + LINGER);
+    pub(super) fn stop_waiting(&mut self, now: Instant) {
+        self.listens_at = None;
+        self.listener.take_if(|listener| now >= listener.until);
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.listens_at
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if self.listens_at.take_if(|at| *at <= now).is_some() {
+            self.listener.get_or_insert_with(|| Listener::new(now));
+        }
     }
 }

@@ -60,12 +60,11 @@ impl Refusal {
         let last_needed = quorum.checked_sub(free + 1).and_then(|index| expiries.get(index));
         let places = || failure.places.iter().flatten();
         let ahead = places().map(|place| place.ahead).min();
-        let has_outsider = ahead.is_none() || places().any(|place| place.has_outsider);
         let cause = match (holder, turns.into_iter().min()) {
             _ if !failure.is_held() => Cause::Fault,
             (_, Some(left)) if free >= quorum => Cause::Turn(left.min(MAX_TTL)),
             _ if matches!(barrier, Some(Barrier::Permit { next_free: Some(_) })) => Cause::Unclear,
-            (Some(holder), _) if uses_queue(holder) && !has_outsider => Cause::Holder,
+            (Some(holder), _) if ahead.is_some() && uses_queue(holder) => Cause::Holder,
             (Some(_), _) => Cause::Outsider,
             (None, _) => Cause::Unclear,
         };

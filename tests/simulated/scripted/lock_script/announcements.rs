@@ -80,10 +80,25 @@ fn all() -> Vec<(Announcement, String)> {
             }
         }
     }
-    for status in statuses().map(Announcement::Status) {
-        let mut script = Script::held("5");
-        assert_eq!(script.ask(Action::Announce(status)), Ok(Reply::Announced));
-        all.push((status, published(&mut script)));
+    // As version 0.2.2 publishes them.
+    let (place, peer, holder) = (
+        "00141dd763e8023",
+        "000000000000000900141dd763e8023",
+        owner(2).value(),
+    );
+    let texts = [
+        "u..".to_owned(),
+        format!("j{place}."),
+        format!("r{place}{peer}"),
+        format!("a.{peer}"),
+        format!("f{holder}{place}{peer}"),
+        format!("h{holder}000000989680{place}{peer}"),
+    ];
+    for (status, text) in statuses().into_iter().zip(texts) {
+        all.push((
+            Announcement::Status(status),
+            format!("s000000000000000300000004{text}"),
+        ));
     }
     for (from, slot) in [(sender(0, 0), ms(0)), (sender(u64::MAX, u32::MAX), ms(500))] {
         let notice = WaitNotice { from, slot };

@@ -76,3 +76,23 @@ async fn waiter_listens_if_any_permit_has_an_outsider() {
         drop(timeout(ms(30), waiting).await.unwrap().unwrap().unwrap());
     }
 }
+
+/// As when an earlier version breaks the lock, or the holder's user may not read the queue.
+#[tokio::test(start_paused = true)]
+async fn release_that_wakes_nobody_is_noticed() {
+    for (hold, within) in [(200, 450), (3_000, 30)] {
+        fastrand::seed(1);
+        let servers = servers(1);
+        let lease = manager(&servers)
+            .lock("job")
+            .watchdog(false)
+            .acquire()
+            .await
+            .unwrap();
+        let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
+        sleep(ms(hold)).await;
+        servers[0].with_keyspace(|keyspace| keyspace.execute(&["DEL", KEY]));
+        servers[0].say(KEY, Announcement::Release(lease.owner(), FREE));
+        drop(timeout(ms(within), waiting).await.unwrap().unwrap().unwrap());
+    }
+}
