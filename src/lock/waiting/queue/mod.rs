@@ -516,7 +516,7 @@ impl Queue {
             .stored
             .filter(|stored| stored.inbox != InboxState::Closed)
             .map(|stored| stored.turn)
-            .filter(|turn| (needed * 2 / 3..needed * 3 / 2).contains(turn));
+            .filter(|turn| *turn >= needed * 2 / 3);
         Entry {
             client: self.id.client,
             number: self.id.number,

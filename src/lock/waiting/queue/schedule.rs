@@ -133,7 +133,7 @@ impl Schedule {
         }
         let (mut poll, mut longest) = (delays.backoff, delays.longest);
         if refusal.is_stored {
-            longest = longest.min(LONGEST_PAUSE);
+            longest = (longest + STAGGER * ahead).min(LONGEST_PAUSE);
             // While the lock changes hands, this waiter's turn is near, and the lock would idle until its next poll.
             if let Some(changed_at) = self.changed_at {
                 poll = poll.min(STAGGER * (ahead + 1) + (now - changed_at) / 2);
