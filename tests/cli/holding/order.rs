@@ -17,17 +17,13 @@ async fn assert_order(kind: &[&str], holders: usize, has_dead_node: bool, has_lo
     let testbed = Testbed::start(5).await.unwrap();
     let urls = &testbed.urls();
     assert!(finish(with(urls, &["init", "--yes"])).await.status.success());
-    let start = |wait: &str, script: &str| {
-        let arguments = [
-            &["--json", "run", "--wait", wait],
-            kind,
-            &["job", "--", "sh", "-c", script],
-        ];
+    let start = |wait: &str| {
+        let arguments = [&["--json", "run", "--wait", wait], kind, &["job", "--", "cat"]];
         Running::start(with(urls, &arguments.concat()))
     };
     let mut held = Vec::new();
     for _ in 0..holders {
-        let mut holder = start("forever", "cat");
+        let mut holder = start("forever");
         holder.event("started").await;
         held.push(holder);
     }
@@ -38,7 +34,7 @@ async fn assert_order(kind: &[&str], holders: usize, has_dead_node: bool, has_lo
     for number in 0..WAITERS {
         let gives_up = has_losses && number % 4 == 1;
         let wait = if gives_up { "500ms" } else { "forever" };
-        let mut waiter = start(wait, "echo $QUORLOCK_READ_TOKEN; sleep 0.1");
+        let mut waiter = start(wait);
         // A process arrives with its first attempt, not with its start.
         waiter.event("waiting").await;
         if gives_up {
@@ -59,21 +55,28 @@ async fn assert_order(kind: &[&str], holders: usize, has_dead_node: bool, has_lo
     {
         waiter.signal(signal);
     }
-    for mut holder in held {
-        holder.close_input();
+    // Permits that are free together have no order among them. So free one or several, and let each process keep its grant: if a later
+    // process takes one, the process whose turn it is never starts.
+    let mut staying = staying.into_iter();
+    let mut ended = Vec::new();
+    for freed in (1..=holders).cycle() {
+        for mut holder in held.drain(..freed.min(held.len())) {
+            holder.close_input();
+            ended.push(holder);
+        }
+        for (number, mut waiter) in staying.by_ref().take(freed) {
+            print!("{number} ");
+            waiter.event("started").await;
+            held.push(waiter);
+        }
+        if held.is_empty() {
+            break;
+        }
+    }
+    for holder in ended {
         assert_eq!(holder.end().await.0, Some(0));
-        sleep(Duration::from_millis(30)).await;
     }
-    let mut grants = Vec::new();
-    for (number, mut waiter) in staying {
-        grants.push((waiter.line().await.parse::<u64>().unwrap(), number));
-        assert_eq!(waiter.end().await.0, Some(0));
-    }
-    // Tokens rise with each grant.
-    grants.sort_unstable();
-    let order = Vec::from_iter(grants.iter().map(|(_, number)| *number));
-    println!("{kind:?}, a dead node: {has_dead_node}, losses: {has_losses}: {order:?}");
-    assert!(order.is_sorted());
+    println!("in order: {kind:?}, a dead node: {has_dead_node}, losses: {has_losses}");
 }
 
 #[tokio::test]

@@ -56,9 +56,7 @@ impl LockRequest<One> {
     /// # Cancel safety
     /// Cancel safe at any point: keys that were set on nodes are deleted in the background.
     ///
-    /// A waiting acquire has a place in this process's queue, and the tasks behind it wait for it. So poll it, spawn
-    /// it, or drop it. A future that is kept but not polled, as after `select!` on `&mut future`, blocks all of those
-    /// tasks.
+    /// A future that is kept but not polled, as after `select!` on `&mut future`, is passed over until it is polled again.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
         let Some(scope) = self.scope() else {
             return self.acquire_unscoped().await;

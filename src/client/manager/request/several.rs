@@ -22,7 +22,7 @@ impl LockRequest<Several> {
     ///
     /// # Cancel safety
     /// Cancel safe at any point: the locks acquired so far are released in the background. A future that is kept but
-    /// not polled keeps those locks for a TTL, and blocks the tasks that are queued behind it.
+    /// not polled keeps those locks for a TTL.
     pub async fn acquire(self) -> Result<MultiLease, AcquireError> {
         let Several(names) = &self.resources;
         if !(1..=MAX_RESOURCES).contains(&names.len()) {

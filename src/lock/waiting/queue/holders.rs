@@ -26,8 +26,8 @@ pub(super) struct Holders {
     /// Each with its number.
     all: Vec<(u64, Holder)>,
     grants: u64,
-    /// The permits that searches are asking for (B9).
-    searched: Vec<u16>,
+    /// The permits that searches are asking for (B9), each with the time after which its search counts as not being polled.
+    searched: Vec<(u16, Instant)>,
 }
 
 impl Holders {
@@ -56,11 +56,11 @@ impl Holders {
 
     /// Returns whether tasks hold or ask for all `limit` permits.
     pub(super) fn are_full(&self, limit: u16, now: Instant) -> bool {
-        self.current(now).count() + self.searched.len() >= usize::from(limit)
+        self.in_use(now).count() >= usize::from(limit)
     }
 
     pub(super) fn first_expiry(&self, now: Instant) -> Option<Instant> {
-        self.current(now).map(|holder| holder.until).min()
+        self.in_use(now).map(|(_, until)| until).min()
     }
 
     pub(super) fn next_leave(&self) -> Option<Instant> {
@@ -74,27 +74,32 @@ impl Holders {
         })
     }
 
-    /// Records a search for the `wanted` permit, or else for the first unused one from `start` on. Returns its number.
-    pub(super) fn begin_search(&mut self, wanted: Option<u16>, start: u16, limit: u16, now: Instant) -> u16 {
-        let permit = wanted.unwrap_or_else(|| {
-            let is_held = |permit| self.current(now).any(|holder| holder.permit == permit);
-            let mut circle = (0..limit).map(|step| (start % limit + step) % limit);
-            let unused = circle.find(|permit| !is_held(*permit) && !self.searched.contains(permit));
-            unused.unwrap_or(start % limit)
-        });
-        self.searched.push(permit);
-        permit
+    /// Returns the first permit from `start` on that no task holds or asks for.
+    pub(super) fn unused(&self, start: u16, limit: u16, now: Instant) -> u16 {
+        let mut circle = (0..limit).map(|step| (start % limit + step) % limit);
+        let unused = circle.find(|permit| self.in_use(now).all(|(used, _)| used != *permit));
+        unused.unwrap_or(start % limit)
+    }
+
+    pub(super) fn begin_search(&mut self, permit: u16, until: Instant) {
+        self.searched.push((permit, until));
     }
 
     pub(super) fn end_search(&mut self, permit: u16) {
-        if let Some(index) = self.searched.iter().position(|searched| *searched == permit) {
-            self.searched.swap_remove(index);
+        if let Some(index) = self
+            .searched
+            .iter()
+            .rposition(|(searched, _)| *searched == permit)
+        {
+            self.searched.remove(index);
         }
     }
 
-    fn current(&self, now: Instant) -> impl Iterator<Item = &Holder> {
-        let holders = self.all.iter().map(|(_, holder)| holder);
-        holders.filter(move |holder| holder.until > now)
+    /// Returns the permits that tasks hold or ask for, and until when.
+    fn in_use(&self, now: Instant) -> impl Iterator<Item = (u16, Instant)> {
+        let held = self.all.iter().map(|(_, holder)| (holder.permit, holder.until));
+        held.chain(self.searched.iter().copied())
+            .filter(move |(_, until)| *until > now)
     }
 }
 
@@ -105,9 +110,12 @@ mod tests {
     #[test]
     fn searches_that_begin_together_ask_for_different_permits() {
         let (mut holders, now) = (Holders::default(), Instant::now());
-        assert_eq!([(); 3].map(|()| holders.begin_search(None, 7, 3, now)), [1, 2, 0]);
+        for expected in [1, 2, 0] {
+            assert_eq!(holders.unused(7, 3, now), expected);
+            holders.begin_search(expected, now + std::time::Duration::from_secs(1));
+        }
         assert!(holders.are_full(3, now));
         holders.end_search(2);
-        assert_eq!(holders.begin_search(None, 7, 3, now), 2);
+        assert_eq!(holders.unused(7, 3, now), 2);
     }
 }

@@ -236,7 +236,9 @@ impl Queue {
     }
 
     pub(super) fn begin_search(&mut self, wanted: Option<u16>, random: u16, now: Instant) -> u16 {
-        self.holders.begin_search(wanted, random, self.limit(), now)
+        let permit = wanted.unwrap_or_else(|| self.holders.unused(random, self.limit(), now));
+        self.holders.begin_search(permit, now + self.id.request_timeout);
+        permit
     }
 
     pub(super) fn end_search(&mut self, permit: u16) {
@@ -514,7 +516,7 @@ impl Queue {
         // A changed entry makes each node rewrite its queue.
         let unchanged = self
             .stored
-            .filter(|stored| stored.inbox != InboxState::Closed)
+            .filter(|stored| stored.inbox != InboxState::Closed && self.inbox != InboxState::Closed)
             .map(|stored| stored.turn)
             .filter(|turn| *turn >= needed * 2 / 3);
         Entry {

@@ -48,6 +48,20 @@ async fn acquires_that_are_not_polled_block_nobody_and_go_on_later() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn search_for_the_last_permit_that_is_not_polled_blocks_nobody() {
+    fastrand::seed(1);
+    let servers = servers(5);
+    let (holder, client) = (manager(&servers), manager(&servers));
+    let lease = holder.semaphore("job", 1).acquire().await.unwrap();
+    let mut kept = Box::pin(client.semaphore("job", 1).acquire());
+    assert!(timeout(ms(5), &mut kept).await.is_err());
+    let _ = lease.release().await;
+    let later = timeout(ms(3_300), client.semaphore("job", 1).acquire()).await;
+    let _ = later.unwrap().unwrap().release().await;
+    drop(timeout(ms(300), kept).await.unwrap().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
 async fn timeout_names_the_current_holder() {
     for has_older_task in [false, true] {
         fastrand::seed(1);
