@@ -4,7 +4,7 @@ CARGO ?= cargo
 export PATH := $(PATH):$(CURDIR)/target/tools/bin
 
 # The build that all tests share, as in scripts/test.
-ALL := --workspace --all-features
+ALL := --workspace --features tested
 WITHOUT_SERVERS := --lib --bins --test simulated --test source
 # The worlds of `behaviour`, and `stores`.
 SHARING := ::n1 ::n3 ::n4 ::n5 stores::
@@ -16,7 +16,7 @@ TRIAL := scripts/test --profile longest --no-capture
 
 .PHONY: help demo demo-fencing quick test test-all test-long test-computing short-trials long-trials release-check portability examples benches-run compat \
 	install-test stress matrix model simulate \
-	fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs pauses elections transfers changes connections resources mutants mutants-rust lint options docs bench bench-quick compose-test \
+	service oldest-fred fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs pauses elections transfers changes connections resources mutants mutants-rust lint options docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
@@ -102,13 +102,23 @@ short-trials: setup-tests
 release-check:
 	$(MAKE) --no-print-directory long-trials
 	SUITES="transport data_loss doctor released" $(MAKE) --no-print-directory matrix SERVERS="oldest newest"
-	$(MAKE) --no-print-directory portability examples
+	$(MAKE) --no-print-directory portability oldest-fred examples service
 	scripts/off-disk $(MAKE) --no-print-directory demo-fencing FEATURES="$(ALL)"
 	scripts/off-disk $(MAKE) --no-print-directory demo
 	$(MAKE) --no-print-directory benches-run
 
 portability:
 	scripts/portability
+
+# Puts Cargo.lock back afterwards.
+oldest-fred: setup-tests
+	set -e; saved=$$(mktemp); cp Cargo.lock "$$saved"; trap 'cat "$$saved" >Cargo.lock; rm "$$saved"' EXIT; trap exit INT TERM; \
+	$(CARGO) update --quiet fred --precise 10.0.0; \
+	scripts/test --test servers transport::announcing tls:: two_holders::lists
+
+service: setup-tests
+	$(CARGO) build --quiet --example service $(ALL)
+	$(TRIAL) --test servers --run-ignored only service::
 
 examples: setup
 	$(CARGO) build --quiet --bins --examples $(ALL)
@@ -216,7 +226,7 @@ lint:
 	@scripts/tools cargo-deny shellcheck ruff mypy
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --quiet --package quorlock --package quorlock-released -- -D warnings
-	$(CARGO) clippy --quiet --workspace --all-targets --all-features -- -D warnings
+	$(CARGO) clippy --quiet $(ALL) --all-targets -- -D warnings
 	shellcheck $(SCRIPTS)
 	ruff check --no-cache --target-version py311 scripts
 	mypy --strict --cache-dir /dev/null scripts/*.py
@@ -227,7 +237,7 @@ options: setup-nextest
 	QUORLOCK_WRITE_OPTIONS=1 scripts/test --bins the_page_of_options
 
 docs:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --all-features
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --features blocking,cli,metrics,mock,postgres,serde,sqlx,tls
 
 bench: setup-bench
 	scripts/bench

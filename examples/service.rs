@@ -1,4 +1,4 @@
-//! An HTTP service with an endpoint under a lock, a daily job, and a graceful shutdown. It listens on loopback, on the given port.
+//! An HTTP service with endpoints under locks, a daily job, and a graceful shutdown. It listens on loopback, on the given port.
 //!
 //! ```text
 //! cargo run --features cli -- testbed -- cargo run --example service -- 3000
@@ -14,11 +14,12 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::post;
-use quorlock::{FencingToken, Redlock, RedlockBuilder, RunError};
+use quorlock::{FencingToken, LockRequest, Redlock, RedlockBuilder, RunError};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
+const TIME_PER_PAGE: Duration = Duration::from_millis(10);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -26,33 +27,50 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let port = port.ok_or("give the port to listen on, or 0 for a free one")?;
     // Does not wait for the nodes, so the service starts even while Redis is down.
     let redlock = RedlockBuilder::from_env().connect_lazy()?;
-    let reports = tokio::spawn(report_daily(redlock.clone()));
+    tokio::spawn(report_daily(redlock.clone()));
 
     let app = Router::new()
         .route("/invoices/{id}/charge", post(charge))
+        .route("/invoices/{id}/render/{pages}", post(render))
         .with_state(redlock.clone());
     let stop = stop_signal()?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
     println!("listening on http://{}", listener.local_addr()?);
     axum::serve(listener, app).with_graceful_shutdown(stop).await?;
 
-    // End all work first: the shutdown releases no lease that is still held.
-    reports.abort();
-    let _ = reports.await;
-    if !redlock.shutdown_within(Duration::from_secs(5)).await {
-        eprintln!("some keys were not deleted, and will expire after their TTL");
+    // The daily job may be at work, and releases may be under way.
+    if let Err(error) = redlock.drain(Duration::from_secs(5)).await {
+        eprintln!("{error}");
     }
     Ok(())
 }
 
 /// Charges an invoice in one process at a time. If the caller disconnects, axum drops this future, which releases the lock.
 async fn charge(State(redlock): State<Redlock>, Path(id): Path<u64>) -> (StatusCode, String) {
-    let request = redlock
+    let outcome = lock_invoice(&redlock, id).run(|lease| write_charge(id, lease.fencing_token()));
+    respond(id, "charged", outcome.await)
+}
+
+/// Synchronous work blocks one worker of the runtime. Any other worker renews the lease.
+async fn render(State(redlock): State<Redlock>, Path((id, pages)): Path<(u64, u16)>) -> (StatusCode, String) {
+    let outcome = lock_invoice(&redlock, id).run(async |lease| {
+        println!("rendering invoice {id} with {:?}", lease.fencing_token());
+        std::thread::sleep(TIME_PER_PAGE * pages.into());
+        println!("rendered invoice {id}");
+    });
+    respond(id, "rendered", outcome.await)
+}
+
+fn lock_invoice(redlock: &Redlock, id: u64) -> LockRequest {
+    redlock
         .lock(format!("invoice:{id}"))
-        .within(Duration::from_secs(2));
-    match request.run(|lease| write_charge(id, lease.fencing_token())).await {
-        Ok(()) => (StatusCode::OK, format!("invoice {id} is charged\n")),
-        Err(error) if error.is_held() => (StatusCode::CONFLICT, format!("invoice {id} is being charged\n")),
+        .within(Duration::from_secs(2))
+}
+
+fn respond(id: u64, done: &str, outcome: Result<(), RunError>) -> (StatusCode, String) {
+    match outcome {
+        Ok(()) => (StatusCode::OK, format!("invoice {id} is {done}\n")),
+        Err(error) if error.is_held() => (StatusCode::CONFLICT, format!("invoice {id} is in use\n")),
         Err(error) => {
             // The message names the nodes, so it belongs in the log.
             eprintln!("invoice {id}: {error}");

@@ -5,13 +5,14 @@ use std::fmt;
 use crate::change::ChangeError;
 use crate::client::manager::init::InitError;
 use crate::client::manager::ready::NotReady;
+use crate::client::manager::shutdown::NotDrained;
 use crate::client::manager::window::WindowError;
 use crate::error::{AcquireError, AttachError, ConnectError, ExtendError, Lost, PeriodError, RunError};
 use crate::fencing::gate::StaleToken;
 use crate::lock::lease::NotAHandle;
 use crate::options::ConfigError;
 use crate::protocol::token::NotAToken;
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 use crate::redis::TlsError;
 use crate::schedule::occurrence::OccurrenceError;
 #[cfg(feature = "testbed")]
@@ -86,8 +87,11 @@ pub enum Error {
     /// The set of nodes was not changed.
     #[error(transparent)]
     Change(#[from] ChangeError),
+    /// A client has shut down before all of its locks were released.
+    #[error(transparent)]
+    NotDrained(#[from] NotDrained),
     /// Certificates or keys could not be used.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// A testbed's server failed.
@@ -111,8 +115,8 @@ impl Error {
             | Error::Connect(ConnectError::NoQuorum { .. } | ConnectError::OtherNodes(_))
             | Error::Extend(ExtendError::NoQuorum { .. })
             | Error::Attach(AttachError::NoQuorum { .. })
-            | Error::Period(PeriodError::NoQuorum { .. })
-            | Error::Run(RunError::PeriodUnknown(PeriodError::NoQuorum { .. })) => true,
+            | Error::Period(PeriodError::NoQuorum { .. }) => true,
+            Error::Run(error) => error.is_retryable(),
             _ => false,
         }
     }

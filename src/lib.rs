@@ -58,6 +58,7 @@ pub use client::manager::election::Election;
 pub use client::manager::init::InitError;
 pub use client::manager::ready::NotReady;
 pub use client::manager::scope::Scope;
+pub use client::manager::shutdown::NotDrained;
 pub use client::manager::window::WindowError;
 pub use client::manager::{LockRequest, NodeStatus, One, Redlock, Several};
 /// For the tool.
@@ -80,6 +81,9 @@ pub use lock::lease::leadership::Leadership;
 pub use lock::lease::multi::{MultiLease, MultiLeaseHandle};
 pub use lock::lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
 pub use node::inspection::WaiterKind;
+/// For the tool.
+#[doc(hidden)]
+pub use node::votes::causes;
 pub use node::votes::{NodeVote, Votes};
 pub use node::{ClientId, ClientInfo, Counter, GroupEntry, Holder, KeyState, KeyValue, MarkState};
 pub use options::{
@@ -95,7 +99,7 @@ pub use protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip};
 #[doc(hidden)]
 pub use redis::connection::probe::finding::{Finding, Severity};
 pub use redis::{AddressMap, Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub use redis::{TlsError, TlsOptions};
 #[cfg(feature = "calendar")]
 pub use schedule::calendar::{Calendar, CalendarUnit};

@@ -158,6 +158,7 @@ impl RedlockBuilder {
                     NodeState::Connecting => write.as_ref().err().cloned(),
                 },
                 left_out,
+                was_used: redlock.were_nodes_used(),
                 write,
                 lock_fault,
                 server,

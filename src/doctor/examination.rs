@@ -17,6 +17,7 @@ use crate::node::Fault;
 use crate::options::RECORD_SUFFIX;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::poll::Count;
+use crate::redis::admin::counters::used_cells;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::connection::link::identify;
 use crate::redis::connection::probe::has_sharded_channels;
@@ -24,6 +25,7 @@ use crate::redis::connection::probe::info::Info;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
+use crate::redis::scripts::table::table_key;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::{Connection, authentication};
@@ -121,6 +123,8 @@ async fn examine_one(
         record,
         resp::command(&["LATENCY", "LATEST"]),
         resp::command(&["PUBSUB", "NUMSUB", SENTINEL_HELLO_CHANNEL]),
+        resp::command(&["GET", &table_key(prefix)]),
+        resp::command(&["TIME"]),
     ];
     let mut replies = connection.exchange(commands).await?.into_iter();
     let info = replies.next().and_then(|reply| reply.as_str().map(Info::read));
@@ -129,6 +133,7 @@ async fn examine_one(
         .and_then(|reply| reply.as_str()?.lines().next()?.parse().ok());
     let delays = replies.next().and_then(|reply| delays(&reply));
     let sentinels = replies.next().and_then(|reply| subscribers(&reply));
+    let counter_lead = counter_lead(replies.next(), replies.next()).unwrap_or_default();
     if info.as_ref().and_then(Info::mode) == Some("sentinel") {
         let services = services(&mut connection).await;
         return Ok(ServerFacts {
@@ -156,6 +161,7 @@ async fn examine_one(
         round_trip,
         clock,
         delays,
+        counter_lead,
         sentinels,
         needs_full_coverage: route.is_slot && needs_full_coverage(&mut connection).await,
         discovery,
@@ -250,6 +256,14 @@ fn delays(answer: &Value) -> Option<Vec<(String, i64)>> {
         _ => None,
     });
     Some(delays.collect())
+}
+
+/// Returns how far the largest cell of the table of counters is ahead of the server's time.
+fn counter_lead(table: Option<Value>, time: Option<Value>) -> Option<Duration> {
+    let Value::Text(table) = table? else { return None };
+    let largest = used_cells(&table).into_iter().max()?;
+    let time = u64::try_from(time?.as_micros()?).ok()?;
+    Some(Duration::from_micros(largest.saturating_sub(time)))
 }
 
 /// Parses the reply to `PUBSUB NUMSUB` for one channel.

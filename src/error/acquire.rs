@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::lease::Lost;
-use crate::node::votes::{Votes, short};
-use crate::node::{Fault, Holder, ListConflict, restart_guard_remedy};
+use crate::node::votes::{NodeVote, Votes, short};
+use crate::node::{Holder, ListConflict, guard_advice};
 use crate::options::{ConfigError, MAX_READERS};
 use crate::sys::running_calls::End;
 
@@ -38,7 +38,10 @@ pub enum AcquireError {
     },
     /// Too few nodes voted, because of an outage, or because new or restarted nodes grant no locks yet (the [restart
     /// guard](crate::RedlockBuilder::restart_guard)). The lock may be free or held. This is never reported as `Held`.
-    #[error("{resource:?} was not locked, because too few nodes voted ({}){}: {votes}", describe_attempts(*.attempts, *.waited), restart_guard_advice(.votes))]
+    #[error(
+        "{}{resource:?} was not locked, because too few nodes voted ({}): {}{}",
+        .votes.causes(), describe_attempts(*.attempts, *.waited), .votes.counts(), restart_guard_advice(.votes)
+    )]
     NoQuorum {
         /// The requested resource.
         resource: Arc<str>,
@@ -114,7 +117,7 @@ pub enum AcquireError {
     /// The tokio runtime that the manager was connected on has ended.
     #[error(
         "the tokio runtime that this Redlock was connected on has ended, and the connections with it: connect on a runtime \
-         that lives as long as locks are taken"
+         that lives as long as locks are taken, or set own_thread(true) on the builder"
     )]
     RuntimeEnded,
 }
@@ -209,14 +212,12 @@ fn describe_attempts(attempts: u32, waited: Duration) -> String {
 /// Returns advice to append to the message if the quorum is missing because new or restarted nodes grant no locks yet
 /// (restart guard), and not because of an outage.
 fn restart_guard_advice(votes: &Votes) -> String {
-    if votes.out_of_reach() || !votes.any_fault(Fault::is_restart_guard) {
-        return String::new();
+    match guard_advice(votes.iter().filter_map(NodeVote::fault), votes.was_used) {
+        Some(advice) if !votes.out_of_reach() => {
+            format!("; {advice} (Redlock::ready waits until locks are granted)")
+        }
+        _ => String::new(),
     }
-    let was_used = votes.any_fault(|fault| matches!(fault, Fault::Replaced { .. }));
-    format!(
-        "; {} (Redlock::ready waits until locks are granted)",
-        restart_guard_remedy(was_used)
-    )
 }
 
 fn by_holder(holder: &Option<Holder>) -> String {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::votes::{Votes, short};
+use crate::node::votes::{Votes, once_each, short};
 use crate::node::{Fault, ListConflict};
 use crate::options::ConfigError;
 use crate::sys::runtime::Unfit;
@@ -17,11 +17,14 @@ pub enum ConnectError {
     Config(#[from] ConfigError),
     /// A reachable server cannot be used as a node. For example, it is a replica and there is no quorum without it, it
     /// belongs to a cluster, or it is listed twice under different addresses.
-    #[error("some nodes may not vote on locks; fix these servers, or correct the list of nodes: {}", describe_unfit_nodes(.0))]
+    #[error("{}; so some nodes may not vote on locks: fix these servers, or correct the list of nodes", describe_unfit_nodes(.0))]
     Misconfigured(Votes),
     /// Fewer than a quorum of nodes could be connected in time. `connect` fails before its timeout if wrong passwords,
     /// permissions or TLS settings make a quorum impossible.
-    #[error("no quorum of nodes came up within {}: {}", short(*.waited), describe_missing_quorum(.votes))]
+    #[error(
+        "{}no quorum of nodes came up within {}: {} of {} nodes up, {} needed",
+        .votes.causes(), short(*.waited), .votes.outstanding(), .votes.iter().count(), .votes.quorum()
+    )]
     NoQuorum {
         /// How long `connect` waited.
         waited: Duration,
@@ -34,22 +37,22 @@ pub enum ConnectError {
     OtherNodes(Arc<ListConflict>),
     /// Not called within a tokio runtime.
     #[error(
-        "there is no tokio runtime to run connections on: call connect from within a tokio runtime, or use \
-         quorlock::blocking (feature `blocking`)"
+        "there is no tokio runtime to run connections on: call connect from within a tokio runtime, set \
+         own_thread(true) on the builder, or use quorlock::blocking (feature `blocking`)"
     )]
     NoRuntime,
     /// The tokio runtime was built without a part that connections need.
     #[error(
         "the tokio runtime was built without {needs}, but connections and leases need both timers and I/O: build it \
-         with .enable_all()"
+         with .enable_all(), or set own_thread(true) on the builder"
     )]
     IncompleteRuntime {
         /// The missing method of its builder: `enable_time` or `enable_io`.
         needs: &'static str,
     },
-    /// The blocking client could not start its thread, or that thread's runtime.
+    /// The client could not start its own thread, or that thread's runtime.
     #[error(
-        "the blocking client could not start its background thread or runtime: raise the process's limits on threads \
+        "the client could not start its background thread or runtime: raise the process's limits on threads \
          and open files"
     )]
     NoThread,
@@ -58,43 +61,16 @@ pub enum ConnectError {
 impl From<Unfit> for ConnectError {
     fn from(unfit: Unfit) -> ConnectError {
         match unfit {
+            Unfit::NoThread => ConnectError::NoThread,
             Unfit::Missing => ConnectError::NoRuntime,
             Unfit::BuiltWithout(needs) => ConnectError::IncompleteRuntime { needs },
         }
     }
 }
 
-/// Describes how many nodes are up, and why the others are not.
-fn describe_missing_quorum(votes: &Votes) -> String {
-    let up = votes.outstanding();
-    let mut text = format!(
-        "{up} of {} nodes up, {} needed",
-        votes.iter().count(),
-        votes.quorum()
-    );
-    // Group the nodes by fault, so that a common fault is printed only once.
-    let mut reasons: Vec<(String, Vec<&str>)> = Vec::new();
-    for vote in votes.iter() {
-        let Some(Err(fault)) = &vote.answer else { continue };
-        let reason = fault.to_string();
-        match reasons.iter_mut().find(|(other, _)| *other == reason) {
-            Some((_, nodes)) => nodes.push(&vote.node),
-            None => reasons.push((reason, vec![&vote.node])),
-        }
-    }
-    for (reason, nodes) in reasons {
-        text.push_str(&format!("; {}: {reason}", nodes.join(", ")));
-    }
-    text
-}
-
 fn describe_unfit_nodes(votes: &Votes) -> String {
-    let reasons: Vec<String> = votes
-        .iter()
-        .filter_map(|vote| match &vote.answer {
-            Some(Err(Fault::Unfit(unfit))) => Some(format!("{}: {unfit}", vote.node)),
-            _ => None,
-        })
-        .collect();
-    reasons.join("; ")
+    once_each(votes.iter().filter_map(|vote| match &vote.answer {
+        Some(Err(Fault::Unfit(unfit))) => Some((&*vote.node, unfit)),
+        _ => None,
+    }))
 }

@@ -15,8 +15,9 @@ pub enum ExtendError {
     /// No quorum of nodes confirmed the extension. The lease is still valid until its previous deadline, and the call
     /// can be retried until then.
     #[error(
-        "the lease was not extended, because too few nodes confirmed the extension; it stays valid until its previous \
-         deadline, so retry before then: {votes}"
+        "{}the lease was not extended, because too few nodes confirmed the extension; it stays valid until its previous \
+         deadline, so retry before then: {}",
+        .votes.causes(), .votes.counts()
     )]
     NoQuorum {
         /// The nodes' answers.
@@ -42,7 +43,7 @@ pub enum AttachError {
     Config(#[from] ConfigError),
     /// No quorum of nodes confirmed that the lease still holds the lock. The call can be retried until the TTL has
     /// passed.
-    #[error("no quorum confirmed that the lock is still held; try again until its TTL is over: {votes}")]
+    #[error("{}no quorum confirmed that the lock is still held; try again until its TTL is over: {}", .votes.causes(), .votes.counts())]
     NoQuorum {
         /// The nodes' answers.
         votes: Votes,
@@ -68,14 +69,34 @@ pub enum AttachError {
 }
 
 /// A lease is lost: stop the work that it protects.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("lease on {resource:?} lost: {reason}")]
+#[derive(Clone, Debug, Eq, thiserror::Error)]
+#[error("lease on {resource:?} lost: {reason}{}", self.advice())]
 #[non_exhaustive]
 pub struct Lost {
     /// The locked resource.
     pub resource: Arc<str>,
     /// Why the lease was lost.
     pub reason: LossReason,
+    /// Whether the lease's watchdog did not get to run.
+    pub(crate) was_stalled: bool,
+}
+
+impl PartialEq for Lost {
+    fn eq(&self, other: &Lost) -> bool {
+        self.resource == other.resource && self.reason == other.reason
+    }
+}
+
+impl Lost {
+    /// Returns a clause to follow the reason, which is empty unless the process itself is at fault.
+    pub(crate) fn advice(&self) -> &'static str {
+        if self.was_stalled {
+            "; the runtime was stalled, or the process was paused: move blocking work to spawn_blocking (once the work \
+             has begun, a client with own_thread(true) renews its lease in any case)"
+        } else {
+            ""
+        }
+    }
 }
 
 /// Why a lease was lost.

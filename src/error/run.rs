@@ -11,8 +11,9 @@ pub enum PeriodError {
     /// Fewer than a quorum of nodes confirmed that this lease holds the lock. Only such nodes can read or write the
     /// completion mark, the key that records that the work is done.
     #[error(
-        "no quorum of nodes confirms that this lease holds the lock, so the record of whether this period's work is \
-         done could not be read or written: {votes}"
+        "{}no quorum of nodes confirms that this lease holds the lock, so the record of whether this period's work is \
+         done could not be read or written: {}",
+        .votes.causes(), .votes.counts()
     )]
     NoQuorum {
         /// The nodes' answers.
@@ -66,6 +67,28 @@ impl RunError {
     /// an outage.
     pub fn is_held(&self) -> bool {
         matches!(self, RunError::Acquire(error) if error.is_held())
+    }
+
+    /// Returns whether the same call may succeed later. After [`Lost`](Self::Lost), the work may be half done. `false` for
+    /// [`NotMarked`](Self::NotMarked), because a retry would repeat work that is done.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            RunError::Acquire(error) => error.is_retryable(),
+            RunError::Lost(_) | RunError::PeriodUnknown(PeriodError::NoQuorum { .. }) => true,
+            RunError::PeriodUnknown(_) | RunError::NotMarked(_) | RunError::NoAttemptLeft => false,
+        }
+    }
+
+    /// Returns the error's name, for logs and programs: one of [`AcquireError::kind`], or `lost`, `period_unknown`, `not_marked` or
+    /// `no_attempt_left`.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            RunError::Acquire(error) => error.kind(),
+            RunError::Lost(_) => "lost",
+            RunError::PeriodUnknown(_) => "period_unknown",
+            RunError::NotMarked(_) => "not_marked",
+            RunError::NoAttemptLeft => "no_attempt_left",
+        }
     }
 
     /// Turns a run that found its lock held into `None`.

@@ -34,7 +34,8 @@ pub(crate) mod request;
 pub(crate) mod set;
 pub(crate) mod votes;
 
-pub(crate) use crate::protocol::node::fault::restart_guard_remedy;
+#[doc(hidden)]
+pub use crate::protocol::node::fault::guard_advice;
 pub use crate::protocol::node::fault::{Fault, ListConflict, Unfit};
 pub use crate::protocol::node::machine::NodeState;
 pub(crate) use admin::Admin;

@@ -44,6 +44,11 @@ pub trait Connector: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the nodes are known to have been in use, as opposed to new.
+    fn was_used(&self) -> bool {
+        false
+    }
+
     /// Called at shutdown. Withdraws the entry in which the client announces its node list on the servers (registration), if that
     /// entry would block clients with a different list for long (M4).
     fn leave(&self) -> BoxFuture<'static, ()> {

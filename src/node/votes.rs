@@ -12,7 +12,7 @@ use crate::sys::millis;
 
 /// Each node's answer to one request that was sent to all nodes.
 ///
-/// `Display` writes one line: the counts, then each node's fault. Nodes that grant no locks yet after a restart share one entry.
+/// `Display` writes one line: the counts, then each fault once, with the nodes that have it.
 /// `Debug` writes the same line, so that an error from `main` can be read; `{:#?}` lists each answer.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Votes {
@@ -20,6 +20,8 @@ pub struct Votes {
     /// Which of the nodes are members, and which are joining the node set.
     lists: Lists,
     barrier: Option<Barrier>,
+    /// Whether the nodes are known to have been in use, which decides the advice about the restart guard.
+    pub(crate) was_used: bool,
 }
 
 /// One node's answer.
@@ -38,7 +40,7 @@ impl NodeVote {
         self.answer.as_ref().map(vote)
     }
 
-    fn fault(&self) -> Option<&Fault> {
+    pub(crate) fn fault(&self) -> Option<&Fault> {
         self.answer.as_ref()?.as_ref().err()
     }
 }
@@ -74,6 +76,7 @@ impl Votes {
             votes: votes.into(),
             lists,
             barrier: None,
+            was_used: false,
         }
     }
 
@@ -260,6 +263,16 @@ impl Votes {
             .max()
     }
 
+    /// Returns the nodes' faults as the beginning of a message: see [`causes`].
+    pub(crate) fn causes(&self) -> String {
+        causes(self.iter().filter_map(|vote| Some((&*vote.node, vote.fault()?))))
+    }
+
+    /// Returns the summary without the faults, for a message that has begun with them.
+    pub(crate) fn counts(&self) -> impl fmt::Display {
+        Counts(self)
+    }
+
     fn count_replies(&self, predicate: fn(Reply) -> bool) -> usize {
         self.iter()
             .filter(|vote| matches!(vote.answer, Some(Ok(reply)) if predicate(reply)))
@@ -282,27 +295,42 @@ impl fmt::Debug for Votes {
 
 impl fmt::Display for Votes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let faults = self.iter().filter_map(|vote| Some((&*vote.node, vote.fault()?)));
-        let (guarded, others): (Vec<_>, Vec<_>) = faults.partition(|(_, fault)| fault.is_restart_guard());
+        match self.causes().strip_suffix("; ") {
+            Some(causes) => write!(f, "{}; {causes}", self.counts()),
+            None => write!(f, "{}", self.counts()),
+        }
+    }
+}
+
+struct Counts<'a>(&'a Votes);
+
+impl fmt::Display for Counts<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Counts(votes) = self;
+        let guarded = votes
+            .iter()
+            .filter_map(NodeVote::fault)
+            .filter(|fault| fault.is_restart_guard())
+            .count();
         let counts = [
-            (self.yes(), "yes"),
+            (votes.yes(), "yes"),
             (
-                self.count_replies(|reply| matches!(reply, Reply::Held { .. })),
+                votes.count_replies(|reply| matches!(reply, Reply::Held { .. })),
                 "held",
             ),
-            (self.count_replies(|reply| reply == Reply::Missing), "missing"),
-            (self.count_replies(|reply| reply == Reply::Foreign), "taken over"),
-            (guarded.len(), "in the restart guard"),
-            (self.faults() - guarded.len(), "faulty"),
-            (self.outstanding(), "not waited for"),
+            (votes.count_replies(|reply| reply == Reply::Missing), "missing"),
+            (votes.count_replies(|reply| reply == Reply::Foreign), "taken over"),
+            (guarded, "in the restart guard"),
+            (votes.faults() - guarded, "faulty"),
+            (votes.outstanding(), "not waited for"),
         ];
-        let plural = if self.votes.len() == 1 { "" } else { "s" };
-        write!(f, "{} node{plural}, quorum {}", self.votes.len(), self.quorum())?;
-        if self.lists.is_joint() {
+        let plural = if votes.votes.len() == 1 { "" } else { "s" };
+        write!(f, "{} node{plural}, quorum {}", votes.votes.len(), votes.quorum())?;
+        if votes.lists.is_joint() {
             write!(
                 f,
                 " of the old and {} of the new",
-                quorum(self.lists.target().len())
+                quorum(votes.lists.target().len())
             )?;
         }
         let mut separator = ": ";
@@ -310,26 +338,47 @@ impl fmt::Display for Votes {
             write!(f, "{separator}{count} {what}")?;
             separator = ", ";
         }
-        if let Some(remaining) = self.longest_remaining().filter(|time| time.as_millis() > 0) {
+        if let Some(remaining) = votes.longest_remaining().filter(|time| time.as_millis() > 0) {
             write!(f, " (expires in {} unless renewed)", short(remaining))?;
         }
-        if let Some(why) = self.group_refusal() {
+        if let Some(why) = votes.group_refusal() {
             write!(f, "; {why}")?;
         }
-        match self.endless() {
+        match votes.endless() {
             0 => {}
             1 => f.write_str(" (1 key has no expiry: it never ends by itself)")?,
             count => write!(f, " ({count} keys have no expiry: they never end by themselves)")?,
         }
-        for (node, fault) in others {
-            write!(f, "; {node}: {fault}")?;
-        }
-        if let Some((_, longest)) = guarded.iter().max_by_key(|(_, fault)| fault.gives_locks_in()) {
-            let nodes: Vec<_> = guarded.iter().map(|(node, _)| *node).collect();
-            write!(f, "; {}: {longest}", nodes.join(", "))?;
-        }
         Ok(())
     }
+}
+
+/// Returns each fault once, behind the nodes that have it, and followed by "; ". The longest restart guard stands for all.
+pub fn causes<'a>(faults: impl Iterator<Item = (&'a str, &'a Fault)>) -> String {
+    let (guarded, mut faults): (Vec<_>, Vec<_>) = faults.partition(|(_, fault)| fault.is_restart_guard());
+    if let Some((_, longest)) = guarded.iter().max_by_key(|(_, fault)| fault.gives_locks_in()) {
+        faults.extend(guarded.iter().map(|(node, _)| (*node, *longest)));
+    }
+    if faults.is_empty() {
+        return String::new();
+    }
+    once_each(faults.into_iter()) + "; "
+}
+
+/// Returns "a, b: cause; c: other cause".
+pub(crate) fn once_each<'a>(causes: impl Iterator<Item = (&'a str, impl fmt::Display)>) -> String {
+    let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
+    for (node, cause) in causes {
+        let cause = cause.to_string();
+        match groups.iter_mut().find(|(other, _)| *other == cause) {
+            Some((_, nodes)) => nodes.push(node),
+            None => groups.push((cause, vec![node])),
+        }
+    }
+    let groups = groups
+        .iter()
+        .map(|(cause, nodes)| format!("{}: {cause}", nodes.join(", ")));
+    groups.collect::<Vec<_>>().join("; ")
 }
 
 /// Returns a readable duration, to the millisecond.

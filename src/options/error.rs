@@ -167,6 +167,17 @@ pub enum ConfigError {
         /// The TTL.
         ttl: Duration,
     },
+    /// The grace period would begin while the lease is healthy.
+    #[error(
+        "a grace_period of {grace_period:?} is too long: use {longest:?} at most, which is half of the TTL or of max_hold"
+    )]
+    #[non_exhaustive]
+    GracePeriod {
+        /// The given value.
+        grace_period: Duration,
+        /// The longest valid value.
+        longest: Duration,
+    },
     /// The length of a period is out of bounds.
     #[error("a period of {length:?} is out of bounds: use whole seconds, from 1 s to 365 days")]
     Period {

@@ -52,6 +52,7 @@ pub(crate) struct LockOptions {
     pub(crate) watchdog: bool,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) min_hold: Duration,
+    pub(crate) grace_period: Duration,
     pub(crate) is_shared: bool,
     pub(crate) overtakes: bool,
     /// The semaphore's number of permits. `None` for a lock.
@@ -91,6 +92,7 @@ impl Default for LockOptions {
             watchdog: true,
             max_hold: None,
             min_hold: Duration::ZERO,
+            grace_period: Duration::ZERO,
             is_shared: false,
             overtakes: false,
             permits: None,
@@ -146,6 +148,7 @@ impl LockOptions {
         if let Some(advised) = self.expected_hold.map(ttl_for_hold).max(self.learned_ttl) {
             let least = self
                 .min_hold
+                .max(self.grace_period.saturating_mul(2))
                 .max(self.node_budget.unwrap_or_default().saturating_mul(2));
             let retained = self.retention.unwrap_or(Duration::MAX) / RETENTION_IN_TTLS;
             return advised
@@ -214,6 +217,7 @@ impl LockOptions {
             watchdog: self.watchdog,
             max_hold: self.max_hold,
             min_hold: self.min_hold,
+            grace_period: self.grace_period,
             kind: self.kind()?,
             overtakes: self.overtakes,
             fencing: self.fencing,
@@ -225,6 +229,14 @@ impl LockOptions {
             location: self.location,
         };
         settings.check_min_hold(self.min_hold)?;
+        // A healthy lease has less than two thirds of its TTL left before each renewal.
+        let (grace_period, longest) = (self.grace_period, settings.cap_at_max_hold(ttl) / 2);
+        if grace_period > longest {
+            return Err(ConfigError::GracePeriod {
+                grace_period,
+                longest,
+            });
+        }
         Ok(settings)
     }
 

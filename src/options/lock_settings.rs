@@ -23,6 +23,8 @@ pub(crate) struct LockSettings {
     pub(crate) max_hold: Option<Duration>,
     /// How long the lock stays held after the start of the successful attempt, even if it is released earlier (L4).
     pub(crate) min_hold: Duration,
+    /// How long before its cancellation the work is told to stop (E8).
+    pub(crate) grace_period: Duration,
     pub(crate) kind: Kind,
     /// Whether a reader may acquire the lock although a writer is waiting for it (B7).
     pub(crate) overtakes: bool,

@@ -97,7 +97,7 @@ pub(crate) const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250)
 /// Lower bound of the adaptive connect timeout. It exceeds `REPLACEMENT_TIMEOUT`, so that the two timers do not expire together.
 pub(crate) const MIN_ADAPTIVE_CONNECT_TIMEOUT: Duration = Duration::from_millis(600);
 /// How long a TLS handshake may take before the client checks whether the port speaks plain text. Such a port never replies.
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub(crate) const PLAIN_TEXT_CHECK_DELAY: Duration = Duration::from_millis(500);
 /// The idle time before the first TCP keepalive probe, and the interval between probes. Keeps firewalls from dropping the connection.
 pub(crate) const TCP_KEEPALIVE: Duration = Duration::from_secs(10);

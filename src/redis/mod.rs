@@ -39,5 +39,5 @@ pub(crate) use config::settings::Settings;
 pub(crate) use config::slots::partition_of;
 pub(crate) use master::connector::{RedisConnector, SharedBySlots};
 pub(crate) use scripts::client_info::this_process;
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub use wire::tls::{TlsError, TlsOptions};

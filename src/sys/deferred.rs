@@ -76,7 +76,7 @@ impl DeferredTasks {
         drop(batch);
         if is_first {
             let due = Instant::now() + MAX_DELAY;
-            self.0.runtime.spawn(self.clone().start_batch(due, jumps));
+            self.0.runtime.spawn_pooled(self.clone().start_batch(due, jumps));
         }
         Some(deferral)
     }

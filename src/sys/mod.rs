@@ -1,5 +1,6 @@
 //! Thin wrappers around the operating system and the async runtime. Nothing here makes decisions about locks or nodes.
 //!
+//! * `alarm.rs`: timers on a thread, which need no runtime.
 //! * `changes.rs`: a counter that tasks can wait on.
 //! * `clock.rs`: the clock for lease deadlines, which keeps running while the machine is suspended.
 //! * `deferred.rs`: starts tasks later, because most are cancelled before they have work.
@@ -9,8 +10,10 @@
 //! * `running_calls.rs`: futures that a shutdown can cancel from outside.
 //! * `runtime.rs`: a handle to the client's tokio runtime.
 //! * `slots.rs`: a collection with removal by index.
-//! * `timer/`: timers that also work outside that runtime.
+//! * `supervisor.rs`: keeps the client's tasks running beside blocked workers.
+//! * `timer.rs`: timers that also work outside that runtime.
 
+mod alarm;
 pub(crate) mod changes;
 pub(crate) mod clock;
 pub(crate) mod deferred;
@@ -21,6 +24,7 @@ pub(crate) mod running_calls;
 pub(crate) mod runtime;
 pub(crate) mod slots;
 pub(crate) mod spans;
+pub(crate) mod supervisor;
 pub(crate) mod timer;
 
 use std::time::Duration;

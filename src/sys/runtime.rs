@@ -1,14 +1,20 @@
-//! A handle to the tokio runtime on which a client was created. The client's connections, renewals and key deletions run there.
+//! A handle to the tokio runtime of a client: the caller's, or one on the client's own thread.
+//! The client's connections, renewals and key deletions run there.
 
 use std::net;
 use std::ops::Deref;
 use std::panic::catch_unwind;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use futures_util::future::FutureExt;
 use tokio::net::UdpSocket;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle, RuntimeFlavor};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::supervisor::{Supervision, Supervisor};
 
 /// Why a client cannot use the current runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,17 +23,28 @@ pub(crate) enum Unfit {
     Missing,
     /// The runtime was built without calling this builder method.
     BuiltWithout(&'static str),
+    /// The client's own thread, or its runtime, could not be started.
+    NoThread,
 }
 
 /// A runtime handle that also tracks whether the runtime has shut down.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Runtime(Arc<Shared>);
 
 /// Behind a single `Arc`, because every timer clones the `Runtime`.
-#[derive(Debug)]
 struct Shared {
     handle: Handle,
     has_ended: Arc<AtomicBool>,
+    /// `None` unless the runtime has several workers.
+    supervisor: Option<Arc<Supervisor>>,
+    own_thread: Option<OwnThread>,
+}
+
+struct OwnThread {
+    stop: CancellationToken,
+    _stop_on_drop: DropGuard,
+    #[cfg_attr(not(feature = "blocking"), allow(dead_code))]
+    thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Runtime {
@@ -37,10 +54,41 @@ impl Runtime {
         if !has_timers() {
             return Err(Unfit::BuiltWithout("enable_time"));
         }
-        Ok(Runtime(Arc::new(Shared {
+        Ok(Runtime::new(handle, None))
+    }
+
+    /// Starts a runtime on a new thread. It ends with the work of [`watch`](Self::watch), or with its last handle.
+    pub(crate) fn on_own_thread() -> Result<Runtime, Unfit> {
+        let stop = CancellationToken::new();
+        let stopped = stop.clone().cancelled_owned();
+        let (started, handle) = mpsc::channel();
+        let run = move || {
+            // The runtime is built on the new thread, because tokio panics if a runtime is dropped within another one.
+            if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
+                let _ = started.send(runtime.handle().clone());
+                runtime.block_on(stopped);
+                // Do not wait for blocking tasks: a hung DNS lookup would block the caller that joins this thread.
+                runtime.shutdown_background();
+            }
+        };
+        let thread = thread::Builder::new().name("quorlock".into()).spawn(run);
+        let own_thread = OwnThread {
+            _stop_on_drop: stop.clone().drop_guard(),
+            stop,
+            thread: Mutex::new(thread.ok()),
+        };
+        let handle = handle.recv().map_err(|_| Unfit::NoThread)?;
+        Ok(Runtime::new(handle, Some(own_thread)))
+    }
+
+    fn new(handle: Handle, own_thread: Option<OwnThread>) -> Runtime {
+        let has_workers = handle.runtime_flavor() != RuntimeFlavor::CurrentThread;
+        Runtime(Arc::new(Shared {
+            supervisor: has_workers.then(|| Supervisor::new(handle.clone())),
             handle,
             has_ended: Arc::default(),
-        })))
+            own_thread,
+        }))
     }
 
     /// Returns the current runtime, which must have timers and I/O.
@@ -62,10 +110,54 @@ impl Runtime {
             has_ended: self.0.has_ended.clone(),
             on_end,
         };
-        self.0.handle.spawn(async move {
+        self.stop_after(async move {
             work.await;
             drop(guard);
         });
+    }
+
+    /// Spawns `work`, and afterwards ends the client's own thread, if it has one.
+    pub(crate) fn stop_after(&self, work: impl Future + Send + 'static) {
+        let stop = self
+            .0
+            .own_thread
+            .as_ref()
+            .map(|own| own.stop.clone().drop_guard());
+        self.spawn_supervised(async move {
+            work.await;
+            drop(stop);
+        });
+    }
+
+    /// Blocks until the client's own thread has ended.
+    #[cfg(feature = "blocking")]
+    pub(crate) fn join(&self) {
+        let own = self.0.own_thread.as_ref();
+        if let Some(thread) = own.and_then(|own| super::mutex::lock(&own.thread).take()) {
+            // If the thread panicked, the panic hook has already reported it.
+            let _ = thread.join();
+        }
+    }
+
+    /// Spawns one of the few tasks on which all leases depend.
+    pub(crate) fn spawn_supervised(&self, work: impl Future + Send + 'static) {
+        match &self.0.supervisor {
+            Some(supervisor) => supervisor.spawn(work.map(drop).boxed()),
+            None => drop(self.spawn(work.map(drop))),
+        }
+    }
+
+    /// Spawns supervised work of which there may be much, such as a lease's watchdog.
+    pub(crate) fn spawn_pooled(&self, work: impl Future<Output = ()> + Send + 'static) {
+        match &self.0.supervisor {
+            Some(supervisor) => supervisor.add_to_pool(work.boxed()),
+            None => drop(self.spawn(work)),
+        }
+    }
+
+    /// Keeps the supervised work running beside blocked workers, until the result is dropped.
+    pub(crate) fn supervise(&self) -> Option<Supervision> {
+        self.0.supervisor.as_ref().map(Supervisor::supervise)
     }
 
     /// Returns whether the caller is running on this runtime, and the runtime has not shut down. Only then can tokio's timers be used.

@@ -40,6 +40,14 @@ impl Log {
         (log, Guard(()))
     }
 
+    /// Returns how many lines of this level have these words.
+    pub fn lines(&self, level: &str, words: &str) -> usize {
+        self.text()
+            .lines()
+            .filter(|line| line.contains(level) && line.contains(words))
+            .count()
+    }
+
     pub fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }

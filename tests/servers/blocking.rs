@@ -1,5 +1,7 @@
 //! The client for programs without async.
 
+use std::any::Any;
+use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -143,18 +145,6 @@ fn a_failure_to_connect_is_returned() {
 }
 
 #[test]
-fn lease_can_drop_in_thread_local_destructor() {
-    thread_local!(static KEPT: std::cell::RefCell<Option<quorlock::blocking::Lease>> = const { std::cell::RefCell::new(None) });
-    let mock = Mock::new();
-    let redlock = mock.builder().connect_blocking().unwrap();
-    let request = redlock.lock("job");
-    // Used first, so that it is destroyed after tokio's own values.
-    let keep = move || KEPT.with_borrow_mut(|kept| *kept = Some(request.acquire().unwrap()));
-    thread::spawn(keep).join().unwrap();
-    until("it is released", || !mock.is_held("job"));
-}
-
-#[test]
 fn run_reports_a_loss_that_its_release_finds() {
     let mock = Mock::new();
     let redlock = mock.builder().connect_blocking().unwrap();
@@ -225,4 +215,34 @@ fn leader_campaigns_after_loss_until_shutdown() {
     });
     assert_eq!(leadership.resign(), Ok(ReleaseOutcome::Released));
     assert_eq!(redlock.shutdown(), Ok(()));
+}
+
+/// A subscriber has thread-local values, too, and panics once they are destroyed.
+#[test]
+fn leases_and_clients_can_drop_in_thread_local_destructors() {
+    thread_local!(static KEPT: RefCell<Vec<Box<dyn Any>>> = const { RefCell::new(Vec::new()) });
+    let runtime = runtime();
+    let testbed = runtime.block_on(Testbed::start(1)).unwrap();
+    for outlives_tokio in [true, false] {
+        let builder = unguarded(testbed.urls());
+        let keep = move || {
+            // Thread-local values are destroyed in the reverse order of their first use.
+            if !outlives_tokio {
+                assert!(tokio::runtime::Handle::try_current().is_err());
+            }
+            KEPT.with_borrow_mut(|kept| {
+                std::mem::forget(common::log::Log::start());
+                let redlock = builder.connect_blocking().unwrap();
+                kept.push(Box::new(redlock.lock("job").acquire().unwrap()));
+                kept.push(Box::new(redlock.lock_all(["a", "b"]).acquire().unwrap()));
+                kept.push(Box::new(redlock.lock("c").shared().acquire().unwrap()));
+                kept.push(Box::new(redlock.lock("unused")));
+                kept.push(Box::new(redlock));
+            });
+        };
+        thread::spawn(keep).join().unwrap();
+        until("all are released", || {
+            runtime.block_on(common::keys(&testbed.nodes()[0])) == 0
+        });
+    }
 }

@@ -14,6 +14,7 @@ mod partitions;
 mod plain;
 mod planned;
 mod sentinel;
+mod service;
 mod stores;
 mod testbed;
 mod tls;

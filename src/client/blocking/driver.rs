@@ -4,12 +4,11 @@
 //! between polls.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, JoinHandle, Thread};
+use std::thread::{self, Thread};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::task::coop::poll_proceed;
 
 use crate::client::manager::Redlock;
@@ -17,8 +16,6 @@ use crate::client::manager::builder::RedlockBuilder;
 use crate::error::ConnectError;
 use crate::lock::keys::cleanup::can_enter_runtime;
 use crate::options::ConfigError;
-
-const LOG_TARGET: &str = "quorlock::blocking::driver";
 
 /// How long dropping the last handle waits for the background deletion of this client's lock keys. Keys that remain are left to
 /// expire.
@@ -30,53 +27,46 @@ const MORE_THAN_COOP_BUDGET: usize = 256;
 #[derive(Debug)]
 pub(super) struct Driver {
     pub(super) redlock: Redlock,
-    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
 impl Driver {
     pub(super) fn start(builder: RedlockBuilder) -> Result<Driver, ConnectError> {
-        check_not_async()?;
-        let (connected, outcome) = oneshot::channel();
-        let (stop, stopped) = oneshot::channel();
-        let serve = async move {
-            let outcome = builder.connect().await;
-            let redlock = outcome.as_ref().ok().cloned();
-            let _ = connected.send(outcome);
-            if let Some(redlock) = redlock {
-                let _ = stopped.await;
-                let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, redlock.shutdown()).await;
-            }
-        };
-        let run = move || {
-            // The runtime is built on the new thread, because tokio panics if a runtime is dropped within another one.
-            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => {
-                    runtime.block_on(serve);
-                    // Do not wait for blocking tasks: a hung DNS lookup would block the caller that joins this thread.
-                    runtime.shutdown_background();
-                }
-                Err(error) => {
-                    tracing::error!(target: LOG_TARGET, %error, "could not create the tokio runtime for a blocking client")
-                }
-            }
-        };
-        let thread = thread::Builder::new().name("quorlock".into()).spawn(run);
-        let thread = thread.map_err(|_| ConnectError::NoThread)?;
-        Ok(Driver {
-            redlock: wait(outcome)?.map_err(|_| ConnectError::NoThread)??,
-            running: Some((stop, thread)),
-        })
+        let connected = wait(builder.own_thread(true).connect())?;
+        if let Err(error @ ConnectError::NoThread) = &connected {
+            tracing::error!(target: "quorlock::blocking::driver", "{error}");
+        }
+        Ok(Driver { redlock: connected? })
+    }
+
+    /// Finishes a release for a destructor. Within a task, drops `release`, which then continues in the background.
+    ///
+    /// The release runs on the client's thread, because the caller's may be exiting. A `tracing` subscriber panics there once its
+    /// thread-local values are destroyed, which cannot be detected.
+    pub(super) fn finish(&self, release: impl Future + Send + 'static) {
+        let is_exiting = !can_enter_runtime();
+        if !is_exiting && check_not_async().is_err() {
+            return;
+        }
+        let (running, finished) = mpsc::channel::<()>();
+        self.redlock.runtime().spawn(async move {
+            release.await;
+            drop(running);
+        });
+        // When a process exits, the system may have ended its other threads already.
+        let _ = finished.recv_timeout(if is_exiting {
+            SHUTDOWN_TIMEOUT
+        } else {
+            Duration::MAX
+        });
     }
 }
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        if let Some((stop, thread)) = self.running.take() {
-            drop(stop);
-            if check_not_async().is_ok() {
-                // If the thread panicked, the panic hook has already reported it.
-                let _ = thread.join();
-            }
+        let (redlock, runtime) = (self.redlock.clone(), self.redlock.runtime());
+        runtime.stop_after(async move { redlock.shutdown_within(SHUTDOWN_TIMEOUT).await });
+        if check_not_async().is_ok() {
+            runtime.join();
         }
     }
 }

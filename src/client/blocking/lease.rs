@@ -12,7 +12,7 @@ use crate::options::ConfigError;
 
 /// An async lease of one resource or of several.
 trait AsyncLease {
-    async fn release(self) -> ReleaseOutcome;
+    fn release(self) -> impl Future<Output = ReleaseOutcome> + Send + 'static;
 }
 
 impl AsyncLease for crate::Lease {
@@ -32,14 +32,14 @@ impl AsyncLease for crate::MultiLease {
 struct ReleaseGuard<L: AsyncLease> {
     /// `None` once it is released.
     lease: Option<L>,
-    _driver: Arc<Driver>,
+    driver: Arc<Driver>,
 }
 
 impl<L: AsyncLease> ReleaseGuard<L> {
     fn new(lease: L, driver: Arc<Driver>) -> Self {
         ReleaseGuard {
             lease: Some(lease),
-            _driver: driver,
+            driver,
         }
     }
 
@@ -54,7 +54,9 @@ impl<L: AsyncLease> ReleaseGuard<L> {
 impl<L: AsyncLease> Drop for ReleaseGuard<L> {
     fn drop(&mut self) {
         // The release logs its own outcome.
-        let _ = self.release();
+        if let Some(lease) = self.lease.take() {
+            self.driver.finish(lease.release());
+        }
     }
 }
 

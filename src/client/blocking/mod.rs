@@ -28,6 +28,7 @@ use crate::client::manager::Several;
 use crate::client::manager::builder::RedlockBuilder;
 use crate::client::manager::builder::url_list::split_urls;
 use crate::client::manager::ready::NotReady;
+use crate::client::manager::shutdown::NotDrained;
 use crate::error::ConnectError;
 use crate::options::ConfigError;
 use driver::{Driver, wait};
@@ -122,6 +123,14 @@ impl Redlock {
     /// As [`shutdown`](Self::shutdown).
     pub fn shutdown_within(&self, limit: Duration) -> Result<bool, ConfigError> {
         wait(self.0.redlock.shutdown_within(limit))
+    }
+
+    /// Shuts down, asks the holders on other threads to stop, and waits for their releases: see [`crate::Redlock::drain`].
+    ///
+    /// # Errors
+    /// The outer error is that of [`shutdown`](Self::shutdown). The inner one names the leases that remain at the limit.
+    pub fn drain(&self, limit: Duration) -> Result<Result<(), NotDrained>, ConfigError> {
+        wait(self.0.redlock.drain(limit))
     }
 
     /// Returns the async client behind this one, for the calls that have no blocking form. They work on any executor, while this

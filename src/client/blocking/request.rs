@@ -89,7 +89,7 @@ impl LockRequest<One> {
         let output = work(&lease);
         let handles = [LeaseHandle::clone(&lease)];
         let check = LossCheck::before_release(&handles);
-        drop(lease);
+        let _ = lease.release();
         check.after_release()?;
         Ok(output)
     }
@@ -175,7 +175,7 @@ impl LockRequest<Several> {
         let output = work(&lease);
         let handle = MultiLeaseHandle::clone(&lease);
         let check = LossCheck::before_release(handle.leases());
-        drop(lease);
+        let _ = lease.release();
         check.after_release()?;
         Ok(output)
     }

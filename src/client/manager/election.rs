@@ -66,6 +66,13 @@ impl Election {
         }
     }
 
+    /// Gives the leader's work time to stop if its term runs out: see [`LockRequest::grace_period`].
+    pub fn grace_period(self, time: Duration) -> Self {
+        Election {
+            request: self.request.grace_period(time),
+        }
+    }
+
     /// Waits until this candidate leads, however long that takes. During an outage it keeps retrying with a back-off,
     /// and logs one warning.
     ///
@@ -129,7 +136,7 @@ impl Election {
     /// Dropping the future drops `work`, and resigns in the background.
     pub fn lead<F, W>(&self, work: F) -> impl Future<Output = Result<W::Output, AcquireError>> + use<F, W>
     where
-        F: FnMut(Leadership) -> W,
+        F: FnMut(Leadership) -> W, // For an async closure with state, call lead_with.
         W: Future,
     {
         self.clone().lead_until_done(work)
@@ -140,16 +147,52 @@ impl Election {
         mut work: impl FnMut(Leadership) -> W,
     ) -> Result<W::Output, AcquireError> {
         loop {
-            let leadership = self.campaign().await?;
-            // If the term is lost, campaign again. The lease has already logged the loss, and counted it in the
-            // metrics.
-            if let Ok(output) = run_under(&[leadership.handle()], || work(leadership.view())).await {
-                if leadership.is_leader() {
-                    let _ = leadership.resign().await;
-                }
+            if let Some(output) = self.lead_one_term(&mut work).await? {
                 return Ok(output);
             }
         }
+    }
+
+    /// Does the same as [`lead`](Self::lead), for an async closure that owns or borrows state. The state lasts from term to term. To
+    /// stop it from outside, drop the future, or let the work watch its [`cancellation_token`](crate::LeaseHandle::cancellation_token).
+    ///
+    /// In a spawned task, write `async move`. The compiler cannot prove that a call of an `AsyncFnMut` that borrows is `Send`.
+    ///
+    /// # Errors
+    /// As [`campaign`](Self::campaign).
+    ///
+    /// # Cancel safety
+    /// As [`lead`](Self::lead).
+    pub fn lead_with<F, T>(&self, mut work: F) -> impl Future<Output = Result<T, AcquireError>> + use<F, T>
+    where
+        F: AsyncFnMut(Leadership) -> T,
+    {
+        let election = self.clone();
+        async move {
+            loop {
+                if let Some(output) = election
+                    .lead_one_term(|leadership| async { work(leadership).await })
+                    .await?
+                {
+                    return Ok(output);
+                }
+            }
+        }
+    }
+
+    /// Returns `None` if the term is lost. The lease has then logged the loss, and counted it in the metrics.
+    async fn lead_one_term<W: Future>(
+        &self,
+        work: impl FnOnce(Leadership) -> W,
+    ) -> Result<Option<W::Output>, AcquireError> {
+        let leadership = self.campaign().await?;
+        let Ok(output) = run_under(&[leadership.handle()], || work(leadership.view())).await else {
+            return Ok(None);
+        };
+        if leadership.is_leader() {
+            let _ = leadership.resign().await;
+        }
+        Ok(Some(output))
     }
 
     /// Does the same as [`lead`](Self::lead) until `stop` completes. Then cancels `work`, resigns in the background, and returns

@@ -6,6 +6,7 @@
 //! * `scope.rs`: re-entrant locks.
 //! * `election.rs`: leader election on top of a lock.
 //! * `ready.rs`: waits until the nodes grant locks.
+//! * `shutdown.rs`: ends the client.
 //! * `operate.rs`: inspects, lists and breaks locks, and attaches detached leases.
 //! * `init.rs`: declares the nodes new, so that they grant locks without waiting for the restart guard.
 //! * `window.rs`: reads and stores the guard window, the time that a restarted node must wait.
@@ -21,23 +22,20 @@ mod partitions;
 pub(crate) mod ready;
 mod request;
 pub(crate) mod scope;
+pub(crate) mod shutdown;
 pub(crate) mod window;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use crate::lock::context::Context;
 use crate::node::{Fault, NodeState};
-use crate::options::{LockOptions, MAX_TTL};
+use crate::options::LockOptions;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::sys::running_calls::End;
-use crate::sys::timer::timeout;
 use inner::Inner;
-use partitions::{Partition, Partitions};
+use partitions::Partitions;
 pub use request::{LockRequest, One, Several};
 
 /// A set of independent Redis or Valkey masters that hold locks.
@@ -47,7 +45,8 @@ pub use request::{LockRequest, One, Several};
 /// [listens for a break](Self::break_lock).
 ///
 /// The manager runs on the tokio runtime that it was connected on. Locks may be taken from other runtimes, and without one. Once the
-/// manager's runtime ends, leases cannot be extended, and calls return an error.
+/// manager's runtime ends, leases cannot be extended, and calls return an error. A manager with its
+/// [`own_thread`](crate::RedlockBuilder::own_thread) depends on no runtime.
 #[derive(Clone)]
 pub struct Redlock {
     inner: Arc<Inner>,
@@ -146,35 +145,9 @@ impl Redlock {
         self.inner.context.set.watch()
     }
 
-    /// Refuses new locks, ends running acquires with [`AcquireError::ShutDown`](crate::AcquireError::ShutDown), and waits until
-    /// leftover keys are gone from the nodes.
-    ///
-    /// Acquires end even if their futures are kept and not polled. Dropped leases, lost attempts and cancelled calls leave keys, which
-    /// are deleted or expire. The wait is at most the longest TTL in use, plus two node budgets and a second. In an outage,
-    /// that is longer than most service managers allow: use [`shutdown_within`](Self::shutdown_within).
-    ///
-    /// Leases that are held stay held; release them first. Call this before the runtime ends, because the background
-    /// deletions stop with the runtime.
-    ///
-    /// # Cancel safety
-    /// Cancel safe; the deletions go on.
-    pub async fn shutdown(&self) {
-        self.inner.acquires.end(End::ShutDown);
-        self.inner.context.closed.cancel();
-        let partitions: Vec<_> = self.inner.partitions.started().collect();
-        join_all(partitions.into_iter().map(Partition::shut_down)).await;
-    }
-
-    /// Shuts down as [`shutdown`](Self::shutdown) does, but waits for `limit` at most. Returns whether all leftover keys are gone.
-    /// Any others expire within their TTL, so `false` needs no action.
-    ///
-    /// # Cancel safety
-    /// Cancel safe; the deletions go on.
-    pub async fn shutdown_within(&self, limit: Duration) -> bool {
-        let limit = limit.min(2 * MAX_TTL);
-        timeout(&self.inner.context.runtime, limit, self.shutdown())
-            .await
-            .is_some()
+    #[cfg(feature = "blocking")]
+    pub(super) fn runtime(&self) -> &crate::sys::runtime::Runtime {
+        &self.inner.context.runtime
     }
 }
 

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::{NodeStatus, Redlock};
 use crate::node::health::{self, Health};
-use crate::node::votes::short;
-use crate::node::{Fault, NodeState, restart_guard_remedy};
+use crate::node::votes::{causes, short};
+use crate::node::{Fault, NodeState, guard_advice};
 use crate::options::ConfigError;
 use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::{
@@ -36,8 +36,8 @@ pub enum NotReady {
     },
     /// Too many nodes are down, or keep being excluded, for example because they keep evicting keys.
     #[error(
-        "run `quorlock doctor` to find the cause: too few nodes grant locks{}",
-        listed(faults)
+        "{}too few nodes grant locks",
+        causes(faults.iter().map(|(node, fault)| (&**node, fault)))
     )]
     #[non_exhaustive]
     NoQuorum {
@@ -47,13 +47,6 @@ pub enum NotReady {
     /// The blocking client was called within a task of tokio.
     #[error("{}", ConfigError::InAsyncCode)]
     InAsyncCode,
-}
-
-fn listed(faults: &[(Arc<str>, Fault)]) -> String {
-    faults
-        .iter()
-        .map(|(node, fault)| format!("; {node}: {fault}"))
-        .collect()
 }
 
 /// The health of all node sets (partitions) that a client is connected to.
@@ -99,6 +92,13 @@ impl Redlock {
     /// Returns whether the [restart guard](crate::RedlockBuilder::restart_guard) is on for this client.
     pub fn has_restart_guard(&self) -> bool {
         self.inner.defaults().restart_guard
+    }
+
+    /// For the CLI. Returns whether the nodes are known to have been in use, as opposed to new.
+    #[doc(hidden)]
+    pub fn were_nodes_used(&self) -> bool {
+        let mut partitions = self.inner.partitions.started();
+        partitions.any(|partition| partition.context.set.connector.was_used())
     }
 
     /// Waits until a quorum of nodes grants locks. Normally that is at once. New, restarted and flushed nodes must first wait for the end
@@ -154,12 +154,9 @@ impl Redlock {
             }
             if let Some(remaining) = ready_in
                 && expected_total > limit
-                && faults.iter().any(|(_, fault)| fault.is_restart_guard())
+                && let Some(advice) =
+                    guard_advice(faults.iter().map(|(_, fault)| fault), self.were_nodes_used())
             {
-                let was_used = faults
-                    .iter()
-                    .any(|(_, fault)| matches!(fault, Fault::Replaced { .. }));
-                let advice = restart_guard_remedy(was_used);
                 return Err(NotReady::Guard { remaining, advice });
             }
             // The longer timeout stays once the new master is up, because it grants no locks at first.

@@ -13,7 +13,7 @@ use crate::lock::acquire::reentry::ScopeLeases;
 /// Nested leases share their fencing token and deadline, and are lost together. While a lost lease exists, requests for
 /// its resource fail with [`ScopeLost`](crate::AcquireError::ScopeLost). Until the lock is released, it has the longest
 /// TTL that any nested lease requested, and a watchdog if any of them requested one. A request with a longer TTL or a
-/// minimum hold takes a round trip; other nested requests do not change the deadline. The label and `max_hold` are
+/// minimum hold takes a round trip; other nested requests do not change the deadline. The label, `max_hold` and `grace_period` are
 /// those of the first lease.
 ///
 /// If two tasks of a scope request a free lock at the same moment, both get it. With `try_acquire`, however, one of

@@ -82,6 +82,8 @@ pub(crate) struct NodeFacts {
     pub(crate) down: Option<Fault>,
     /// Why the node grants no new locks although it is up, for example because it restarted recently and may have lost locks.
     pub(crate) left_out: Option<Fault>,
+    /// Whether the node set is known to have been in use.
+    pub(crate) was_used: bool,
     /// How long a test write took, or why it failed.
     pub(crate) write: Result<Duration, Fault>,
     /// Why the doctor's own lock has failed on this node, if it has.
@@ -107,6 +109,8 @@ pub(crate) struct ServerFacts {
     /// The shortest of several round trips.
     pub(crate) round_trip: Duration,
     pub(crate) clock: Option<ClockOffset>,
+    /// How far the largest cell of the table of counters is ahead of the server's clock.
+    pub(crate) counter_lead: Duration,
     pub(crate) missing_rights: Vec<MissingRight>,
     /// The longest delay of each event in `LATENCY LATEST`, in milliseconds. `None` if the server rejected that
     /// command.

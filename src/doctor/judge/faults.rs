@@ -3,6 +3,7 @@
 //! The advice must be safe in a network partition: a server that looks broken from here may be cut off from a side that
 //! still grants locks.
 
+use crate::node::guard_advice;
 use crate::node::{Fault, Unfit};
 use crate::redis::connection::probe::finding::Finding;
 use crate::redis::discovery;
@@ -17,7 +18,7 @@ pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on
 
 /// Returns the finding for a node with this `fault`. It is a warning if the node only waits or loads after a restart,
 /// fail-over or move, and otherwise an error.
-pub(crate) fn finding(fault: &Fault) -> Finding {
+pub(crate) fn finding(fault: &Fault, was_used: bool) -> Finding {
     let seen = fault.to_string();
     if let Fault::Disconnected { .. } = fault
         && let Some((cause, cure)) = discovery::advice::split(&seen)
@@ -26,7 +27,7 @@ pub(crate) fn finding(fault: &Fault) -> Finding {
     }
     match fault {
         Fault::Restarted { .. } | Fault::Replaced { .. } | Fault::Unsettled { .. } | Fault::Loading => {
-            let advice = fault.guard_advice().unwrap_or("wait");
+            let advice = guard_advice([fault], was_used).unwrap_or("wait");
             let advice =
                 format!("{advice}; look for the reason if you expected no restart, fail-over or move");
             Finding::warning(fault.kind(), seen, advice)

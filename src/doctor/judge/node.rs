@@ -19,6 +19,8 @@ const NEARLY_FULL_PERCENT: u64 = 90;
 const ROUND_TRIP_HEADROOM: u32 = 10;
 /// The request timeout should be at least this multiple of the time for a write, which includes waiting for the disk.
 const WRITE_HEADROOM: u32 = 3;
+/// As in `counter.lua`.
+const MAX_COUNTER_LEAD: Duration = Duration::from_secs(60);
 const SLOW_DISK_ADVICE: &str = "use a faster disk, which no other program uses";
 
 /// Returns the findings about one node. Latencies are compared with `request_timeout`, the timeout for lock requests.
@@ -28,7 +30,7 @@ pub(crate) fn judge(node: &NodeFacts, request_timeout: Duration, prefix: &str) -
         return vec![finding];
     }
     if let Some(fault @ Fault::Unfit(_)) = &node.down {
-        return vec![faults::finding(fault)];
+        return vec![faults::finding(fault, node.was_used)];
     }
     let mut findings = fault_findings(node);
     match &node.server {
@@ -96,7 +98,10 @@ fn fault_findings(node: &NodeFacts) -> Vec<Finding> {
         Fault::OtherNodes(_) => false,
         _ => true,
     });
-    faults.into_iter().map(faults::finding).collect()
+    faults
+        .into_iter()
+        .map(|fault| faults::finding(fault, node.was_used))
+        .collect()
 }
 
 fn judge_server(
@@ -130,6 +135,7 @@ fn judge_server(
             "correct the rights of the user, and run the check again",
         )),
     }
+    findings.extend(counter_ahead(server));
     findings.extend(speed(server, node, request_timeout));
     findings.extend(disk(server, request_timeout));
     findings.extend(deployment::too_few_replicas(node));
@@ -174,6 +180,21 @@ fn persistence(info: &Info, node: &NodeFacts) -> Vec<Finding> {
 
 fn has_failed(info: &Info, status_field: &str) -> bool {
     info.text(status_field).is_some_and(|status| status != "ok")
+}
+
+/// Reports a cell that is ahead of the clock. Lowering it would lower tokens, so `--strict` cannot demand a remedy.
+fn counter_ahead(server: &ServerFacts) -> Option<Finding> {
+    (server.counter_lead > MAX_COUNTER_LEAD).then(|| {
+        let lead = humantime::format_duration(Duration::from_secs(server.counter_lead.as_secs()));
+        let seen = format!(
+            "a shared fencing counter is {lead} ahead of the clock: for that long, its names each keep a key, and their \
+             tokens fall if a quorum loses its data"
+        );
+        Finding {
+            is_optional: true,
+            ..Finding::warning("counter_ahead", seen, "if the server's clock is behind, correct it; otherwise keep the nodes' data")
+        }
+    })
 }
 
 /// Warns before the server is out of memory.

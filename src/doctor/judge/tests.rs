@@ -30,6 +30,7 @@ fn server() -> ServerFacts {
 /// Returns three healthy nodes, each on its own host.
 fn set() -> SetFacts {
     let node = |number: u128| NodeFacts {
+        was_used: false,
         name: format!("n{number}").into(),
         is_group: false,
         is_slot: false,
@@ -296,7 +297,7 @@ fn risky_advice_states_condition() {
         Fault::Unfit(Unfit::NoCluster),
         Fault::Unfit(Unfit::UncoveredSlot),
     ] {
-        let finding = faults::finding(&fault);
+        let finding = faults::finding(&fault, false);
         for text in [finding.seen, finding.advice] {
             let is_risky = risky_steps.iter().any(|step| text.contains(step));
             assert!(!is_risky || text.to_lowercase().contains("only "), "{text}");
@@ -321,9 +322,10 @@ fn init_is_advised_only_if_new() {
         remaining,
     };
     for (fault, may_be_new) in [(restarted, true), (Fault::Replaced { remaining }, false)] {
-        let advice = faults::finding(&fault).advice;
+        let advice = faults::finding(&fault, false).advice;
         assert_eq!(advice.contains("quorlock init"), may_be_new, "{advice}");
-        assert!(advice.contains("?restart_guard=off"), "{advice}");
+        assert!(faults::finding(&fault, true).advice.starts_with("wait, because"));
+        assert_eq!(advice.contains("?restart_guard=off"), may_be_new, "{advice}");
     }
 }
 

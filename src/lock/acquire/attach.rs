@@ -258,6 +258,7 @@ impl Attach<'_> {
         Lost {
             resource: self.detached.resource.clone(),
             reason,
+            was_stalled: false,
         }
     }
 }

@@ -126,7 +126,7 @@ impl Acquire {
     /// Converts the last attempt's failure into the caller's error.
     fn failed(&self, failure: AttemptFailure) -> AcquireError {
         let (resource, retry) = (self.resource.clone(), &self.retry);
-        let (attempts, waited, votes) = (retry.attempts(), retry.waited(), failure.votes);
+        let (attempts, waited, mut votes) = (retry.attempts(), retry.waited(), failure.votes);
         if let (FailureKind::NoQuorum, Some(conflict)) = (failure.kind, votes.conflict()) {
             return AcquireError::OtherNodes {
                 resource,
@@ -148,6 +148,7 @@ impl Acquire {
                 };
             }
         };
+        votes.was_used = self.context.set.connector.was_used();
         match failure.kind {
             FailureKind::Held | FailureKind::BlockedByOwnReader => AcquireError::Held {
                 resource,

@@ -4,6 +4,7 @@
 //! logged only once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ pub(crate) struct History {
     attempts: Recent,
     tight_ttl_warnings: BTreeSet<Label>,
     shortened_ttl_warnings: BTreeSet<Label>,
+    ignored_wait_warnings: BTreeSet<&'static Location<'static>>,
     limit_warnings: BTreeSet<(Arc<str>, u16)>,
 }
 
@@ -54,6 +56,11 @@ impl History {
     /// time, when the caller should log it.
     pub(crate) fn mark_shortened(&mut self, label: Label) -> bool {
         self.shortened_ttl_warnings.insert(label)
+    }
+
+    /// Records the warning that the request from this place in the source has a wait without effect. Returns `true` the first time.
+    pub(crate) fn mark_ignored_wait(&mut self, location: &'static Location<'static>) -> bool {
+        self.ignored_wait_warnings.insert(location)
     }
 
     /// Records the warning that a lock with this label was held for most of its TTL without renewal. Returns `true` the

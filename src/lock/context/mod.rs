@@ -2,9 +2,10 @@
 //! shutdown signal and the node set.
 //!
 //! A manager on a partitioned cluster has one [`Context`] for each partition. `history.rs` has the statistics from
-//! which TTLs are learned.
+//! which TTLs are learned, and `owned.rs` lists the leases.
 
 mod history;
+pub(crate) mod owned;
 
 use std::fmt;
 use std::ops::Deref;
@@ -21,6 +22,7 @@ use crate::sys::deferred::DeferredTasks;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use history::History;
+use owned::OwnedLeases;
 
 /// A handle to the manager's shared state. Every request to the nodes and every lease clones it, so a clone must be
 /// cheap.
@@ -35,6 +37,7 @@ pub(crate) struct Shared {
     pub(crate) set: Arc<NodeSet>,
     /// The watchdogs of new leases, which have not started yet.
     pub(crate) deferred: DeferredTasks,
+    pub(crate) leases: Arc<OwnedLeases>,
     /// Set once the initial wait for a quorum of these nodes has succeeded or timed out.
     is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
@@ -90,6 +93,7 @@ impl Context {
             set,
             is_connected: Arc::new(SetOnce::new_with(Some(()))),
             history: Arc::default(),
+            leases: Arc::default(),
             owners,
             client,
         }))
@@ -106,6 +110,7 @@ impl Context {
             deferred: self.deferred.clone(),
             is_connected: connecting.0.clone(),
             history: self.history.clone(),
+            leases: self.leases.clone(),
             owners: self.owners.clone(),
             client: self.client,
         }))

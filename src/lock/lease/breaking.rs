@@ -26,10 +26,23 @@ impl LeaseHandle {
     /// about as long as the lease had left.
     ///
     /// This call subscribes one second after the acquire, and needs the permission to do so. Never returns once the lease has ended.
+    /// Also returns when this client [drains](crate::Redlock::drain).
     ///
     /// # Cancel safety
     /// Cancel safe, but each call subscribes again: keep the future across the iterations of a loop.
     pub async fn asked_to_stop(&self) {
+        let drain = &self.shared.context.leases.stop;
+        if drain
+            .run_until_cancelled(self.asked_by_operator())
+            .await
+            .is_none()
+            && !self.is_held()
+        {
+            std::future::pending().await
+        }
+    }
+
+    async fn asked_by_operator(&self) {
         let lease = &self.shared;
         sleep_until(lease.runtime(), lease.instant(lease.started + SUBSCRIBE_DELAY)).await;
         let mut changes = lease.changes.count();

@@ -31,7 +31,7 @@ impl Lease {
     pub(crate) fn begin_term(&self) -> Option<FencingToken> {
         let term = self.fencing_token()?;
         let lease = self.shared();
-        lease.runtime().spawn(publish_term(lease.clone(), term));
+        lease.runtime().spawn_pooled(publish_term(lease.clone(), term));
         Some(term)
     }
 }

@@ -40,6 +40,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{ExtendError, LossReason, Lost, ReleaseOutcome};
+use crate::lock::context::owned::Ownership;
 use crate::node::OwnerToken;
 use crate::node::votes::Votes;
 use crate::options::{ConfigError, LockSettings};
@@ -67,6 +68,7 @@ pub struct Lease {
     handle: LeaseHandle,
     /// Whether this lease is still counted as an owner of the lock.
     is_owner: bool,
+    _ownership: Ownership,
 }
 
 /// What became of a lock when one of its owners left.
@@ -86,7 +88,15 @@ impl Lease {
         if shared.lock().settings().watchdog {
             watchdog::start(&shared);
         }
+        Lease::owner_of(shared)
+    }
+
+    fn owner_of(shared: Arc<SharedLease>) -> Lease {
         Lease {
+            _ownership: shared
+                .context
+                .leases
+                .insert(shared.resource.clone(), shared.runtime()),
             handle: LeaseHandle { shared },
             is_owner: true,
         }
@@ -317,8 +327,9 @@ impl LeaseHandle {
     ///
     /// `None` proves nothing. A node that does not reply, or that was flushed, cannot report another client.
     pub fn taken_over(&self) -> Option<Lost> {
-        let votes = self.shared.lock().taken_over()?.clone();
-        Some(self.shared.lost(LossReason::Gone(votes)))
+        let state = self.shared.lock();
+        let votes = state.taken_over()?.clone();
+        Some(self.shared.lost(&state, LossReason::Gone(votes)))
     }
 
     /// Waits until the lease is lost *or has no more than `lead` left*: time to stop the work while the lock is still held.
@@ -335,19 +346,29 @@ impl LeaseHandle {
     /// Returns a token that is cancelled when the lease ends: when it is lost, as [`lost`](Self::lost) tells, and when it is released or
     /// dropped. For work that is spread over tasks. It is cancelled too when the runtime on which the client was connected shuts down.
     ///
+    /// It is cancelled earlier, while the lock is still held, when a [`grace_period`](crate::LockRequest::grace_period) begins or the
+    /// client [drains](crate::Redlock::drain).
+    ///
     /// Each call starts a task that ends with the lease: call it once, and clone the token.
     pub fn cancellation_token(&self) -> CancellationToken {
-        let token = CancellationToken::new();
+        let token = self.shared.context.leases.stop.child_token();
         self.cancel_at_end(&token);
         token
     }
 
     fn cancel_at_end(&self, token: &CancellationToken) {
+        if !self.is_held() || self.shared.expected_loss.initialized() {
+            return token.cancel();
+        }
         let lease = self.shared.clone();
         // A drop guard, so that the token is also cancelled if the runtime shuts down and drops the task.
         let cancel_on_drop = token.clone().drop_guard();
-        self.shared.runtime().spawn(async move {
-            lease.ended().await;
+        self.shared.runtime().spawn_pooled(async move {
+            tokio::select! {
+                biased;
+                () = lease.ended() => {}
+                _ = scoped::grace_period_begins(&lease) => {}
+            }
             drop(cancel_on_drop);
         });
     }

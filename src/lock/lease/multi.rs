@@ -130,7 +130,7 @@ impl MultiLeaseHandle {
 
     /// Returns a token that is cancelled when one of the leases ends: see [`LeaseHandle::cancellation_token`].
     pub fn cancellation_token(&self) -> CancellationToken {
-        let token = CancellationToken::new();
+        let token = self.0[0].shared.context.leases.stop.child_token();
         for lease in self.leases() {
             lease.cancel_at_end(&token);
         }

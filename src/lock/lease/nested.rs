@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::renew::renew;
 use super::shared::SharedLease;
-use super::{Lease, LeaseHandle, watchdog};
+use super::{Lease, watchdog};
 use crate::error::ExtendError;
 use crate::options::LockSettings;
 use crate::sys::clock::Moment;
@@ -33,10 +33,7 @@ impl Lease {
         if !shared.lock().add_owner() {
             return None;
         }
-        Some(Lease {
-            handle: LeaseHandle { shared },
-            is_owner: true,
-        })
+        Some(Lease::owner_of(shared))
     }
 
     /// Applies a request's minimum hold, counted from `t0`, and starts the watchdog if the request wants one. The keys' TTL must

@@ -1,11 +1,15 @@
 //! Runs a caller's work under one or more leases, and cancels the work shortly before any of them expires.
 
+use std::future::pending;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::select_all;
 
 use super::LeaseHandle;
+use super::shared::SharedLease;
 use crate::error::{Lost, ReleaseOutcome};
+use crate::sys::timer::timeout;
 
 /// Work is cancelled at least this long before the deadline, because timers fire up to a millisecond or two late.
 const MIN_CANCEL_LEAD: Duration = Duration::from_millis(2);
@@ -54,21 +58,19 @@ pub(crate) async fn run_under<W: Future>(
     leases: &[LeaseHandle],
     work: impl FnOnce() -> W,
 ) -> Result<W::Output, Lost> {
-    let expiring = select_all(
-        leases
-            .iter()
-            .map(|lease| Box::pin(lease.expiring(cancel_lead(lease)))),
-    );
-    let (lost, index) = match leases
-        .iter()
-        .position(|lease| lease.remaining() <= cancel_lead(lease))
-    {
+    let (lost, index) = match leases.iter().position(|lease| {
+        lease.remaining() <= cancel_lead(&lease.shared) || lease.shared.expected_loss.initialized()
+    }) {
         // Do not even start the work: it may have side effects before its first await.
         Some(index) => (leases[index].shared.loss(), index),
         None => tokio::select! {
             biased;
-            (lost, index, _) = expiring => (lost, index),
-            output = work() => return Ok(output),
+            (lost, index, _) = select_all(leases.iter().map(|lease| Box::pin(work_must_end(&lease.shared)))) => (lost, index),
+            output = work() => match expected_loss(leases) {
+                // Work that was told to stop may have returned before it was complete.
+                Some(loss) => loss,
+                None => return Ok(output),
+            },
         },
     };
     // Mark the lease as lost, with the reason that stopped the work, so that it does not end as released. If it has other owners, they
@@ -80,7 +82,46 @@ pub(crate) async fn run_under<W: Future>(
     Err(lost)
 }
 
+fn expected_loss(leases: &[LeaseHandle]) -> Option<(Lost, usize)> {
+    let mut leases = leases.iter().enumerate();
+    leases.find_map(|(index, lease)| Some((Lost::clone(lease.shared.expected_loss.get()?), index)))
+}
+
+/// Waits until the lease is lost or about to expire, or its grace period is over.
+async fn work_must_end(lease: &SharedLease) -> Lost {
+    let grace_period = lease.lock().settings().grace_period;
+    let expiring = pin!(lease.lost_or_within(cancel_lead(lease)));
+    if grace_period.is_zero() {
+        return expiring.await;
+    }
+    // Boxed, so that work without a grace period does not pay for this future's size.
+    Box::pin(async {
+        let expected = grace_period_begins(lease).await;
+        timeout(lease.runtime(), grace_period, expiring)
+            .await
+            .unwrap_or(expected)
+    })
+    .await
+}
+
+/// Waits until the lease has only its grace period left, or is lost. Without a grace period, this does not return (E8).
+pub(super) async fn grace_period_begins(lease: &SharedLease) -> Lost {
+    let grace_period = lease.lock().settings().grace_period;
+    let watch = async {
+        if !grace_period.is_zero() {
+            let lost = lease.lost_or_within(cancel_lead(lease) + grace_period).await;
+            let _ = lease.expected_loss.set(Box::new(lost));
+        }
+        pending().await
+    };
+    tokio::select! {
+        biased;
+        never = watch => never,
+        lost = lease.expected_loss.wait() => Lost::clone(lost),
+    }
+}
+
 /// Returns how long before the lease's deadline the work is cancelled.
-fn cancel_lead(lease: &LeaseHandle) -> Duration {
+fn cancel_lead(lease: &SharedLease) -> Duration {
     (lease.ttl() / 100).max(MIN_CANCEL_LEAD)
 }

@@ -10,6 +10,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
+use tokio::sync::SetOnce;
 use tokio::time::Instant;
 use tracing::Span;
 
@@ -53,7 +54,7 @@ pub(crate) struct Grant {
     pub(crate) waited: Duration,
 }
 
-/// One lease. All fields except `state`, `changes` and `deferred_watchdog` are fixed when the lock is acquired.
+/// One lease. All fields except those from `state` on are fixed when the lock is acquired.
 pub(crate) struct SharedLease {
     pub(crate) resource: Arc<str>,
     /// The lock's key on the nodes.
@@ -78,6 +79,8 @@ pub(crate) struct SharedLease {
     pub(super) changes: ChangeCount,
     /// `Some` until the watchdog's task starts or the lease ends.
     pub(super) deferred_watchdog: Mutex<Option<DeferredWatchdog>>,
+    /// Set when the grace period begins. It stays even if a renewal succeeds, because the work has been told to stop (E8).
+    pub(super) expected_loss: SetOnce<Box<Lost>>,
 }
 
 /// A watchdog that has not started yet. Dropping it cancels the start.
@@ -143,6 +146,7 @@ impl SharedLease {
             )),
             changes: ChangeCount::default(),
             deferred_watchdog: Mutex::new(None),
+            expected_loss: SetOnce::new(),
             context,
         });
         // A node's clock may have jumped during the acquire.
@@ -281,10 +285,11 @@ impl SharedLease {
         if !state.lose(reason.clone()) {
             return;
         }
+        let advice = self.lost(&state, reason.clone()).advice();
         self.announce_end(state);
         let (resource, kind, held_ms) = (&*self.resource, reason.kind(), self.held_ms());
         metrics::lost(self.label, kind);
-        span.in_scope(|| tracing::warn!(target: LOG_TARGET, resource, reason = kind, held_ms, cause = %reason, "lease lost"));
+        span.in_scope(|| tracing::warn!(target: LOG_TARGET, resource, reason = kind, held_ms, cause = %reason, "lease lost{advice}"));
         if reason == LossReason::MaxHold {
             // The lease has reached its limit on total hold time (`max_hold`). Waiters rely on that limit, so the keys are deleted
             // at once (E6).
@@ -324,20 +329,27 @@ impl SharedLease {
     pub(crate) fn loss(&self) -> Lost {
         let state = self.lock();
         let reason = state.loss().cloned();
-        self.lost(reason.unwrap_or_else(|| self.expiry_reason(&state)))
+        self.lost(&state, reason.unwrap_or_else(|| self.expiry_reason(&state)))
     }
 
     /// Returns the error for an extension of a lease that has ended, or whose deadline has passed.
     pub(super) fn ended_error(&self) -> ExtendError {
         self.expire_if_due();
-        match self.lock().loss() {
-            Some(reason) => ExtendError::Lost(self.lost(reason.clone())),
+        let state = self.lock();
+        match state.loss() {
+            Some(reason) => ExtendError::Lost(self.lost(&state, reason.clone())),
             None => ExtendError::Released,
         }
     }
 
-    pub(super) fn lost(&self, reason: LossReason) -> Lost {
+    pub(super) fn lost(&self, state: &State, reason: LossReason) -> Lost {
+        // By now, a watchdog that runs would have had a renewal confirmed, or have seen one time out.
+        let settings = state.settings();
+        let is_renewal_overdue = state.deadline().since(self.now()) + settings.node_budget < settings.ttl / 2;
         Lost {
+            was_stalled: settings.watchdog
+                && is_renewal_overdue
+                && reason == LossReason::Expired { last_failure: None },
             resource: self.resource.clone(),
             reason,
         }
@@ -355,7 +367,7 @@ impl SharedLease {
             let deadline = {
                 let state = self.lock_current();
                 if let Some(reason) = state.loss() {
-                    return self.lost(reason.clone());
+                    return self.lost(&state, reason.clone());
                 }
                 if state.has_ended() {
                     break;
@@ -373,7 +385,7 @@ impl SharedLease {
                     let state = self.lock();
                     // The lease may have been renewed, or may have ended, just as the timer fired.
                     if !state.has_ended() && state.deadline() == deadline {
-                        return self.lost(self.expiry_reason(&state));
+                        return self.lost(&state, self.expiry_reason(&state));
                     }
                 }
             }

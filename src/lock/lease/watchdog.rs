@@ -57,7 +57,7 @@ impl DeferredTask for SharedLease {
 fn spawn(lease: &Arc<SharedLease>, plan: FirstRenewal) {
     lease
         .runtime()
-        .spawn(run(lease.clone(), plan).instrument(lease.span()));
+        .spawn_pooled(run(lease.clone(), plan).instrument(lease.span()));
 }
 
 /// Renews the lease until it ends.

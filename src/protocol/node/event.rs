@@ -85,6 +85,8 @@ pub(crate) enum Action {
 /// A change that operators should see in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Notice {
+    /// A healthy connection was closed. That is no outage unless the next attempt fails.
+    Closed(Fault),
     /// An outage has begun. Failed retries are not logged.
     Unreachable(Fault),
     /// The outage is over.

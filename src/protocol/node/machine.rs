@@ -464,10 +464,14 @@ impl NodeMachine {
         if matches!(&fault, Fault::Unfit(unfit) if unfit.is_passing()) {
             actions.push(Action::Log(Notice::Unfit(fault.clone())));
         }
-        if self.outage == Outage::None {
+        if self.outage != Outage::None {
+            self.outage = Outage::Logged;
+        } else if self.is_reconnecting {
+            actions.extend(self.connection().map(|_| Action::Log(Notice::Closed(fault))));
+        } else {
+            self.outage = Outage::Logged;
             actions.push(Action::Log(Notice::Unreachable(fault)));
         }
-        self.outage = Outage::Logged;
         self.phase = if is_connecting {
             Phase::Connecting(offline)
         } else {

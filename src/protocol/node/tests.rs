@@ -168,7 +168,7 @@ fn closed_connection_resumes_without_a_heartbeat() {
         actions,
         [
             Action::Disconnect(broken()),
-            Action::Log(Notice::Unreachable(broken()))
+            Action::Log(Notice::Closed(broken()))
         ]
     );
     assert_eq!(node.machine.offline_fault(), Some(&broken()));
@@ -178,9 +178,6 @@ fn closed_connection_resumes_without_a_heartbeat() {
     assert_eq!(node.expire(), [SHORT_PROBE]);
     assert_eq!(node.connect(1), [Action::UseConnection { keeps_queue: true }]);
     assert!(node.votes() && node.machine.epoch() == epoch);
-    assert_eq!(node.send(Event::Timeout), [], "the connection is not stable yet");
-    assert_eq!(node.timer(), Some(STABLE_CONNECTION_AGE));
-    assert_eq!(node.expire(), [Action::Log(Notice::ReachableAgain)]);
     assert_eq!(node.timer(), None);
 }
 
@@ -215,9 +212,18 @@ fn lasting_outage_starts_one_heartbeat_and_logs_once() {
     all.retain(|action| !matches!(action, Action::Disconnect(_)));
     assert_eq!(
         all,
-        [Action::Log(Notice::Unreachable(broken())), Action::StartHeartbeat]
+        [
+            Action::Log(Notice::Closed(broken())),
+            Action::StartHeartbeat,
+            Action::Log(Notice::Unreachable(broken()))
+        ]
     );
     assert!(!node.is_recovering());
+    node.expire();
+    node.connect(1);
+    assert_eq!(node.send(Event::Timeout), [], "the connection is not stable yet");
+    assert_eq!(node.timer(), Some(STABLE_CONNECTION_AGE));
+    assert_eq!(node.expire(), [Action::Log(Notice::ReachableAgain)]);
 }
 
 #[test]

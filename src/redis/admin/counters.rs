@@ -53,7 +53,7 @@ pub(crate) async fn reset(
 }
 
 /// Returns the cells of a table's value that are not zero. Missing bytes count as zeros.
-pub(super) fn used_cells(table: &[u8]) -> Vec<u64> {
+pub(crate) fn used_cells(table: &[u8]) -> Vec<u64> {
     let mut cells = Vec::new();
     for stored in table.chunks(CELL_BYTES).take(CELLS) {
         let mut bytes = [0; CELL_BYTES];

@@ -320,19 +320,22 @@ impl Heartbeat {
             };
             node.pipeline.report(event);
         }
-        log_guarded(&newly_guarded);
+        log_guarded(&newly_guarded, self.was_used.load(Relaxed));
     }
 
     /// Returns the log entry for a node that grants no locks yet because it may have lost some (restart guard). Returns it
     /// only once for each server process and ID of its data.
     fn newly_guarded(&self, node: &NodeHandle, admission: &Admission) -> Option<Guarded> {
         let link = node.pipeline.link()?;
-        let fault = link.guard_fault(&admission.guard, self.rules.guard(self.window.seen()))?;
+        let fault = link.guard_fault(&admission.guard, self.rules.guard(self.window.seen()));
+        if fault.is_none() || admission.replaced_until.is_some() || link.incarnation().has_predecessor() {
+            self.was_used.store(true, Relaxed);
+        }
+        let fault = fault?;
         let key = format!("{} {}", link.run_id(), link.incarnation().id);
         node.endpoint.is_first_warning(key).then(|| Guarded {
             node: node.address().clone(),
             fault,
-            was_used: admission.replaced_until.is_some() || link.incarnation().has_predecessor(),
         })
     }
 

@@ -3,25 +3,22 @@
 
 use std::sync::Arc;
 
-use crate::node::{Fault, restart_guard_remedy};
+use crate::node::{Fault, guard_advice};
 
 /// A node that may have lost locks, and grants none until those have expired (restart guard).
 pub(super) struct Guarded {
     pub(super) node: Arc<str>,
     pub(super) fault: Fault,
-    /// Whether clients have used the node before. If so, the log must not advise `quorlock init`, which skips the wait on
-    /// new nodes.
-    pub(super) was_used: bool,
 }
 
-pub(super) fn log_guarded(guarded: &[Guarded]) {
-    for (nodes, text) in lines(guarded) {
+pub(super) fn log_guarded(guarded: &[Guarded], was_used: bool) {
+    for (nodes, text) in lines(guarded, was_used) {
         tracing::warn!(target: "quorlock::guard", node = &*nodes, "{text}");
     }
 }
 
 /// Returns the nodes' names and the text of each log line. The text describes the node that will refuse locks the longest.
-fn lines(guarded: &[Guarded]) -> Vec<(String, String)> {
+fn lines(guarded: &[Guarded], was_used: bool) -> Vec<(String, String)> {
     let (restarted, evicted): (Vec<_>, Vec<_>) =
         guarded.iter().partition(|node| node.fault.is_restart_guard());
     let mut lines = Vec::new();
@@ -31,11 +28,8 @@ fn lines(guarded: &[Guarded]) -> Vec<(String, String)> {
         };
         let mut text = last.fault.to_string();
         // The message about an eviction has its own advice.
-        if last.fault.is_restart_guard() {
-            text = format!(
-                "{text}; {}",
-                restart_guard_remedy(nodes.iter().any(|node| node.was_used))
-            );
+        if let Some(advice) = guard_advice([&last.fault], was_used) {
+            text = format!("{text}; {advice}");
         }
         let names: Vec<_> = nodes.iter().map(|node| &*node.node).collect();
         lines.push((names.join(", "), text));
@@ -52,26 +46,25 @@ mod tests {
     #[test]
     fn one_line_with_advice_per_cause() {
         let remaining = Duration::from_secs(35);
-        let restarted = |node: &str, was_used| Guarded {
+        let restarted = |node: &str| Guarded {
             node: node.into(),
             fault: Fault::Restarted {
                 ago: Duration::ZERO,
                 remaining,
             },
-            was_used,
         };
         let evicted = Guarded {
             fault: Fault::Evicted { remaining },
-            ..restarted("c", false)
+            ..restarted("c")
         };
-        let new = lines(&[restarted("a", false), evicted, restarted("b", false)]);
+        let new = lines(&[restarted("a"), evicted, restarted("b")], false);
         assert_eq!(
             Vec::from_iter(new.iter().map(|(nodes, _)| nodes.as_str())),
             ["a, b", "c"]
         );
         assert!(new[0].1.contains("quorlock init") && new[0].1.contains("?restart_guard=off"));
         assert!(new[1].1.contains("noeviction") && !new[1].1.contains("init"));
-        let promoted = lines(&[restarted("a", true), restarted("b", false)]);
+        let promoted = lines(&[restarted("a"), restarted("b")], true);
         assert!(promoted[0].1.contains("wait") && !promoted[0].1.contains("init"));
     }
 }

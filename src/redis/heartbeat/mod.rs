@@ -13,8 +13,10 @@
 //! | `succession.rs` | stores what the proof of a planned fail-over needs |
 //! | `operator.rs` | operators' changes to what heartbeats store |
 //! | `handle.rs` | what the heartbeat has of each node |
+//! | `availability.rs` | logs when locks stop and return |
 //! | `guard_log.rs` | logs nodes that refuse locks for a while, for example after a restart |
 
+mod availability;
 mod beat;
 mod guard_log;
 mod handle;
@@ -42,6 +44,7 @@ use crate::redis::config::settings::Settings;
 use crate::redis::connection::link::time::UptimeClock;
 use crate::redis::connection::link::window::StoredWindow;
 use crate::sys::mutex::lock;
+use availability::Availability;
 pub(super) use handle::NodeHandle;
 use membership::Membership;
 use register::{Mode, Registrar, Registration};
@@ -65,6 +68,8 @@ pub(super) struct Heartbeat {
     schedule_origin: Option<Instant>,
     /// Whether this client has itself changed the TTL limit on the nodes (guard window), so that it need not warn about the change.
     has_stored_window: AtomicBool,
+    /// Whether a node has been seen past its restart guard, or with data from an earlier server.
+    pub(super) was_used: AtomicBool,
     triggered: Notify,
     /// Held during a heartbeat, so that a heartbeat in progress cannot write the client's entry again after `leave` has deleted it.
     in_progress: tokio::sync::Mutex<()>,
@@ -99,6 +104,7 @@ impl Heartbeat {
             closed,
             schedule_origin,
             has_stored_window: AtomicBool::new(false),
+            was_used: AtomicBool::new(false),
             triggered: Notify::new(),
             in_progress: tokio::sync::Mutex::default(),
             membership: Mutex::new(Membership::new(settings.rules)),
@@ -110,6 +116,7 @@ impl Heartbeat {
         self.wait_for_first_connections().await;
         let clock = &self.uptime.clock;
         let mut seen_jumps = clock.jumps().count();
+        let mut availability = Availability::default();
         loop {
             let started = Instant::now();
             let in_progress = self.in_progress.lock().await;
@@ -120,6 +127,15 @@ impl Heartbeat {
             drop(in_progress);
             for node in &self.roster().nodes {
                 node.pipeline.record_metrics(self.rules.guard(self.window.seen()));
+            }
+            // During a change of the set, the roster has the nodes of two lists, and its majority means nothing.
+            let is_changing = self
+                .roster()
+                .agreed
+                .as_ref()
+                .is_some_and(|view| view.target.is_some());
+            if is_needed && !self.only_observes() && !is_changing {
+                availability.update(&self.roster().nodes, self.rules.guard(self.window.seen()));
             }
             tokio::select! {
                 biased;

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -29,6 +28,7 @@ use crate::redis::wire::connect_timeout::AdaptiveTimeout;
 use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
+use crate::sys::runtime::Runtime;
 
 /// What one client's independent node sets (partitions) on a Redis Cluster share. Each has its own connector (G9).
 #[derive(Clone, Default)]
@@ -63,7 +63,7 @@ pub(crate) struct RedisConnector {
     book: AddressBook,
     settings: Settings,
     shared: SharedBySlots,
-    runtime: Handle,
+    runtime: Runtime,
     uptime: UptimeClock,
     run_ids: Arc<RunIds>,
     heartbeat: Arc<Heartbeat>,
@@ -80,7 +80,7 @@ impl RedisConnector {
         book: AddressBook,
         settings: Settings,
         shared: SharedBySlots,
-        runtime: &Handle,
+        runtime: &Runtime,
         clock: &Clock,
         closed: CancellationToken,
     ) -> RedisConnector {
@@ -111,7 +111,7 @@ impl RedisConnector {
     pub(crate) fn start_heartbeats(&self, set: Weak<NodeSet>) {
         let heartbeats = self.heartbeat.clone().run(set);
         self.runtime
-            .spawn(self.stop_heartbeats.clone().run_until_cancelled_owned(heartbeats));
+            .spawn_supervised(self.stop_heartbeats.clone().run_until_cancelled_owned(heartbeats));
     }
 
     /// Starts connecting to a node. Returns `None` if the client is not allowed to connect to that address.
@@ -204,6 +204,10 @@ impl Connector for RedisConnector {
 
     fn fails_over(&self) -> bool {
         self.book.own.iter().any(NodeConfig::fails_over)
+    }
+
+    fn was_used(&self) -> bool {
+        self.heartbeat.was_used.load(Relaxed)
     }
 
     fn leave(&self) -> BoxFuture<'static, ()> {

@@ -193,7 +193,10 @@ async fn if_present<F: Future>(future: Option<F>) -> F::Output {
 fn log(endpoint: &Endpoint, notice: Notice) {
     let node = &*endpoint.name;
     match notice {
-        Notice::Unreachable(fault) => tracing::info!(target: LOG_TARGET, node, %fault, "node out of reach"),
+        Notice::Closed(fault) => {
+            tracing::debug!(target: LOG_TARGET, node, %fault, "the connection was closed, and is opened again")
+        }
+        Notice::Unreachable(fault) => tracing::warn!(target: LOG_TARGET, node, %fault, "node out of reach"),
         Notice::ReachableAgain => tracing::info!(target: LOG_TARGET, node, "node in reach again"),
         Notice::Unfit(fault) => endpoint.warn_once(fault.to_string(), &fault),
         Notice::Replaced => {

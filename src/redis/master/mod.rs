@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, FutureExt};
-use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -37,8 +36,12 @@ use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::heartbeat::{Heartbeat, NodeHandle, register};
 use crate::redis::scripts::client_info;
 use crate::sys::changes::ChangeCount;
+use crate::sys::runtime::Runtime;
 use driver::Driver;
 use replicas::Replicas;
+
+const RUNTIME_ENDED: &str =
+    "the runtime that it was connected on has ended (a client with own_thread(true) outlives it)";
 
 /// A Redis or Valkey master. Background tasks keep it connected until it leaves the node set or is dropped.
 pub(crate) struct RedisNode {
@@ -47,7 +50,7 @@ pub(crate) struct RedisNode {
     announcements: Announcements,
     /// `None` if votes count without waiting for replicas.
     replicas: Option<Replicas>,
-    runtime: Handle,
+    runtime: Runtime,
     retired: CancellationToken,
     _stop_tasks: DropGuard,
 }
@@ -58,7 +61,7 @@ impl RedisNode {
         heartbeat: &Arc<Heartbeat>,
         health_changes: Arc<ChangeCount>,
         subscribers: Subscribers,
-        runtime: &Handle,
+        runtime: &Runtime,
     ) -> RedisNode {
         let endpoint = Arc::new(endpoint);
         let has_discovery = endpoint.discovery.is_some();
@@ -71,7 +74,7 @@ impl RedisNode {
         let stop = retired.child_token();
         let replicas = endpoint.node.acknowledgement.map(|wanted| {
             let (replicas, worker) = Replicas::new(endpoint.clone(), wanted);
-            runtime.spawn(stop.clone().run_until_cancelled_owned(worker));
+            runtime.spawn_supervised(stop.clone().run_until_cancelled_owned(worker));
             replicas
         });
         let driver = Driver::new(endpoint.clone(), pipeline.clone(), heartbeat.clone());
@@ -82,11 +85,11 @@ impl RedisNode {
             node: handle.clone(),
             retired: retired.clone(),
         };
-        runtime.spawn(stop.clone().run_until_cancelled_owned(async move {
+        runtime.spawn_supervised(stop.clone().run_until_cancelled_owned(async move {
             let _report_stop = report_stop;
             driver.run().await;
         }));
-        runtime.spawn(stop.clone().run_until_cancelled_owned(subscriptions));
+        runtime.spawn_supervised(stop.clone().run_until_cancelled_owned(subscriptions));
         RedisNode {
             handle,
             heartbeat: heartbeat.clone(),
@@ -120,7 +123,7 @@ async fn delay_grant(
     answer: impl Future<Output = Answer>,
     endpoint: Arc<Endpoint>,
     asked_at: Option<i64>,
-    runtime: Handle,
+    runtime: Runtime,
 ) -> Answer {
     let reply = answer.await?;
     if matches!(reply, Reply::Granted { .. } | Reply::Joined { .. })
@@ -129,7 +132,7 @@ async fn delay_grant(
         // As a task, because the caller may have no timers (T6).
         let waited = runtime.spawn(async move { sleep(delay).await }).await;
         waited.map_err(|_| Fault::ConnectionLost {
-            reason: "the runtime that it was connected on has ended".into(),
+            reason: RUNTIME_ENDED.into(),
         })?;
     }
     Ok(reply)
@@ -148,7 +151,7 @@ impl Drop for ReportStop {
         let fault = if self.retired.is_cancelled() {
             Fault::NoMember
         } else {
-            Fault::disconnected("the runtime that it was connected on has ended")
+            Fault::disconnected(RUNTIME_ENDED)
         };
         self.node.pipeline.report(Event::Stopped(fault));
     }
@@ -185,6 +188,14 @@ impl Node for RedisNode {
         }
         self.send(responder);
         None
+    }
+
+    fn expect_deletion(&self, deletion: &Request) {
+        let key = self.handle.endpoint.key(&deletion.key);
+        self.handle.pipeline.expect_deletion(&Request {
+            key,
+            ..deletion.clone()
+        });
     }
 
     fn batch(&self) -> Option<Box<dyn Send + '_>> {

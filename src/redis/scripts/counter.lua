@@ -3,7 +3,7 @@
 -- A lock's counter is the larger of its cell in the table and its counter key. `cell` is the cell's number. `in_table` is 1 if the client
 -- counts in the cell, and 0 if it counts in the key. Times are in microseconds, and expiries in milliseconds.
 
-local COUNTER, TEN_YEARS, DAY_MS = '#fence', 315360000000000, 86400000
+local COUNTER, TEN_YEARS, MAX_LEAD, DAY_MS = '#fence', 315360000000000, 60000000, 86400000
 
 local function table_key() return sub(KEYS[last], 1, -#'#node' - 1) .. '#counters:1#views' end
 
@@ -44,6 +44,13 @@ local function copy_to_key(counter, left, value, clock)
   return failed(try('SET', counter, digits(value), 'PX', digits(life)))
 end
 
+-- Returns whether `value` must stay out of the cell, because it would lift the tokens of the cell's other locks far ahead (F8).
+local function is_far_ahead(cell, value, clock)
+  if value - clock <= MAX_LEAD then return false end
+  local shared = read_cell(cell)
+  return type(shared) == 'number' and value - shared > MAX_LEAD
+end
+
 -- Returns the node's time, or the proposed time if the node's clock is far off (F4).
 local function trusted_clock(time, proposed) return math.abs(proposed - time) > 1000000 and proposed or time end
 
@@ -63,7 +70,7 @@ local function count(key, is_grant, least, proposed, first_second, retention, ce
   if stored - time >= TEN_YEARS then return stored end
   least = math.max(stored, time, least)
 
-  local value = in_table > 0 and advance_cell(cell, step, least)
+  local value = in_table > 0 and (is_far_ahead(cell, least, time) and least or advance_cell(cell, step, least))
   if value then
     return value - time < TEN_YEARS and copy_to_key(counter, left, value, math.max(clock, proposed)) or value
   end
@@ -83,11 +90,13 @@ local function raise(key, to, cell, in_table, proposed)
   local counter = key .. COUNTER
   local from = tonumber(try('GET', counter))
   local shared = in_table > 0 and try('BITFIELD', table_key(), 'GET', 'u53', digits(64 * cell + 11))
-  if shared and not failed(shared) and shared[1] > 0 and advance_cell(cell, 0, to) then
+  if shared and not failed(shared) and shared[1] > 0 then
     local left, time = try('PTTL', counter), micros()
     local clock = proposed > 0 and math.max(trusted_clock(time, proposed), proposed) or time
-    -- Other locks may have raised the cell further. That is harmless, so reply with the requested value.
-    return failed(left) or (from or 0) < to and copy_to_key(counter, left, to, clock) or to
+    if is_far_ahead(cell, to, clock) or advance_cell(cell, 0, to) then
+      -- Other locks may have raised the cell further. That is harmless, so reply with the requested value.
+      return failed(left) or (from or 0) < to and copy_to_key(counter, left, to, clock) or to
+    end
   end
   if not from then return end
   -- Postpone the key's expiry by the same amount: it must not expire before the clocks are well past its value (F5).

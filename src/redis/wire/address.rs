@@ -64,7 +64,7 @@ impl Addresses {
         let name = match &config.server {
             // Without the feature `tls`, `pinned` cannot preserve the host name, and fred would verify the certificate
             // against the IP address. So leave the look-up to fred.
-            _ if config.uses_tls() && cfg!(not(feature = "tls")) => None,
+            _ if config.uses_tls() && cfg!(not(any(feature = "tls", feature = "tls-aws-lc"))) => None,
             ServerConfig::Centralized { server } if server.host.parse::<IpAddr>().is_err() => {
                 Some(((*server.host).into(), server.port))
             }
@@ -178,7 +178,7 @@ impl Addresses {
 pub(crate) fn pinned(config: &Config, address: Option<SocketAddr>) -> Config {
     let mut config = config.clone();
     if let (Some(address), ServerConfig::Centralized { server }) = (address, &mut config.server) {
-        #[cfg(feature = "tls")]
+        #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
         server.tls_server_name.get_or_insert(server.host.clone());
         // Format the whole socket address: unlike `address.ip()`, it keeps the scope ID of a link-local IPv6 address.
         let text = address.to_string();
@@ -402,7 +402,7 @@ mod tests {
                 panic!("not one server")
             };
             assert_eq!((&*server.host, server.port), (host, 8));
-            #[cfg(feature = "tls")]
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
             assert_eq!(server.tls_server_name.as_deref(), Some("name"));
         }
         config.username = Some("user".into());

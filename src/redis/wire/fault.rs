@@ -24,7 +24,7 @@ pub(crate) fn of_scan(fault: Fault) -> Fault {
 
 /// Returns the fault for an error of the socket, or of TLS.
 pub(crate) fn from_io(error: &io::Error) -> Fault {
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     if let Some(reason) = explain_tls(error) {
         return Fault::Tls {
             reason: reason.into(),
@@ -37,13 +37,13 @@ pub(crate) fn from_io(error: &io::Error) -> Fault {
 }
 
 /// Returns the TLS error that an I/O error wraps. `None` if it wraps none.
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub(crate) fn tls_cause(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
 /// Returns what is wrong with a certificate, and what to do about it. `None` for other errors, which may be transient.
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 fn explain_tls(error: &io::Error) -> Option<String> {
     use rustls::{AlertDescription, CertificateError};
 
@@ -188,7 +188,7 @@ mod tests {
 
     /// An X.509 version 1 certificate is detected by the `Debug` text of a rustls error, which may change with an
     /// upgrade. No other test would notice.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     #[test]
     fn explains_x509_version_1() {
         use rustls::pki_types::{CertificateDer, pem::PemObject};

@@ -26,15 +26,15 @@ pub(crate) mod fault;
 pub(crate) mod long_lists;
 mod long_values;
 pub(crate) mod node_url;
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 mod other_names;
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 mod pinning;
 pub(crate) mod pool;
 pub(crate) mod resp;
 pub(crate) mod reusable;
 pub(crate) mod shared_connection;
 pub(crate) mod socket;
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub(crate) mod tls;
 pub(crate) mod unix;

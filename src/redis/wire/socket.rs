@@ -387,7 +387,7 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     )
 }
 
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 async fn start_tls_if_configured(
     config: &Config,
     server: &Server,
@@ -402,7 +402,7 @@ async fn start_tls_if_configured(
     })
 }
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(any(feature = "tls", feature = "tls-aws-lc")))]
 async fn start_tls_if_configured(config: &Config, _: &Server, stream: TcpStream) -> Result<BoxSocket, Fault> {
     // Another crate may have enabled fred's TLS, so `config` can ask for TLS although this build cannot provide it.
     // Fail rather than send a password in plain text.

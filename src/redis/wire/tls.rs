@@ -1,4 +1,4 @@
-//! TLS for `rediss://` URLs (feature `tls`).
+//! TLS for `rediss://` URLs (feature `tls` or `tls-aws-lc`).
 //!
 //! [`TlsOptions`] builds a rustls configuration from PEM text or files. `handshake` encrypts a TCP connection, and
 //! detects a port that does not use TLS.
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use fred::types::config::TlsConnector;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -140,8 +141,7 @@ impl TlsOptions {
         roots: RootCertStore,
         pinned: Vec<CertificateDer<'static>>,
     ) -> Result<TlsClient, TlsError> {
-        // Name the provider: rustls has no default once another crate enables a second one.
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = provider();
         let config =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
         let mut verifier: Option<Arc<dyn ServerCertVerifier>> = None;
@@ -202,6 +202,19 @@ impl TlsClient {
             .set_certificate_verifier(Arc::new(OtherNames { inner, names }));
         config.into()
     }
+}
+
+/// Returns the provider that the application has installed, or else that of this crate's feature. rustls would panic instead of choosing
+/// between two providers that are compiled in.
+fn provider() -> Arc<CryptoProvider> {
+    #[cfg(not(feature = "tls"))]
+    use rustls::crypto::aws_lc_rs::default_provider;
+    #[cfg(feature = "tls")]
+    use rustls::crypto::ring::default_provider;
+
+    CryptoProvider::get_default()
+        .cloned()
+        .unwrap_or_else(|| default_provider().into())
 }
 
 fn system_roots() -> Result<RootCertStore, TlsError> {

@@ -34,7 +34,8 @@ mod node;
 #[doc(hidden)]
 pub mod server;
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use crate::client::manager::Redlock;
@@ -60,6 +61,10 @@ pub struct Mock {
     clients: Descriptions,
     time: Time,
     prefix: Arc<str>,
+    /// The other key prefixes that clients of this value have set on their builders.
+    client_prefixes: Arc<Mutex<BTreeSet<Arc<str>>>>,
+    /// The owner token of each resource that a [`Rival`] holds, for a client that connects later with another prefix.
+    rivals: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 /// One node of a [`Mock`].
@@ -71,7 +76,7 @@ pub struct NodeSwitch(Arc<MockNode>);
 #[must_use = "dropping it releases the lock"]
 pub struct Rival {
     mock: Mock,
-    key: String,
+    resource: String,
     owner: String,
 }
 
@@ -84,16 +89,20 @@ impl Mock {
                 .map(|number| Arc::new(MockNode::new(number, time, clients.clone())))
                 .collect(),
             prefix: RedlockBuilder::new().prefix.into(),
+            client_prefixes: Arc::default(),
+            rivals: Arc::default(),
             clients,
             time,
         }
     }
 
     /// Sets the [key prefix](RedlockBuilder::key_prefix) of the clients that this value creates, and of the resources that its methods
-    /// take.
+    /// take. The methods also apply to a client that sets another prefix on its [`builder`](Self::builder).
     #[must_use]
     pub fn key_prefix(mut self, prefix: &str) -> Mock {
         self.prefix = prefix.into();
+        self.client_prefixes = Arc::default();
+        self.rivals = Arc::default();
         self
     }
 
@@ -113,10 +122,23 @@ impl Mock {
         let (mock, time) = (self.clone(), self.time);
         let mut builder = Redlock::builder().key_prefix(&*self.prefix);
         builder.in_memory = Some(InMemory {
-            nodes: Box::new(move |client, heartbeat_period| mock.nodes_for(client, heartbeat_period)),
+            nodes: Box::new(move |client, heartbeat_period, prefix| {
+                mock.add_prefix(prefix);
+                mock.nodes_for(client, heartbeat_period)
+            }),
             wall_clock: Arc::new(move || time.now()),
         });
         builder
+    }
+
+    fn add_prefix(&self, prefix: &str) {
+        if *prefix != *self.prefix && lock(&self.client_prefixes).insert(prefix.into()) {
+            for (resource, owner) in &*lock(&self.rivals) {
+                if self.has_owner(&format!("{}{resource}", self.prefix), owner) {
+                    self.replace(&format!("{prefix}{resource}"), Some(owner));
+                }
+            }
+        }
     }
 
     fn nodes_for(&self, client: LocalClient, heartbeat_period: Duration) -> Vec<Arc<dyn Node>> {
@@ -134,11 +156,14 @@ impl Mock {
     /// Lets another client hold a lock, for as long as the returned value lives. Leases on that name are [lost](Self::lose), and an
     /// earlier rival's hold ends. To fill a semaphore, take its permits with a second client.
     pub fn hold(&self, resource: &str) -> Rival {
-        let (key, owner) = (self.key(resource), OwnerToken::random().value());
-        self.replace(&key, Some(&owner));
+        let owner = OwnerToken::random().value();
+        lock(&self.rivals).insert(resource.to_owned(), owner.clone());
+        for key in self.keys(resource) {
+            self.replace(&key, Some(&owner));
+        }
         Rival {
             mock: self.clone(),
-            key,
+            resource: resource.to_owned(),
             owner,
         }
     }
@@ -148,17 +173,20 @@ impl Mock {
     /// A lease that is renewed automatically is lost within about a second of tokio's clock. Any other lease detects the loss at
     /// its next extension, its release, or its deadline.
     pub fn lose(&self, resource: &str) {
-        self.replace(&self.key(resource), None);
+        for key in self.keys(resource) {
+            self.replace(&key, None);
+        }
     }
 
     /// Returns whether any client holds this name now. Use it to check that work runs under its lock, and releases it.
     pub fn is_held(&self, resource: &str) -> bool {
-        let key = self.key(resource);
-        let holding = self
-            .nodes
-            .iter()
-            .filter(|node| node.with_keyspace(|keyspace| !owners(keyspace, &key).is_empty()));
-        holding.count() > self.nodes.len() / 2
+        self.keys(resource).into_iter().any(|key| {
+            let holding = self
+                .nodes
+                .iter()
+                .filter(|node| node.with_keyspace(|keyspace| !owners(keyspace, &key).is_empty()));
+            holding.count() > self.nodes.len() / 2
+        })
     }
 
     /// Returns the three nodes. Locks work while one of them is stopped.
@@ -196,8 +224,18 @@ impl Mock {
         }
     }
 
-    fn key(&self, resource: &str) -> String {
-        format!("{}{resource}", self.prefix)
+    fn keys(&self, resource: &str) -> Vec<String> {
+        let others = lock(&self.client_prefixes);
+        others
+            .iter()
+            .chain([&self.prefix])
+            .map(|prefix| format!("{prefix}{resource}"))
+            .collect()
+    }
+
+    fn has_owner(&self, key: &str, owner: &str) -> bool {
+        let mut nodes = self.nodes.iter();
+        nodes.any(|node| node.with_keyspace(|keyspace| keyspace.string(key) == Some(owner)))
     }
 
     /// Overwrites or deletes a key on all nodes, and then publishes a release message for each of its previous owners, to wake
@@ -274,13 +312,11 @@ impl NodeSwitch {
 
 impl Drop for Rival {
     fn drop(&mut self) {
-        let is_still_held = self
-            .mock
-            .nodes
-            .iter()
-            .any(|node| node.with_keyspace(|keyspace| keyspace.string(&self.key) == Some(&self.owner)));
-        if is_still_held {
-            self.mock.replace(&self.key, None);
+        lock(&self.mock.rivals).retain(|_, owner| *owner != self.owner);
+        for key in self.mock.keys(&self.resource) {
+            if self.mock.has_owner(&key, &self.owner) {
+                self.mock.replace(&key, None);
+            }
         }
     }
 }

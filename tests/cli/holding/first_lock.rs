@@ -103,7 +103,10 @@ async fn a_wait_covers_nodes_that_are_down_at_the_start() {
         &[&options[..], &SHORT, &["job", "--", "true"]].concat(),
     ));
     let waiting = job.said().await;
-    assert!(waiting.contains("waiting: no quorum"), "{waiting}");
+    assert!(
+        waiting.contains("waiting: 127.0.0.1:") && waiting.contains("; no quorum"),
+        "{waiting}"
+    );
     for node in testbed.nodes() {
         node.restart(Data::Keep).await.unwrap();
     }

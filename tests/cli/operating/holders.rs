@@ -266,7 +266,7 @@ async fn nodes_that_may_have_forgotten_locks_are_named() {
         let output = finish(with(&urls, command)).await;
         let said = text(&output.stderr);
         assert_eq!(output.status.code(), Some(69), "{said}");
-        assert!(said.contains("may have forgotten locks: "), "{said}");
+        assert!(said.contains("some nodes may have forgotten locks"), "{said}");
     }
     held.close_input();
     held.end().await;

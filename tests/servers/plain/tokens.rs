@@ -77,24 +77,14 @@ async fn existing_counter_key_follows_the_tokens_and_keeps_its_expiry() {
 }
 
 #[tokio::test]
-async fn counter_key_an_hour_ahead_lifts_its_cell() {
+async fn cell_an_hour_ahead_gives_its_names_counter_keys() {
     let testbed = Testbed::start(3).await.unwrap();
     let redlock = first_client(&testbed).await;
     let other = next_client(&testbed).await;
     let ahead = now() + HOUR_US;
     // A bare quorum, as a grant may leave it.
     for server in &testbed.nodes()[1..] {
-        tell(
-            server,
-            &[
-                "SET",
-                &counter_key("job"),
-                &ahead.to_string(),
-                "PX",
-                &(2 * HOUR_MS).to_string(),
-            ],
-        )
-        .await;
+        cells::set(server, "job", ahead).await;
     }
     let first = next_token(&redlock, "job").await;
     assert!(first > ahead, "{first} after {ahead}");
@@ -191,4 +181,42 @@ async fn lost_right_to_the_table_keeps_tokens_rising() {
     tell(server, &["ACL", "SETUSER", "default", "+bitfield"]).await;
     assert!(next_token(&redlock, "job").await > without);
     assert_no_lock(&testbed).await;
+}
+
+/// With the lead on only one node, the second round carries it to the other.
+#[tokio::test]
+async fn counter_that_is_far_ahead_lifts_no_other_name() {
+    const YEAR: u64 = 365 * 86_400 * 1_000_000;
+    for nodes_ahead in [2, 1] {
+        let testbed = Testbed::start(2).await.unwrap();
+        let redlock = first_client(&testbed).await;
+        let token = async |name: &str| {
+            u64::from(
+                redlock
+                    .lock(name)
+                    .run(async |lease| lease.fencing_token())
+                    .await
+                    .unwrap()
+                    .unwrap(),
+            )
+        };
+        let ahead = token("job").await + YEAR;
+        for node in &testbed.nodes()[..nodes_ahead] {
+            tell(node, &["SET", "quorlock:job#fence", &ahead.to_string()]).await;
+        }
+        assert_eq!([token("job").await, token("job").await], [ahead + 1, ahead + 2]);
+        let other = cells::neighbour("job", "order:");
+        assert!(token(&other).await < ahead - YEAR / 2);
+
+        let is_reported = async || {
+            let check_up = super::client(testbed.urls()).check_up().await.unwrap();
+            check_up
+                .findings
+                .iter()
+                .any(|finding| finding.code == "counter_ahead")
+        };
+        assert!(!is_reported().await);
+        cells::set(&testbed.nodes()[0], "job", ahead).await;
+        assert!(is_reported().await);
+    }
 }

@@ -15,7 +15,7 @@ use quorlock::{ConfigError, ConnectError, NodeConfig, Redlock, ReleaseOutcome, T
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
 use tokio::time::timeout;
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
     fn new() -> Authority {
@@ -24,7 +24,7 @@ impl Authority {
         Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
-    fn pem(&self) -> String {
+    pub(crate) fn pem(&self) -> String {
         self.0.pem()
     }
 
@@ -47,13 +47,13 @@ fn named(who: &str, names: Vec<String>) -> CertificateParams {
     params
 }
 
-fn server(name: &str) -> CertificateParams {
+pub(crate) fn server(name: &str) -> CertificateParams {
     named("somebody", vec![name.to_owned()])
 }
 
-struct Encrypted {
-    testbed: Testbed,
-    authority: Authority,
+pub(crate) struct Encrypted {
+    pub(crate) testbed: Testbed,
+    pub(crate) authority: Authority,
     /// The servers' own.
     certificate: String,
     /// Removed with the test.
@@ -70,7 +70,7 @@ impl Encrypted {
         Encrypted::start_on(Testbed::builder().nodes(3), params, clients_need_certificates).await
     }
 
-    async fn start_on(
+    pub(crate) async fn start_on(
         builder: TestbedBuilder,
         params: &CertificateParams,
         clients_need_certificates: bool,
@@ -99,7 +99,7 @@ impl Encrypted {
         }
     }
 
-    fn urls(&self) -> Vec<String> {
+    pub(crate) fn urls(&self) -> Vec<String> {
         let urls = self.testbed.nodes().iter().map(|node| node.tls_url());
         urls.map(Option::unwrap).collect()
     }
@@ -419,4 +419,34 @@ async fn a_group_is_reached_over_tls() {
             .unwrap(),
     )
     .await;
+}
+
+#[tokio::test]
+async fn provider_that_the_application_has_installed_is_used() {
+    use rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom, ring};
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+    #[derive(Debug)]
+    struct Watched(AtomicBool);
+    impl SecureRandom for Watched {
+        fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
+            self.0.store(true, SeqCst);
+            ring::default_provider().secure_random.fill(bytes)
+        }
+    }
+    static RANDOM: Watched = Watched(AtomicBool::new(false));
+    let provider = CryptoProvider {
+        secure_random: &RANDOM,
+        ..ring::default_provider()
+    };
+    provider.install_default().unwrap();
+    let servers = Encrypted::start(false).await;
+    works(
+        &servers
+            .connect(&TlsOptions::new().ca_pem(servers.authority.pem()))
+            .await
+            .unwrap(),
+    )
+    .await;
+    assert!(RANDOM.0.load(SeqCst));
 }

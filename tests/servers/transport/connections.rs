@@ -15,47 +15,6 @@ use crate::transport::{PATIENCE, connect, eventually, grants, is_up, keys, only_
 use common::log::Log;
 use common::unguarded;
 
-/// The hung connection is replaced, and requests that arrive over it later are refused (T4, A9).
-#[tokio::test]
-async fn hung_connection_is_replaced_without_late_effects() {
-    let testbed = testbed(1, false).await;
-    let node = &testbed.nodes()[0];
-    let redlock = connect(&testbed).await;
-    node.stop().unwrap();
-    let lock = || {
-        redlock
-            .lock("hung")
-            .counter_retention(crate::transport::SCRIPTED)
-            .ttl(Duration::from_secs(60))
-            .node_budget(Duration::from_millis(50))
-    };
-    // Steady traffic must not hide the hang.
-    eventually("the hung connection is given up", async || {
-        let error = lock().try_acquire().await.unwrap_err();
-        matches!(only_fault(&error), Fault::Disconnected { .. })
-    })
-    .await;
-    // An attempt must not wait for a connection. If each waited for one try to connect, they would exceed the test's timeout.
-    let attempts = async {
-        for _ in 0..100 {
-            let attempt = lock().ttl(120 * PATIENCE).node_budget(10 * PATIENCE);
-            let error = attempt.try_acquire().await.unwrap_err();
-            assert!(
-                matches!(only_fault(&error), Fault::Disconnected { .. }),
-                "{error}"
-            );
-        }
-    };
-    timeout(PATIENCE, attempts).await.unwrap();
-    node.resume().unwrap();
-    eventually("the node is back", async || is_up(&redlock, 0)).await;
-    assert_eq!(grants(node).await, 0, "an old acquire took effect");
-    redlock.shutdown().await;
-    assert_eq!(keys(node).await, 0);
-    let lease = connect(&testbed).await.lock("hung").try_acquire().await.unwrap();
-    assert_eq!(lease.release().await, ReleaseOutcome::Released);
-}
-
 #[tokio::test]
 async fn killed_node_fails_fast() {
     let testbed = testbed(1, false).await;

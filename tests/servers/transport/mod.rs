@@ -4,6 +4,7 @@ mod announcing;
 mod connections;
 mod credentials;
 mod faults;
+mod late;
 mod lazy;
 mod metrics;
 mod replicas;
@@ -46,9 +47,6 @@ pub(crate) async fn grants(node: &TestNode) -> u64 {
         counter_keys.as_array().unwrap().len() as u64,
     )
 }
-
-/// A retention with which acquires go through the script, which rejects late requests (A9).
-pub(crate) const SCRIPTED: std::time::Duration = std::time::Duration::MAX;
 
 pub(crate) fn is_up(redlock: &Redlock, number: usize) -> bool {
     matches!(redlock.nodes()[number].state, NodeState::Up { .. })

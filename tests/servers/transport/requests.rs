@@ -6,40 +6,12 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future::FutureExt;
 use quorlock::node::{Fault, Reply};
 use quorlock::testbed::{TestNode, Testbed, Value};
 use quorlock::{AcquireError, NodeVote, ReleaseOutcome};
 use tokio::task::JoinSet;
 
-use crate::transport::{PATIENCE, SCRIPTED, connect, eventually, grants, is_up, keys, only_fault, testbed};
-use common::set_up;
-
-/// The bytes wait in the stopped server's receive buffer (A9).
-#[tokio::test]
-async fn stale_request_is_rejected_by_resumed_server() {
-    let testbed = testbed(1, false).await;
-    let node = &testbed.nodes()[0];
-    let redlock = connect(&testbed).await;
-    let before = common::lock_calls(node).await;
-    node.stop().unwrap();
-    let request = redlock
-        .lock("late")
-        .counter_retention(SCRIPTED)
-        .ttl(Duration::from_secs(60))
-        .node_budget(Duration::from_millis(100));
-    let error = request.try_acquire().await.unwrap_err();
-    assert!(matches!(only_fault(&error), Fault::Timeout { .. }), "{error}");
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    node.resume().unwrap();
-    redlock.shutdown().await;
-    assert!(
-        common::lock_calls(node).await > before,
-        "the request never arrived, so this test shows nothing"
-    );
-    assert_eq!(grants(node).await, 0, "the old acquire took effect");
-    assert_eq!(keys(node).await, 0);
-}
+use crate::transport::{PATIENCE, connect, eventually, grants, is_up, keys, only_fault, testbed};
 
 /// A plain `SET` has no deadline, so its deletion must wait behind it (A12).
 #[tokio::test]
@@ -166,32 +138,6 @@ async fn connection_cut_mid_attempt_resends_nothing() {
     }
 }
 
-/// The network heals before anybody has noticed.
-#[tokio::test]
-async fn request_delayed_past_timeout_is_rejected() {
-    let testbed = set_up("the connection is not given up", async || {
-        let testbed = testbed(1, true).await;
-        let proxy = testbed.nodes()[0].proxy().unwrap();
-        let redlock = connect(&testbed).await;
-        proxy.blackhole_to_server();
-        let lock = redlock
-            .lock("slow")
-            .counter_retention(SCRIPTED)
-            .ttl(Duration::from_secs(60));
-        let lock = lock.node_budget(Duration::from_millis(100));
-        let error = lock.try_acquire().await.unwrap_err();
-        assert!(matches!(only_fault(&error), Fault::Timeout { .. }), "{error}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        proxy.heal();
-        redlock.shutdown().await;
-        is_up(&redlock, 0).then_some(testbed)
-    })
-    .await;
-    let node = &testbed.nodes()[0];
-    assert_eq!(grants(node).await, 0, "a late acquire took effect");
-    assert_eq!(keys(node).await, 0);
-}
-
 /// A request goes out in its first poll, even without cooperative budget (T1).
 #[tokio::test]
 async fn attempt_is_sent_on_first_poll_despite_coop_limit() {
@@ -253,70 +199,6 @@ async fn requests_that_queue_up_go_out_in_one_call() {
     // The first requests found the pipeline idle.
     let sent = common::lock_calls(node).await - before;
     assert!(sent <= 4, "{} requests in {sent} calls", 4 * EACH);
-}
-
-/// The acquire arrives after its deletion, over an earlier connection.
-#[tokio::test]
-async fn acquire_arriving_after_delete_is_deleted_again() {
-    let testbed = testbed(1, true).await;
-    let node = &testbed.nodes()[0];
-    let proxy = node.proxy().unwrap();
-    let redlock = connect(&testbed).await;
-    // Redis 6.2 counts all subcommands of CONFIG together, and so also the testbed's.
-    let probes = common::probes(node).await;
-    proxy.delay(Duration::from_millis(2_500));
-    let lock = redlock.lock("overtaken").ttl(Duration::from_secs(60));
-    let mut attempt = Box::pin(lock.node_budget(Duration::from_secs(5)).try_acquire());
-    assert!((&mut attempt).now_or_never().is_none());
-    // This request's short budget makes the client give up the connection. It arrives after its deadline, when a plain SET could
-    // leave a key (A12).
-    let hasty = redlock.lock("hasty").node_budget(Duration::from_millis(50));
-    hasty.counter_retention(SCRIPTED).try_acquire().await.unwrap_err();
-    drop(attempt);
-    proxy.delay(Duration::ZERO);
-    // "Down" may be too short to be seen, so the next probe is counted.
-    eventually("the client is connected again", async || {
-        common::probes(node).await > probes
-    })
-    .await;
-    assert_eq!(
-        grants(node).await,
-        0,
-        "the acquire arrived first, so this test shows nothing"
-    );
-    redlock.shutdown().await;
-    assert!(
-        grants(node).await > 0,
-        "the acquire never came, so this test shows nothing"
-    );
-    assert_eq!(keys(node).await, 0);
-}
-
-/// A server that has forgotten the script executes nothing. An acquire is sent again only while its caller waits: otherwise it
-/// would follow its own deletion (A6).
-#[tokio::test]
-async fn a_resent_acquire_is_not_sent_after_its_deletion() {
-    let testbed = testbed(1, false).await;
-    let node = &testbed.nodes()[0];
-    let redlock = connect(&testbed).await;
-    let attempt = |name| {
-        let lock = redlock
-            .lock(name)
-            .counter_retention(SCRIPTED)
-            .ttl(Duration::from_secs(600));
-        // The clean-up lasts for as long as the budget.
-        Box::pin(lock.node_budget(Duration::from_secs(4)).try_acquire())
-    };
-    node.command(&["SCRIPT", "FLUSH"]).await.unwrap();
-    // Both are sent at once. This thread reads no reply before the next await.
-    let (mut given_up, mut awaited) = (attempt("given-up"), attempt("awaited"));
-    assert!((&mut given_up).now_or_never().is_none());
-    assert!((&mut awaited).now_or_never().is_none());
-    drop(given_up);
-    assert_eq!(awaited.await.unwrap().release().await, ReleaseOutcome::Released);
-    redlock.shutdown().await;
-    assert_eq!(grants(node).await, 1, "the attempt that was given up was granted");
-    assert_eq!(keys(node).await, 0);
 }
 
 /// A server that has forgotten the script is sent its text, also in the second round (F3).

@@ -63,7 +63,7 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
         .collect();
     let mut forgetful = nodes::forgetful(&redlock);
     forgetful.retain(|(node, _)| locks.faults().all(|(faulty, _)| faulty != node));
-    nodes::warn_of_lost_keys(&forgetful, report);
+    nodes::warn_of_lost_keys(&redlock, &forgetful, report);
     if !faults.is_empty() {
         report.event(&Event::Log {
             weight: EventLevel::Warning,

@@ -31,7 +31,7 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
     }
     let current_periods = current_periods?;
     let forgetful = nodes::forgetful(&redlock);
-    nodes::warn_of_lost_keys(&forgetful, report);
+    nodes::warn_of_lost_keys(&redlock, &forgetful, report);
     let mut document = holder::lock_document(&lock);
     document["periods"] = periods::document(&current_periods);
     let mut text = text_with_periods(&lock, &periods::done(&current_periods));

@@ -3,7 +3,7 @@
 //! A node that has restarted or been flushed may have lost lock keys. The restart guard excludes such a node
 //! from voting until those locks would have expired.
 
-use quorlock::node::Fault;
+use quorlock::node::{Fault, guard_advice};
 use quorlock::{NodeConfig, Redlock, split_urls};
 
 use crate::args::{Command, Nodes};
@@ -37,12 +37,8 @@ pub(crate) fn warn_if_off(command: &Command, report: &Report) {
 
 /// Returns advice about nodes that grant no locks yet because they are new, restarted or flushed (the restart guard), as a clause
 /// to append to a message. Empty if none of the faults has that cause.
-pub(crate) fn advice<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> String {
-    // Prefer the advice for a `Replaced` node, which a client was using just before its restart or flush. The advice for other
-    // nodes may suggest `quorlock init`, which skips the wait and is safe only for nodes that were never used.
-    let guarded = faults.into_iter().filter(|fault| fault.is_restart_guard());
-    let most_relevant = guarded.max_by_key(|fault| matches!(fault, Fault::Replaced { .. }));
-    match most_relevant.and_then(Fault::guard_advice) {
+pub(crate) fn advice<'a>(faults: impl IntoIterator<Item = &'a Fault>, was_used: bool) -> String {
+    match guard_advice(faults, was_used) {
         Some(advice) => format!("; {advice}"),
         None => String::new(),
     }
@@ -51,5 +47,8 @@ pub(crate) fn advice<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> String 
 /// As [`advice`], for the nodes that `redlock` currently excludes from voting.
 pub(crate) fn current_advice(redlock: &Redlock) -> String {
     let nodes = redlock.nodes();
-    advice(nodes.iter().filter_map(|node| node.left_out.as_ref()))
+    advice(
+        nodes.iter().filter_map(|node| node.left_out.as_ref()),
+        redlock.were_nodes_used(),
+    )
 }

@@ -11,7 +11,7 @@ use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
 use quorlock::typed::bare;
 use quorlock::{
     AddressMap, ConfigError, ConnectError, CredentialsProvider, NodeConfig, NodeStatus, Redlock,
-    RedlockBuilder, split_urls,
+    RedlockBuilder, causes, split_urls,
 };
 use tokio::time::timeout;
 
@@ -113,7 +113,7 @@ pub(crate) fn each(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Fa
 
 /// As [`builder`], for node URLs that have already been parsed.
 pub(crate) fn builder_of(nodes: &Nodes, configs: Vec<NodeConfig>) -> RedlockBuilder {
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     if has_tls_options(nodes) && !configs.iter().any(NodeConfig::uses_tls) {
         tracing::warn!("TLS options are given, but nothing is encrypted: write rediss:// in the nodes' URLs");
     }
@@ -205,12 +205,12 @@ fn observer(existing: &Existing, resource: Option<&str>) -> Result<RedlockBuilde
     Ok(builder_for(existing)?.observe().for_resources(resource))
 }
 
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 fn has_tls_options(nodes: &Nodes) -> bool {
     nodes.tls_ca.is_some() || nodes.tls_cert.is_some() || nodes.tls_server_name.is_some()
 }
 
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 fn with_tls(nodes: &Nodes, config: NodeConfig) -> Result<NodeConfig, Failure> {
     use quorlock::TlsOptions;
 
@@ -235,7 +235,7 @@ fn with_tls(nodes: &Nodes, config: NodeConfig) -> Result<NodeConfig, Failure> {
     config.with_tls(&options).map_err(Failure::usage)
 }
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(any(feature = "tls", feature = "tls-aws-lc")))]
 fn with_tls(_: &Nodes, config: NodeConfig) -> Result<NodeConfig, Failure> {
     Ok(config)
 }
@@ -298,21 +298,18 @@ pub(crate) fn may_have_lost_keys(fault: &Fault) -> bool {
 }
 
 /// Prints one warning that lists the nodes that may have lost lock keys. Prints nothing if there are none.
-pub(crate) fn warn_of_lost_keys(forgetful: &[(Arc<str>, Fault)], report: &Report) {
+pub(crate) fn warn_of_lost_keys(redlock: &Redlock, forgetful: &[(Arc<str>, Fault)], report: &Report) {
     if forgetful.is_empty() {
         return;
     }
-    let nodes: Vec<String> = forgetful
-        .iter()
-        .map(|(node, fault)| format!("{node}: {fault}"))
-        .collect();
-    let advice = guard::advice(forgetful.iter().map(|(_, fault)| fault));
+    let causes = causes(forgetful.iter().map(|(node, fault)| (&**node, fault)));
+    let advice = guard::advice(
+        forgetful.iter().map(|(_, fault)| fault),
+        redlock.were_nodes_used(),
+    );
     report.event(&Event::Log {
         weight: EventLevel::Warning,
-        text: &format!(
-            "some nodes may have forgotten locks: {}{advice}",
-            nodes.join("; ")
-        ),
+        text: &format!("{causes}so some nodes may have forgotten locks{advice}"),
     });
 }
 

@@ -179,7 +179,7 @@ pub(crate) async fn still_held(lease: &LeaseHandle, times: Times) -> Result<(), 
     // command is not started in that case either.
     let lost = tokio::select! {
         biased;
-        lost = lease.expiring(times.lead()) => lost.to_string(),
+        lost = lease.expiring(times.lead()) => format!("lease on {:?} lost: {}", lost.resource, lost.reason),
         () = sleep(LOSS_REASON_TIMEOUT) => format!("the lease on {} was about to end", lease.resource()),
     };
     Err(Failure::new(

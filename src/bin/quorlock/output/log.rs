@@ -19,6 +19,9 @@ use crate::exit::Failure;
 /// warning is suppressed, because the CLI prints its own once per process instead of once per client.
 const GUARD_OFF_TARGET: &str = "quorlock::guard_off";
 
+/// Hides the warnings about nodes that grant no locks, which the commands report themselves.
+const OUTAGES: &str = "quorlock::guard=error,quorlock::quorum=error,quorlock::redis::master::reconnect=error";
+
 /// Installs the global subscriber, which sends log records to `report`. `settings_shown` hides the library's
 /// warnings about server settings, for subcommands that print those warnings themselves.
 pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> Result<(), Failure> {
@@ -26,15 +29,18 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
         Ok(filters) if !filters.is_empty() => filters,
         _ => match (output.quiet, output.verbose) {
             // Even `--quiet` shows the key prefix warning, because it means that a lock can have two holders.
-            (true, _) => "error,quorlock::prefix=warn",
-            (false, 0 | 1) if settings_shown => "warn,quorlock::redis::link::endpoint=error,quorlock::guard=error",
+            (true, _) => "error,quorlock::prefix=warn".to_owned(),
+            (false, 0 | 1) if settings_shown => {
+                format!("warn,{OUTAGES},quorlock::redis::link::endpoint=error")
+            }
             // Hide the library's warnings about a lost lease, clients with different node lists, and restarted nodes that grant
             // no locks yet, because the CLI reports these conditions itself.
-            (false, 0 | 1) => "warn,quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::heartbeat::decide=error,quorlock::guard=error",
-            (false, 2) => "quorlock=debug,warn",
-            (false, _) => "trace",
-        }
-        .to_owned(),
+            (false, 0 | 1) => format!(
+                "warn,{OUTAGES},quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::heartbeat::decide=error"
+            ),
+            (false, 2) => "quorlock=debug,warn".to_owned(),
+            (false, _) => "trace".to_owned(),
+        },
     };
     let filter = EnvFilter::try_new(filters).map_err(|error| {
         Failure::usage(format!(

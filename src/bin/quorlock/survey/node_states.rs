@@ -23,6 +23,8 @@ pub(crate) struct Line {
     pub(crate) up: bool,
     /// Why the node is down, or grants no locks although it is up.
     pub(crate) fault: Option<Fault>,
+    /// Whether the node set is known to have been in use.
+    pub(crate) was_used: bool,
     pub(crate) warnings: Vec<String>,
     /// The round-trip time of the test write. `None` if the write failed or the node is down.
     pub(crate) write: Option<Duration>,
@@ -172,11 +174,11 @@ pub(crate) async fn lines(redlock: &Redlock) -> Vec<Line> {
         partitions.flat_map(|(partition, nodes)| nodes.into_iter().map(move |node| (partition, node)));
     nodes
         .zip(written)
-        .map(|((partition, node), written)| line(node, partition, written))
+        .map(|((partition, node), written)| line(node, partition, written, redlock.were_nodes_used()))
         .collect()
 }
 
-fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>) -> Line {
+fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>, was_used: bool) -> Line {
     let write = written.as_ref().ok().copied();
     let (up, fault, warnings) = match nodes::warnings(node.state) {
         // Prefer a failed write as the reported fault. The other reasons for excluding a node (a recent restart, another client
@@ -189,6 +191,7 @@ fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>) ->
         partition,
         up,
         fault,
+        was_used,
         warnings,
         write: if up { write } else { None },
     }
@@ -250,7 +253,10 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
         lines.len(),
         verdict.words()
     );
-    let advice = guard::advice(lines.iter().filter_map(|line| line.fault.as_ref()));
+    let advice = guard::advice(
+        lines.iter().filter_map(|line| line.fault.as_ref()),
+        lines.iter().any(|line| line.was_used),
+    );
     if !verdict.is_quorum() && !advice.is_empty() {
         let _ = writeln!(text, "the restart guard ends by itself{advice}");
     }

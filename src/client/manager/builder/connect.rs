@@ -30,7 +30,7 @@ use crate::redis::{
 };
 use crate::sys::clock::Clock;
 use crate::sys::metrics;
-use crate::sys::runtime::Runtime;
+use crate::sys::runtime::{Runtime, Unfit};
 
 /// Resolves once every independent node set (partition) that is connected at startup has a quorum, or has failed to get one.
 type QuorumWait = BoxFuture<'static, Result<(), ConnectError>>;
@@ -103,7 +103,7 @@ impl RedlockBuilder {
     }
 
     /// Returns a manager at once, and connects in the background: for a service that must start while Redis is down. Call it within a
-    /// tokio runtime.
+    /// tokio runtime, unless the client has its [`own_thread`](Self::own_thread).
     ///
     /// The first calls wait until a quorum is up, or until so many nodes have refused the connection that no quorum is
     /// possible. If nodes do not answer at all, that adds up to the [`connect_timeout`](Self::connect_timeout) to those
@@ -148,13 +148,14 @@ impl RedlockBuilder {
         if let Some(in_memory) = self.in_memory.take() {
             let client = self.client()?;
             let id = client.id;
-            let nodes = (in_memory.nodes)(client, heartbeat_period(self.defaults.own_window()));
+            let nodes = (in_memory.nodes)(client, heartbeat_period(self.defaults.own_window()), &self.prefix);
             let clock = Clock::new(self.slept.clone()).with_wall_clock(in_memory.wall_clock);
             let redlock = self.with_nodes(nodes.clone(), Arc::new(nodes), id, clock)?;
             let outage = missing_quorum(&redlock.inner.context.set);
             return Ok((redlock, Box::pin(ready(outage.map_or(Ok(()), Err)))));
         }
-        let runtime = Runtime::current_with_io()?;
+        let runtime = self.runtime(Runtime::current_with_io)?;
+        let _entered = runtime.enter();
         let (books, settings) = self.node_settings()?;
         self.warn_if_unguarded();
         if self.prefix.is_empty() && books[0].own.iter().any(NodeConfig::is_on_cluster) {
@@ -190,7 +191,7 @@ impl RedlockBuilder {
         let clock = dialler.clock.clone();
         let closed = dialler.closed.clone();
         let first = Context::new(
-            runtime,
+            runtime.clone(),
             clock,
             closed,
             sets[0].clone(),
@@ -229,7 +230,7 @@ impl RedlockBuilder {
     /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
     pub fn proposer(self) -> Result<Proposer, ConnectError> {
         let builder = self.observe();
-        let runtime = Runtime::current_with_io()?;
+        let runtime = builder.runtime(Runtime::current_with_io)?;
         let (mut books, settings) = builder.node_settings()?;
         // Only clusters have several independent node sets (partitions), and a cluster's node set cannot be changed. So the first
         // partition is enough.
@@ -312,6 +313,14 @@ impl RedlockBuilder {
         Ok((books, settings))
     }
 
+    fn runtime(&self, of_caller: fn() -> Result<Runtime, Unfit>) -> Result<Runtime, Unfit> {
+        if self.has_own_thread {
+            Runtime::on_own_thread()
+        } else {
+            of_caller()
+        }
+    }
+
     /// Creates this client's identity: a new random ID and, unless the client is anonymous, its description (name, host, process
     /// ID).
     fn client(&self) -> Result<LocalClient, ConfigError> {
@@ -358,7 +367,7 @@ impl RedlockBuilder {
         client: ClientId,
         clock: Clock,
     ) -> Result<Redlock, ConnectError> {
-        let runtime = Runtime::current()?;
+        let runtime = self.runtime(Runtime::current)?;
         let defaults = self.defaults.into_manager_defaults();
         defaults.settings()?;
         options::check_prefix(&self.prefix)?;

@@ -11,7 +11,7 @@ use super::{RedlockBuilder, typed};
 use crate::options::ConfigError;
 use crate::redis::{AddressMap, CredentialsProvider, NodeConfig};
 
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 const LOG_TARGET: &str = "quorlock::manager::builder::environment";
 
 const NODES: &str = "QUORLOCK_NODES";
@@ -122,7 +122,7 @@ impl Environment<'_> {
         let mut nodes = Vec::new();
         for url in urls {
             let mut node = NodeConfig::from_url(&url)?.with_address_map(address_map.clone());
-            #[cfg(feature = "tls")]
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
             if let Some(options) = self.tls()? {
                 node = node
                     .with_tls(&options)
@@ -139,7 +139,7 @@ impl Environment<'_> {
             }
             nodes.push(node);
         }
-        #[cfg(feature = "tls")]
+        #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
         if self.tls()?.is_some() && !nodes.iter().any(NodeConfig::uses_tls) {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -173,7 +173,7 @@ impl Environment<'_> {
     }
 
     /// Returns `None` if no variable for TLS is set.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     fn tls(&self) -> Result<Option<crate::redis::TlsOptions>, ConfigError> {
         const CERT: &str = "QUORLOCK_TLS_CERT";
         const KEY: &str = "QUORLOCK_TLS_KEY";
@@ -307,7 +307,7 @@ mod tests {
             (ACKNOWLEDGED_BY, "0"),
             (ADDRESS_MAP, "a:1=redis://:SECRET@b:2"),
             (CREDENTIALS_COMMAND, "echo SECRET"),
-            #[cfg(feature = "tls")]
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
             ("QUORLOCK_TLS_KEY", "key.pem"),
         ] {
             let builder = builder(&[(name, value), (NODES, "redis://127.0.0.1:1")]);

@@ -88,7 +88,7 @@ mod tests {
         for start in [
             "redis://a?",
             "redis://:p@a/1?db=1&",
-            #[cfg(feature = "tls")]
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
             "rediss://a?",
             #[cfg(unix)]
             "unix:///run/redis.sock?password=p&",

@@ -63,6 +63,7 @@ pub struct RedlockBuilder {
     slept: Slept,
     name: Option<String>,
     is_anonymous: bool,
+    has_own_thread: bool,
     owners: Option<crate::lock::context::Owners>,
     /// If set, the manager uses the in-memory nodes of a mock, and `nodes` is ignored.
     pub(crate) in_memory: Option<InMemory>,
@@ -74,8 +75,8 @@ pub(crate) struct InMemory {
     pub(crate) wall_clock: clock::WallClock,
 }
 
-/// Creates a mock's nodes for one client, given the client's identity and the interval of its periodic node checks (heartbeats).
-type NodesForClient = dyn Fn(LocalClient, Duration) -> Vec<Arc<dyn Node>> + Send + Sync;
+/// Creates a mock's nodes for one client, given the client's identity, heartbeat period and key prefix.
+type NodesForClient = dyn Fn(LocalClient, Duration, &str) -> Vec<Arc<dyn Node>> + Send + Sync;
 
 impl Redlock {
     /// Connects to the nodes at `urls`, with the safe defaults of [`builder`](Self::builder).
@@ -148,21 +149,28 @@ impl RedlockBuilder {
             slept: clock::machine(),
             name: None,
             is_anonymous: false,
+            has_own_thread: false,
             owners: None,
             in_memory: None,
         }
     }
 
-    /// Adds a node by its URL. [`NodeConfig`] describes the forms of URLs.
+    /// Adds a node by its URL, or several by a list as in `QUORLOCK_NODES`. [`NodeConfig`] describes the forms of URLs.
     pub fn url(self, url: impl AsRef<str>) -> Self {
         self.urls([url])
     }
 
     /// Adds nodes by their URLs.
     pub fn urls<U: AsRef<str>>(mut self, urls: impl IntoIterator<Item = U>) -> Self {
+        let parse = |url: &str| NodeConfig::from_url(url).and_then(NodeConfig::check);
         for url in urls {
-            let node = NodeConfig::from_url(url.as_ref()).and_then(NodeConfig::check);
-            self.nodes.push(node);
+            // A valid URL is never split, whatever its password contains.
+            match (parse(url.as_ref()), url_list::split_urls(url.as_ref())) {
+                (Err(_), Ok(list)) if list.len() > 1 && list.iter().all(|url| url.contains("://")) => {
+                    self.nodes.extend(list.iter().map(|url| parse(url)));
+                }
+                (node, _) => self.nodes.push(node),
+            }
         }
         self.with_guard_decided()
     }
@@ -250,6 +258,16 @@ impl RedlockBuilder {
     /// time, and a random ID for each client.
     pub fn anonymous(mut self) -> Self {
         self.is_anonymous = true;
+        self
+    }
+
+    /// Sets whether the client's connections and renewals run on a thread of their own, instead of the caller's runtime. Off by
+    /// default, because each reply then has to wake another thread.
+    ///
+    /// Turn it on if the client must outlive its first runtime, as in a `static` that several `#[tokio::test]`s share, or if work may
+    /// block all of the runtime's workers. The thread ends with the last clone and lease. It does not follow a paused tokio clock.
+    pub fn own_thread(mut self, on: bool) -> Self {
+        self.has_own_thread = on;
         self
     }
 

@@ -32,6 +32,8 @@ pub struct LockRequest<R = One> {
     /// The scope that created this request. If `None`, the acquire uses the scope that the calling future has entered,
     /// if any.
     pub(super) scope: Option<ScopeLeases>,
+    /// Whether the caller has asked this request to wait, as opposed to the client's default.
+    pub(super) asks_to_wait: bool,
 }
 
 /// The resource of a request from [`lock`](crate::Redlock::lock).
@@ -54,6 +56,7 @@ impl<R> LockRequest<R> {
             resources,
             options,
             scope: None,
+            asks_to_wait: false,
         }
     }
 
@@ -111,6 +114,7 @@ impl<R> LockRequest<R> {
     /// joining.
     pub fn within(mut self, limit: Duration) -> Self {
         self.options.wait = Wait::Within(limit);
+        self.asks_to_wait = !limit.is_zero();
         self
     }
 
@@ -122,6 +126,7 @@ impl<R> LockRequest<R> {
     /// outage.
     pub fn forever(mut self) -> Self {
         self.options.wait = Wait::Forever;
+        self.asks_to_wait = true;
         self
     }
 
@@ -144,6 +149,16 @@ impl<R> LockRequest<R> {
     /// lock expire. A [detached](crate::Lease::detach) lease keeps its minimum hold.
     pub fn min_hold(mut self, least: Duration) -> Self {
         self.options.min_hold = least;
+        self
+    }
+
+    /// Gives the work this time to stop if its lease runs out. Off by default; at most half of the TTL, and half of `max_hold`.
+    ///
+    /// The [`cancellation_token`](crate::LeaseHandle::cancellation_token) fires this long before `run` drops the work, while the lock
+    /// is still held. `run` then reports a loss, even if the work returns in time or a renewal succeeds. If the nodes reply that the lock
+    /// is gone, no time is left, and the work is dropped at once.
+    pub fn grace_period(mut self, time: Duration) -> Self {
+        self.options.grace_period = time;
         self
     }
 
@@ -179,6 +194,17 @@ impl<R> LockRequest<R> {
 
     /// Limits the request to a single attempt.
     pub(crate) fn without_waiting(mut self) -> Self {
+        if self.asks_to_wait
+            && let Some(location) = self.options.location
+            && self.redlock.context.history().mark_ignored_wait(location)
+        {
+            tracing::warn!(
+                target: "quorlock::acquire",
+                %location,
+                "within() and forever() have no effect on try_acquire and run_unless_held, which make one attempt: to wait, \
+                 call acquire or run, and ask the error is_held()"
+            );
+        }
         self.options.wait = Wait::Try;
         self
     }

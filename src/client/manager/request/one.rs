@@ -109,7 +109,8 @@ impl LockRequest<One> {
     /// # Ok(()) }
     /// ```
     ///
-    /// The cancellation takes effect when `work` awaits. Work that blocks its thread goes on past the deadline.
+    /// The cancellation takes effect when `work` awaits. Work that blocks its thread goes on past the deadline. Its lease is
+    /// renewed while another worker of the runtime is free, or if the client has its [`own_thread`](crate::RedlockBuilder::own_thread).
     ///
     /// # Errors
     /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if it was cancelled or ended after the lease, or if the
@@ -119,12 +120,23 @@ impl LockRequest<One> {
     /// Dropping the future drops `work` and releases the lock in the background.
     pub async fn run<F, W>(self, work: F) -> Result<W::Output, RunError>
     where
-        F: FnOnce(LeaseHandle) -> W,
+        F: FnOnce(LeaseHandle) -> W, // To pass on an `impl AsyncFnOnce`, call run_with.
         W: Future,
     {
         let lease = self.acquire().await?;
         let leases = [lease.handle()];
         Ok(run_and_release(&leases, || work(leases[0].clone()), lease.release()).await?)
+    }
+
+    /// Does the same as `run`, for a function that passes on its own `impl AsyncFnOnce`, which is no `FnOnce` to the compiler.
+    ///
+    /// # Errors
+    /// As `run`.
+    ///
+    /// # Cancel safety
+    /// As `run`.
+    pub async fn run_with<T>(self, work: impl AsyncFnOnce(LeaseHandle) -> T) -> Result<T, RunError> {
+        self.run(|lease| work(lease)).await
     }
 
     /// Runs `work` once in each period of this length, in whichever process comes first. Acquires the lock, and returns `None` if the

@@ -89,6 +89,17 @@ impl LockRequest<Several> {
         Ok(run_and_release(handle.leases(), || work(handle.clone()), lease.release()).await?)
     }
 
+    /// Does the same as `run`, for a function that passes on its own `impl AsyncFnOnce`, which is no `FnOnce` to the compiler.
+    ///
+    /// # Errors
+    /// As `run`.
+    ///
+    /// # Cancel safety
+    /// As `run`.
+    pub async fn run_with<T>(self, work: impl AsyncFnOnce(MultiLeaseHandle) -> T) -> Result<T, RunError> {
+        self.run(|lease| work(lease)).await
+    }
+
     /// Runs work that may fail as `run` does, and returns one `Result` instead of two.
     ///
     /// # Errors

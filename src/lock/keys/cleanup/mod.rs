@@ -21,6 +21,7 @@ use crate::lock::context::Context;
 use crate::lock::round;
 use crate::node::{Answer, Node, Nodes, OwnerToken, Request};
 use crate::sys::mutex::lock;
+use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
 use super::pending_delete::{PendingDelete, Unconfirmed, UnconfirmedGuard};
@@ -60,12 +61,12 @@ pub(crate) fn can_enter_runtime() -> bool {
 }
 
 impl WorkerHandle {
-    fn spawn(node: &Arc<dyn Node>, runtime: &Handle) -> Arc<WorkerHandle> {
+    fn spawn(node: &Arc<dyn Node>, runtime: &Runtime) -> Arc<WorkerHandle> {
         let (jobs, receiver) = mpsc::unbounded_channel();
         let worker = CleanupWorker::new(node.clone());
         let is_failing = worker.is_failing.clone();
         let deleted_late = worker.deleted_late.clone();
-        runtime.spawn(worker.run(receiver));
+        runtime.spawn_supervised(worker.run(receiver));
         Arc::new(WorkerHandle {
             node: node.clone(),
             jobs,

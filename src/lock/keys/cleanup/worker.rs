@@ -204,6 +204,13 @@ impl CleanupWorker {
         if self.outage.is_none() {
             tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), %fault, "cannot delete leftover keys; will retry");
         }
+        for job in self
+            .queued
+            .iter()
+            .filter(|job| !job.was_sent && job.pending.expired_at <= now)
+        {
+            self.node.expect_deletion(&job.pending.request);
+        }
         self.queued.retain(|job| job.pending.expired_at > now);
         // Wake up no later than the next key's expiry, because a shutdown may be waiting for that key.
         let retry_at = self

@@ -26,8 +26,7 @@ const ADVICE_IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on n
                                  and tests, add ?restart_guard=off to each URL";
 /// Advice for a node that grants no locks yet (restart guard), and that clients have used before. Skipping the wait
 /// with `quorlock init` would be unsafe, because the locks of those clients may still be held.
-const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held; for development and tests, add ?restart_guard=off \
-                                  to each URL";
+const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held";
 
 /// Why a node gave no vote on a request. A held lock or a missing key is a regular "no" vote, and not a fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -367,11 +366,7 @@ impl Fault {
     /// message. `None` for other faults, and for [`Evicted`](Self::Evicted), whose message has its own advice.
     #[doc(hidden)]
     pub fn guard_advice(&self) -> Option<&'static str> {
-        match self {
-            Fault::Restarted { .. } => Some(ADVICE_IF_NEW),
-            Fault::Replaced { .. } => Some(ADVICE_IF_USED),
-            _ => None,
-        }
+        guard_advice([self], false)
     }
 
     /// Returns whether the request failed because the connection was down, or was lost during the request.
@@ -402,10 +397,19 @@ impl Fault {
     }
 }
 
-/// Returns the advice for new or restarted nodes that grant no locks yet. `was_used` is true if a client has used any
-/// of those nodes before. Its locks may still be held, so skipping the wait with `quorlock init` would be unsafe.
-pub(crate) fn restart_guard_remedy(was_used: bool) -> &'static str {
-    if was_used { ADVICE_IF_USED } else { ADVICE_IF_NEW }
+/// Returns what to do about those of `faults` that come from the restart guard. `None` if none does. `was_used` says whether the nodes
+/// are known to have been in use. Locks may then still be held, so skipping the guard would be unsafe.
+#[doc(hidden)]
+pub fn guard_advice<'a>(faults: impl IntoIterator<Item = &'a Fault>, was_used: bool) -> Option<&'static str> {
+    let guarded = faults.into_iter().filter(|fault| fault.is_restart_guard());
+    let is_replaced = guarded
+        .map(|fault| matches!(fault, Fault::Replaced { .. }))
+        .max()?;
+    Some(if was_used || is_replaced {
+        ADVICE_IF_USED
+    } else {
+        ADVICE_IF_NEW
+    })
 }
 
 /// Returns extra advice if another client blocks the node for more than five minutes. That time follows from the other

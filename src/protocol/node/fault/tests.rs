@@ -38,11 +38,11 @@ fn init_is_advised_only_for_nodes_that_may_be_new() {
     let evicted = Fault::Evicted { remaining: WAIT };
     assert!(restarted().is_restart_guard() && replaced.is_restart_guard());
     assert!(!evicted.is_restart_guard());
-    assert_eq!(restarted().guard_advice(), Some(restart_guard_remedy(false)));
-    assert_eq!(replaced.guard_advice(), Some(restart_guard_remedy(true)));
+    assert_eq!(restarted().guard_advice(), Some(ADVICE_IF_NEW));
+    assert_eq!(replaced.guard_advice(), Some(ADVICE_IF_USED));
     assert_eq!(evicted.guard_advice(), None);
-    assert!(restart_guard_remedy(false).contains("quorlock init"));
-    assert!(!restart_guard_remedy(true).contains("quorlock init"));
+    assert!(ADVICE_IF_NEW.contains("quorlock init"));
+    assert!(!ADVICE_IF_USED.contains("quorlock init"));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::options::ConfigError;
 use crate::redis::wire::address::{HostAndPort, shown};
 use crate::redis::wire::node_url::{self, Login, NodeUrl};
 use crate::redis::wire::unix;
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 use crate::redis::wire::{
     blocking::on_a_thread,
     tls::{TlsClient, TlsError, TlsOptions},
@@ -53,17 +53,17 @@ pub struct NodeConfig {
     pub(crate) restart_guard: Option<bool>,
     pub(crate) acknowledgement: Option<Acknowledgement>,
     /// Set only if the options name files, which are read again for each connection.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     tls: Option<TlsOptions>,
     /// What `with_tls` built from its options. `None` for a connector that came with a configuration of fred.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     tls_client: Option<TlsClient>,
     /// Why the system's certificate authorities could not be loaded. `check` reports this error, unless `with_tls` has
     /// supplied other authorities.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     system_roots_error: Option<Arc<str>>,
     /// The name to verify in the servers' certificates, instead of their host names.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     server_name: Option<String>,
 }
 
@@ -95,7 +95,7 @@ impl NodeConfig {
             restart_guard,
             ..NodeConfig::from_fred(config)?
         };
-        #[cfg(feature = "tls")]
+        #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
         let node = (node.clone().with_tls(&TlsOptions::new())).unwrap_or_else(|error| NodeConfig {
             system_roots_error: Some(error.to_string().into()),
             ..node
@@ -131,13 +131,13 @@ impl NodeConfig {
             partitions: 1,
             restart_guard: None,
             acknowledgement: None,
-            #[cfg(feature = "tls")]
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
             tls: None,
-            #[cfg(feature = "tls")]
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
             tls_client: None,
-            #[cfg(feature = "tls")]
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
             system_roots_error: None,
-            #[cfg(feature = "tls")]
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
             server_name: None,
         }
     }
@@ -226,7 +226,7 @@ impl NodeConfig {
         {
             return Err(ConfigError::Acknowledgement { replicas, within });
         }
-        #[cfg(feature = "tls")]
+        #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
         if let Some(reason) = self.system_roots_error {
             let shown = self.name;
             return Err(ConfigError::Url { shown, reason });
@@ -255,7 +255,7 @@ impl NodeConfig {
     }
 
     /// Returns whether connections are encrypted.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     pub fn uses_tls(&self) -> bool {
         self.config.tls.is_some()
     }
@@ -266,7 +266,7 @@ impl NodeConfig {
     ///
     /// # Errors
     /// [`TlsError`] if a certificate or key cannot be read.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     pub fn with_tls(mut self, options: &TlsOptions) -> Result<Self, TlsError> {
         if self.uses_tls() {
             let client = options.client()?;
@@ -442,7 +442,7 @@ impl NodeConfig {
 
     /// Adds the current certificates to `config`, and the names that the server's certificate may have. `announced` is
     /// `None` for a server whose address is in the URL.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     async fn with_current_tls(
         &self,
         mut config: Config,
@@ -476,7 +476,7 @@ impl NodeConfig {
         Ok(config)
     }
 
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(any(feature = "tls", feature = "tls-aws-lc")))]
     async fn with_current_tls(&self, config: Config, _: Option<&HostAndPort>) -> Result<Config, Fault> {
         Ok(config)
     }

@@ -165,7 +165,7 @@ fn errors_name_offending_character() {
     }
 }
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(any(feature = "tls", feature = "tls-aws-lc")))]
 #[test]
 fn tls_needs_feature() {
     assert!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::node::{Action, Answer, Fault, QueueChange, ReleaseKind, Reply, Request, Responder};
+use crate::node::{Action, Answer, Broadcast, Fault, QueueChange, ReleaseKind, Reply, Request, Responder};
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::scripts::lock::Item;
@@ -34,11 +34,24 @@ pub(super) enum Route {
     Script,
     /// In the script, after plain commands have not granted this acquire (A10).
     Repeat,
-    /// In the script. This is the pipeline's own deletion of a key whose vote was void, for which no caller waits.
+    /// In the script. This is the pipeline's own deletion of a key without a vote, for which no caller waits.
     Undo,
 }
 
 impl PendingRequest {
+    /// Returns one of the pipeline's own deletions.
+    pub(super) fn undo(deletion: Request, now: Instant, timeout: Duration) -> PendingRequest {
+        let (responder, _) = Broadcast::new(deletion, now, timeout, 1).channel(0);
+        PendingRequest {
+            responder,
+            deadline: 0,
+            guard: None,
+            rejection: None,
+            route: Route::Undo,
+            omits_table: false,
+        }
+    }
+
     pub(super) fn request(&self) -> &Request {
         &self.responder.broadcast().request
     }

@@ -13,6 +13,7 @@ use super::unchecked::AbandonedSocket;
 use crate::node::{Fault, NodeState};
 use crate::protocol::node::event::{Action, Event};
 use crate::protocol::set::incarnation::IncarnationId;
+use crate::protocol::timeouts::MAX_SILENCE;
 use crate::redis::connection::link::Link;
 use crate::redis::wire::socket::Writer;
 use crate::sys::mutex::lock;
@@ -43,6 +44,7 @@ impl Pipeline {
         let mut state = self.state();
         let now = Instant::now();
         let has_stopped = matches!(event, Event::Stopped(_));
+        let is_heartbeat = matches!(event, Event::HeartbeatSucceeded(..));
         let actions = state.node.handle(event, self.time.uptime(now));
         self.epoch.store(state.node.epoch(), SeqCst);
         for action in &actions {
@@ -63,6 +65,7 @@ impl Pipeline {
                 _ => continue,
             };
             self.generation.fetch_add(1, SeqCst);
+            state.unchecked.connection_changed();
             for in_flight in std::mem::take(&mut state.in_flight) {
                 match &in_flight.kind {
                     Sent::Plain(acquires) => {
@@ -70,7 +73,15 @@ impl Pipeline {
                             state.unchecked.insert_lost(acquire.request(), abandoned.clone());
                         }
                     }
-                    Sent::Script { requests, .. } => state.unchecked.insert_lost_call(requests),
+                    Sent::Script { requests, .. } => {
+                        state.unchecked.insert_lost_call(requests);
+                        // The owner of a short lease may never repeat its release.
+                        for sent in requests {
+                            state
+                                .unchecked
+                                .note_request(sent.request(), queue_fault.is_none());
+                        }
+                    }
                     Sent::Command(_) => {}
                 }
                 failed.in_flight.push((in_flight, in_flight_fault.clone()));
@@ -86,9 +97,14 @@ impl Pipeline {
                 }
             }
         }
+        if is_heartbeat && state.socket.is_some() {
+            for deletion in state.unchecked.heartbeat_succeeded() {
+                state.enqueue(PendingRequest::undo(deletion, now, 2 * MAX_SILENCE));
+            }
+        }
         // Heartbeats and reconnects pass through here regularly, so these lists need no timer of their own.
         state.scripted_cells.forget_expired(now);
-        state.unchecked.forget_expired(now);
+        state.unchecked.forget_expired(now, is_heartbeat);
         if has_stopped {
             state.unchecked.clear();
         }

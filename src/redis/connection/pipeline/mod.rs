@@ -35,7 +35,7 @@ use tokio_util::bytes::BytesMut;
 
 use super::link::Link;
 use super::link::time::ServerTime;
-use crate::node::{Action, Fault, Responder};
+use crate::node::{Action, Fault, Request, Responder};
 use crate::protocol::node::admission::Vote;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::wire::resp::Value;
@@ -127,6 +127,13 @@ impl Pipeline {
         } else {
             state.enqueue(request);
         }
+    }
+
+    /// Learns of a deletion that will not be submitted (A12).
+    pub(crate) fn expect_deletion(&self, deletion: &Request) {
+        let mut state = self.state();
+        let is_connected = state.socket.is_some();
+        state.unchecked.note_request(deletion, is_connected);
     }
 
     /// Sends plain commands over `link`, bypassing the queue, and waits for their replies. Fails if `link` was replaced.

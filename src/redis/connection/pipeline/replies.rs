@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::Pipeline;
 use super::call::{PendingRequest, Route, Sent, connection_ended, fail_all, items};
-use crate::node::{Answer, Broadcast, Fault, Reply, Unfit};
+use crate::node::{Answer, Fault, Reply, Unfit};
 use crate::protocol::node::event::Event;
 use crate::redis::connection::link::Link;
 use crate::redis::plain::evictions::evicted_keys;
@@ -285,14 +285,5 @@ fn declares_optional_key(pending: &PendingRequest, link: &Link) -> bool {
 
 /// Returns the deletion of the key that a void acquire or repair has set.
 fn undo(acquire: &PendingRequest, now: Instant) -> PendingRequest {
-    let deletion = Broadcast::new(acquire.request().silent_deletion(None), now, acquire.timeout(), 1);
-    let (responder, _) = deletion.channel(0);
-    PendingRequest {
-        responder,
-        deadline: 0,
-        guard: None,
-        rejection: None,
-        route: Route::Undo,
-        omits_table: false,
-    }
+    PendingRequest::undo(acquire.request().silent_deletion(None), now, acquire.timeout())
 }

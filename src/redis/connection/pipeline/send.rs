@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::Pipeline;
 use super::call::{InFlight, PendingRequest, Route, Sent, items};
 use super::state::{MIN_PRUNE_LENGTH, State};
+use crate::protocol::timeouts::MIN_SILENCE;
 use crate::redis::plain::{self, evictions};
 use crate::redis::scripts::lock::{self, Target};
 use crate::redis::scripts::table::TableAccess;
@@ -101,6 +102,15 @@ impl Pipeline {
         else {
             return (requests, Vec::new());
         };
+        // A late node may have stalled, and would then execute a plain `SET` whenever it resumes (A12).
+        let late_after = MIN_SILENCE.max(round_trip.saturating_mul(MIN_ROUND_TRIPS));
+        let is_late = state
+            .in_flight
+            .front()
+            .is_some_and(|oldest| now - oldest.sent > late_after);
+        if is_late || state.unchecked.has_orphans() {
+            return (requests, Vec::new());
+        }
         let target = link.target();
         for index in 0..requests.len() {
             let pending = &requests[index];

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::node::{Action, ClientId, Connector, Fencing, LocalClient, NodeState, OwnerToken, Reply, Request};
@@ -10,6 +9,7 @@ use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::token::FencingToken;
 use crate::redis::{AddressBook, NodeConfig, Participation, RedisConnector, Rules, Settings};
 use crate::sys::clock::{Clock, machine};
+use crate::sys::runtime::Runtime;
 use crate::testing::testbed::Testbed;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -50,7 +50,7 @@ async fn resent_acquire_changes_the_generation() {
         book,
         settings,
         Default::default(),
-        &Handle::current(),
+        &Runtime::current().unwrap(),
         &clock,
         CancellationToken::new(),
     );

@@ -23,9 +23,25 @@ use crate::sys::mutex::lock;
 /// The writing half of a connection that is no longer read. It closes when its last key is forgotten.
 pub(super) type AbandonedSocket = Arc<Mutex<(Arc<Link>, Writer)>>;
 
+/// After this many heartbeats, the node has read its old connections, and has executed the deletion behind an earlier heartbeat.
+const ORPHAN_HEARTBEATS: u32 = 3;
+
 /// Normally empty.
 #[derive(Default)]
-pub(super) struct UncheckedKeys(BTreeMap<(OwnerToken, Arc<str>), UncheckedKey>);
+pub(super) struct UncheckedKeys {
+    keys: BTreeMap<(OwnerToken, Arc<str>), UncheckedKey>,
+    /// While there are any, the node gets no plain `SET`, which bounds their number.
+    orphans: Vec<Orphan>,
+}
+
+/// A key that its owner has given up, and whose `SET` may still be waiting on an abandoned connection (A12).
+struct Orphan {
+    deletion: Request,
+    /// Stays open, because a server stops reading a closed connection as soon as a reply fails. It would miss the deletion.
+    _socket: AbandonedSocket,
+    /// The successful heartbeats on the node's current connection.
+    heartbeats: u32,
+}
 
 struct UncheckedKey {
     status: Status,
@@ -49,11 +65,11 @@ enum Status {
 
 impl UncheckedKeys {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
     }
 
     pub(super) fn contains(&self, request: &Request) -> bool {
-        !self.is_empty() && self.0.contains_key(&id(request))
+        !self.is_empty() && self.keys.contains_key(&id(request))
     }
 
     /// Remembers an acquire or a repair whose replies are lost. `socket` is its connection, if that may still deliver a plain `SET`.
@@ -85,7 +101,7 @@ impl UncheckedKeys {
     }
 
     pub(super) fn is_deleting(&self, request: &Request) -> bool {
-        self.0
+        self.keys
             .get(&id(request))
             .is_some_and(|key| key.status == Status::Deleting)
     }
@@ -96,7 +112,7 @@ impl UncheckedKeys {
             return None;
         };
         let forget_at = end_of_lease(ttl);
-        let key = self.0.entry(id(request)).or_insert(UncheckedKey {
+        let key = self.keys.entry(id(request)).or_insert(UncheckedKey {
             status: Status::Unknown,
             socket: None,
             may_return: false,
@@ -113,14 +129,14 @@ impl UncheckedKeys {
         }
         match request.action {
             Action::Extend { ttl, .. } => {
-                if let Some(key) = self.0.get_mut(&id(request)) {
+                if let Some(key) = self.keys.get_mut(&id(request)) {
                     key.forget_at = key.forget_at.max(end_of_lease(ttl));
                 }
             }
             Action::Release { .. } => {
                 // A key that counts must still be there for the release, or the caller would take its lease for lost (E7).
                 let counts = self
-                    .0
+                    .keys
                     .get(&id(request))
                     .is_some_and(|key| key.status == Status::Checked);
                 if !(counts && is_connected) {
@@ -134,21 +150,49 @@ impl UncheckedKeys {
     /// Forgets the key of a release, and writes its deletion on the abandoned connection, if there is one.
     fn delete_behind_set(&mut self, release: &Request) {
         if let Action::Release { keep_until, .. } = release.action
-            && let Some(socket) = self.0.remove(&id(release)).and_then(|key| key.socket)
+            && let Some(socket) = self.keys.remove(&id(release)).and_then(|key| key.socket)
         {
-            write_deletion(&socket, &release.silent_deletion(keep_until));
+            let deletion = release.silent_deletion(keep_until);
+            write_deletion(&socket, &deletion);
+            self.orphans.push(Orphan {
+                deletion,
+                _socket: socket,
+                heartbeats: 0,
+            });
         }
+    }
+
+    pub(super) fn has_orphans(&self) -> bool {
+        !self.orphans.is_empty()
+    }
+
+    pub(super) fn connection_changed(&mut self) {
+        for orphan in &mut self.orphans {
+            orphan.heartbeats = 0;
+        }
+    }
+
+    /// Counts a successful heartbeat. Returns the deletions to repeat, because their copies on the abandoned connections may be lost.
+    pub(super) fn heartbeat_succeeded(&mut self) -> Vec<Request> {
+        self.orphans.retain_mut(|orphan| {
+            orphan.heartbeats += 1;
+            orphan.heartbeats < ORPHAN_HEARTBEATS
+        });
+        self.orphans
+            .iter()
+            .map(|orphan| orphan.deletion.clone())
+            .collect()
     }
 
     /// Learns from the script's answer to a request, and changes that answer if it relies on an unchecked key.
     pub(super) fn review(&mut self, pending: &PendingRequest, answer: &mut Answer) {
         let request = pending.request();
-        let Some(key) = self.0.get_mut(&id(request)) else {
+        let Some(key) = self.keys.get_mut(&id(request)) else {
             return;
         };
         if pending.route == Route::Undo {
             match answer {
-                Ok(_) if !key.may_return => drop(self.0.remove(&id(request))),
+                Ok(_) if !key.may_return => drop(self.keys.remove(&id(request))),
                 // The server has answered, so this deletion will not be executed later.
                 _ => key.status = Status::Unknown,
             }
@@ -176,13 +220,15 @@ impl UncheckedKeys {
         }
     }
 
-    pub(super) fn forget_expired(&mut self, now: Instant) {
-        self.0.retain(|_, key| now < key.forget_at);
+    /// A `SET` that may be waiting is remembered until the node `has_answered`: its TTL has not begun, and its release may still come.
+    pub(super) fn forget_expired(&mut self, now: Instant, has_answered: bool) {
+        self.keys
+            .retain(|_, key| now < key.forget_at || key.socket.is_some() && !has_answered);
     }
 
     /// Closes the abandoned connections.
     pub(super) fn clear(&mut self) {
-        self.0.clear();
+        *self = UncheckedKeys::default();
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) use self::parsed::MAX_PARTITIONS;
 pub(crate) use self::parsed::{Login, NodeUrl};
 use self::redact::redacted;
 use self::seeded::{parse_cluster_url, parse_sentinel_url};
-#[cfg(not(feature = "tls"))]
+#[cfg(not(any(feature = "tls", feature = "tls-aws-lc")))]
 pub(crate) use self::standalone::NEEDS_TLS;
 use self::standalone::{tcp_config, unix_config};
 use crate::options::ConfigError;

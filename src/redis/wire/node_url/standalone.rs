@@ -11,7 +11,7 @@ use crate::redis::wire::unix;
 
 const SLASH_ADVICE: &str = "write %2F for a '/' in a password";
 pub(super) const DEFAULT_PORT: u16 = 6379;
-#[cfg(not(feature = "tls"))]
+#[cfg(not(any(feature = "tls", feature = "tls-aws-lc")))]
 pub(crate) const NEEDS_TLS: &str = "TLS needs quorlock's feature \"tls\", which this build does not have";
 
 pub(super) fn host(url: &Url) -> Result<String, String> {
@@ -69,7 +69,7 @@ pub(super) fn tcp_config(text: &str, url: &Url, uses_tls: bool) -> Result<Config
 
 /// Enables TLS with a placeholder connector that trusts no certificate. [`NodeConfig`](crate::redis::NodeConfig)
 /// replaces it with the configured one.
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 fn with_tls(config: Config) -> Result<Config, String> {
     let connector = crate::redis::wire::tls::TlsOptions::default()
         .trusting(rustls::RootCertStore::empty(), Vec::new())
@@ -81,7 +81,7 @@ fn with_tls(config: Config) -> Result<Config, String> {
     })
 }
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(any(feature = "tls", feature = "tls-aws-lc")))]
 fn with_tls(_: Config) -> Result<Config, String> {
     Err(NEEDS_TLS.into())
 }

@@ -93,6 +93,21 @@ fn clients_that_count_in_the_key_need_no_clocks() {
 }
 
 #[test]
+fn counter_that_is_far_ahead_may_stay_in_its_key() {
+    let world = World {
+        clients: every_order(&[Table, PerName]),
+        keys: vec![
+            [Some(20), None, None],
+            [Some(20), Some(20), None],
+            [Some(9), Some(8), None],
+        ],
+        detailed: 0,
+        ..counting([Table, Table], Rules::Complete)
+    };
+    exhaust(world, BOTH, 12_000);
+}
+
+#[test]
 fn proposed_times_may_be_anything() {
     let world = World {
         clocks: Clocks::Any(vec![[3, 1], [1, 3]]),

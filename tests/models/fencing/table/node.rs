@@ -2,6 +2,9 @@
 
 use super::rules::{Client, Rules};
 
+/// A counter that is further ahead of its cell and the clock stays in its key (F8).
+const MAX_LEAD: u8 = 8;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Node {
     /// The attempt whose owner token is in the lock's key, as long as that matters.
@@ -37,7 +40,12 @@ impl Node {
             Rules::ScriptIgnoresKey => 0,
             _ => self.key.unwrap_or(0),
         };
-        let counter = self.advance_cell(time.max(stored + 1));
+        let least = time.max(stored + 1);
+        let counter = if self.is_far_ahead(least, time) {
+            least
+        } else {
+            self.advance_cell(least)
+        };
         let is_copied = match self.key {
             Some(_) => rules != Rules::GrantLeavesKey,
             None => counter > time.max(clock) && rules != Rules::GrantCopiesNoLead,
@@ -54,7 +62,9 @@ impl Node {
             self.raise_existing_key(to);
             return self.key.expect("the grant has stored the key");
         }
-        self.cell = self.cell.max(to);
+        if !self.is_far_ahead(to, clock) {
+            self.cell = self.cell.max(to);
+        }
         let is_copied = match self.key {
             Some(_) => rules != Rules::RaiseLeavesKey,
             None => to > clock && rules != Rules::RaiseCopiesNoLead,
@@ -62,7 +72,11 @@ impl Node {
         if is_copied {
             self.key = self.key.max(Some(to));
         }
-        self.cell
+        self.cell.max(to)
+    }
+
+    fn is_far_ahead(&self, value: u8, clock: u8) -> bool {
+        value.saturating_sub(self.cell.max(clock)) > MAX_LEAD
     }
 
     pub(super) fn raise_existing_key(&mut self, to: u8) {

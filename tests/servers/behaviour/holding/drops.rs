@@ -26,7 +26,12 @@ async fn drop_outside_runtime_deletes_keys(world: &World) {
     let redlock = world.redlock().await;
     let lease = redlock.lock(resource.as_str()).acquire().await.unwrap();
     world.spread(&resource).await;
-    thread::spawn(move || drop(lease)).join().unwrap();
+    thread::spawn(move || {
+        let _log = common::log::Log::start();
+        drop(lease);
+    })
+    .join()
+    .unwrap();
     world.gone(&resource).await;
 }
 

@@ -51,7 +51,10 @@ fn assert_counts(before: Counter, action: Action, after: Counter) {
     let answer = script.run(in_table(KEY, action));
     assert_eq!(
         (answer, counter(&mut script)),
-        (granted(after.0), after),
+        (
+            granted(after.1.filter(|_| after.0 == 0).map_or(after.0, |(key, _)| key)),
+            after
+        ),
         "{action:?} on {before:?}"
     );
 }
@@ -156,12 +159,14 @@ fn cell_ahead_of_the_clock_is_stored_in_the_counter_key() {
     ] {
         let after = NOW + lead;
         assert_counts((after - 1, None), grant_at(NOW), (after, Some((after, life))));
+        // A long lead stays out of a cell that does not have it yet (F8).
+        let cell = |before| if lead == HOUR { before } else { after };
         assert_counts(
             (0, None),
             heal(fencing(NOW, None), after),
-            (after, Some((after, life))),
+            (cell(0), Some((after, life))),
         );
-        assert_raises((5, None), after, (after, Some((after, life))));
+        assert_raises((5, None), after, (cell(5), Some((after, life))));
     }
     // An expiry is extended if necessary, but neither shortened nor added (F5).
     let after = NOW + SECOND;

@@ -105,7 +105,7 @@ async fn loss_and_failed_renewals_warn_once() {
         .filter(|line| line.starts_with("WARN"))
         .collect();
     let hold = r#"WARN hold{resource="nightly" token=_}"#;
-    let cause = "3 nodes, quorum 2: 1 yes, 2 faulty; node1: not connected: away; node2: not connected: away";
+    let cause = "3 nodes, quorum 2: 1 yes, 2 faulty; node1, node2: not connected: away";
     let failed = format!(
         r#"{hold}:renew{{outcome="no_quorum"}}: quorlock::lease::renew: renewal failed resource="nightly" yes=1 no=0 faults=2 remaining_ms=_ cause={cause}"#
     );

@@ -49,6 +49,15 @@ impl Alarm {
         if Instant::now() >= self.at {
             return Poll::Ready(());
         }
+        if !self.register(waker) {
+            // Ask to be polled again at once, which retries.
+            waker.wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Lets the timer thread wake `waker` when the alarm is due. Returns `false` if that thread cannot be spawned.
+    pub(super) fn register(&mut self, waker: &Waker) -> bool {
         let mut state = lock(&TIMERS.state);
         let number = *self.number.get_or_insert_with(|| {
             state.next += 1;
@@ -59,14 +68,10 @@ impl Alarm {
         if !state.has_thread {
             let thread = std::thread::Builder::new().name("quorlock-timers".to_owned());
             state.has_thread = thread.spawn(run_timer_thread).is_ok();
-            if !state.has_thread {
-                // The thread could not be spawned. Ask to be polled again at once, which retries.
-                waker.wake_by_ref();
-            }
         } else if is_first {
             TIMERS.changed.notify_one();
         }
-        Poll::Pending
+        state.has_thread
     }
 }
 

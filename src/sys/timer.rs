@@ -1,9 +1,7 @@
 //! Timers that work on any executor.
 //!
 //! Users may poll the library's futures outside the client's tokio runtime. There the timers fall back to a background thread
-//! (`thread.rs`).
-
-mod thread;
+//! (`alarm.rs`).
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -12,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 
+use crate::sys::alarm::Alarm;
 use crate::sys::runtime::Runtime;
 
 /// Waits until `at`. Uses tokio's timers while polled on the client's runtime, and the timer thread otherwise.
@@ -27,7 +26,7 @@ pub(crate) fn sleep_until(runtime: &Runtime, at: Instant) -> impl Future<Output 
             if !runtime.is_current() {
                 sleep.set(None);
                 return alarm
-                    .get_or_insert_with(|| thread::Alarm::at(at.into_std()))
+                    .get_or_insert_with(|| Alarm::at(at.into_std()))
                     .poll(cx.waker());
             }
             alarm = None;

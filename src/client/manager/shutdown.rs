@@ -1,0 +1,127 @@
+//! The ways to end a client: with or without asking its holders to stop (L3).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::Redlock;
+use super::partitions::Partition;
+use crate::options::MAX_TTL;
+use crate::sys::running_calls::End;
+use crate::sys::timer::timeout;
+
+/// How long a shutdown waits for leases that are about to be dropped. tokio drops an aborted task only when a worker gets to it.
+const ABORT_DELAY: Duration = Duration::from_millis(250);
+/// No key outlives this limit, and a longer one could overflow a timer.
+const LONGEST_LIMIT: Duration = MAX_TTL.saturating_mul(2);
+const MAX_NAMES_SHOWN: usize = 20;
+
+/// [`Redlock::drain`] has reached its limit. If the process exits now, the remaining locks expire within their TTL.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", describe(.resources))]
+#[non_exhaustive]
+pub struct NotDrained {
+    /// The resources whose holders have not stopped. Empty if all have, but a node has not confirmed a release.
+    pub resources: Vec<Arc<str>>,
+}
+
+fn describe(resources: &[Arc<str>]) -> String {
+    if resources.is_empty() {
+        return "all holders have stopped, but a node has not confirmed that their keys are deleted"
+            .to_owned();
+    }
+    let mut names: Vec<_> = resources
+        .iter()
+        .take(MAX_NAMES_SHOWN)
+        .map(|name| format!("{name:?}"))
+        .collect();
+    if resources.len() > names.len() {
+        names.push(format!("and {} more", resources.len() - names.len()));
+    }
+    format!(
+        "these locks are still in use, and were not released: {}",
+        names.join(", ")
+    )
+}
+
+impl Redlock {
+    /// Shuts down, asks all holders to stop, and waits for their releases, for `limit` at most. Call it before the runtime ends.
+    ///
+    /// Holders learn of the request through [`cancellation_token`](crate::LeaseHandle::cancellation_token) or
+    /// [`asked_to_stop`](crate::LeaseHandle::asked_to_stop). Their work is not dropped, and their leases are renewed until it ends. So
+    /// no lock becomes free while its work runs. Acquires fail as after [`shutdown`](Self::shutdown), also those of that work.
+    ///
+    /// The lock is held throughout, so `run` returns what the work returns. Work that stops early must say so with an error: `Ok`
+    /// marks a period as done.
+    ///
+    /// # Errors
+    /// [`NotDrained`] names the leases that remain at the limit.
+    ///
+    /// # Cancel safety
+    /// Cancel safe; the request to stop stays.
+    pub async fn drain(&self, limit: Duration) -> Result<(), NotDrained> {
+        let context = &self.inner.context;
+        self.refuse_acquires();
+        context.leases.stop.cancel();
+        let drained = async {
+            context.leases.all_ended().await;
+            self.finish_deletions().await;
+        };
+        let outcome = timeout(&context.runtime, limit.min(LONGEST_LIMIT), drained).await;
+        outcome.ok_or_else(|| NotDrained {
+            resources: context.leases.resources(),
+        })
+    }
+
+    /// Refuses new locks, ends running acquires with [`AcquireError::ShutDown`](crate::AcquireError::ShutDown), and waits until
+    /// leftover keys are gone from the nodes. Call it before the runtime ends, because the background deletions stop with the runtime.
+    ///
+    /// Acquires end even if their futures are kept and not polled. Dropped leases, lost attempts and cancelled calls leave keys, which
+    /// are deleted or expire. The wait is at most the longest TTL in use, plus two node budgets and two seconds. In an outage,
+    /// that is longer than most service managers allow: use [`shutdown_within`](Self::shutdown_within).
+    ///
+    /// Leases get a quarter of a second to end, which covers those of aborted tasks. The others stay held, and a warning names them.
+    /// [`drain`](Self::drain) waits for all leases.
+    ///
+    /// # Cancel safety
+    /// Cancel safe; the deletions go on.
+    pub async fn shutdown(&self) {
+        self.shut_down(ABORT_DELAY).await;
+    }
+
+    /// Shuts down as [`shutdown`](Self::shutdown) does, but waits for `limit` at most. Returns whether all leftover keys are gone.
+    /// Any others expire within their TTL, so `false` needs no action. A lease that is still held is no leftover.
+    ///
+    /// # Cancel safety
+    /// Cancel safe; the deletions go on.
+    pub async fn shutdown_within(&self, limit: Duration) -> bool {
+        let shutdown = self.shut_down(ABORT_DELAY.min(limit / 2));
+        timeout(&self.inner.context.runtime, limit.min(LONGEST_LIMIT), shutdown)
+            .await
+            .is_some()
+    }
+
+    async fn shut_down(&self, wait_for_leases: Duration) {
+        let context = &self.inner.context;
+        self.refuse_acquires();
+        if !wait_for_leases.is_zero() {
+            timeout(&context.runtime, wait_for_leases, context.leases.all_ended()).await;
+        }
+        let resources = context.leases.resources();
+        if !resources.is_empty() {
+            tracing::warn!(target: "quorlock::lease", "shutting down: {}", describe(&resources));
+        }
+        self.finish_deletions().await;
+    }
+
+    fn refuse_acquires(&self) {
+        self.inner.acquires.end(End::ShutDown);
+        self.inner.context.closed.cancel();
+    }
+
+    async fn finish_deletions(&self) {
+        let partitions: Vec<_> = self.inner.partitions.started().collect();
+        join_all(partitions.into_iter().map(Partition::shut_down)).await;
+    }
+}

@@ -1,0 +1,62 @@
+//! The leases that a client's callers own, for which a shutdown waits (L3).
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use tokio_util::sync::CancellationToken;
+
+use crate::sys::changes::ChangeCount;
+use crate::sys::mutex::lock;
+use crate::sys::runtime::Runtime;
+use crate::sys::slots::Slots;
+use crate::sys::supervisor::Supervision;
+
+#[derive(Default)]
+pub(crate) struct OwnedLeases {
+    resources: Mutex<Slots<Arc<str>>>,
+    emptied: ChangeCount,
+    /// Cancelled to ask all holders to stop.
+    pub(crate) stop: CancellationToken,
+}
+
+/// Lists one `Lease` value until its deletions are under way. A lost lease stays listed, because its work may still run.
+pub(crate) struct Ownership {
+    leases: Arc<OwnedLeases>,
+    index: usize,
+    _supervision: Option<Supervision>,
+}
+
+impl OwnedLeases {
+    pub(crate) fn insert(self: &Arc<Self>, resource: Arc<str>, runtime: &Runtime) -> Ownership {
+        Ownership {
+            leases: self.clone(),
+            _supervision: runtime.supervise(),
+            index: lock(&self.resources).insert(resource),
+        }
+    }
+
+    /// Returns the leases' resources, in order and without duplicates.
+    pub(crate) fn resources(&self) -> Vec<Arc<str>> {
+        let resources: BTreeSet<_> = lock(&self.resources).values().cloned().collect();
+        resources.into_iter().collect()
+    }
+
+    /// Waits until no lease is left. Cancel safe.
+    pub(crate) async fn all_ended(&self) {
+        let mut seen = self.emptied.count();
+        while !lock(&self.resources).is_empty() {
+            seen = self.emptied.after(seen).await;
+        }
+    }
+}
+
+impl Drop for Ownership {
+    fn drop(&mut self) {
+        let mut resources = lock(&self.leases.resources);
+        resources.remove(self.index);
+        if resources.is_empty() {
+            drop(resources);
+            self.leases.emptied.add();
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Work that blocks a worker of the runtime.
+
+use std::thread;
+use std::time::Duration;
+
+use common::{connect, unguarded};
+use quorlock::testbed::Testbed;
+use quorlock::{LeaseHandle, RunError};
+use tokio::time::sleep;
+
+const TTL: Duration = Duration::from_secs(3);
+
+/// Blocks this thread until the lease is renewed or lost.
+fn block_until_renewed(lease: &LeaseHandle) {
+    let renewals = lease.renewals();
+    while lease.is_held() && lease.renewals() == renewals {
+        thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// With one node, every task of the client is needed for a renewal. Each step before the blocking wakes another of those tasks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lease_is_renewed_while_one_worker_is_free() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let redlock = connect(&testbed).await;
+    for step in ["nothing", "sleep", "extend", "drop", "release"] {
+        let other = redlock.lock_all(["a", "b", "c"]);
+        let work = async move |lease: LeaseHandle| {
+            match step {
+                "nothing" => {}
+                "sleep" => sleep(Duration::from_millis(200)).await,
+                "extend" => drop(tokio::join!(sleep(Duration::from_millis(200)), lease.extend())),
+                "drop" => drop(other.await.unwrap()),
+                _ => drop(other.await.unwrap().release().await),
+            }
+            block_until_renewed(&lease);
+        };
+        let handler = tokio::spawn(redlock.lock("job").ttl(TTL).node_budget(TTL / 2).run(work));
+        handler.await.unwrap().expect(step);
+    }
+}
+
+#[tokio::test]
+async fn loss_on_a_stalled_runtime_names_its_cause() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let redlock = unguarded(testbed.urls()).connect().await.unwrap();
+    for has_watchdog in [true, false] {
+        let request = redlock.lock("job").ttl(TTL / 3).watchdog(has_watchdog);
+        let Err(RunError::Lost(lost)) = request.run(async |lease| block_until_renewed(&lease)).await else {
+            panic!("not lost")
+        };
+        for remedy in ["spawn_blocking", "own_thread"] {
+            assert_eq!(lost.to_string().contains(remedy), has_watchdog, "{lost}");
+        }
+    }
+}
+
+#[test]
+fn client_with_its_own_thread_outlives_runtimes_and_their_stalls() {
+    let runtime = || {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap()
+    };
+    let outer = runtime();
+    let testbed = outer.block_on(Testbed::start(1)).unwrap();
+    let redlock = runtime()
+        .block_on(unguarded(testbed.urls()).own_thread(true).connect())
+        .unwrap();
+    let request = redlock.lock("job").ttl(TTL).node_budget(TTL / 2);
+    runtime()
+        .block_on(request.clone().run(async |lease| block_until_renewed(&lease)))
+        .unwrap();
+
+    // The last lease keeps the thread, which deletes its key before it ends.
+    let lease = runtime().block_on(request.ttl(100 * TTL).acquire()).unwrap();
+    drop(redlock);
+    runtime().block_on(lease.extend()).unwrap();
+    drop(lease);
+    outer.block_on(common::eventually("the key is gone", async || {
+        common::keys(&testbed.nodes()[0]).await == 0
+    }));
+    #[cfg(target_os = "linux")]
+    outer.block_on(common::eventually("the thread has ended", async || {
+        let mut threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        !threads
+            .any(|thread| std::fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"quorlock\n"))
+    }));
+}
+
+/// All watchdogs share one task there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make service"]
+async fn many_leases_are_renewed_beside_a_blocked_worker() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let redlock = connect(&testbed).await;
+    let mut leases = Vec::new();
+    for batch in 0..40 {
+        let acquires = (0..500).map(|number| redlock.lock(format!("{batch}:{number}")).acquire());
+        leases.extend(futures_util::future::try_join_all(acquires).await.unwrap());
+    }
+    let handler = tokio::spawn(async move {
+        while leases.iter().any(|lease| lease.renewals() < 2) {
+            thread::sleep(TTL / 3);
+            assert!(leases.iter().all(|lease| lease.is_held()));
+        }
+    });
+    handler.await.unwrap();
+}

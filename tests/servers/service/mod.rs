@@ -1,0 +1,7 @@
+//! The client inside an ordinary service: blocking handlers, shutdowns, and the log.
+
+mod blocked;
+mod calls;
+mod logs;
+mod restarts;
+mod shutdown;
