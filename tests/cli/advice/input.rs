@@ -1,0 +1,1 @@
+//! Advice about URLs, options and settings.

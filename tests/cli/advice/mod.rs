@@ -1,0 +1,5 @@
+//! Each test provokes a message that advises something, follows the advice, and sees the problem gone.
+
+mod commands;
+mod input;
+mod servers;

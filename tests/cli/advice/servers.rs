@@ -1,0 +1,1 @@
+//! Advice about servers and their rights.
