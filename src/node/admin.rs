@@ -23,6 +23,12 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
+    /// Returns whether the node is known to have all of these keys.
+    #[doc(hidden)]
+    fn has_all(&self, _keys: &[Arc<str>]) -> BoxFuture<'static, Result<bool, Fault>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+
     /// Reads the queue of each of these locks.
     #[doc(hidden)]
     fn queues(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredQueue>, Fault>> {

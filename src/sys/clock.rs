@@ -70,7 +70,7 @@ pub(crate) struct Clock {
     /// Whether a lease was ever detached, that is, left held for another process to take over. That process may still be using
     /// the lease.
     has_detached: Arc<AtomicBool>,
-    has_had_lease: Arc<AtomicBool>,
+    leases_so_far: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -95,7 +95,7 @@ impl Clock {
             jumps: Arc::default(),
             leases: Arc::default(),
             has_detached: Arc::default(),
-            has_had_lease: Arc::default(),
+            leases_so_far: Arc::default(),
         }
     }
 
@@ -145,7 +145,7 @@ impl Clock {
 
     /// Counts a lease until the returned value is dropped.
     pub(crate) fn count_lease(&self) -> LeaseCount {
-        self.has_had_lease.store(true, Relaxed);
+        self.leases_so_far.fetch_add(1, Relaxed);
         if self.leases.held.fetch_add(1, SeqCst) == 0 {
             self.leases.wake.notify_one();
         }
@@ -161,9 +161,9 @@ impl Clock {
         self.leases() > 0
     }
 
-    /// Returns whether this client has ever held a lease.
-    pub(crate) fn has_had_lease(&self) -> bool {
-        self.has_had_lease.load(Relaxed)
+    /// Returns how many leases this client has ever had.
+    pub(crate) fn leases_so_far(&self) -> u64 {
+        self.leases_so_far.load(Relaxed)
     }
 
     /// Records that a lease was left held for another process to take over. The lease stays valid, but [`leases`](Self::leases)

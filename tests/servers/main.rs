@@ -10,6 +10,7 @@ mod cluster;
 mod data_loss;
 mod discovery;
 mod interop;
+mod listing;
 mod partitions;
 mod plain;
 mod planned;

@@ -38,8 +38,8 @@ pub enum InitError {
 }
 
 impl Redlock {
-    /// Lets new nodes grant locks at once, without the [restart guard](crate::RedlockBuilder::restart_guard). Clients that are already
-    /// connected still wait it out.
+    /// Lets new nodes grant locks at once, without the [restart guard](crate::RedlockBuilder::restart_guard). Connected clients
+    /// follow with their next heartbeat.
     ///
     /// **For operators only: never call it at start-up.** Emptied nodes look like new ones, and a lock that they have forgotten would
     /// get a second holder. The Redis user needs the right `+scan`.

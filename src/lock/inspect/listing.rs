@@ -6,22 +6,17 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::Instant;
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
 use crate::node::{Admin, Fault, KeyState, KeyValue};
 use crate::options::{COUNTER_SUFFIX, is_reserved, literal};
-use crate::sys::timer::sleep_until;
+use crate::protocol::quorum::quorum;
 
-/// How many locks one request reads. A server needs well below 0.1 ms for them.
-const MAX_LOCKS_PER_REQUEST: usize = 16;
-/// Upper bound for the pause between reads. A pause is as long as the previous read, which can be very long if the
-/// process was suspended.
-const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// How many locks one request reads. A server needs about a millisecond for them, if they are plain locks.
+const MAX_LOCKS_PER_REQUEST: usize = 256;
 
 /// The progress of listing the locks on one node set.
 pub(super) struct Listing {
@@ -44,7 +39,6 @@ pub(super) struct Listing {
     ready: VecDeque<Inspection>,
     /// The keys of the current page that have not been read yet, and the cursor of the next page.
     page: Option<(VecDeque<Arc<str>>, Option<u64>)>,
-    paused_until: Instant,
 }
 
 impl Listing {
@@ -62,7 +56,6 @@ impl Listing {
             faults,
             ready: VecDeque::new(),
             page: None,
-            paused_until: Instant::now(),
         }
     }
 
@@ -126,15 +119,11 @@ impl Listing {
         }
     }
 
-    /// Reads the locks for the next keys of the page. The following read is delayed by the duration of this one, to
-    /// leave the servers time for clients that acquire locks.
+    /// Reads the locks for the next keys of the page.
     async fn read_locks(&mut self, keys: Vec<Arc<str>>) {
-        sleep_until(&self.inspector.context.runtime, self.paused_until).await;
         let count = keys.len();
-        let began = Instant::now();
         let new = self.without_listed(keys).await;
         let found = self.inspect(new).await;
-        self.paused_until = Instant::now() + began.elapsed().min(MAX_PAUSE);
         // Advance only after the last await, so that a dropped call can be repeated.
         self.ready.extend(found);
         if let Some((keys, _)) = &mut self.page {
@@ -200,6 +189,16 @@ impl Listing {
             if self.faults[earlier].is_some() {
                 continue;
             }
+            // Most locks are on all nodes.
+            let has_all = self.inspector.nodes[earlier].admin().has_all(&keys);
+            match self.inspector.with_timeout(has_all).await {
+                Ok(true) => return Vec::new(),
+                Ok(false) => {}
+                Err(fault) => {
+                    self.faults[earlier] = Some(fault);
+                    continue;
+                }
+            }
             match self.inspector.read(earlier, keys.clone().into()).await {
                 Ok(states) => {
                     let mut states = states.iter();
@@ -236,14 +235,16 @@ impl Listing {
         }
         let keys: Arc<[Arc<str>]> = keys.into();
         let nodes = 0..self.inspector.nodes.members().len();
-        // Read one node at a time. An acquire needs only a quorum, so it is not delayed while a single node is busy
-        // with this read.
+        // Read only a minority at a time, so that an acquire always finds a quorum that is not busy with this read.
+        let minority = (nodes.len() - quorum(nodes.len())).max(1);
         let mut answers = Vec::with_capacity(nodes.len());
-        for node in nodes.clone() {
-            let answer = self.read(node, keys.clone()).await;
-            // Record the fault at once: the caller may drop this future before the other nodes answer.
-            self.record_fault(node, &answer);
-            answers.push(answer);
+        while answers.len() < nodes.len() {
+            let next = nodes.clone().skip(answers.len()).take(minority);
+            for answer in join_all(next.map(|node| self.read(node, keys.clone()))).await {
+                // Record the fault at once: the caller may drop this future before the other nodes answer.
+                self.record_fault(answers.len(), &answer);
+                answers.push(answer);
+            }
         }
         let (partial, mut found): (Vec<Inspection>, Vec<Inspection>) = self
             .inspections(&keys, &answers)
@@ -297,6 +298,7 @@ impl Listing {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    use std::time::Duration;
 
     use futures_util::future::{BoxFuture, FutureExt, ready};
 

@@ -14,8 +14,8 @@ use crate::node::Fault;
 /// A lock whose keys stay on the same nodes during the listing is returned. A lock may be missed if it is acquired, released or
 /// restored on a node meanwhile. It is returned twice if a node fails meanwhile, or resizes its table of keys.
 ///
-/// The listing pauses for half of the time, to limit its load on the servers. In a fast network, it reads about a
-/// thousand locks a second.
+/// The listing reads only a minority of the nodes at a time, so that acquires do not wait for it. It is several times faster if the
+/// Redis user has the rights `+exists` and `+getrange`.
 ///
 /// A node that fails does not end the listing, but locks that only this node has are missing. Check
 /// [`faults`](Self::faults) after the last lock.

@@ -54,16 +54,25 @@ pub(crate) async fn reset(
 
 /// Returns the cells of a table's value that are not zero. Missing bytes count as zeros.
 pub(crate) fn used_cells(table: &[u8]) -> Vec<u64> {
-    let mut cells = Vec::new();
-    for stored in table.chunks(CELL_BYTES).take(CELLS) {
-        let mut bytes = [0; CELL_BYTES];
-        bytes[..stored.len()].copy_from_slice(stored);
-        let cell = u64::from_be_bytes(bytes) & CELL_MASK;
-        if cell > 0 {
-            cells.push(cell);
-        }
-    }
-    cells
+    table
+        .chunks(CELL_BYTES)
+        .take(CELLS)
+        .map(decode)
+        .filter(|cell| *cell > 0)
+        .collect()
+}
+
+pub(super) fn cell_value(table: &[u8], cell: Cell) -> u64 {
+    table
+        .chunks(CELL_BYTES)
+        .nth(cell.number().into())
+        .map_or(0, decode)
+}
+
+fn decode(stored: &[u8]) -> u64 {
+    let mut bytes = [0; CELL_BYTES];
+    bytes[..stored.len()].copy_from_slice(stored);
+    u64::from_be_bytes(bytes) & CELL_MASK
 }
 
 #[cfg(test)]

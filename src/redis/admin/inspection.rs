@@ -21,16 +21,15 @@ const UNKNOWN_FORMAT: &str = "?";
 const NOT_A_STRING: &str = "(not a string)";
 /// `inspect.lua` returns a flat list with this many entries for each key.
 const ENTRIES_PER_KEY: usize = 8;
-/// The `COUNT` hint for `SCAN`. A page of this size blocks the server for well under 0.1 ms.
-const SCAN_COUNT: &str = "64";
+/// The `COUNT` hint for `SCAN`. A page of this size blocks the server for about 0.2 ms.
+const SCAN_COUNT: &str = "240";
 
 /// Reads the state of each key.
-pub(crate) async fn inspect(
+pub(super) async fn inspect(
     pipeline: &Pipeline,
     prefix: &str,
     keys: &[Arc<str>],
 ) -> Result<Vec<KeyState>, Fault> {
-    pipeline.check_readable()?;
     let names: Vec<String> = keys.iter().map(|key| key.to_string()).collect();
     let others: Vec<String> = keys.iter().flat_map(|key| other_keys(prefix, key)).collect();
     let answer = declaring::eval(pipeline, INSPECT, &names, &others, &arguments(prefix, keys)).await?;
@@ -38,12 +37,12 @@ pub(crate) async fn inspect(
 }
 
 /// Returns the keys that `inspect.lua` reads beside a lock's own: its counter, its term, its mark, and the mark's backup.
-fn other_keys(prefix: &str, key: &str) -> [String; 4] {
-    let mark = format!("{key}{DONE_SUFFIX}");
+pub(super) fn other_keys(prefix: &str, key: &str) -> [String; 4] {
+    let mark = [key, DONE_SUFFIX].concat();
     let backup = backup_key(prefix, &mark);
     [
-        format!("{key}{COUNTER_SUFFIX}"),
-        format!("{key}{TERM_SUFFIX}"),
+        [key, COUNTER_SUFFIX].concat(),
+        [key, TERM_SUFFIX].concat(),
         mark,
         backup,
     ]

@@ -11,6 +11,7 @@
 //! | `change.rs` | reads and writes a node's state during a change of the node set |
 //! | `write_probe.rs` | tests whether a node accepts writes |
 
+pub(crate) mod bulk;
 pub(crate) mod change;
 pub(crate) mod counters;
 mod declaring;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::bulk::{CHUNK, count_existing};
 use crate::node::inspection::{StoredQueue, StoredWaiter, WaiterKind};
 use crate::node::{ClientId, Fault};
 use crate::options::QUEUE_SUFFIX;
@@ -20,10 +21,12 @@ pub(crate) fn key(lock: &str) -> String {
 /// Reads the queues that have these keys.
 pub(crate) async fn read(pipeline: &Pipeline, keys: &[String]) -> Result<Vec<StoredQueue>, Fault> {
     pipeline.check_readable()?;
-    pipeline
-        .ask_one(resp::eval(READ_QUEUES, keys, &[]))
-        .await
-        .map(decode)
+    if keys.len() > CHUNK && count_existing(pipeline, keys).await == Some(0) {
+        return Ok(vec![StoredQueue::default(); keys.len()]);
+    }
+    let calls = Vec::from_iter(keys.chunks(CHUNK).map(|keys| resp::eval(READ_QUEUES, keys, &[])));
+    let replies = pipeline.ask(&pipeline.connected()?, &calls).await?;
+    Ok(replies.into_iter().flat_map(decode).collect())
 }
 
 /// Decodes the reply of `read_queues.lua`, and leaves out malformed entries.

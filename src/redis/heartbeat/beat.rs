@@ -8,21 +8,25 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::{Instant, timeout};
 
 use super::guard_log::{Guarded, log_guarded};
 use super::membership::{Decision, HeartbeatAnswer, HeartbeatStart};
 use super::register::{Mode, Registered, Registration};
 use super::{Heartbeat, MAX_ATTEMPTS, NodeHandle, Roster, succession};
 use crate::node::{Fault, NodeSet, Swap};
+use crate::options::DEFAULT_GUARD_WINDOW;
 use crate::protocol::node::admission::Admission;
 use crate::protocol::node::event::Event;
+use crate::protocol::quorum::quorum;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::restart_guard::Window;
 use crate::protocol::set::view::View;
-use crate::redis::config::rules::Participation;
+use crate::protocol::timeouts::FIRST_HEARTBEAT_DELAY;
+use crate::redis::config::rules::{Participation, Rules};
 use crate::redis::connection::link::Link;
 use crate::sys::mutex::lock;
 
@@ -75,6 +79,9 @@ impl Heartbeat {
             lock(&self.membership).decide(started, self.uptime.now(), &start.view, &connected, &answers);
         let must_retry = decisions.len() < answers.len();
         self.window.admit();
+        if answers.len() >= quorum(roster.nodes.len()) && !self.has_beaten.swap(true, Relaxed) {
+            self.warn_about_ttl();
+        }
         self.report_decisions(&recipients, decisions);
         if let Some(view) = &roster.agreed
             && self.rules.participation.registers()
@@ -83,6 +90,12 @@ impl Heartbeat {
                 .iter()
                 .map(|answer| self.install_view(view, &roster.nodes[answer.number], answer));
             join_all(installs).await;
+        }
+        for answer in answers.iter().filter(|answer| answer.registered.is_declared_new) {
+            // The next probe reads the new date, which ends the restart guard.
+            if let Some((node, link)) = recipients.get(answer.number) {
+                node.pipeline.report(Event::ServerChanged(link.id));
+            }
         }
         must_retry
     }
@@ -110,7 +123,8 @@ impl Heartbeat {
             let requests = numbers
                 .iter()
                 .map(|number| self.ask(recipients, *number, &registration, start.was_paused));
-            answers = join_all(requests).await.into_iter().flatten().collect();
+            answers = self.collect(requests.collect(), &recipients.roster).await;
+            answers.sort_unstable_by_key(|answer| answer.number);
             if let Some(set) = set.upgrade() {
                 set.learn_from(&stored_views(&answers));
             }
@@ -144,6 +158,36 @@ impl Heartbeat {
             mode = Mode::Add;
         }
         Some(answers)
+    }
+
+    /// Waits for the nodes' answers.
+    ///
+    /// Until a quorum votes, a short-lived client leaves slow nodes to the next heartbeat, as if they had connected later (M6).
+    async fn collect<T>(
+        &self,
+        mut requests: FuturesUnordered<impl Future<Output = Option<T>>>,
+        roster: &Roster,
+    ) -> Vec<T> {
+        let is_hasty = self.connect_grace <= FIRST_HEARTBEAT_DELAY && !self.has_beaten.load(Relaxed);
+        let (started, mut answers) = (Instant::now(), Vec::new());
+        while !requests.is_empty() {
+            let answer = if is_hasty && !answers.is_empty() {
+                timeout(FIRST_HEARTBEAT_DELAY.max(2 * started.elapsed()), requests.next()).await
+            } else {
+                Ok(requests.next().await)
+            };
+            if let Ok(answer) = answer {
+                answers.extend(answer.flatten());
+                continue;
+            }
+            // Nodes that have connected since this heartbeat began count, too.
+            let connected = roster.nodes.iter().filter(|node| node.is_connected()).count();
+            if connected >= quorum(roster.nodes.len()) + requests.len() {
+                self.trigger();
+                break;
+            }
+        }
+        answers
     }
 
     fn may_hold_leases(&self) -> bool {
@@ -247,6 +291,24 @@ impl Heartbeat {
         is_new
     }
 
+    fn warn_about_ttl(&self) {
+        let Rules {
+            window,
+            longest_ttl,
+            is_guarded,
+            participation,
+            ..
+        } = self.rules;
+        if longest_ttl > window && is_guarded && participation.registers() && self.window.seen().is_none() {
+            let ttl = humantime::format_duration(longest_ttl);
+            tracing::warn!(
+                target: "quorlock::guard",
+                "with this client's TTL, all clients may get no locks for {ttl} after the nodes restart. Leases are renewed, so the \
+                 default TTL suits work of any length"
+            );
+        }
+    }
+
     fn warn_about_window(&self, Window { shortest, longest }: Window) {
         let own = self.rules.window;
         if shortest != longest {
@@ -272,14 +334,13 @@ impl Heartbeat {
         let read = self.registration(Mode::Read, view);
         for _ in 0..MAX_ATTEMPTS {
             let records = lock(&self.membership).records_and_guards(view, answers);
-            let mut updates = Vec::new();
+            let updates = FuturesUnordered::new();
             for (answer, (record, _)) in answers.iter_mut().zip(records) {
-                updates.push(timeout(
-                    self.reply_timeout(),
-                    self.update_record(recipients, answer, record, &read),
-                ));
+                let update = self.update_record(recipients, answer, record, &read);
+                updates.push(async { timeout(self.reply_timeout(), update).await.ok()?.ok() });
             }
-            if !join_all(updates).await.contains(&Ok(Ok(Update::LostRace))) {
+            let outcomes = self.collect(updates, &recipients.roster).await;
+            if !outcomes.contains(&Update::LostRace) {
                 break;
             }
         }
@@ -328,7 +389,15 @@ impl Heartbeat {
     fn newly_guarded(&self, node: &NodeHandle, admission: &Admission) -> Option<Guarded> {
         let link = node.pipeline.link()?;
         let fault = link.guard_fault(&admission.guard, self.rules.guard(self.window.seen()));
-        if fault.is_none() || admission.replaced_until.is_some() || link.incarnation().has_predecessor() {
+        // Clients with the default window may be at work while a longer window still keeps this client waiting.
+        let grants_others = link
+            .guard_fault(&admission.guard, Some(DEFAULT_GUARD_WINDOW))
+            .is_none();
+        if fault.is_none()
+            || grants_others
+            || admission.replaced_until.is_some()
+            || link.incarnation().has_predecessor()
+        {
             self.was_used.store(true, Relaxed);
         }
         let fault = fault?;

@@ -37,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 use crate::node::{ListConflict, NodeSet};
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::AgreedView;
+use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::protocol::set::view::View;
 use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MIN_HEARTBEAT_TIMEOUT};
 use crate::redis::config::rules::{Participation, Rules};
@@ -70,6 +71,8 @@ pub(super) struct Heartbeat {
     has_stored_window: AtomicBool,
     /// Whether a node has been seen past its restart guard, or with data from an earlier server.
     pub(super) was_used: AtomicBool,
+    /// Whether a quorum has answered a heartbeat.
+    has_beaten: AtomicBool,
     triggered: Notify,
     /// Held during a heartbeat, so that a heartbeat in progress cannot write the client's entry again after `leave` has deleted it.
     in_progress: tokio::sync::Mutex<()>,
@@ -105,6 +108,7 @@ impl Heartbeat {
             schedule_origin,
             has_stored_window: AtomicBool::new(false),
             was_used: AtomicBool::new(false),
+            has_beaten: AtomicBool::new(false),
             triggered: Notify::new(),
             in_progress: tokio::sync::Mutex::default(),
             membership: Mutex::new(Membership::new(settings.rules)),
@@ -142,7 +146,7 @@ impl Heartbeat {
                 () = self.triggered.notified() => {}
                 // After a suspension of this machine, the last heartbeat is older than the timers show.
                 count = clock.jumps().after(seen_jumps) => seen_jumps = count,
-                () = sleep_until(started + self.interval(started, must_retry)) => {}
+                () = self.next_is_due(started, must_retry) => {}
             }
         }
     }
@@ -190,6 +194,34 @@ impl Heartbeat {
     /// Returns how long a node may take to reply. A slower node misses this heartbeat.
     fn reply_timeout(&self) -> Duration {
         MIN_HEARTBEAT_TIMEOUT.max(self.period() / 4)
+    }
+
+    /// Waits until the heartbeat after the one that was `started` is due.
+    ///
+    /// An idle client of healthy masters needs no spare heartbeat: it has no lease to lose if one fails. A planned fail-over must be
+    /// noticed soon, so groups and clusters keep the regular interval.
+    async fn next_is_due(&self, started: Instant, must_retry: bool) {
+        let clock = &self.uptime.clock;
+        let leases_before = clock.leases_so_far();
+        let was_smooth = !must_retry && started.elapsed() < MIN_HEARTBEAT_TIMEOUT;
+        sleep_until(started + self.interval(started, must_retry)).await;
+
+        let guard = self.rules.guard(self.window.seen());
+        let is_healthy_master = |node: &NodeHandle| {
+            node.endpoint.discovery.is_none()
+                && node.is_connected()
+                && node.pipeline.left_out(guard).is_none()
+        };
+        let is_idle =
+            !clock.may_have_leases() && clock.leases_so_far() == leases_before && !self.only_observes();
+        // A shorter period would leave too little time for the replies.
+        if is_idle
+            && was_smooth
+            && self.period() == MAX_HEARTBEAT_PERIOD
+            && self.roster().nodes.iter().all(is_healthy_master)
+        {
+            sleep_until(started + self.period().mul_f64(0.8 + fastrand::f64() / 20.0)).await;
+        }
     }
 
     /// Returns the time from the start of one heartbeat to the start of the next.
@@ -268,7 +300,7 @@ impl Heartbeat {
                 self.rules.window(stored)
             },
             locks: self.uptime.clock.leases(),
-            has_held_lock: self.uptime.clock.has_had_lease(),
+            has_held_lock: self.uptime.clock.leases_so_far() > 0,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! data (incarnation). `views.lua` is the server's side.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::handle::NodeHandle;
@@ -24,6 +25,9 @@ use crate::redis::scripts::lock::Target;
 use crate::redis::scripts::{RECORD, SHORTEN, SWAP, VIEWS, client_info};
 use crate::redis::wire::fault::unknown_format;
 use crate::redis::wire::resp::{self, Value};
+
+/// Redis 7 and Valkey take several sections.
+const INFO_SECTIONS: &[&str] = &["INFO", "server", "memory", "stats", "replication"];
 
 /// The arguments of one heartbeat.
 #[derive(Clone)]
@@ -74,6 +78,8 @@ pub(super) struct Registered {
     pub(super) others: Vec<OtherView>,
     /// The node's serialised Paxos state for changes of the node set (N4).
     pub(super) acceptor: String,
+    /// Whether `quorlock init` has backdated the incarnation since this connection read it.
+    pub(super) is_declared_new: bool,
 }
 
 impl Registered {
@@ -128,23 +134,38 @@ impl Registrar {
         ];
         let arguments = self.arguments(link, registration);
         let sent = pipeline.time().now();
-        let mut replies = Err(Fault::NoScript);
-        if link.digest().is_some() {
-            let commands = [resp::command(&["INFO"]), VIEWS.by_digest(&keys, &arguments)];
-            replies = pipeline.ask(link, &commands).await;
-        }
-        if replies == Err(Fault::NoScript) {
-            let commands = [resp::command(&["INFO"]), VIEWS.by_text(&keys, &arguments)];
-            replies = pipeline.ask(link, &commands).await;
-        }
-        let mut replies = replies?.into_iter();
-        let info = replies.next().unwrap_or(Value::Nil);
-        let info = Info::read(info.as_str().unwrap_or_default());
+        let mut by_digest = link.digest().is_some();
+        let (info, reply) = loop {
+            let has_sections = link.has_info_sections.load(Relaxed);
+            let commands = [
+                resp::command(if has_sections { INFO_SECTIONS } else { &["INFO"] }),
+                if by_digest {
+                    VIEWS.by_digest(&keys, &arguments)
+                } else {
+                    VIEWS.by_text(&keys, &arguments)
+                },
+            ];
+            match pipeline.ask(link, &commands).await {
+                Ok(mut replies) => {
+                    let info = Info::read(replies.first().and_then(Value::as_str).unwrap_or_default());
+                    if !has_sections || info.has_heartbeat_sections() {
+                        break (info, replies.pop().unwrap_or(Value::Nil));
+                    }
+                }
+                Err(Fault::NoScript) if by_digest => {
+                    by_digest = false;
+                    continue;
+                }
+                Err(Fault::Server { .. }) if has_sections => {}
+                Err(fault) => return Err(fault),
+            }
+            // A proxy may serve only one section at a time, whatever version it reports.
+            link.has_info_sections.store(false, Relaxed);
+        };
         if !link.is_same_process(&info) {
             pipeline.report(Event::ServerChanged(link.id));
             return Err(Fault::server_changed());
         }
-        let reply = replies.next().unwrap_or(Value::Nil);
         if reply == Value::Integer(OTHER_INCARNATION) {
             return Err(Fault::OtherMemory);
         }
@@ -216,15 +237,7 @@ fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered,
     let Value::List(parts) = reply else {
         return Err(malformed_reply());
     };
-    let [
-        added,
-        registered_at,
-        now,
-        Value::List(others),
-        acceptor,
-        set_record,
-    ] = &parts[..]
-    else {
+    let [added, registered_at, now, Value::List(others), record, set_record] = &parts[..] else {
         return Err(malformed_reply());
     };
     let set_record = match text(set_record)? {
@@ -235,11 +248,15 @@ fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered,
                 .map_err(|()| unknown_format(&format!("{}{SET_SUFFIX}", target.prefix)))?,
         ),
     };
+    let record = text(record)?;
+    let (first_line, acceptor) = record.split_at(record.find('\n').unwrap_or(record.len()));
+    let backdated = target.record.backdated_record();
     Ok(Registered {
+        is_declared_new: backdated != target.record && first_line == backdated.to_string(),
         added: number(added)? == 1,
         is_full: false,
         replication: target.can_fail_over.then(|| replication(info)).flatten(),
-        acceptor: text(acceptor)?.to_owned(),
+        acceptor: acceptor.to_owned(),
         registered_at_millis: number(registered_at)?,
         node: NodeReading {
             record: target.record.clone(),

@@ -12,13 +12,19 @@ use crate::node::{Admin, Agreement, ClientId, Export, Fault, KeyPage, MarkPage, 
 use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
-use crate::redis::admin::{counters, inspection, marks, queues, write_probe};
+use crate::redis::admin::{bulk, counters, inspection, marks, queues, write_probe};
 use crate::redis::heartbeat::{NodeHandle, register};
 use crate::redis::scripts::client_info;
 
 impl Admin for RedisNode {
     fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
         scan(self.handle.clone(), pattern.to_owned(), from).boxed()
+    }
+
+    fn has_all(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<bool, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        let keys: Vec<_> = keys.iter().map(|key| endpoint.key(key)).collect();
+        async move { Ok(bulk::count_existing(&pipeline, &keys).await == Some(keys.len())) }.boxed()
     }
 
     fn queues(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredQueue>, Fault>> {

@@ -26,15 +26,17 @@ use crate::node::{
     Action, Admin, Answer, Broadcast, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, Node,
     NodeState, Reply, Request, Responder,
 };
+use crate::options::CLIENT_SUFFIX;
 use crate::protocol::node::event::Event;
 use crate::protocol::set::incarnation::IncarnationId;
-use crate::redis::admin::inspection;
+use crate::redis::admin::bulk;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::pubsub::announcements::Announcements;
 use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::heartbeat::{Heartbeat, NodeHandle, register};
 use crate::redis::scripts::client_info;
+use crate::redis::wire::resp;
 use crate::sys::changes::ChangeCount;
 use crate::sys::runtime::Runtime;
 use driver::Driver;
@@ -212,7 +214,7 @@ impl Node for RedisNode {
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
         let NodeHandle { endpoint, pipeline } = self.handle.clone();
         let keys: Vec<_> = keys.iter().map(|key| endpoint.key(key)).collect();
-        async move { inspection::inspect(&pipeline, &endpoint.prefix, &keys).await }.boxed()
+        async move { bulk::inspect(&pipeline, &endpoint.prefix, &keys).await }.boxed()
     }
 
     fn client_info(&self, client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
@@ -222,6 +224,15 @@ impl Node for RedisNode {
             Ok(description.as_deref().and_then(client_info::decode))
         }
         .boxed()
+    }
+
+    fn keep_client_info(&self, client: ClientId, ttl: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        // Redis 6.2 has no `PEXPIRE ... GT`.
+        const PROLONG: &str = "if redis.call('PTTL', KEYS[1]) < tonumber(ARGV[1]) then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return 1";
+        let node = self.handle.clone();
+        let key = format!("{}{client}{CLIENT_SUFFIX}", node.endpoint.prefix);
+        let command = resp::eval(PROLONG, &[key], &[ttl.as_millis().to_string()]);
+        async move { node.pipeline.ask_one(command).await.map(drop) }.boxed()
     }
 
     fn admin(&self) -> &dyn Admin {

@@ -14,7 +14,7 @@
 -- Fails with "FORMAT" and the key if a line cannot be read, and writes nothing then.
 --
 -- Returns -4 if the node has another incarnation. Otherwise returns 1 if this client's list was registered, or 0; when this client last
--- registered, or 0; the time in microseconds; a table of the other lists; the record without its first line (change.lua); and the membership
+-- registered, or 0; the time in microseconds; a table of the other lists; the incarnation record; and the membership
 -- record, or ''. Each other list has four entries: the list, for how many ms more it is in use, for how many ms more locks may be taken
 -- under it, who confirmed it last.
 
@@ -76,4 +76,4 @@ if act == 'keep' or act == 'add' and not strange then
   redis.call('SET', KEYS[3], ('%.0f %s %s'):format(now, who, own), 'PX', ('%.0f'):format(lifetime))
   there = 1
 end
-return { there, tonumber(told), time[1] * 1000000 + time[2], others, record:match('\n.*') or '', set_record }
+return { there, tonumber(told), time[1] * 1000000 + time[2], others, record, set_record }

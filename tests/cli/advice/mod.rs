@@ -1,5 +1,7 @@
 //! Each test provokes a message that advises something, follows the advice, and sees the problem gone.
 
 mod commands;
+mod guard;
+mod discovery;
 mod input;
 mod servers;

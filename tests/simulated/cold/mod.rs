@@ -24,6 +24,7 @@ mod changes;
 mod clock;
 mod evictions;
 mod faults;
+mod heartbeats;
 mod jobs;
 mod ledger;
 mod network;

@@ -37,6 +37,7 @@ pub(super) struct Server {
     /// The name of a lock, and the number of script calls and plain acquires that had one of its keys.
     pub(super) counted_lock: Option<&'static str>,
     pub(super) counted_calls: u64,
+    pub(super) infos: u64,
 }
 
 impl Server {
@@ -55,6 +56,7 @@ impl Server {
             messages: Vec::new(),
             counted_lock: None,
             counted_calls: 0,
+            infos: 0,
         };
         server.write_info();
         server
@@ -172,6 +174,7 @@ impl Server {
 
     fn execute(&mut self, from: ConnectionId, command: &[&[u8]]) -> Resp {
         self.count_call(command);
+        self.infos += u64::from(command[0] == b"INFO");
         match command {
             [b"UNSUBSCRIBE", channel] => self.unsubscribe(from, str::from_utf8(channel).unwrap()),
             [b"PING"] if self.subscriptions.contains_key(&from) => Resp::Array(vec![bulk("pong"), bulk("")]),

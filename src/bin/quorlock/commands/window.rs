@@ -14,6 +14,7 @@ use quorlock::WindowError;
 use serde_json::{Value, json};
 
 use crate::args::Window;
+use crate::connect::locking::LIBRARY_DEFAULT_GUARD_WINDOW;
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
 use crate::output::format::millis;
@@ -60,6 +61,15 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         .flat_map(|list| list.clients.into_iter().zip(list.windows))
         .collect();
     let window = arguments.window.or(redlock.guard_window());
+    if let Some((client, Some(longest))) = clients.iter().max_by_key(|(_, window)| **window)
+        && window.is_none()
+        && *longest > LIBRARY_DEFAULT_GUARD_WINDOW
+    {
+        let longest = format_duration(*longest);
+        tracing::warn!(
+            "after the nodes restart, all clients may get no locks for {longest}: that is the TTL or guard window of {client}"
+        );
+    }
     // List only the clients whose maximum TTL (guard window) differs from the one stored on the nodes. If none is stored, list
     // all clients unless they all use the same value.
     let agreed = window.or(clients.values().next().copied().flatten());

@@ -100,10 +100,10 @@ pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guard
     let text = match times.guard_window {
         None if is_guarded && times.ttl > LIBRARY_DEFAULT_GUARD_WINDOW => format!(
             "--ttl {ttl} is rarely needed: the default TTL is renewed for as long as the command runs. \
-             It is longer than the usual guard window of {}: if a node loses its data, other clients would use that node \
-             again while this lock is held. Give all clients of these nodes --guard-window {ttl}, this one too, unless \
-             `quorlock window` has stored a guard window for all clients",
-            format_duration(LIBRARY_DEFAULT_GUARD_WINDOW)
+             After the nodes restart, all clients may get no locks for {ttl}; and a client with the usual guard window of {} may \
+             use an emptied node while this lock is held. If you need this TTL, run `quorlock window {}`",
+            format_duration(LIBRARY_DEFAULT_GUARD_WINDOW),
+            ttl.to_string().replace(' ', "")
         ),
         Some(window) if window < times.ttl => format!(
             "--guard-window {} is shorter than --ttl {ttl}, so the TTL is used: set it to the longest TTL that any client uses",

@@ -289,7 +289,7 @@ impl RedlockBuilder {
     }
 
     /// Lets [`connect`](Self::connect) fail before its timeout if so many nodes refuse the TCP connection that the
-    /// remaining nodes cannot form a quorum.
+    /// remaining nodes cannot form a quorum, or if other clients use another list.
     #[doc(hidden)]
     pub fn fail_when_refused(mut self, fails: bool) -> Self {
         self.fails_when_refused = fails;

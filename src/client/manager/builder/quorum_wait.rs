@@ -114,7 +114,9 @@ impl QuorumWait<'_> {
             return Some(Err(ConnectError::Misconfigured(votes(health))));
         }
         match conflict {
-            Some(conflict) if is_time_up => return Some(Err(ConnectError::OtherNodes(conflict))),
+            Some(conflict) if is_time_up || self.settings.fails_when_refused => {
+                return Some(Err(ConnectError::OtherNodes(conflict)));
+            }
             None if is_quorum_ready || (is_quorum_up && is_time_up) => return Some(Ok(())),
             _ => {}
         }

@@ -18,6 +18,7 @@ pub(crate) mod window;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -57,6 +58,8 @@ pub(crate) struct Link {
     discovered: Option<Arc<(Master, Addresses)>>,
     /// Whether the server accepts `EVALSHA` for the lock script.
     has_script: bool,
+    /// Whether heartbeats ask only for their sections of `INFO`.
+    pub(crate) has_info_sections: Arc<AtomicBool>,
     time: Arc<ServerTime>,
     process: Process,
     target: Target,
@@ -220,6 +223,8 @@ impl Link {
             peer: route.peer,
             discovered: discovered(route),
             has_script: permissions.has_script,
+            // Both came with Redis 7.
+            has_info_sections: Arc::new(probe::has_sharded_channels(&info).into()),
             time: endpoint.time.clone(),
             process,
             target,

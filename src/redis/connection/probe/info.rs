@@ -21,6 +21,13 @@ impl Info {
         self.text(name)?.parse().ok()
     }
 
+    /// Returns whether there is a field of each section that a heartbeat reads.
+    pub(crate) fn has_heartbeat_sections(&self) -> bool {
+        ["run_id", "maxmemory_policy", "evicted_keys", "role"]
+            .iter()
+            .all(|name| self.text(name).is_some())
+    }
+
     /// Returns the server's own version. Valkey's `redis_version` is always 7.2.4, the Redis that it is compatible with.
     pub(crate) fn version(&self) -> Option<&str> {
         ["valkey_version", "kvrocks_version", "redis_version"]

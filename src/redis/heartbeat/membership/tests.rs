@@ -101,6 +101,7 @@ fn answer(number: usize) -> HeartbeatAnswer {
             is_full: false,
             replication: None,
             acceptor: String::new(),
+            is_declared_new: false,
             registered_at_millis: 0,
             node: NodeReading {
                 record: format!("1 {} {1:016} {1:016} + run -", incarnation(number), 0)

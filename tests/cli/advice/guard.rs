@@ -1,0 +1,161 @@
+//! Advice about the restart guard and its window.
+
+use std::time::{Duration, SystemTime};
+
+use common::log::Log;
+use common::{PATIENCE, tell};
+use quorlock::Redlock;
+use quorlock::testbed::Testbed;
+
+use crate::support::{Running, finish, text, with};
+
+async fn empty_nodes() -> Testbed {
+    let testbed = Testbed::start(3).await.unwrap();
+    for node in testbed.nodes() {
+        tell(node, &["FLUSHALL"]).await;
+    }
+    testbed
+}
+
+/// Runs the tool, checks its exit code, and returns all that it has printed.
+async fn tool(urls: &[String], line: &str, code: i32) -> String {
+    let output = finish(with(urls, &Vec::from_iter(line.split(' ')))).await;
+    let said = text(&output.stdout) + &text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{line}: {said}");
+    said
+}
+
+/// The window is so long that only `init` can end the guard within the test.
+#[tokio::test]
+async fn init_lets_waiting_clients_and_commands_go_on() {
+    let testbed = empty_nodes().await;
+    let urls = &testbed.urls();
+    let builder = Redlock::builder().urls(urls).connect_timeout(PATIENCE);
+    let redlock = builder
+        .guard_window(Duration::from_secs(300))
+        .connect()
+        .await
+        .unwrap();
+    let refusal = redlock.lock("a").try_acquire().await.unwrap_err().to_string();
+    assert!(refusal.contains("run `quorlock init`"), "{refusal}");
+    let acquire = tokio::spawn(redlock.lock("a").within(2 * PATIENCE).acquire());
+    let mut command = Running::start(with(urls, &["run", "--guard-window", "5m", "b", "--", "true"]));
+    assert!(command.said().await.contains("run `quorlock init`"));
+
+    assert!(tool(urls, "init", 2).await.contains("give --yes"));
+    tool(urls, "init --yes", 0).await;
+    assert_eq!(command.end().await.0, Some(0));
+    assert!(acquire.await.unwrap().unwrap().is_held());
+    tool(urls, "run -n c -- true", 0).await;
+}
+
+#[tokio::test]
+async fn waiting_longer_or_a_disposable_url_gives_the_lock() {
+    let testbed = empty_nodes().await;
+    let said = tool(
+        &testbed.urls(),
+        "run --guard-window 6s --ttl 6s -n job -- true",
+        69,
+    )
+    .await;
+    assert!(
+        said.contains("(--guard-wait)") && said.contains("add ?restart_guard=off"),
+        "{said}"
+    );
+    let disposable = Vec::from_iter(
+        testbed
+            .urls()
+            .iter()
+            .map(|url| format!("{url}?restart_guard=off")),
+    );
+    tool(&disposable, "run -n job -- true", 0).await;
+    tool(
+        &testbed.urls(),
+        "run --guard-window 6s --ttl 6s -n --guard-wait 1m job -- true",
+        0,
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn long_ttl_on_a_young_set_does_not_advise_init() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let (node, urls) = (&testbed.nodes()[0], &testbed.urls());
+    // The node began a minute ago.
+    let began = (SystemTime::UNIX_EPOCH.elapsed().unwrap() - Duration::from_secs(60)).as_micros();
+    let record = tell(node, &["GET", "quorlock:#node"]).await;
+    let mut fields = Vec::from_iter(record.as_str().unwrap().split(' ').map(str::to_owned));
+    fields[2..4].fill(began.to_string());
+    tell(node, &["SET", "quorlock:#node", &fields.join(" ")]).await;
+    tool(urls, "run -n job -- true", 0).await;
+    let said = tool(urls, "run --ttl 10m --guard-window 10m -n job -- true", 69).await;
+    assert!(said.contains("wait, because") && !said.contains("init"), "{said}");
+}
+
+#[tokio::test]
+async fn long_ttl_is_announced_until_a_window_is_stored() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let urls = &testbed.urls();
+    let (log, _guard) = Log::start();
+    let builder = Redlock::builder().urls(urls).connect_timeout(PATIENCE);
+    let redlock = builder.ttl(Duration::from_secs(300)).connect().await.unwrap();
+    let lease = redlock.lock("held").await.unwrap();
+    assert_eq!(
+        log.lines("WARN", "all clients may get no locks for 5m"),
+        1,
+        "{}",
+        log.text()
+    );
+    let run = "run --ttl 5m job -- true";
+    for line in [run, "window"] {
+        let said = tool(urls, line, 0).await;
+        assert!(said.contains("all clients may get no locks for 5m"), "{said}");
+    }
+    assert!(tool(urls, run, 0).await.contains("`quorlock window 5m`"));
+    tool(urls, "window 5m", 0).await;
+    assert_eq!(tool(urls, run, 0).await, "");
+    lease.extend().await.unwrap();
+
+    let said = tool(urls, "run --guard-window 1m job -- true", 0).await;
+    assert!(said.contains("remove the client's setting"), "{said}");
+    assert_eq!(tool(urls, "run job -- true", 0).await, "");
+    drop((lease, redlock));
+    for (window, code) in [("30s", 75), ("2days", 2)] {
+        assert!(
+            tool(urls, &format!("window {window}"), code)
+                .await
+                .contains("add --force")
+        );
+        assert!(
+            tool(urls, &format!("window {window} --force"), 0)
+                .await
+                .contains(window)
+        );
+    }
+}
+
+#[tokio::test]
+async fn window_that_is_shorter_than_the_ttl_can_be_raised() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let said = tool(&testbed.urls(), "run --guard-window 10s --ttl 20s job -- true", 0).await;
+    assert!(said.contains("set it to the longest TTL"), "{said}");
+    assert_eq!(
+        tool(&testbed.urls(), "run --guard-window 20s --ttl 20s job -- true", 0).await,
+        ""
+    );
+}
+
+/// The connect timeout would outlast the test.
+#[tokio::test]
+async fn conflicting_list_is_reported_at_once_to_a_single_attempt() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let _holder = crate::support::holder(&testbed.urls(), "job").await;
+    let builder = Redlock::builder()
+        .urls(&testbed.urls()[..2])
+        .connect_timeout(10 * PATIENCE);
+    let connected = tokio::time::timeout(PATIENCE, builder.fail_when_refused(true).connect()).await;
+    assert!(matches!(
+        connected,
+        Ok(Err(quorlock::ConnectError::OtherNodes(_)))
+    ));
+}

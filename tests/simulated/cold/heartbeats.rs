@@ -1,0 +1,77 @@
+//! What heartbeats cost an idle client, and a short-lived one.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use fastrand::Rng;
+use tokio::time::sleep;
+
+use super::plan::Plan;
+use super::process::ms;
+use super::world::World;
+use super::{Scenario, SharedLedger, Simulation};
+
+fn run(scenario: Scenario) {
+    Simulation {
+        scenario,
+        seeds: 2,
+        events: &["granted"],
+    }
+    .run_many();
+}
+
+fn healthy_nodes(seed: u64, ledger: SharedLedger) -> World {
+    let mut world = World::new(Rng::with_seed(seed), Plan::without_faults(3, 30_000), ledger);
+    world.settle();
+    world
+}
+
+#[test]
+fn idle_client_sends_half_as_many_heartbeats_and_is_always_ready() {
+    run(|seed, ledger| {
+        let mut world = healthy_nodes(seed, ledger);
+        world.start(&[0, 1, 2], async |host, builder| {
+            let redlock = builder.connect().await.unwrap();
+            for _ in 0..2_000 {
+                assert_eq!(redlock.ready_in(), Some(ms(0)));
+                sleep(ms(100)).await;
+            }
+            let lease = redlock.lock("idle").try_acquire().await.unwrap();
+            lease.lost().await;
+            host.exit().await
+        });
+        let [idle, holding] = [(); 2].map(|()| {
+            world.pass(5_000);
+            world.nodes[0].server.infos = 0;
+            world.pass(195_000);
+            world.nodes[0].server.infos
+        });
+        assert!(idle > 0 && 2 * idle < holding, "{idle} and {holding}");
+    });
+}
+
+#[test]
+fn node_that_hangs_at_any_moment_hardly_delays_a_short_lived_client() {
+    run(|seed, ledger| {
+        let mut world = healthy_nodes(seed, ledger);
+        // A node that connects after the others counts only once all of them have replied again (M6).
+        for node in &mut world.nodes {
+            node.latency = 1;
+        }
+        for hangs_after in 0..40 {
+            let is_done = Rc::new(Cell::new(false));
+            let done = is_done.clone();
+            world.start(&[0, 1, 2], async move |_, builder| {
+                let redlock = builder.connect_grace(ms(5)).connect().await.unwrap();
+                let _lease = redlock.lock(hangs_after.to_string()).await.unwrap();
+                done.set(true);
+            });
+            world.pass(hangs_after);
+            world.nodes[0].is_hung = true;
+            world.pass(500);
+            assert!(is_done.get(), "a hang after {hangs_after} ms");
+            world.nodes[0].is_hung = false;
+            world.pass(100);
+        }
+    });
+}
