@@ -123,8 +123,8 @@ pub enum ConfigError {
     },
     /// Even the longest allowed TTL leaves too little margin for the expected hold.
     #[error(
-        "an expected_hold of {hold:?} takes 80 % or more of the longest TTL allowed, {ttl:?}: use the watchdog instead, or give \
-         all clients of these nodes a longer guard_window"
+        "an expected_hold of {hold:?} takes 80 % or more of the longest TTL allowed, {ttl:?}: leave expected_hold out, \
+         and let the watchdog renew the lease"
     )]
     ExpectedHold {
         /// The given value.
@@ -187,7 +187,7 @@ pub enum ConfigError {
     /// The time for which fencing counters are kept (counter retention) is out of bounds.
     #[error(
         "a counter retention of {retention:?} is out of bounds: keep fencing counters for at least {least:?} (ten \
-         times the TTL, or 5 s if that is more), and at most 3,650 days, or for ever"
+         times the TTL, or 5 s if that is more), and at most 3650 days, or forever (Duration::MAX)"
     )]
     Retention {
         /// The given value.

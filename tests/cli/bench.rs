@@ -291,6 +291,17 @@ async fn distant_nodes_leave_no_quorum_for_short_ttl() {
     assert_eq!(late.matches("Use a TTL of").count(), 3, "{told}");
     let none = "2 of 5 nodes vote in time, and a lock needs 3: that is no quorum.";
     assert_eq!(findings(&told, "no_quorum"), none);
+
+    let advised = late
+        .split_once("Use a TTL of ")
+        .unwrap()
+        .1
+        .split(" or more")
+        .next()
+        .unwrap();
+    let options = ["--ttl", advised, "--connect-timeout", "30s"];
+    let (code, told) = measured(&testbed.urls(), &lasting("1s", &options)).await;
+    assert_eq!((code, &*findings(&told, "node_late")), (Some(0), ""), "{told}");
 }
 
 #[tokio::test]
@@ -424,11 +435,22 @@ async fn the_chart_has_titles_units_and_every_node() {
         "milliseconds",
         "percentile",
         "one task: acquire",
+        "4 tasks: acquire",
+        "4 tasks: release",
+        "locks a second",
         "hand-over",
     ];
     for word in nodes.chain(fixed.map(str::to_owned)) {
         assert!(words.contains(&word), "{word:?} is not in {words}");
     }
+
+    let printed = text(&output.stdout);
+    let row = printed
+        .lines()
+        .skip_while(|line| !line.starts_with("4 tasks"))
+        .nth(1);
+    let rate = row.unwrap().split_whitespace().nth(6).unwrap();
+    assert!(words.contains(&format!("4 tasks: {rate}\n")), "{rate}: {words}");
 
     // A measurement that fails leaves the folder as it was.
     std::fs::write(&chart, "old").unwrap();

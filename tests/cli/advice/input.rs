@@ -1,1 +1,5 @@
 //! Advice about URLs, options and settings.
+
+mod library;
+mod options;
+mod urls;

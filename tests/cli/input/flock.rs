@@ -1,5 +1,7 @@
 //! Command lines in the manner of flock(1).
 
+use std::time::{Duration, Instant};
+
 use quorlock::testbed::Testbed;
 
 use crate::support::{finish, holder, text, with};
@@ -16,7 +18,16 @@ async fn the_options_of_flock_limit_the_wait() {
     let testbed = Testbed::start(1).await.unwrap();
     let urls = testbed.urls();
     let _holder = holder(&urls, "job").await;
-    for option in ["-n", "--nonblock", "-w0", "-w0.2", "--timeout=200ms"] {
+    for option in [
+        "-n",
+        "-xn",
+        "-en",
+        "--nonblock",
+        "--nonblocking",
+        "-w0",
+        "-w0.2",
+        "--timeout=200ms",
+    ] {
         let mut run = with(&urls, &["run", option, "job", "--", "true"]);
         run.env("QUORLOCK_WAIT", "forever");
         assert_eq!(finish(run).await.status.code(), Some(75), "{option}");
@@ -72,4 +83,33 @@ async fn single_attempt_fails_fast_on_refused_port() {
         said.contains("Connection refused") && !said.contains(" 5s") && !said.contains(" 5."),
         "{said}"
     );
+}
+
+#[tokio::test]
+async fn an_unknown_option_is_not_advised_as_the_command() {
+    for (option, words) in [
+        ("--frob", "'--frob'"),
+        ("-no", "leave this option out"),
+        ("-xs", "cannot be used with"),
+    ] {
+        let said = ends(&[], &["run", option, "job", "--", "true"], 2).await;
+        assert!(said.contains(words) && !said.contains("as a value"), "{said}");
+    }
+}
+
+/// As the help of `--wait` says.
+#[tokio::test]
+async fn connecting_may_take_the_longer_of_wait_and_connect_timeout() {
+    let testbed = Testbed::start(1).await.unwrap();
+    testbed.nodes()[0].stop().unwrap();
+    for (wait, timeout) in [("-w0.1", "1s"), ("-n", "1s"), ("-w1", "100ms")] {
+        let began = Instant::now();
+        ends(
+            &testbed.urls(),
+            &["acquire", wait, "--connect-timeout", timeout, "job"],
+            69,
+        )
+        .await;
+        assert!(began.elapsed() >= Duration::from_secs(1), "{wait}");
+    }
 }

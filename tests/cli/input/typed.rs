@@ -194,14 +194,13 @@ async fn all_commands_escape_names_for_terminal() {
     let testbed = one_node().await;
     let urls = testbed.urls();
     let name = "a\u{1b}[2J\u{9b}\u{202e}\nforged";
-    // A script gets the handle as it is.
     let handle = text(
         &finish(with(&urls, &["acquire", "--name", name, name]))
             .await
             .stdout,
     );
     let handle = handle.trim_end();
-    assert!(handle.ends_with(name), "{handle:?}");
+    assert!(handle.ends_with(":a%1B[2J%C2%9B%E2%80%AE%0Aforged"), "{handle:?}");
     assert_eq!(json(&urls, &["show", name]).await["resource"], name);
     let mut holder = crate::support::Running::start(with(
         &urls,
@@ -227,4 +226,32 @@ async fn all_commands_escape_names_for_terminal() {
     }
     holder.close_input();
     assert_eq!(holder.end().await.0, Some(0));
+}
+
+#[tokio::test]
+async fn errors_escape_the_bad_value() {
+    for line in [
+        "@",
+        "status @",
+        "show --@",
+        "acquire --ttl=1@ r",
+        "acquire -E@ r",
+        "run --signal=@ r -- true",
+        "status --config=@",
+        "status --node=@",
+        "bench --chart=@",
+    ] {
+        let mut command = with(&[], &[]);
+        command.args(
+            line.split(' ')
+                .map(|word| word.replace('@', "a\u{1b}[2J\u{9b}\u{202e}\r\nforged")),
+        );
+        // Without colours, clap strips some of the sequences itself.
+        command.env("CLICOLOR_FORCE", "1");
+        let said = ends(command, 2).await;
+        let acts = ["\u{1b}[2J", "\u{9b}", "\u{202e}", "\r", "\nforged"]
+            .iter()
+            .any(|raw| said.contains(raw));
+        assert!(said.contains("\\u{1b}[2J") && !acts, "{line}: {said:?}");
+    }
 }

@@ -47,7 +47,7 @@ pub(crate) struct Nodes {
     /// development and CI. The parameter restart_guard=off in the nodes' URLs does the same
     #[arg(long, env = "QUORLOCK_NO_RESTART_GUARD")]
     pub(crate) no_restart_guard: bool,
-    /// How long to wait until a quorum of nodes is connected
+    /// How long to wait until a quorum of nodes is connected. A longer --wait extends this time; a shorter one does not limit it
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_CONNECT_TIMEOUT", default_value = "5s", value_parser = duration)]
     pub(crate) connect_timeout: Duration,
     /// Count a node's grants and renewals only once this many of its replicas have them. For a master with a fail-over: give the
@@ -107,9 +107,9 @@ pub(crate) struct Inspected {
 pub(crate) struct Locking {
     #[command(flatten)]
     pub(crate) times: LockTimes,
-    /// How long to wait for the lock; if it is given, also for connections and the restart guard. A duration, or "forever"; on the
-    /// command line also a number of seconds. An outage ends "forever" after a TTL, or 10s if that is longer (10m on a Sentinel
-    /// group or a cluster)
+    /// How long to wait for the lock: a duration, or "forever"; on the command line also a number of seconds. If it is given, the time
+    /// for connecting and for the restart guard counts, too. It does not cut connecting short: that may take --connect-timeout, or this
+    /// time if it is longer. An outage ends "forever" after a TTL, or 10s if that is longer (10m on a Sentinel group or a cluster)
     #[arg(
         short,
         long,
@@ -139,11 +139,15 @@ pub(crate) struct Locking {
     /// QUORLOCK_READ_TOKEN is set instead of QUORLOCK_FENCING_TOKEN
     #[arg(short, long, conflicts_with = "permits")]
     pub(crate) shared: bool,
+    /// Hold the lock alone. That is the default; the option is for command lines from flock(1)
+    #[arg(short = 'x', short_alias = 'e', long, conflicts_with_all = ["shared", "permits"])]
+    exclusive: bool,
     /// Use the name as a semaphore with N permits (1 to 256), and hold one of them. QUORLOCK_PERMIT is its number, from 0
     #[arg(long, value_name = "N", value_parser = parse_permits, allow_negative_numbers = true)]
     pub(crate) permits: Option<usize>,
-    /// Try once, without waiting. Nodes that refuse the connection are waited for only with --connect-timeout or --guard-wait
-    #[arg(short, long, visible_aliases = ["nonblock", "nb"], conflicts_with = "wait")]
+    /// Try once, without waiting for the lock. Connecting may still take --connect-timeout. Nodes that refuse the connection are waited
+    /// for only if that option or --guard-wait is given
+    #[arg(short, long, visible_aliases = ["nonblock", "nb"], alias = "nonblocking", conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// Exit with this code, instead of 75, if the lock is held by another client; also if the period is done (--once-per). With
     /// -E 0 and -q, a lock that is held prints nothing

@@ -18,6 +18,7 @@ use quorlock::typed;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::separator::shell_quoted;
 use super::setting::{ADDRESS_MAP_OPTION, Setting, VARIABLE_PREFIX, all_options, file_key};
 use crate::args::variables::CONFIG;
 use crate::connect::nodes;
@@ -127,10 +128,11 @@ impl ConfigFile {
             .filter_map(|list| list.to_str())
             .any(nodes::contains_password);
         if has_passwords && is_world_readable(&self.path) {
-            let path = self.path.display();
+            let path = self.path.to_string_lossy();
+            let quoted = shell_quoted(&path);
             report.event(&Event::Log {
                 weight: EventLevel::Warning,
-                text: &format!("{path} contains passwords, and all users may read it: chmod o-r {path}"),
+                text: &format!("{path} contains passwords, and all users may read it: chmod o-r {quoted}"),
             });
         }
     }

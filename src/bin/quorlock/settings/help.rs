@@ -58,6 +58,7 @@ const HELP_GROUPS: &[(&str, &[&str])] = &[
         &[
             "ttl",
             "shared",
+            "exclusive",
             "permits",
             "max-hold",
             "min-hold",

@@ -7,7 +7,7 @@
 //! * `file.rs`: finds and parses the configuration file.
 //! * `warnings.rs`: warns about settings that are probably mistakes.
 //! * `usage.rs`: reports an invalid command line.
-//! * `separator.rs`: suggests a missing `--` before the child command.
+//! * `separator.rs`: suggests a missing `--` before the child command, and what to write for flock's options.
 //! * `help.rs`: the layout of `-h` and `--help`.
 //! * `reference.rs`: a test that generates `docs/tool/options.md`.
 

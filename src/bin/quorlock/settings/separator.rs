@@ -1,39 +1,58 @@
-//! Suggests a fix when the `--` before the child command is missing, as in `quorlock run job echo hello`.
+//! Suggests a fix for a command line in the manner of flock(1): without `--` before the child command, as in
+//! `quorlock run job echo hello`, or with an option that only flock has.
 
 use std::ffi::OsString;
 
-use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Arg, Command};
 
 use crate::output::format::is_unprintable;
 
-const ADVICE: &str = "put -- before the command";
-
-/// Returns a tip that includes the corrected command line, or `None` if inserting `--` would not fix the error.
+/// Returns a tip for an unexpected argument, with the corrected command line if there is one.
 pub(super) fn tip(error: &clap::Error, argv: &[OsString], cli: &Command) -> Option<String> {
-    if error.kind() != ErrorKind::UnknownArgument || argv.iter().any(|word| word == "--") {
+    if error.kind() != ErrorKind::UnknownArgument || !takes_command(argv, cli) {
         return None;
     }
     let Some(ContextValue::String(unexpected)) = error.get(ContextKind::InvalidArg) else {
         return None;
     };
-    // An argument that starts with a dash is an unknown option, not the name of a program.
-    if unexpected.starts_with('-') {
-        return None;
-    }
+    let (advice, replacement): (_, &[&str]) = match &**unexpected {
+        "-c" | "--command" => ("for a shell command, write -- sh -c", &["--", "sh", "-c"]),
+        "-o" | "--close" => (
+            "the command never inherits the lock, so leave this option out",
+            &[],
+        ),
+        "-F" | "--no-fork" => (
+            "quorlock has to stay to renew the lease, so leave this option out",
+            &[],
+        ),
+        "-u" | "--unlock" => (
+            "the lock is released when the command ends, so leave this option out",
+            &[],
+        ),
+        word if word.starts_with('-') || argv.iter().any(|word| word == "--") => return None,
+        program => ("put -- before the command", &["--", program]),
+    };
     // Try each occurrence of the unexpected argument, because the same text may also be the lock name or an option's
     // value.
     for index in (1..argv.len()).filter(|index| argv[*index] == **unexpected) {
         let mut corrected = argv.to_vec();
-        corrected.insert(index, "--".into());
+        corrected.splice(index..=index, replacement.iter().map(OsString::from));
         if cli.clone().try_get_matches_from(&corrected).is_ok() {
             return Some(match shell_line(&corrected) {
-                Some(line) => format!("{ADVICE}: {line}"),
-                None => ADVICE.to_owned(),
+                Some(line) => format!("{advice}: {line}"),
+                None => advice.to_owned(),
             });
         }
     }
-    None
+    // The option may be one of several letters (`-no`), or not the only mistake.
+    unexpected.starts_with('-').then(|| advice.to_owned())
+}
+
+/// Returns whether the subcommand in `argv` runs what follows `--`.
+fn takes_command(argv: &[OsString], cli: &Command) -> bool {
+    let subcommand = argv.iter().skip(1).find_map(|word| cli.find_subcommand(word));
+    subcommand.is_some_and(|subcommand| subcommand.get_arguments().any(Arg::is_last_set))
 }
 
 /// Formats `argv` as a shell command line, with passwords redacted. Returns `None` if an argument is not UTF-8 or
@@ -67,7 +86,7 @@ fn redacted(option: &str, value: &str) -> String {
     shell_quoted(value)
 }
 
-fn shell_quoted(word: &str) -> String {
+pub(super) fn shell_quoted(word: &str) -> String {
     let is_plain = word
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "-_./:,@+".contains(c));

@@ -63,12 +63,7 @@ impl Setting<'_> {
         let Setting { option, origin, .. } = self;
         // The message omits a value that is not UTF-8, because the value may contain a password.
         let Some(value) = value.to_str() else {
-            let hint = if option.get_id() == "node" {
-                ": in a URL, write other bytes as %XX, such as %FC"
-            } else {
-                ""
-            };
-            return Failure::usage(format!("{origin} is not UTF-8{hint}"));
+            return Failure::usage(format!("{origin} is not UTF-8"));
         };
         let reason = match std::error::Error::source(error) {
             Some(reason) => reason.to_string(),

@@ -11,25 +11,35 @@ use crate::args::Output;
 use crate::connect::nodes::contains_password;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
-use crate::output::report::Report;
+use crate::output::report::{Report, escape_control_characters};
 
 /// Prints the `error` that `cli` returned for `argv`. With `--json`, a usage error is printed as a JSON event. In all
 /// other cases, clap prints its usual text and exits the process.
 pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -> ExitCode {
     let tip = separator::tip(&error, argv, cli);
-    if let Some(tip) = &tip {
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    // clap advises `-- -x` for an unknown option, which would run the option as the command, or take it for a lock's name.
+    if error
+        .get(ContextKind::Suggested)
+        .is_some_and(|tips| tips.to_string().contains("as a value"))
+    {
+        error.remove(ContextKind::Suggested);
     }
-    // clap quotes the rejected argument. Redact it if it is a URL with a password, as when the user forgot `--node`.
     for context in [
         ContextKind::InvalidArg,
         ContextKind::InvalidValue,
         ContextKind::InvalidSubcommand,
     ] {
-        if matches!(error.get(context), Some(ContextValue::String(word)) if word.contains("://") && contains_password(word))
+        if let Some(ContextValue::String(word)) = error.get(context)
+            && shown(word) != *word
         {
-            error.insert(context, ContextValue::String("a URL with a password".into()));
+            error.insert(context, ContextValue::String(shown(word)));
+            // clap's tips quote the argument, too.
+            error.remove(ContextKind::Suggested);
         }
+    }
+    if let Some(tip) = &tip {
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     // Search the raw arguments, because clap may have failed before it parsed `--json`.
     let is_json = argv
@@ -51,6 +61,14 @@ pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -
     report.failure(&Failure::usage(message));
     report.flush();
     End::Code(exit::USAGE).exit()
+}
+
+/// Returns a rejected argument as an error may quote it. It may be a URL with a password, as when the user forgot `--node`.
+fn shown(word: &str) -> String {
+    if (word.contains("://") || word.contains("password=")) && contains_password(word) {
+        return "a URL with a password".into();
+    }
+    escape_control_characters(word)
 }
 
 pub(super) fn is_help(error: &clap::Error) -> bool {

@@ -100,7 +100,7 @@ pub(super) fn warn_if_address_map_unused(matches: &ArgMatches, report: &Report) 
     if has_map && !lists.is_empty() && !is_announcing {
         report.event(&Event::Log {
             weight: EventLevel::Warning,
-            text: "the address map has no effect, because no node is a Sentinel group or a cluster: write the reachable addresses in the nodes' URLs",
+            text: "the address map has no effect, because no node is a Sentinel group or a cluster: remove it, and write the reachable addresses in the nodes' URLs",
         });
     }
 }

@@ -109,8 +109,7 @@ impl Environment<'_> {
         if self.text(CREDENTIALS_COMMAND)?.is_some() {
             return Err(invalid(
                 CREDENTIALS_COMMAND,
-                "works only with the quorlock command, not with the library: set QUORLOCK_PASSWORD_FILE instead, or give the \
-             nodes a CredentialsProvider",
+                "works only with the quorlock command, not with the library: unset it, and set QUORLOCK_PASSWORD_FILE",
             ));
         }
         let credentials = self.path("QUORLOCK_PASSWORD_FILE").map(CredentialsProvider::file);
@@ -294,6 +293,29 @@ mod tests {
                 (&*settings.prefix, settings.rules.is_guarded),
                 ("quorlock:", is_guarded)
             );
+        }
+    }
+
+    #[test]
+    fn advised_values_are_accepted() {
+        for (name, wrong, advice, right) in [
+            (
+                NODES,
+                "",
+                "such as redis://HOST:6379",
+                "redis://a:6379,redis://b:6379",
+            ),
+            (CREDENTIALS_COMMAND, "echo", "unset it", ""),
+            (ACKNOWLEDGED_BY, "0", "write 1 or more", "1"),
+            ("QUORLOCK_FOLLOW_CHANGES", "maybe", "true or false", "true"),
+        ] {
+            let error = |value| {
+                builder(&[(name, value), (NODES, "redis://a")])
+                    .node_settings()
+                    .err()
+            };
+            assert!(error(wrong).unwrap().to_string().contains(advice), "{name}");
+            assert_eq!(error(right), None);
         }
     }
 

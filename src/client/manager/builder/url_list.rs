@@ -2,12 +2,13 @@
 //! mistakes.
 
 use super::typed::bare;
-use crate::options::ConfigError;
+use crate::options::{ConfigError, not_a_url};
 
 /// Splits a list of URLs at commas and whitespace. The URLs themselves are not parsed, and an empty list is accepted.
 ///
 /// # Errors
-/// [`ConfigError::UrlList`] if a blank has split a URL, or an address contains a comma.
+/// [`ConfigError::UrlList`] if a blank has split a URL, an address contains a comma, or the list has a comment or another
+/// client's connection string.
 pub fn split_urls(list: &str) -> Result<Vec<String>, ConfigError> {
     let urls = split(list);
     check_split(&urls).map_err(|reason| ConfigError::UrlList { reason })?;
@@ -41,6 +42,9 @@ fn split(list: &str) -> Vec<String> {
 
 /// Fails if a blank has split a URL, or an address contains a comma. The message omits the URL, which may hold a password.
 fn check_split(urls: &[String]) -> Result<(), &'static str> {
+    if let Some(reason) = urls.iter().find_map(|url| not_a_url(url)) {
+        return Err(reason);
+    }
     // The second half of a URL whose password contains a blank has the '@', but no scheme.
     if urls
         .iter()

@@ -242,7 +242,7 @@ impl NodeConfig {
         match (&self.config.username, &self.config.password, &self.credentials) {
             (Some(_), None, None) => Err(ConfigError::Url {
                 shown: self.name,
-                reason: "a user name without a password; write redis://:password@host for the default user"
+                reason: "a user name without a password; write user:password@host, or :password@host for the default user"
                     .into(),
             }),
             _ => Ok(self),

@@ -2,6 +2,12 @@
 //!
 //! A malformed URL can have its password anywhere, so a message quotes only text that cannot be part of a password.
 
+use url::Url;
+
+use crate::options::not_a_url;
+
+pub(super) const ALWAYS_VERIFIED: &str =
+    "Certificates are always verified: to trust a self-signed one, give it to --tls-ca (TlsOptions::ca_file)";
 pub(super) const CLUSTER_URL: &str = "redis-cluster://HOST:PORT?node=HOST:PORT";
 pub(super) const SENTINEL_URL: &str = "redis-sentinel://HOST:PORT?sentinelServiceName=NAME";
 
@@ -16,14 +22,32 @@ pub(super) fn reject_common_typos(text: &str) -> Result<(), String> {
     if text.contains("://") && text.trim_start().starts_with(['"', '\'', '[']) {
         return Err("it begins with a quote or a bracket; remove them".into());
     }
+    if let Some(reason) = not_a_url(text) {
+        return Err(reason.into());
+    }
+    let (scheme, rest) = text.split_once("://").unwrap_or_default();
+    if scheme.contains('=') {
+        return Err("a name stands before the URL; remove it, with its '='".into());
+    }
+    if scheme.contains("unix") && !rest.starts_with('/') && rest.contains('@') {
+        return Err("a socket's password is a parameter; write unix:///PATH?password=PASSWORD".into());
+    }
     match text.matches("://").count() {
         0 if text.contains("//") => return Err("no ':' before the \"//\"; write redis://host:port".into()),
+        0 if text.starts_with('/') || text.starts_with("unix:") => {
+            return Err("for a socket, write unix:///PATH".into());
+        }
         0 => return Err("no scheme; write redis://host:port".into()),
         1 => {}
+        _ if text.contains(";sentinel://") => {
+            return Err(format!(
+                "a group has one URL; write {SENTINEL_URL}&node=HOST:PORT"
+            ));
+        }
         _ if text.contains("node=") => return Err("write &node=HOST:PORT, without a scheme".into()),
         _ => {
             return Err(
-                "this is more than one URL; separate URLs by commas or blanks, and write %2F for a '/' in a password".into(),
+                "this is more than one URL; separate URLs by commas (in a program, pass them one by one), and write %2F for a '/' in a password".into(),
             );
         }
     }
@@ -60,51 +84,58 @@ pub(super) fn stray_character(text: &str) -> Option<String> {
     let (at, stray) = address
         .char_indices()
         .find(|(_, c)| !c.is_alphanumeric() && !".-_:[]%".contains(*c))?;
+    if stray == ',' {
+        return Some("it has several hosts; give each master its own URL, and each further sentinel or seed a parameter node=HOST:PORT".into());
+    }
     // Without an '@', what follows a colon may be a password whose host is missing.
     let is_safe_to_show = rest.contains('@') || !address[..at].contains(':');
     is_safe_to_show.then(|| format!("its host or port contains {stray:?}; remove that character"))
 }
 
-/// Returns the message for an unsupported parameter. Quotes only well-known names: any other name may be the rest of a
-/// password with an unencoded '?' or '&'.
-pub(super) fn unknown_parameter(name: &str) -> String {
-    const OTHER_CLIENTS_PARAMETERS: [&str; 13] = [
-        "partition",
-        "shards",
-        "database",
-        "decode_responses",
-        "dial_timeout",
-        "family",
-        "health_check_interval",
-        "socket_connect_timeout",
-        "socket_timeout",
-        "ssl_ca_certs",
-        "protocol",
-        "client_name",
-        "timeout",
-    ];
-    match name {
-        "user" | "username" | "pass" | "password" => {
-            format!("the parameter {name:?} is for sockets; write redis://user:password@host")
+/// Returns the message for a parameter that `url` cannot have. Knows the spellings of other clients.
+pub(super) fn unknown_parameter(url: &Url, name: &str) -> String {
+    let advice = match &*name.to_lowercase().replace(['_', '-'], "") {
+        "user" | "username" | "pass" | "password" | "auth" if url.has_host() => {
+            format!("write {}://user:password@host", url.scheme())
         }
-        "node" => format!(
-            "the parameter {name:?} is for sentinels and clusters; write {CLUSTER_URL}, or {SENTINEL_URL}"
-        ),
-        "partitions" => format!(
-            "the parameter {name:?} is for clusters; write redis-cluster://HOST:PORT?partitions=NUMBER"
-        ),
-        "sentinelServiceName" => format!("the parameter {name:?} is for sentinels; write {SENTINEL_URL}"),
-        "master_name" | "sentinelMasterId" | "serviceName" => {
-            format!("unknown parameter {name:?}; write {SENTINEL_URL}")
+        "node" | "addr" => format!("write {CLUSTER_URL}, or {SENTINEL_URL}&node=HOST:PORT"),
+        "partitions" | "partition" | "shards" => "write redis-cluster://HOST:PORT?partitions=NUMBER".into(),
+        "sentinelservicename" | "mastername" | "sentinelmasterid" | "servicename" => {
+            format!("write {SENTINEL_URL}")
         }
-        "ssl_cert_reqs" => format!(
-            "unknown parameter {name:?}; to trust a self-signed certificate, give it to --tls-ca (TlsOptions::ca_file)"
-        ),
-        "restart-guard" | "restartGuard" | "no_restart_guard" | "no-restart-guard" => {
-            format!("unknown parameter {name:?}; write restart_guard=off")
+        // Without its database, the URL would lead to other locks.
+        "db" | "database" | "dbindex" | "virtualhost" => "write db=NUMBER".into(),
+        "prefix" | "keyprefix" | "namespace" => {
+            "remove it, and use --key-prefix (RedlockBuilder::key_prefix)".into()
         }
-        "ssl" | "tls" => format!("unknown parameter {name:?}; write rediss:// for TLS"),
-        _ if OTHER_CLIENTS_PARAMETERS.contains(&name) => format!("unknown parameter {name:?}"),
-        _ => "unknown parameter; write %3F for a '?' and %26 for a '&' in a password".into(),
+        "restartguard" | "norestartguard" => "write restart_guard=off".into(),
+        "ssl" | "tls" => {
+            "remove it, and for TLS write rediss:// (or rediss-sentinel://, rediss-cluster://)".into()
+        }
+        "sslcertreqs" | "sslcacerts" | "sslcheckhostname" | "skipverify" | "insecure" | "verifypeer"
+        | "rejectunauthorized" => format!("remove it. {ALWAYS_VERIFIED}"),
+        _ if may_be_secret(url, name) => {
+            return "unknown parameter; remove it, or write %3F for a '?' and %26 for a '&' in a password"
+                .into();
+        }
+        _ => "remove it".into(),
+    };
+    format!("unknown parameter {name:?}; {advice}")
+}
+
+/// Returns whether the parameter `name` may be the rest of a password with an unencoded '?' or '&'.
+fn may_be_secret(url: &Url, name: &str) -> bool {
+    let query = &url[url::Position::BeforeQuery..];
+    query.contains('@') || query.to_lowercase().contains("pass") || !query.contains(&format!("{name}="))
+}
+
+/// Rewrites the example URLs in `reason` for TLS if `text` asks for it, so that following the advice does not end the encryption.
+pub(super) fn keeping_tls(text: &str, reason: String) -> String {
+    if !text.starts_with("rediss") && !text.starts_with("valkeys") {
+        return reason;
     }
+    reason
+        .replace("redis://", "rediss://")
+        .replace("redis-sentinel://", "rediss-sentinel://")
+        .replace("redis-cluster://", "rediss-cluster://")
 }

@@ -20,7 +20,7 @@ mod standalone;
 
 use url::Url;
 
-use self::advice::{CLUSTER_URL, SENTINEL_URL, reject_common_typos, stray_character};
+use self::advice::{CLUSTER_URL, SENTINEL_URL, keeping_tls, reject_common_typos, stray_character};
 #[cfg(test)]
 pub(crate) use self::parsed::MAX_PARTITIONS;
 pub(crate) use self::parsed::{Login, NodeUrl};
@@ -40,7 +40,7 @@ pub(crate) fn read(text: &str) -> Result<NodeUrl, ConfigError> {
         .and_then(|()| parse(text).map_err(|reason| unescaped_characters(text).unwrap_or(reason)));
     parsed.map_err(|reason| ConfigError::Url {
         shown: redacted(text),
-        reason: reason.into(),
+        reason: keeping_tls(text, reason).into(),
     })
 }
 
@@ -134,6 +134,9 @@ fn parse_by_scheme(text: &str, url: &Url) -> Result<NodeUrl, String> {
         "rediss-cluster" | "valkeys-cluster" => return parse_cluster_url(text, url, true),
         scheme if scheme.contains("cluster") => {
             Err(format!("unknown scheme {scheme:?}; write {CLUSTER_URL}"))
+        }
+        scheme @ ("tls" | "ssl" | "redis+tls" | "redis+ssl") => {
+            Err(format!("unknown scheme {scheme:?}; write rediss://"))
         }
         scheme => Err(format!(
             "unknown scheme {scheme:?}; known are redis, rediss, valkey, valkeys, redis+unix, redis-sentinel and redis-cluster"

@@ -23,6 +23,10 @@ pub(super) fn redacted(text: &str) -> Arc<str> {
         // An '@' after the first '?' or '#' suggests a password with such a character unencoded. Any part may then be
         // secret.
         _ if rest[head.len()..].contains('@') => format!("{scheme}***").into(),
+        // A connection string has its password after the host.
+        _ if head.to_lowercase().contains("password=") || head.starts_with("redis-cli") => {
+            format!("{scheme}***").into()
+        }
         Some((_, after)) => format!("{scheme}***@{}", location(after, is_socket)).into(),
         // The host is missing ("redis://:secret").
         None if head.starts_with(':') => format!("{scheme}***").into(),

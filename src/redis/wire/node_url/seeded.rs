@@ -40,16 +40,10 @@ pub(super) fn parse_cluster_url(text: &str, url: &Url, uses_tls: bool) -> Result
             }
             "db" if value == "0" => {}
             "db" => return Err("a cluster has only the database 0".into()),
-            "user" | "username" | "pass" | "password" => {
-                return Err(format!(
-                    "the parameter {name:?} is for sockets; write {}://user:password@host",
-                    url.scheme()
-                ));
-            }
             _ => {
                 return Err(format!(
                     "{}; a cluster has only the parameters node and partitions, and restart_guard",
-                    unknown_parameter(&name)
+                    unknown_parameter(url, &name)
                 ));
             }
         }
@@ -97,7 +91,7 @@ pub(super) fn parse_sentinel_url(text: &str, url: &Url, uses_tls: bool) -> Resul
             _ => {
                 return Err(format!(
                     "{}; a group's are {SENTINEL_PARAMETERS}",
-                    unknown_parameter(&name)
+                    unknown_parameter(url, &name)
                 ));
             }
         };

@@ -6,7 +6,7 @@ use fred::types::config::{Config, Server, ServerConfig};
 use percent_encoding::percent_decode_str;
 use url::{Host, Url};
 
-use super::advice::unknown_parameter;
+use super::advice::{ALWAYS_VERIFIED, unknown_parameter};
 use crate::redis::wire::unix;
 
 const SLASH_ADVICE: &str = "write %2F for a '/' in a password";
@@ -30,7 +30,7 @@ pub(super) fn host(url: &Url) -> Result<String, String> {
 pub(super) fn tcp_config(text: &str, url: &Url, uses_tls: bool) -> Result<Config, String> {
     let host = host(url)?;
     if let Some((name, _)) = url.query_pairs().find(|(name, _)| name != "db") {
-        return Err(unknown_parameter(&name));
+        return Err(unknown_parameter(url, &name));
     }
     reject_fragment(url)?;
     let mut number = match url.path().trim_matches('/') {
@@ -105,7 +105,7 @@ pub(super) fn unix_config(url: &Url) -> Result<Config, String> {
             "db" => config.database = Some(database(&value, "the parameter \"db\"")?),
             "username" | "user" => config.username = Some(value.into_owned()),
             "password" | "pass" => config.password = Some(non_empty_password(value.into_owned())?),
-            _ => return Err(unknown_parameter(&name)),
+            _ => return Err(unknown_parameter(url, &name)),
         }
     }
     Ok(config)
@@ -121,7 +121,12 @@ fn non_empty_password(password: String) -> Result<String, String> {
 
 fn reject_fragment(url: &Url) -> Result<(), String> {
     match url.fragment() {
-        Some(_) => Err("it contains a '#'; write %23 for one in a password".into()),
+        Some("insecure") => Err(format!(
+            "#insecure is not supported; remove it. {ALWAYS_VERIFIED}"
+        )),
+        Some(_) => {
+            Err("it contains a '#'; remove it and what follows, or write %23 for one in a password".into())
+        }
         None => Ok(()),
     }
 }

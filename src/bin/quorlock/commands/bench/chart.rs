@@ -1,6 +1,6 @@
-//! Draws the benchmark results as an SVG chart of latency by percentile.
+//! Draws the benchmark results as an SVG chart: latency by percentile, alone and under load, and throughput.
 //!
-//! The x axis counts nines: 90 %, 99 % and 99.9 % are equally far apart. On a linear axis, the tail latencies, which
+//! A latency's x axis counts nines: 90 %, 99 % and 99.9 % are equally far apart. On a linear axis, the tail latencies, which
 //! matter most, would be squeezed against the right edge.
 
 use std::fmt::Display;
@@ -9,15 +9,22 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use plotters::coord::Shift;
 use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
 use tempfile::NamedTempFile;
 
 use super::Results;
 use super::tally::Latencies;
-use super::text::title;
+use super::text::{format_rate, title};
 use crate::exit::Failure;
 
-const SIZE: (u32, u32) = (1_000, 640);
+type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
+type Drawn = Result<(), DrawingAreaErrorKind<std::io::Error>>;
+
+const SIZE: (u32, u32) = (1_200, 900);
+const LABEL_FONT: (&str, u32) = ("sans-serif", 15);
+const CAPTION_FONT: (&str, u32) = ("sans-serif", 19);
 /// The x axis ends at five nines (99.999 %) at most.
 const MAX_NINES: f64 = 5.0;
 
@@ -68,10 +75,69 @@ fn draw_failure(error: &dyn Display) -> Failure {
     Failure::system("draw the chart", error)
 }
 
-fn draw(svg: &mut String, results: &Results) -> Result<(), DrawingAreaErrorKind<std::io::Error>> {
+fn draw(svg: &mut String, results: &Results) -> Drawn {
     let area = SVGBackend::with_string(svg, SIZE).into_drawing_area();
     area.fill(&WHITE)?;
-    let curves: Vec<(String, Vec<(f64, f64)>)> = named_latencies(results)
+    let heading = format!("quorlock bench: {}", title(results));
+    let panels = area
+        .margin(12, 0, 0, 0)
+        .titled(&heading, ("sans-serif", 22))?
+        .split_evenly((2, 2));
+    let (mut acquires, mut releases) = (Vec::new(), Vec::new());
+    for load in &results.loads {
+        let name = load.name();
+        if load.is_contended {
+            releases.push(("hand-over: released to next grant".to_owned(), &load.gap));
+        } else {
+            acquires.push((format!("{name}: acquire"), &load.acquire));
+            releases.push((format!("{name}: release"), &load.release));
+        }
+    }
+    let round_trips = results
+        .nodes
+        .iter()
+        .map(|node| (node.name.to_string(), &node.unfenced));
+    draw_throughput(&panels[0], results)?;
+    draw_latencies(&panels[1], "Round trip to each node", round_trips.collect())?;
+    draw_latencies(&panels[2], "Acquire", acquires)?;
+    draw_latencies(&panels[3], "Release and hand-over", releases)?;
+    area.present()
+}
+
+/// Draws one bar for each measurement, in the colour of its curves.
+fn draw_throughput(area: &Area<'_>, results: &Results) -> Drawn {
+    let loads = &results.loads;
+    let highest = loads.iter().map(|load| load.per_second).fold(10.0, f64::max);
+    // The right third stays free for the longest bar's label.
+    let mut chart = ChartBuilder::on(area)
+        .caption("Throughput", CAPTION_FONT)
+        .margin(16)
+        .margin_left(88)
+        .margin_right(40)
+        .x_label_area_size(46)
+        .build_cartesian_2d(0.0..highest * 1.5, 0.0..loads.len().max(1) as f64)?;
+    chart
+        .configure_mesh()
+        .disable_mesh()
+        .x_labels(6)
+        .x_label_formatter(&|rate| format_rate(*rate))
+        .x_desc("locks a second")
+        .label_style(LABEL_FONT)
+        .draw()?;
+    let font = TextStyle::from(LABEL_FONT).pos(Pos::new(HPos::Left, VPos::Center));
+    for (number, load) in loads.iter().enumerate() {
+        let (rate, middle) = (load.per_second, (loads.len() - number) as f64 - 0.5);
+        let corners = [(0.0, middle - 0.3), (rate, middle + 0.3)];
+        let label = format!("{}: {}", load.name(), format_rate(rate));
+        chart.draw_series([Rectangle::new(corners, Palette99::pick(number).filled())])?;
+        chart.draw_series([Text::new(label, (rate + highest / 50.0, middle), &font)])?;
+    }
+    Ok(())
+}
+
+/// Draws one curve for each histogram, with its name in the legend.
+fn draw_latencies(area: &Area<'_>, caption: &str, named: Vec<(String, &Latencies)>) -> Drawn {
+    let curves: Vec<(String, Vec<(f64, f64)>)> = named
         .into_iter()
         .filter(|(_, latencies)| latencies.count() > 0)
         .map(|(name, latencies)| (name, curve(latencies)))
@@ -81,8 +147,8 @@ fn draw(svg: &mut String, results: &Results) -> Result<(), DrawingAreaErrorKind<
     let max_ms = points.clone().map(|point| point.1).fold(1e-3, f64::max);
     let nines = points.map(|point| point.0).fold(1.0, f64::max).ceil();
     // The y axis starts a factor of ten below the lowest point, to leave room for the legend in the lower right corner.
-    let mut chart = ChartBuilder::on(&area)
-        .caption(format!("quorlock bench: {}", title(results)), ("sans-serif", 20))
+    let mut chart = ChartBuilder::on(area)
+        .caption(caption, CAPTION_FONT)
         .margin(16)
         .margin_right(40)
         .x_label_area_size(46)
@@ -95,7 +161,7 @@ fn draw(svg: &mut String, results: &Results) -> Result<(), DrawingAreaErrorKind<
         .x_label_formatter(&|nines| format!("{} %", 100.0 * (1.0 - 10_f64.powf(-nines))))
         .x_desc("percentile")
         .y_desc("milliseconds")
-        .label_style(("sans-serif", 14))
+        .label_style(LABEL_FONT)
         .draw()?;
     for (number, (name, points)) in curves.iter().enumerate() {
         let style = Palette99::pick(number).stroke_width(2);
@@ -109,26 +175,8 @@ fn draw(svg: &mut String, results: &Results) -> Result<(), DrawingAreaErrorKind<
         .position(SeriesLabelPosition::LowerRight)
         .background_style(WHITE.mix(0.8))
         .border_style(BLACK.mix(0.2))
-        .label_font(("sans-serif", 14))
-        .draw()?;
-    area.present()
-}
-
-/// Returns the histograms that the chart shows, each with its label for the legend.
-fn named_latencies(results: &Results) -> Vec<(String, &Latencies)> {
-    let mut named = Vec::new();
-    for node in &results.nodes {
-        named.push((format!("round trip to {}", node.name), &node.unfenced));
-    }
-    for load in &results.loads {
-        if load.is_contended {
-            named.push(("hand-over: released to next grant".to_owned(), &load.gap));
-        } else if load.tasks == 1 {
-            named.push(("one task: acquire".to_owned(), &load.acquire));
-            named.push(("one task: release".to_owned(), &load.release));
-        }
-    }
-    named
+        .label_font(LABEL_FONT)
+        .draw()
 }
 
 /// Returns the points of a curve as (nines, milliseconds), where 1 nine is 90 % and 2 nines are 99 %. The sample count

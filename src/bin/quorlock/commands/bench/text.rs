@@ -104,6 +104,6 @@ fn percentile_cells(latencies: &Latencies) -> [String; 5] {
     PERCENTILES.map(|(_, percent)| latencies.percentile(percent).map_or("-".to_owned(), ms))
 }
 
-fn format_rate(rate: f64) -> String {
+pub(super) fn format_rate(rate: f64) -> String {
     HumanCount(rate.round() as u64).to_string()
 }
