@@ -224,7 +224,8 @@ impl Acceptors {
     pub(super) fn node(&self, address: &str) -> Result<&Arc<dyn Node>, Fault> {
         let node = self.nodes.iter().find(|node| **node.name() == *address);
         node.ok_or_else(|| Fault::Disconnected {
-            reason: "unknown to this client: give it the URL, or let it follow changes".into(),
+            reason: "unknown to this client: give it the URL, or let it follow changes (--follow-changes)"
+                .into(),
         })
     }
 

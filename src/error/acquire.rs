@@ -70,7 +70,7 @@ pub enum AcquireError {
     /// process.
     #[error(
         "{resource:?} was granted too late to be valid: the lease had already run out, so the lock was released again \
-         ({}); use a longer TTL or max_hold, or find out what delays this process: {votes}",
+         ({}); use a longer TTL or max_hold: {votes}",
         describe_attempts(*.attempts, *.waited)
     )]
     TooLate {

@@ -17,7 +17,8 @@ pub enum ConnectError {
     Config(#[from] ConfigError),
     /// A reachable server cannot be used as a node. For example, it is a replica and there is no quorum without it, it
     /// belongs to a cluster, or it is listed twice under different addresses.
-    #[error("{}; so some nodes may not vote on locks: fix these servers, or correct the list of nodes", describe_unfit_nodes(.0))]
+    #[error("{}; so some nodes may not vote on locks: fix these servers, or correct the list of nodes. A corrected list \
+             may have to wait for one guard window", describe_unfit_nodes(.0))]
     Misconfigured(Votes),
     /// Fewer than a quorum of nodes could be connected in time. `connect` fails before its timeout if wrong passwords,
     /// permissions or TLS settings make a quorum impossible.

@@ -42,8 +42,16 @@ pub enum AttachError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// No quorum of nodes confirmed that the lease still holds the lock. The call can be retried until the TTL has
-    /// passed.
-    #[error("{}no quorum confirmed that the lock is still held; try again until its TTL is over: {}", .votes.causes(), .votes.counts())]
+    /// passed. After a crash, the restart guard may last longer than the lock: the message then says so.
+    #[error(
+        "{}no quorum confirmed that the lock is still held ({}): {}",
+        .votes.causes(), .votes.counts(),
+        if .votes.guard_outlasts_lock {
+            "the lock will be gone when the restart guard ends, so stop the work, and acquire the lock again"
+        } else {
+            "try again until its TTL is over"
+        }
+    )]
     NoQuorum {
         /// The nodes' answers.
         votes: Votes,

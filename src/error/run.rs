@@ -1,5 +1,7 @@
 //! The errors of running work under a lock, and of running it once per period.
 
+use std::time::Duration;
+
 use super::acquire::AcquireError;
 use super::lease::Lost;
 use crate::node::votes::Votes;
@@ -35,6 +37,17 @@ pub enum PeriodError {
          and the limit on attempts cannot be enforced"
     )]
     Forgotten,
+    /// The period has not begun by the nodes' clocks, and this host's clock is more than half a period ahead of them. Work that
+    /// started now would make the other hosts skip that period.
+    #[error(
+        "this host's clock is {} ahead of the nodes' clocks, by which the period has not begun: synchronise the clocks",
+        humantime::format_duration(*by)
+    )]
+    #[non_exhaustive]
+    ClockAhead {
+        /// The difference, in whole seconds.
+        by: Duration,
+    },
 }
 
 /// Why [`run`](crate::LockRequest::run) or one of its variants did not complete the work under the lock.
@@ -49,8 +62,8 @@ pub enum RunError {
     /// over](crate::LeaseHandle::taken_over) meanwhile.
     #[error(transparent)]
     Lost(#[from] Lost),
-    /// It is not known whether the work is done in this period, so it was not started.
-    #[error("the work was not started, because it is not known whether it is done already: {0}")]
+    /// It is not known whether the work is due in this period, so it was not started.
+    #[error("the work was not started, because it is not known whether it is due: {0}")]
     PeriodUnknown(PeriodError),
     /// The work succeeded, but no quorum of nodes has recorded that. Another process may do the work again.
     #[error(

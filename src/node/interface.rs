@@ -75,6 +75,13 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         ready(Ok(None)).boxed()
     }
 
+    /// Keeps a client's description for at least `ttl` from now, if the node has the description (H2).
+    #[doc(hidden)]
+    fn keep_client_info(&self, client: ClientId, ttl: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        let _ = (client, ttl);
+        Box::pin(async { Ok(()) })
+    }
+
     /// Returns the operators' interface to this node. By default, all of its calls fail.
     fn admin(&self) -> &dyn Admin {
         &Unsupported

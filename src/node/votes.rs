@@ -22,6 +22,8 @@ pub struct Votes {
     barrier: Option<Barrier>,
     /// Whether the nodes are known to have been in use, which decides the advice about the restart guard.
     pub(crate) was_used: bool,
+    /// Whether a detached lease expires before the restart guard lets a quorum confirm it, which decides the advice to retry.
+    pub(crate) guard_outlasts_lock: bool,
 }
 
 /// One node's answer.
@@ -77,6 +79,7 @@ impl Votes {
             lists,
             barrier: None,
             was_used: false,
+            guard_outlasts_lock: false,
         }
     }
 

@@ -252,6 +252,14 @@ impl Occurrence {
             .then_some(Doubt::Clock { by, is_ahead })
     }
 
+    /// Returns how far this host's clock (`here`) is ahead of the nodes' clocks (`there`), if that lead forbids starting the work (L9).
+    pub(crate) fn excessive_lead(&self, here: SystemTime, there: SystemTime) -> Option<Duration> {
+        let (start, end) = self.span?;
+        let lead = here.duration_since(there).ok()?;
+        let max_lead = MIN_PERIOD.max(end.duration_since(start).ok()? / 2);
+        (there < start && start <= here && lead > max_lead).then_some(Duration::from_secs(lead.as_secs()))
+    }
+
     /// Returns the tolerance at a period's boundary: a twentieth of the period (`life` is two periods), but at most two
     /// minutes.
     fn margin(&self) -> Duration {

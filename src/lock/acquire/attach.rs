@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 use tracing::Span;
@@ -20,10 +21,10 @@ use crate::lock::lease::{DetachedLease, Lease, release};
 use crate::lock::round::{Round, may_retry};
 use crate::lock::waiting::{QueueId, Queues};
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{Counter, Fault, NodeState, Nodes, Reply};
+use crate::node::{Counter, Fault, KeyValue, NodeState, Nodes, Reply};
 use crate::options::{LockSettings, MAX_TTL};
 use crate::protocol::fencing::credible;
-use crate::protocol::quorum::HoldVerdict;
+use crate::protocol::quorum::{HoldVerdict, Vote};
 use crate::protocol::token::FencingToken;
 use crate::sys::clock::Moment;
 use crate::sys::spans;
@@ -85,13 +86,14 @@ impl Attach<'_> {
                 // a hung node must not use up the lease.
                 (MAX_REPAIR_WAIT + 2 * round.round_trip()).min(valid_until.since(clock.now()) / 4)
             };
+            let name = self.keep_holder_name(round.nodes().clone(), self.detached.ttl + max_wait);
             let repairs = repair_missing(
                 &self.detached.resource,
                 &mut round,
                 |_, node| (clock.now() < valid_until).then(|| keys.repair(node, &settings)),
                 |_, _| (),
             );
-            timeout(&context.runtime, max_wait, repairs).await;
+            timeout(&context.runtime, max_wait, join(repairs, name)).await;
             round.void_stale_votes();
             if needs_copies {
                 // The node set is changing. The step above has copied the key to the new nodes, which can confirm this second
@@ -99,11 +101,14 @@ impl Attach<'_> {
                 Extended { keys, round } = self.extend().await;
             }
         }
-        let votes = round.votes();
+        let mut votes = round.votes();
         match round.tally().standing() {
             HoldVerdict::Confirmed => {}
             HoldVerdict::Refused => return Err(self.lost(LossReason::Gone(votes)).into()),
-            HoldVerdict::Unclear | HoldVerdict::Pending => return Err(AttachError::NoQuorum { votes }),
+            HoldVerdict::Unclear | HoldVerdict::Pending => {
+                votes.guard_outlasts_lock = self.guard_outlasts_lock(round.nodes().clone(), &votes).await;
+                return Err(AttachError::NoQuorum { votes });
+            }
         }
         self.check_max_hold(max_until)?;
         if let Some(until) = max_until {
@@ -140,6 +145,36 @@ impl Attach<'_> {
         let lease = SharedLease::new(resource, settings, grant);
         lease.keep_for(min_until.since(lease.started));
         Ok(Lease::start(lease))
+    }
+
+    /// Prolongs the description of the client that acquired the lock, which may have exited (H2). A failure only costs the name.
+    async fn keep_holder_name(&self, nodes: Nodes, ttl: Duration) {
+        if let Some(client) = self.detached.owner.client() {
+            join_all(nodes.iter().map(|node| node.keep_client_info(client, ttl))).await;
+        }
+    }
+
+    /// Returns whether no retry can succeed, because too many nodes will lack the key when their restart guard ends (G6).
+    async fn guard_outlasts_lock(&self, nodes: Nodes, votes: &Votes) -> bool {
+        let mut may_confirm: Vec<bool> = votes.iter().map(|vote| vote.vote() != Some(Vote::No)).collect();
+        let mut reads = FuturesUnordered::new();
+        for (number, (node, vote)) in nodes.iter().zip(votes.iter()).enumerate() {
+            if let Some(Fault::Restarted { remaining, .. }) = vote.fault() {
+                let (read, guard) = (node.inspect(Arc::from([self.key.clone()])), *remaining);
+                reads.push(async move { (number, guard, read.await) });
+            }
+        }
+        let compare = async {
+            while let Some((number, guard, read)) = reads.next().await {
+                if let Ok([key]) = read.as_deref() {
+                    may_confirm[number] =
+                        key.value != KeyValue::Free && key.remaining.is_none_or(|left| left > guard);
+                }
+            }
+        };
+        timeout(&self.context.runtime, self.settings.node_budget, compare).await;
+        // Only the members decide: during a change of the node set, the new nodes can still get a copy of the key (N9).
+        nodes.lists().members().filter(|node| may_confirm[*node]).count() < votes.quorum()
     }
 
     fn check_max_hold(&self, max_until: Option<Moment>) -> Result<(), Lost> {

@@ -5,6 +5,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+
 use super::shared::SharedLease;
 use crate::node::OwnerToken;
 use crate::protocol::format::later_format;
@@ -16,6 +18,9 @@ use crate::sys::millis;
 const LIMITS_PREFIX: &str = "v2:";
 /// The prefix of the handle of a reader or a permit.
 const SHARE_PREFIX: &str = "v3:";
+/// Precedes a handle of any other format whose name is percent-encoded. Without this prefix, a `%` in a name stands for itself.
+const ENCODED_PREFIX: &str = "v4:";
+const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// A lease that was [detached](crate::Lease::detach): its lock stays held until its TTL is over. Any process may
 /// [attach it](crate::Redlock::attach), or [release](crate::Redlock::release_detached) it.
@@ -38,7 +43,8 @@ const SHARE_PREFIX: &str = "v3:";
 /// nodes' clocks, so the clocks of the clients play no part. A limit may be off by as much as the nodes' clocks differ, or are set
 /// meanwhile.
 ///
-/// The handle of a reader or a permit begins with `v3:`.
+/// The handle of a reader or a permit begins with `v3:`. If the lock's name has control characters, the handle begins with `v4:`, and
+/// the name is percent-encoded.
 ///
 /// After its maximum hold, the lease cannot be attached. Its lock stays held until it is released, or its last TTL is over.
 #[derive(Clone, PartialEq, Eq)]
@@ -137,7 +143,13 @@ impl fmt::Display for NotAHandle {
 impl fmt::Display for DetachedLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let token = self.token.map_or(0, FencingToken::get);
-        let (owner, ttl, resource) = (self.owner.value(), self.ttl.as_millis(), &self.resource);
+        let (owner, ttl) = (self.owner.value(), self.ttl.as_millis());
+        let resource: &dyn fmt::Display = if self.resource.contains(is_control) {
+            f.write_str(ENCODED_PREFIX)?;
+            &utf8_percent_encode(&self.resource, ENCODED)
+        } else {
+            &self.resource
+        };
         match (
             self.min_until.unwrap_or(0),
             self.max_until.unwrap_or(0),
@@ -151,6 +163,11 @@ impl fmt::Display for DetachedLease {
             ),
         }
     }
+}
+
+/// Includes Unicode's line separators, and the characters that change the direction of the text after them.
+fn is_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 impl fmt::Debug for DetachedLease {
@@ -168,6 +185,8 @@ impl FromStr for DetachedLease {
     type Err = NotAHandle;
 
     fn from_str(text: &str) -> Result<Self, NotAHandle> {
+        let encoded = text.strip_prefix(ENCODED_PREFIX);
+        let text = encoded.unwrap_or(text);
         let shared = text.strip_prefix(SHARE_PREFIX);
         let limited = text.strip_prefix(LIMITS_PREFIX).or(shared);
         if let (None, later @ Some(_)) = (limited, later_format(text)) {
@@ -192,9 +211,17 @@ impl FromStr for DetachedLease {
             Some(Some(Share::Permit { number, limit })) if number == owner.permit() => Kind::Permit(limit),
             Some(_) => return Err(MALFORMED),
         };
+        let name = parts.next().ok_or(MALFORMED)?;
+        let resource = match encoded {
+            Some(_) => percent_decode_str(name)
+                .decode_utf8()
+                .map_err(|_| MALFORMED)?
+                .into(),
+            None => name.into(),
+        };
         Ok(DetachedLease {
             kind,
-            resource: parts.next().ok_or(MALFORMED)?.into(),
+            resource,
             owner,
             token,
             ttl,

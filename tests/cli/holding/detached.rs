@@ -4,8 +4,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use common::tell;
-use quorlock::Redlock;
 use quorlock::testbed::{Data, Testbed};
+use quorlock::{DetachedLease, Redlock};
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -253,4 +253,43 @@ async fn release_during_change_needs_both_lists() {
         common::keys(&testbed.nodes()[1]).await <= 1
     })
     .await;
+}
+
+#[tokio::test]
+async fn handle_has_no_control_characters() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let urls = testbed.urls();
+    for (option, name, written) in [
+        ("-n", "a\x1b[31m\n%41", "a%1B[31m%0A%2541"),
+        ("--shared", "b\u{9b}", "b%C2%9B"),
+        ("--max-hold=1m", "c:\u{202e}", "c:%E2%80%AE"),
+        ("-n", "ä%0A", "ä%0A"),
+    ] {
+        let handle = ends(&urls, &format!("acquire {option} {name}"), 0).await;
+        assert_eq!(handle.starts_with("v4:"), name != written);
+        let lease: DetachedLease = handle.parse().unwrap();
+        assert_eq!(lease.resource(), name);
+        // Earlier releases print every name as it is.
+        let fields = handle.trim_start_matches("v4:").strip_suffix(written).unwrap();
+        assert_eq!(format!("{fields}{name}").parse(), Ok(lease));
+        assert!(format!("v4:{fields}%FF").parse::<DetachedLease>().is_err());
+        ends(&urls, &format!("release {handle}"), 0).await;
+    }
+}
+
+#[tokio::test]
+async fn holder_name_lasts_as_long_as_extended_lock() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    let handle = ends(&urls, "acquire --ttl 5m --name deploy-42 job", 0).await;
+    let client = handle.parse::<DetachedLease>().unwrap().owner().client().unwrap();
+    let description = format!("quorlock:{client}#client");
+    let left = async |key| tell(node, &["TTL", key]).await.as_int().unwrap();
+    // A description that would expire before the lock, and one that must not be shortened.
+    for (before, least) in [("60", 0), ("9000", 8_000)] {
+        tell(node, &["EXPIRE", &description, before]).await;
+        ends(&urls, &format!("extend {handle}"), 0).await;
+        assert!(left(&description).await >= left("quorlock:job").await.max(least));
+    }
+    assert!(ends(&urls, "locks", 0).await.contains("deploy-42"));
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use common::server::{shift, tampered};
 use common::tell;
 use quorlock::testbed::Testbed;
+use quorlock::{Period, PeriodError, RunError};
 use tokio::time::sleep;
 
 use crate::support::{Running, finish, holder, text, with};
@@ -178,25 +179,88 @@ async fn zone_mismatch_warns_despite_quiet() {
     }
 }
 
+/// Returns one node whose clock is behind this host's by `lead`.
+async fn node_behind(lead: Duration) -> Testbed {
+    let testbed = Testbed::builder().nodes(1).server(tampered());
+    let testbed = testbed.start().await.unwrap();
+    shift(&testbed.nodes()[0], -i64::try_from(lead.as_micros()).unwrap());
+    testbed
+}
+
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
 #[tokio::test]
-async fn run_skipped_due_to_fast_clock_warns() {
-    const YEAR_MICROS: i64 = 366 * 24 * 3_600 * 1_000_000;
-    for once in ["--once-per=365days", "--once-per=year"] {
-        let testbed = Testbed::builder().nodes(1).server(tampered());
-        let testbed = testbed.start().await.unwrap();
-        let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
-        shift(node, -YEAR_MICROS);
-        let (code, printed, said) = run(&urls, &["-q", once], "echo x").await;
+async fn clock_a_period_ahead_uses_up_neither_period_nor_attempt() {
+    let testbed = node_behind(366 * DAY).await;
+    let urls = testbed.urls();
+    let jobs = ["--once-per=365days", "--once-per=year"]
+        .map(|once| ["-q", "--no-restart-guard", "--attempts=1", once]);
+    for job in &jobs {
+        let (code, printed, said) = run(&urls, job, "echo x").await;
         assert!(
-            (code, &*printed) == (0, "x\n") && said.contains("ahead of"),
+            (code, &*printed) == (78, "") && said.contains("synchronise the clocks"),
             "{said}"
         );
-        // The period begins by the node's clock, and a host with the right time comes.
-        shift(node, 0);
-        let (code, printed, said) = run(&urls, &["-q", once], "echo x").await;
+    }
+    assert_eq!(
+        run(&urls, &["--no-restart-guard", "--once-for=7"], SHOW).await.1,
+        "7\n"
+    );
+
+    let redlock = common::connect(&testbed).await;
+    let refused = redlock
+        .lock("job")
+        .run_once_per(365 * DAY, async |_| Ok(()))
+        .await;
+    assert!(
+        matches!(
+            refused,
+            Err(RunError::PeriodUnknown(PeriodError::ClockAhead { .. }))
+        ),
+        "{refused:?}"
+    );
+    let lease = redlock.lock("other").acquire().await.unwrap();
+    let day = |ahead: u32| Period::containing(SystemTime::now() + ahead * DAY, DAY).unwrap();
+    assert!(matches!(
+        lease.is_done(day(0)).await,
+        Err(PeriodError::ClockAhead { .. })
+    ));
+    assert_eq!(
+        lease.is_done(day(2)).await,
+        Ok(false),
+        "a later period is named on purpose"
+    );
+    drop(lease);
+    redlock.shutdown().await;
+
+    shift(&testbed.nodes()[0], 0);
+    for job in &jobs {
+        let (code, printed, said) = run(&urls, job, "echo x").await;
         assert!(
-            (code, &*printed) == (0, "") && said.contains("too early"),
-            "{once}: {said}"
+            (code, &*printed) == (0, "x\n") && !said.contains("clock"),
+            "{said}"
         );
     }
+}
+
+#[tokio::test]
+async fn run_skipped_due_to_slightly_fast_clock_warns() {
+    // A period that began less than 20 days ago, so that a lead of 20 days crosses its start, and is less than half its length.
+    let now = SystemTime::now();
+    let is_young = |days: &u32| Period::containing(now, *days * DAY).unwrap().start() > now - 19 * DAY;
+    let once = format!("--once-per={}days", (41..365).find(is_young).unwrap());
+    let testbed = node_behind(20 * DAY).await;
+    let (urls, job) = (testbed.urls(), ["-q", "--no-restart-guard", &once]);
+    let (code, printed, said) = run(&urls, &job, "echo x").await;
+    assert!(
+        (code, &*printed) == (0, "x\n") && said.contains("ahead of"),
+        "{said}"
+    );
+    // The period begins by the node's clock, and a host with the right time comes.
+    shift(&testbed.nodes()[0], 0);
+    let (code, printed, said) = run(&urls, &job, "echo x").await;
+    assert!(
+        (code, &*printed) == (0, "") && said.contains("too early") && !said.contains("this host's"),
+        "{said}"
+    );
 }

@@ -238,10 +238,10 @@ async fn set_change_preserves_newer_data() {
 async fn newer_handle_error_names_its_format() {
     let testbed = Testbed::start(1).await.unwrap();
     for command in ["extend", "release"] {
-        let words = format!("{command} v4:01a2b0ad-4eb6-7b36-8f77-383c002b56a5:1:30000:deploy");
+        let words = format!("{command} v5:01a2b0ad-4eb6-7b36-8f77-383c002b56a5:1:30000:deploy");
         let said = ends(&testbed.urls(), &words, 2).await;
         assert!(
-            said.contains("format 4") && said.contains("a later version"),
+            said.contains("format 5") && said.contains("a later version"),
             "{said}"
         );
     }

@@ -222,7 +222,7 @@ async fn operators_calls_pass_through_deprecated_methods() {
     let work = |_| ready(Ok::<_, quorlock::Error>(()));
     redlock
         .lock("report")
-        .run_once_per(ms(86_400_000), work)
+        .run_once(crate::scripted::nodes::today(), work)
         .await
         .unwrap();
     let [old, new] = [0, 1].map(|number| vec![nodes[number].name().clone()]);

@@ -80,7 +80,7 @@ async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Repo
         (Outcome::Unclear, summary)
     } else if deleted == 0 {
         let summary =
-            "there was nothing to break: no node has this mark; `quorlock show --marks` lists the marks";
+            "there was nothing to break: no node has this mark; `quorlock show --marks NAME` lists the marks";
         (Outcome::Nothing, summary.to_owned())
     } else {
         (
@@ -183,7 +183,7 @@ async fn confirm_owner(
         (_, None) => {
             return Err(Failure::usage(format!(
                 "{resource:?} holds no owner token, so quorlock does not delete it: find out whose data it is, then DEL its key on \
-                 each node (`quorlock show` names them)"
+                 each node. The key begins with the key prefix, and ends with the lock's name"
             )));
         }
     };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorlock::node::NodeState;
-use quorlock::{AcquireError, Lease, LockRequest, NodeVote, Redlock, Votes};
+use quorlock::{AcquireError, Lease, LockRequest, Redlock, Votes};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -246,20 +246,12 @@ fn obstacle(error: &AcquireError) -> Option<Obstacle> {
     }
 }
 
-fn is_guarded(vote: &NodeVote) -> bool {
-    matches!(&vote.answer, Some(Err(fault)) if fault.is_restart_guard())
-}
-
 pub(crate) fn not_acquired(error: &AcquireError) -> Failure {
     let (code, advice) = match error {
         AcquireError::Config(_) => (exit::USAGE, ""),
         AcquireError::Held { .. } => (exit::HELD, "; try again later, or use a longer --wait"),
         AcquireError::TooManyReaders { .. } => (exit::HELD, ""),
         AcquireError::OtherNodes { .. } | AcquireError::OtherKind { .. } => (exit::MISCONFIGURED, ""),
-        AcquireError::NoQuorum { votes, .. } if votes.iter().any(is_guarded) => (
-            exit::NO_QUORUM,
-            "; nodes in the restart guard grant locks later: use a longer --wait",
-        ),
         _ => (exit::NO_QUORUM, ""),
     };
     let mut failure = Failure::new(code, format!("{error}{advice}"));

@@ -182,11 +182,11 @@ async fn detect_deadlock(redlock: &Redlock, resource: &str, wanted: Wanted) -> O
     } = EnclosingHolds::read(redlock, resource).await?;
     let (how, advice) = match wanted.permits {
         Some(limit) if count_permits_below(&shares, limit) == limit => {
-            (", with all its permits,", "raise --permits")
+            (", with all its permits,", "raise --permits for both")
         }
         None if has_exclusive_lock => ("", "use another lock name for it"),
         None if !wanted.shared && shares.contains(&Share::Reader) => {
-            (" as a reader", "run the outer quorlock without --shared")
+            (" as a reader", "run the inner one with --shared, too")
         }
         _ => return None,
     };

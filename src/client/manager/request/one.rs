@@ -161,7 +161,8 @@ impl LockRequest<One> {
     /// ```
     ///
     /// # Errors
-    /// The work's own error, or as [`run`](Self::run). [`RunError::PeriodUnknown`] if the nodes could not tell whether the work is done,
+    /// The work's own error, or as [`run`](Self::run). [`RunError::PeriodUnknown`] if the nodes could not tell whether the work is done
+    /// or this host's clock is [far ahead](crate::PeriodError::ClockAhead),
     /// [`RunError::NotMarked`] if it was done and not marked. [`ConfigError::Period`] if the length is not in whole seconds from 1 s to
     /// 365 days, [`ConfigError::MinHold`] if a minimum hold is longer than the TTL.
     ///

@@ -1,10 +1,11 @@
-//! Detects a wrong clock or time zone, which could make scheduled work run twice in a period, or not at all (L8).
+//! Detects a wrong clock or time zone, which could make scheduled work run twice in a period, or not at all (L8, L9).
 //!
 //! Hosts leave *notes* for each other, which are stored like completion marks. A note only ever causes a warning.
 
 use std::time::SystemTime;
 
 use super::marks::{self, marks_of};
+use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
 use crate::node::SetMark;
 use crate::schedule::notes::Note;
@@ -54,6 +55,23 @@ impl LeaseHandle {
 
     /// Returns [`Doubt::Clock`] if, by the nodes' clocks, a start at `started` was in another period than `occurrence`. Asks no node.
     pub fn clock_doubt(&self, occurrence: &Occurrence, started: SystemTime) -> Option<Doubt> {
+        occurrence.clock_skew_doubt(started, self.shared.wall_time(), self.node_time()?)
+    }
+
+    /// Fails if this host's clock is so far ahead that its run would use up a later period (L9).
+    pub(super) fn check_clock(&self, occurrence: &Occurrence) -> Result<(), PeriodError> {
+        let here = self.shared.wall_time();
+        match self
+            .node_time()
+            .and_then(|there| occurrence.excessive_lead(here, there))
+        {
+            Some(by) => Err(PeriodError::ClockAhead { by }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the median of the nodes' clocks.
+    fn node_time(&self) -> Option<SystemTime> {
         // `Nodes::time` is not used here, because it may fall back to this host's clock, which is the one being checked.
         let mut clocks: Vec<u64> = self
             .shared
@@ -62,8 +80,7 @@ impl LeaseHandle {
             .filter_map(|node| node.clock())
             .collect();
         clocks.sort_unstable();
-        let node_time = period::moment(clocks.get(clocks.len() / 2)? / 1_000)?;
-        occurrence.clock_skew_doubt(started, self.shared.wall_time(), node_time)
+        period::moment(clocks.get(clocks.len() / 2)? / 1_000)
     }
 
     /// Compares this host's time zone with the previous holder's. If they differ, stores this host's zone on the nodes, so that the

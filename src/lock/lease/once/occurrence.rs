@@ -16,11 +16,13 @@ impl LeaseHandle {
     /// attempts are limited, counts this attempt on a quorum.
     ///
     /// # Errors
-    /// [`PeriodError`] if it is not known whether the work is done, or if the attempt was not counted. Do not begin the work then.
+    /// [`PeriodError`] if it is not known whether the work is done, if the attempt was not counted, or if this host's clock is
+    /// [far ahead](PeriodError::ClockAhead). Do not begin the work then.
     ///
     /// # Cancel safety
     /// If the future is dropped, or fails, the attempt may count.
     pub async fn begin(&self, occurrence: &Occurrence) -> Result<Standing, PeriodError> {
+        self.check_clock(occurrence)?;
         if let Some(period) = occurrence.period {
             if self.is_done(period).await? {
                 return Ok(Standing::Done);

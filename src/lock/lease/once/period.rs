@@ -23,11 +23,12 @@ impl LeaseHandle {
     ///
     /// # Errors
     /// [`PeriodError`] if no node has the mark, and either no quorum answers that it has the lock, or a node has a mark of an
-    /// unknown format.
+    /// unknown format. [`PeriodError::ClockAhead`] if this host's clock is far ahead of the nodes' clocks.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn is_done(&self, period: Period) -> Result<bool, PeriodError> {
+        self.check_clock(&period.into())?;
         let now = self.shared.wall_time();
         let (mut marks, completeness) = read_marks(&self.shared, None).await;
         for mark in &mut marks {

@@ -192,7 +192,7 @@ async fn an_installed_scope_counts_for_its_own_manager_only() {
 async fn two_tasks_of_a_scope_do_a_periods_work_once() {
     let scope = manager(&servers(3)).scope();
     let once = || {
-        scope.lock("x").run_once_per(quorlock::MAX_TTL, |_| {
+        scope.lock("x").run_once(crate::scripted::nodes::today(), |_| {
             sleep(ms(100)).map(Ok::<_, quorlock::RunError>)
         })
     };

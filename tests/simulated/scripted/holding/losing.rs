@@ -290,7 +290,7 @@ async fn lock_all_and_run_once_report_loss_at_release() {
     servers.iter().for_each(|server| server.forget());
     let once = manager(&servers)
         .lock("b")
-        .run_once_per(ms(3_600_000), async |_| {
+        .run_once(crate::scripted::nodes::today(), async |_| {
             take_over().await;
             Ok::<_, RunError>(())
         });

@@ -5,10 +5,10 @@ mod scripted_node;
 mod server;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorlock::simulation::{Fault, Node, Reply};
-use quorlock::{Redlock, RedlockBuilder};
+use quorlock::{Occurrence, Period, Redlock, RedlockBuilder};
 
 pub(crate) use line::{DelayedLine, Line};
 pub(crate) use scripted_node::{Plan, ScriptedNode, at_once, scripted_nodes, yes};
@@ -16,6 +16,12 @@ pub(crate) use server::Server;
 
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
+}
+
+/// Returns the current day by the servers' clocks. This machine's clock is so far ahead that its day would be refused (L9).
+pub(crate) fn today() -> Occurrence {
+    let now = UNIX_EPOCH + Duration::from_micros(server::micros().unsigned_abs());
+    Period::containing(now, ms(86_400_000)).unwrap().into()
 }
 
 pub(crate) type Answer = Result<Reply, Fault>;

@@ -25,10 +25,10 @@ pub(super) fn advice(way_out: WayOut) -> &'static str {
             "Unless the change is still running, `quorlock members undo` returns to the old nodes"
         }
         WayOut::Finish => {
-            "The nodes may already have agreed to finish the change: `quorlock members finish` completes it"
+            "The nodes may already have agreed to finish the change: `quorlock members finish --follow-changes` completes it"
         }
         WayOut::ForcedFinish => {
-            "If the old nodes or their data are lost for good, `quorlock members finish --force` moves to the new nodes"
+            "If the old nodes or their data are lost for good, `quorlock members finish --force --follow-changes` moves to the new nodes"
         }
         WayOut::ForcedUndo => {
             "If the new nodes or their data are lost for good, `quorlock members undo --force` returns to the old nodes"
@@ -73,7 +73,7 @@ pub(super) fn text(survey: &Survey) -> String {
     let is_changing = view.target().is_some() || survey.proposed().is_some();
     match survey.way_out() {
         None | Some(WayOut::Undo | WayOut::Finish) if is_changing => {
-            text += "a change is under way: `quorlock members finish` ends it, `quorlock members undo` takes it back\n";
+            text += "a change is under way: `quorlock members finish --follow-changes` ends it, `quorlock members undo` takes it back\n";
         }
         Some(way_out) => text = text + advice(way_out) + "\n",
         None => {}

@@ -43,10 +43,11 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
     let ttl = arguments.lock.times.ttl;
     if min_hold > ttl {
         return Err(Failure::usage(format!(
-            "--min-hold {min} is longer than --ttl {}, so a crash would end the lock earlier: use --ttl {min}, and a \
-             --guard-window of at least {min} for all clients of these nodes",
+            "--min-hold {min} is longer than --ttl {}, so a crash would end the lock earlier: use --ttl {min}. If the \
+             nodes store a shorter guard window, first run `quorlock window {min}`",
             humantime::format_duration(ttl),
-            min = humantime::format_duration(min_hold),
+            // Without spaces, so that a shell takes it as one word.
+            min = humantime::format_duration(min_hold).to_string().replace(' ', ""),
         )));
     }
     let scheduled = ScheduledRun::now(&arguments.once, report)?;

@@ -97,6 +97,10 @@ impl ScheduledRun {
         };
         still_held(lease, times).await?;
         let standing = standing.map_err(|error| {
+            if matches!(error, PeriodError::ClockAhead { .. }) {
+                let what = format!("{resource} was not run for {occurrence}: {error}");
+                return Failure::new(exit::MISCONFIGURED, what);
+            }
             let what =
                 format!("it is not known whether {resource} is done, so the command was not run: {error}");
             Failure::new(exit::NO_QUORUM, what)
