@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::examination::{cluster, examine, metadata_slots};
 use super::judge::{Deployment, ListsInUse, LocksWithoutExpiry, NodeFacts, SetFacts, deployment, judge};
@@ -16,6 +17,8 @@ use crate::error::ConnectError;
 use crate::lock::inspect::Leak;
 use crate::node::{Fault, NodeState};
 use crate::protocol::quorum::quorum;
+use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
+use crate::redis::admin::registrations::NodeList;
 use crate::redis::connection::probe::finding::Finding;
 use crate::redis::{AddressBook, registrations};
 use crate::sys::runtime::Runtime;
@@ -85,7 +88,7 @@ impl RedlockBuilder {
     pub async fn check_up(mut self) -> Result<CheckUp, ConnectError> {
         Runtime::current_with_io()?;
         self.first_resources.clear();
-        let (books, _) = self.node_settings()?;
+        let (books, settings) = self.node_settings()?;
         let book = AddressBook {
             own: books.iter().flat_map(|book| book.own.clone()).collect(),
             ..books[0].clone()
@@ -118,6 +121,7 @@ impl RedlockBuilder {
         let without_expiry = locks_without_expiry(&redlock).await;
         let statuses = redlock.nodes();
         let view = redlock.watch_nodes().borrow().clone();
+        let longest_window = registered.lists.iter().map(longest_window).max();
         if view.version() > 0 {
             // Nodes have been added or removed, so the node set may differ from the configured one. Ignore the node lists that
             // clients have announced: outdated ones are harmless and will expire. Examine the nodes that have joined, and drop
@@ -178,6 +182,11 @@ impl RedlockBuilder {
             prefix,
             lists: ListsInUse {
                 in_use: most_lists.iter().map(|list| list.nodes.clone()).collect(),
+                longest_window,
+                own_window: settings
+                    .rules
+                    .guard(None)
+                    .filter(|_| redlock.guard_window().is_none()),
                 target: view.target(),
                 faults: registered.faults,
             },
@@ -190,6 +199,19 @@ impl RedlockBuilder {
             deployment: deployment(&facts),
         })
     }
+}
+
+/// Returns the longest guard window among the clients of `list`, and whose it is.
+fn longest_window(list: &NodeList) -> (Duration, Arc<str>) {
+    // Clients may be anonymous or unlisted. But a registration lasts for their guard window and a heartbeat period.
+    let registered = list.remaining.saturating_sub(2 * MAX_HEARTBEAT_PERIOD);
+    let unnamed = (Duration::from_secs(registered.as_secs()), "a client".into());
+    let named = list
+        .windows
+        .iter()
+        .zip(&list.clients)
+        .filter_map(|(window, client)| Some(((*window)?, client.clone())));
+    named.fold(unnamed, Ord::max)
 }
 
 fn checked_node(node: &NodeFacts) -> CheckedNode {

@@ -79,9 +79,9 @@ pub(crate) async fn examine(
 async fn examine_one(
     node: &NodeConfig,
     cluster: Option<&Cluster>,
-    prefix: &str,
+    common_prefix: &str,
 ) -> Result<ServerFacts, Fault> {
-    let prefix = &node.key_prefix(prefix);
+    let prefix = &node.key_prefix(common_prefix);
     let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
     let (route, discovery) = match DiscoveryPeers::of(
@@ -166,7 +166,7 @@ async fn examine_one(
         needs_full_coverage: route.is_slot && needs_full_coverage(&mut connection).await,
         discovery,
         // This check comes last, because it may leave the connection in subscriber mode.
-        missing_rights: missing_rights(&mut connection, prefix, is_sharded).await?,
+        missing_rights: missing_rights(&mut connection, prefix, common_prefix, is_sharded).await?,
         ..ServerFacts::default()
     })
 }

@@ -7,7 +7,6 @@ use tokio_util::bytes::BytesMut;
 
 use super::judge::{CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, TABLE_KEY};
 use crate::node::Fault;
-use crate::options::literal;
 use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::scripts::table::table_key;
 use crate::redis::wire::fault;
@@ -15,10 +14,12 @@ use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
 
 /// Tries every command that the library needs, and returns the permissions that are missing. `is_sharded` selects the
-/// commands of sharded Pub/Sub. May leave the connection in subscriber mode.
+/// commands of sharded Pub/Sub. May leave the connection in subscriber mode. The rules name `common_prefix`, which has no
+/// slot's hash tag, because slots move between servers.
 pub(super) async fn missing_rights(
     connection: &mut Connection,
     prefix: &str,
+    common_prefix: &str,
     is_sharded: bool,
 ) -> Result<Vec<MissingRight>, Fault> {
     let key = ProbeKey::new(prefix);
@@ -53,7 +54,7 @@ pub(super) async fn missing_rights(
     }
     let missing_rights = rights.iter().zip(&replies).filter_map(|(right, reply)| {
         Some(MissingRight {
-            name: right_denied_by(reply, right.name, prefix)?,
+            name: right_denied_by(reply, right.name, common_prefix)?,
             purpose: right.purpose,
         })
     });
@@ -75,22 +76,19 @@ fn encode_trial(trial: &[&str], existing: &ProbeKey, missing: &ProbeKey, table: 
 }
 
 /// If `reply` is a permission error, returns the ACL rule that the user lacks: `right` itself, or access to the keys or
-/// the channels under `prefix`.
+/// the channels under `prefix`. If the server lacks the command, returns its name.
 fn right_denied_by(reply: &Value, right: &str, prefix: &str) -> Option<String> {
     let Value::Error(message) = reply else { return None };
     // A command that the server has renamed or removed is just as unusable as a forbidden one.
-    if message.starts_with("ERR unknown command") {
-        return Some(format!("{right} (renamed or removed on the server)"));
+    if fault::is_unknown_command(message) {
+        return Some(right.trim_start_matches('+').replace('|', " ").to_uppercase());
     }
-    let prefix = literal(prefix);
-    let Some(Fault::NoPermission { .. }) = fault::named(message) else {
-        return None;
-    };
-    let (_, forbidden) = message.split_once(" to access ").unwrap_or_default();
-    Some(match forbidden {
-        "" => right.to_owned(),
-        channel if channel.contains("channel") => format!("&{prefix}*"),
-        _ => format!("~{prefix}*"),
+    let rule = fault::missing_rule(&fault::named(message)?, prefix)?;
+    // Redis 6.2 names the whole command, where one subcommand is enough.
+    Some(if rule.starts_with(['~', '&']) {
+        rule
+    } else {
+        right.to_owned()
     })
 }
 
@@ -111,7 +109,7 @@ mod tests {
             ),
             (
                 "ERR unknown command 'GET', with args beginning with: 'x' ",
-                Some("+get (renamed or removed on the server)"),
+                Some("GET"),
             ),
             (
                 "NOPERM this user has no permissions to access one of the keys used as arguments",

@@ -27,6 +27,12 @@ async fn is_down(redlock: &Redlock, words: &[&str]) {
     .await;
 }
 
+/// Checks that the advice of the preceding error has helped.
+async fn assert_locks(url: &str) {
+    let redlock = unguarded([url]).connect().await.unwrap();
+    assert!(acquire_on_all(&redlock, "job").await.is_held());
+}
+
 /// Changes a setting on all servers. Returns `false` before Redis 7, which does not have these settings.
 async fn set_on_all(cluster: &Cluster, name: &str, value: &str) -> bool {
     for server in cluster.0.nodes() {
@@ -81,6 +87,13 @@ async fn unknown_host_names_the_setting() {
             &[&announcer, "cluster-announce-hostname"],
         )
         .await;
+        let (name, value) = if shards == 1 {
+            ("cluster-announce-hostname", "localhost")
+        } else {
+            ("cluster-preferred-endpoint-type", "ip")
+        };
+        assert!(set_on_all(&cluster, name, value).await);
+        assert_locks(&cluster.url()).await;
     }
 }
 
@@ -95,6 +108,9 @@ async fn unreachable_master_is_named_with_its_announcer() {
         &[&format!(":{port}"), &announcer, "--address-map"],
     )
     .await;
+    let port = cluster.0.nodes()[0].addr().port().to_string();
+    assert!(set_on_all(&cluster, "cluster-announce-port", &port).await);
+    assert_locks(&cluster.url()).await;
 }
 
 #[tokio::test]
@@ -107,6 +123,7 @@ async fn cluster_without_cluster_command_is_not_sent_to_plain_url() {
         &["refuses CLUSTER SLOTS"],
     )
     .await;
+    assert_locks(&testbed.urls()[0]).await;
 }
 
 #[tokio::test]
@@ -240,6 +257,8 @@ async fn replaced_sentinels_are_named_with_the_cure() {
     tell(sentinel, &["PUBLISH", "__sentinel__:hello", &hello]).await;
     let announced = format!("127.0.0.1:{port} (announced by {})", sentinel.addr());
     is_down(&client(&testbed.urls()[0]).await, &[&announced, "SENTINEL RESET"]).await;
+    tell(sentinel, &["SENTINEL", "RESET", SERVICE_NAME]).await;
+    assert_locks(&testbed.urls()[0]).await;
 }
 
 #[tokio::test]
@@ -259,4 +278,12 @@ async fn two_spellings_of_a_master_are_both_shown() {
     let by_name = format!("localhost:{port} (epoch 0) is named by {}", other.addr());
     let words = [&*by_name, &format!("{master} (epoch 0)"), "announce-hostnames"];
     is_down(&client(&testbed.urls()[0]).await, &words).await;
+    tell(other, &["SENTINEL", "CONFIG", "SET", "announce-hostnames", "no"]).await;
+    tell(other, &["SENTINEL", "REMOVE", SERVICE_NAME]).await;
+    tell(
+        other,
+        &["SENTINEL", "MONITOR", SERVICE_NAME, "127.0.0.1", &port, "2"],
+    )
+    .await;
+    assert_locks(&testbed.urls()[0]).await;
 }

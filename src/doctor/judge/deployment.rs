@@ -204,7 +204,10 @@ fn judge_sentinel_group(
             "small_sentinel_quorum",
             seen,
             format!(
-                "SENTINEL SET NAME quorum {}, and list all sentinels in the URL",
+                "on each sentinel, run SENTINEL SET {} quorum {}; and list all sentinels in the URL",
+                node.name
+                    .rsplit_once('@')
+                    .map_or(&*node.name, |(service, _)| service),
                 count.majority()
             ),
         ));
@@ -241,7 +244,7 @@ fn judge_slot(DiscoveryFacts { count, failures }: &DiscoveryFacts, server: &Serv
         findings.push(Finding::warning(
             "too_few_shards",
             seen,
-            "use three shards or more; with a single shard, pass --acknowledged-by 1, so that each lock waits for a replica",
+            "use three shards or more; while there is only one, pass --acknowledged-by 1, so that each lock waits for a replica",
         ));
     }
     if server.needs_full_coverage {

@@ -52,6 +52,10 @@ pub(crate) struct ListsInUse {
     /// The distinct node lists that clients have announced. If a cluster has several node sets, those of the set with the most
     /// lists.
     pub(crate) in_use: Vec<Vec<Arc<str>>>,
+    /// The longest guard window of a registered client, and that client.
+    pub(crate) longest_window: Option<(Duration, Arc<str>)>,
+    /// The doctor's guard window. `None` if the guard is off, or if the nodes store a window, which limits all clients.
+    pub(crate) own_window: Option<Duration>,
     /// The new node list, while nodes are being added or removed.
     pub(crate) target: Option<Vec<Arc<str>>>,
     /// The nodes from which the clients' announced lists could not be read, and why.

@@ -28,10 +28,13 @@ pub(crate) fn finding(fault: &Fault, was_used: bool) -> Finding {
     match fault {
         Fault::Restarted { .. } | Fault::Replaced { .. } | Fault::Unsettled { .. } | Fault::Loading => {
             let advice = guard_advice([fault], was_used).unwrap_or("wait");
-            let advice =
-                format!("{advice}; look for the reason if you expected no restart, fail-over or move");
             Finding::warning(fault.kind(), seen, advice)
         }
+        Fault::CannotPersist => Finding::error(
+            code(fault),
+            seen,
+            format!("{DISK_ADVICE}. If a snapshot has failed, then run BGSAVE"),
+        ),
         _ => Finding::error(code(fault), seen, advice(fault)),
     }
 }
@@ -56,6 +59,8 @@ fn code(fault: &Fault) -> &'static str {
         Unfit::Unsupported { .. } => "unsupported_server",
         Unfit::OtherRecord { .. } => "other_record",
         Unfit::NoScripts { .. } => "no_scripts",
+        Unfit::MissingCommand { .. } => "missing_command",
+        Unfit::CrossSlot => "cross_slot",
         Unfit::Unreadable { .. } => "unreadable",
     }
 }
@@ -82,7 +87,8 @@ fn advice(fault: &Fault) -> &'static str {
             }
             Unfit::TooOld { .. } => "upgrade the server",
             Unfit::OtherRecord { .. } => UPGRADE_ADVICE,
-            Unfit::NoScripts { .. } => {
+            Unfit::CrossSlot => "give all clients the same key prefix with a hash tag",
+            Unfit::NoScripts { .. } | Unfit::MissingCommand { .. } => {
                 "remove rename-command from the server's configuration; if it is a proxy, give all clients the URLs of the masters behind it"
             }
             Unfit::Unreadable { .. } | Unfit::Unsupported { .. } => {
@@ -95,8 +101,7 @@ fn advice(fault: &Fault) -> &'static str {
         Fault::NoReplicas => {
             "bring its replicas back; set min-replicas-to-write to 0 only if no replica can be promoted"
         }
-        Fault::CannotPersist => DISK_ADVICE,
-        Fault::Busy => "use the node for locks only: another program's script runs for too long",
+        Fault::Busy => "end the other program's script with SCRIPT KILL, and use the node for locks only",
         Fault::Auth { .. } => {
             "correct the user name in the URL, or the password: in the URL, the password file or the password command"
         }

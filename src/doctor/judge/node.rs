@@ -11,6 +11,7 @@ use crate::protocol::ttl::ttl_for_round_trip;
 use crate::redis::connection::probe::finding::{Finding, Severity, counted};
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::settings;
+use crate::redis::wire::fault::missing_rule;
 
 /// Warn when this percentage of `maxmemory` or `maxclients` is in use.
 const NEARLY_FULL_PERCENT: u64 = 90;
@@ -53,13 +54,13 @@ pub(crate) fn judge(node: &NodeFacts, request_timeout: Duration, prefix: &str) -
     }
     // Another error names the cause better.
     if !findings.iter().any(|finding| finding.severity == Severity::Error) {
-        findings.extend(failed_lock(node));
+        findings.extend(failed_lock(node, prefix));
     }
     findings
 }
 
 /// Returns the finding for a connected node on which the doctor's own lock has failed.
-fn failed_lock(node: &NodeFacts) -> Option<Finding> {
+fn failed_lock(node: &NodeFacts, prefix: &str) -> Option<Finding> {
     if node.down.is_some() {
         return None;
     }
@@ -74,7 +75,12 @@ fn failed_lock(node: &NodeFacts) -> Option<Finding> {
         fault => Some(Finding::error(
             "lock_failed",
             format!("a trial lock has failed: {fault}"),
-            "use a server or service that runs all commands of the client, in scripts too",
+            match missing_rule(fault, prefix) {
+                Some(rule) => format!("give the user {rule}"),
+                None => {
+                    "use a server or service that runs all commands of the client, in scripts too".to_owned()
+                }
+            },
         )),
     }
 }
@@ -167,12 +173,16 @@ fn persistence(info: &Info, node: &NodeFacts) -> Vec<Finding> {
     if has_failed(info, "aof_last_bgrewrite_status") {
         let seen = "the append-only file could not be rewritten (aof_last_bgrewrite_status): it grows until the \
                     disk is full";
-        findings.push(Finding::warning("aof_rewrite_failed", seen, advice));
+        findings.push(Finding::warning(
+            "aof_rewrite_failed",
+            seen,
+            format!("{advice}. Then run BGREWRITEAOF"),
+        ));
     }
     if has_failed(info, "rdb_last_bgsave_status") {
         let seen = "the last snapshot failed (rdb_last_bgsave_status): while snapshots are on, the server \
                     refuses all writes, unless stop-writes-on-bgsave-error is no";
-        let advice = format!("turn snapshots off (save \"\"), then take one by hand (BGSAVE); or {advice}");
+        let advice = format!("{advice}. Then run BGSAVE");
         findings.push(Finding::warning("snapshot_failed", seen, advice));
     }
     findings

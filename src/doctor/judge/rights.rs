@@ -120,7 +120,7 @@ impl Right {
 /// A permission that the ACL user lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MissingRight {
-    /// The ACL rule that grants the permission, such as `+get`.
+    /// The ACL rule that grants the permission, such as `+get`; or the name of a command that the server lacks, such as `GET`.
     pub(crate) name: String,
     pub(crate) purpose: Purpose,
 }
@@ -129,7 +129,14 @@ pub(crate) struct MissingRight {
 pub(crate) fn judge(missing: &[MissingRight], prefix: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(names) = names_for(missing, Purpose::Locks) {
-        let seen = format!("the user lacks {names}: locks do not work");
+        let mut for_locks = missing.iter().filter(|right| right.purpose == Purpose::Locks);
+        let seen = if for_locks.all(|right| right.name.starts_with('~')) {
+            format!(
+                "the user lacks {names}: a lock works only if the ACL lists all its keys, and the trial lock has a random name"
+            )
+        } else {
+            format!("the user lacks {names}: locks do not work")
+        };
         findings.push(Finding::error("missing_rights", seen, advice(&names)));
     }
     // A user without access to any key has the error above, with the same advice.
@@ -163,12 +170,10 @@ pub(crate) fn judge(missing: &[MissingRight], prefix: &str) -> Vec<Finding> {
         findings.push(Finding::warning("cannot_set_name", seen, advice(&names)));
     }
     if let Some(names) = names_for(missing, Purpose::Announcing) {
-        let command = if names.contains("+spublish") {
-            "SPUBLISH"
-        } else {
-            "PUBLISH"
-        };
-        findings.push(settings::cannot_publish(command, prefix));
+        findings.push(Finding {
+            advice: advice(&names),
+            ..settings::cannot_publish("PUBLISH", prefix)
+        });
     }
     if let Some(names) = names_for(missing, Purpose::Listening) {
         let seen = format!("the user lacks {names}: waiters poll, and may find a released lock late");
@@ -189,6 +194,11 @@ fn names_for(missing: &[MissingRight], purpose: Purpose) -> Option<String> {
 }
 
 fn advice(names: &str) -> String {
+    if names.split(' ').any(|name| name.starts_with(char::is_uppercase)) {
+        return format!(
+            "allow {names} on the server: no right brings back a command that is renamed or disabled"
+        );
+    }
     format!("give the user {names}")
 }
 

@@ -48,6 +48,7 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     findings.extend(super::shards::judge(facts));
     findings.extend(copied_data(facts));
     findings.extend(lists(facts));
+    findings.extend(long_ttl(facts));
     findings.extend(locks_without_expiry(facts));
     findings
 }
@@ -127,7 +128,7 @@ fn copied_data(facts: &SetFacts) -> Vec<Finding> {
                 Finding::warning(
                     "copied_data",
                     format!("its data has the same ID as that of {other}, so one is a copy of the other: the copy counts as a new node"),
-                    "do not copy the data of nodes",
+                    "wait for its restart guard, and start further nodes without data",
                 )
                 .on(&node.name),
             ),
@@ -193,6 +194,23 @@ fn lists(facts: &SetFacts) -> Vec<Finding> {
         "+eval",
     ));
     findings
+}
+
+/// Warns of a client whose guard window is longer than the doctor's. That may be meant, so `--strict` accepts it.
+fn long_ttl(facts: &SetFacts) -> Option<Finding> {
+    let (longest, client) = facts.lists.longest_window.as_ref()?;
+    let own = facts.lists.own_window.filter(|own| own < longest)?;
+    let [own, longest] = [own, *longest].map(humantime::format_duration);
+    let seen = format!(
+        "{client} allows for a TTL of {longest}: after a restart, a node can refuse all clients for that long, instead of {own}"
+    );
+    let advice = format!(
+        "give that client a TTL and a guard window of at most {own}, and let it renew its leases; its old registration expires within about {longest}"
+    );
+    Some(Finding {
+        is_optional: true,
+        ..Finding::warning("long_ttl", seen, advice)
+    })
 }
 
 fn locks_without_expiry(facts: &SetFacts) -> Vec<Finding> {

@@ -3,18 +3,72 @@
 //! An error reply is classified by its code, which is its first word. Servers word the same error differently,
 //! especially inside scripts; `fault_samples.tsv` has the known wordings.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use crate::node::{Fault, Unfit};
+use crate::options::literal;
+use crate::sys::mutex::lock;
 
 /// An unclassified error reply is truncated to this many characters.
 const MAX_MESSAGE_CHARS: usize = 200;
 
-/// The ACL rules that a restricted user needs for locks, as `docs/operating/README.md` prints them.
-const REQUIRED_ACL_RULES: &str = "resetchannels ~<prefix>* &<prefix>* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr +incrby +bitfield +pexpire +pttl +publish +subscribe +unsubscribe +ping +client|id +client|setname";
+// What the user needs if a permission error names no command. The server does not know the key prefix.
+const KEYS: &str = "access to the keys under the key prefix; `quorlock doctor` names the rule";
+const CHANNELS: &str = "access to the channels under the key prefix; `quorlock doctor` names the rule";
+const UNNAMED: &str = "a further right, which `quorlock doctor` names";
 
-/// Adapts the fault of a failed `SCAN`: a permission error asks for `+scan`, instead of the ACL rules for locks.
+/// Returns the fault of a user that lacks these ACL rules.
+pub(crate) fn lacking(rules: &str) -> Fault {
+    // The fault's public field is `'static`, so each text is kept for good. The limit bounds that memory.
+    const MAX_TEXTS: usize = 256;
+    static TEXTS: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    let mut texts = lock(&TEXTS);
+    if texts.len() < MAX_TEXTS && !texts.contains(rules) {
+        texts.insert(rules.to_owned().leak());
+    }
+    Fault::NoPermission {
+        needs: texts.get(rules).copied().unwrap_or(UNNAMED),
+    }
+}
+
+/// Returns the ACL rule that a permission error asks for, with `prefix` in a rule for keys or channels.
+pub(crate) fn missing_rule(fault: &Fault, prefix: &str) -> Option<String> {
+    let Fault::NoPermission { needs } = *fault else {
+        return None;
+    };
+    Some(match needs {
+        KEYS => format!("~{}*", literal(prefix)),
+        CHANNELS => format!("&{}*", literal(prefix)),
+        rule => rule.to_owned(),
+    })
+}
+
+/// Reads from a permission error what the user lacks. In a script, Redis before 7.2 does not name the command.
+fn of_denial(message: &str) -> Fault {
+    let command = message
+        .split_once(" to run the '")
+        .and_then(|(_, rest)| rest.split('\'').next());
+    let is_name =
+        |name: &str| name.len() < 40 && name.chars().all(|c| c.is_ascii_lowercase() || "|-".contains(c));
+    let needs = match command {
+        // Redis 6.2 names no subcommand, and `+cluster` would let the user change the cluster.
+        Some("cluster") => "+cluster|slots +cluster|myid",
+        Some(name) if is_name(name) => return lacking(&format!("+{name}")),
+        None if message.contains(" channel") => CHANNELS,
+        None if message.contains(" key") => KEYS,
+        _ => UNNAMED,
+    };
+    Fault::NoPermission { needs }
+}
+
+/// Returns whether the server has no such command, because it was renamed, removed or never implemented.
+pub(crate) fn is_unknown_command(message: &str) -> bool {
+    message.starts_with("ERR unknown command")
+}
+
+/// Adapts the fault of a failed `SCAN`: a permission error asks for `+scan`, even if it comes from a script.
 pub(crate) fn of_scan(fault: Fault) -> Fault {
     match fault {
         Fault::NoPermission { .. } => Fault::NoPermission { needs: "+scan" },
@@ -98,7 +152,7 @@ pub(crate) fn unknown_format(key: &str) -> Fault {
 /// Adapts the fault of the first script on a new connection: a server without scripting is unfit to be a node.
 pub(crate) fn of_first_script(fault: Fault) -> Fault {
     match fault {
-        Fault::Server { message } if message.starts_with("ERR unknown command") => {
+        Fault::Server { message } if is_unknown_command(&message) => {
             Fault::Unfit(Unfit::NoScripts { reply: message })
         }
         other => as_disconnected(other),
@@ -122,9 +176,15 @@ pub(crate) fn named(message: &str) -> Option<Fault> {
     let error = strip_script_prefix(message);
     let text = error.strip_prefix("ERR ").unwrap_or(error);
     if FORBIDDEN_IN_SCRIPT.iter().any(|prefix| text.starts_with(prefix)) {
-        return Some(Fault::NoPermission {
-            needs: REQUIRED_ACL_RULES,
-        });
+        return Some(of_denial(text));
+    }
+    // Some versions of Redis Enterprise put "ERR" before this code.
+    if text.starts_with("CROSSSLOT ") {
+        return Some(Fault::Unfit(Unfit::CrossSlot));
+    }
+    // The probe begins with `INFO`, and finds the other missing commands later.
+    if is_unknown_command(error) && error.split(['\'', '`']).nth(1) == Some("INFO") {
+        return Some(Fault::Unfit(Unfit::MissingCommand { command: "INFO" }));
     }
     let code = error.split(' ').next().unwrap_or_default();
     Some(match code {
@@ -140,12 +200,10 @@ pub(crate) fn named(message: &str) -> Option<Fault> {
         "BUSY" => Fault::Busy,
         "NOAUTH" => Fault::Auth { code: "NOAUTH" },
         "WRONGPASS" => Fault::Auth { code: "WRONGPASS" },
-        "NOPERM" => Fault::NoPermission {
-            needs: REQUIRED_ACL_RULES,
-        },
+        "NOPERM" => of_denial(error),
         "CLUSTERDOWN" => Fault::ClusterDown,
         "NOSCRIPT" => Fault::NoScript,
-        "MOVED" | "ASK" | "TRYAGAIN" | "CROSSSLOT" => Fault::Unfit(Unfit::ClusterMember),
+        "MOVED" | "ASK" | "TRYAGAIN" => Fault::Unfit(Unfit::ClusterMember),
         _ => return None,
     })
 }
@@ -231,20 +289,41 @@ CA==
     /// `fault_samples.tsv` has no redirections, because it was collected from standalone servers.
     #[test]
     fn redirection_means_cluster_member() {
-        for message in [
-            "MOVED 3999 127.0.0.1:6381",
-            "ASK 3999 127.0.0.1:6381",
-            "CROSSSLOT Keys",
-        ] {
+        for message in ["MOVED 3999 127.0.0.1:6381", "ASK 3999 127.0.0.1:6381"] {
             assert_eq!(from_message(message), Fault::Unfit(Unfit::ClusterMember));
         }
     }
 
     #[test]
-    fn manual_lists_required_acl_rules() {
-        let rights = REQUIRED_ACL_RULES.replace("<prefix>", "quorlock:");
-        let page = include_str!("../../../docs/operating/README.md");
-        assert!(page.lines().any(|line| line.trim() == rights), "{rights}");
+    fn denial_names_only_the_missing_rule() {
+        for (message, rule) in [
+            (
+                "NOPERM User app has no permissions to run the 'cluster|myid' command",
+                "+cluster|myid",
+            ),
+            (
+                "ERR ACL failure in script: User keys has no permissions to run the 'set' command",
+                "+set",
+            ),
+            (
+                "ERR ACL failure in script: No permissions to access a key",
+                r"~p\[1\]:*",
+            ),
+            (
+                "ERR The user executing the script can't publish to the channel mentioned",
+                r"&p\[1\]:*",
+            ),
+            (
+                "ERR The user executing the script can't run this command or subcommand",
+                UNNAMED,
+            ),
+            (
+                "NOPERM User app has no permissions to run the 'get reset' command",
+                UNNAMED,
+            ),
+        ] {
+            assert_eq!(missing_rule(&from_message(message), "p[1]:").unwrap(), rule);
+        }
     }
 
     #[test]

@@ -1,1 +1,89 @@
 //! Advice about servers and their rights.
+
+mod deployments;
+mod rights;
+mod states;
+mod unfit;
+
+use quorlock::testbed::{TestNode, Testbed};
+use serde_json::Value;
+
+use crate::support::{finish, text, with};
+
+/// Returns the tool's exit code and all its output.
+async fn tool(urls: &[String], line: &str) -> (i32, String) {
+    let output = finish(with(urls, &Vec::from_iter(line.split_whitespace()))).await;
+    (
+        output.status.code().unwrap(),
+        text(&output.stdout) + &text(&output.stderr),
+    )
+}
+
+async fn run(urls: &[String], options: &str) -> (i32, String) {
+    tool(urls, &format!("run --no-wait {options} job -- echo WORK")).await
+}
+
+async fn assert_locks(urls: &[String], options: &str) {
+    assert_eq!(
+        run(urls, &format!("--quiet {options}")).await,
+        (0, "WORK\n".into())
+    );
+}
+
+/// Checks that the work does not start, for a reason with these words. Returns the message.
+async fn refusal(urls: &[String], options: &str, words: &str) -> String {
+    let (code, said) = run(urls, options).await;
+    assert!(
+        code != 0 && said.contains(words) && !said.contains("WORK"),
+        "{words}: {said}"
+    );
+    said
+}
+
+/// Returns the code and the advice of each finding, except those that every small testbed has.
+async fn findings(urls: &[String], options: &str) -> Vec<(String, String)> {
+    let line = format!("doctor --json {options}");
+    let output = finish(with(urls, &Vec::from_iter(line.split_whitespace()))).await;
+    let told: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let field = |finding: &Value, name: &str| finding[name].as_str().unwrap().to_owned();
+    let all = told["findings"].as_array().unwrap().iter();
+    all.map(|finding| (field(finding, "code"), field(finding, "advice")))
+        .filter(|(code, _)| !["same_host", "too_few_nodes", "slow_fail_over"].contains(&&**code))
+        .collect()
+}
+
+async fn advice(urls: &[String], options: &str, code: &str) -> String {
+    let found = findings(urls, options).await;
+    let finding = found.iter().find(|(found, _)| found == code);
+    finding
+        .unwrap_or_else(|| panic!("no {code}: {found:?}"))
+        .1
+        .clone()
+}
+
+async fn assert_advises(urls: &[String], code: &str, words: &str) {
+    let advised = advice(urls, "", code).await;
+    assert!(advised.contains(words), "{code}: {advised}");
+}
+
+async fn assert_healthy(urls: &[String], options: &str) {
+    assert_eq!(findings(urls, options).await, []);
+    assert_locks(urls, options).await;
+}
+
+async fn send(server: &TestNode, line: &str) {
+    common::tell(server, &Vec::from_iter(line.split_whitespace())).await;
+}
+
+fn between<'a>(message: &'a str, before: &str, after: &str) -> &'a str {
+    let (_, rest) = message
+        .split_once(before)
+        .unwrap_or_else(|| panic!("no {before:?}: {message}"));
+    rest.split(after).next().unwrap()
+}
+
+async fn one_server() -> (Testbed, Vec<String>) {
+    let testbed = Testbed::start(1).await.unwrap();
+    let urls = testbed.urls();
+    (testbed, urls)
+}

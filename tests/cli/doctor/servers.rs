@@ -70,6 +70,8 @@ async fn replicas_and_cluster_members_are_reported() {
     tell(&testbed.nodes()[2], &["SET", "quorlock:#node", &record]).await;
     let copied = ["0 restart_guard", "2 copied_data", "2 restart_guard", ON_ONE_HOST];
     finds("copied data", &urls, &[], 0, &copied).await;
+    let guarded = ["0 restart_guard", "2 restart_guard", ON_ONE_HOST];
+    finds("the copy has its own ID", &urls, &[], 0, &guarded).await;
 }
 
 #[tokio::test]
@@ -122,4 +124,5 @@ async fn a_busy_server_is_found() {
     .await;
     tell(node, &["SCRIPT", "KILL"]).await;
     let _ = working.await;
+    finds("after SCRIPT KILL", &testbed.urls(), &[], 0, &[ON_ONE_HOST]).await;
 }

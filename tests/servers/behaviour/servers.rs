@@ -40,8 +40,9 @@ async fn a_user_who_may_not_load_scripts_can_lock() {
     }
 }
 
-/// Checks that connecting or the first acquire fails, and that the error lists the needed rights.
-async fn assert_refused(url: &str) {
+/// Checks that connecting or the first acquire fails, and that the error names `right`. Before Redis 7.2, a script's error names
+/// no command, so the doctor has to.
+async fn assert_refused(url: &str, right: &str) {
     let (text, votes) = match unguarded([url]).connect().await {
         Err(ConnectError::NoQuorum { votes, .. }) => (votes.to_string(), votes),
         Err(other) => panic!("{other:?}"),
@@ -52,21 +53,23 @@ async fn assert_refused(url: &str) {
     };
     let faults: Vec<_> = votes.iter().filter_map(|vote| vote.answer.as_ref()).collect();
     assert!(matches!(&faults[..], [Err(Fault::NoPermission { .. })]), "{text}");
-    assert!(text.contains("NOPERM") && text.contains("+evalsha"), "{text}");
+    let is_left_to_doctor = right.starts_with('+') && text.contains("`quorlock doctor` names");
+    assert!(text.contains(right) || is_left_to_doctor, "{text}");
+    assert!(text.contains("NOPERM") && !text.contains("+evalsha"), "{text}");
 }
 
 /// A script that a missing right stops half way leaves no lock.
 #[tokio::test]
 async fn a_user_who_may_not_count_is_told_what_is_missing() {
     let (testbed, url) = with_rights("~quorlock:*", &without(&["+pttl"])).await;
-    assert_refused(&url).await;
+    assert_refused(&url, "+pttl").await;
     assert_eq!(keys(&testbed.nodes()[0]).await, 0);
 }
 
 #[tokio::test]
 async fn a_user_who_may_not_touch_the_keys_is_told_what_is_missing() {
     let (_testbed, url) = with_rights("~other:*", &without(&[])).await;
-    assert_refused(&url).await;
+    assert_refused(&url, "~quorlock:*").await;
 }
 
 #[tokio::test]

@@ -187,6 +187,10 @@ async fn expired_and_ca_certificates_are_reported() {
         let encrypted = Encrypted::start_as(&params, false).await;
         let tls = TlsOptions::new().ca_pem(encrypted.authority.pem());
         assert_refused(encrypted.connect(&tls).await, words);
+        if words == "CA:TRUE" {
+            let pinned = TlsOptions::new().ca_pem(&*encrypted.certificate);
+            works(&encrypted.connect(&pinned).await.unwrap()).await;
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! `quorlock doctor`: runs the library's diagnostic checks on the nodes, and prints each finding with advice.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use quorlock::{CheckUp, CheckedNode, Finding, Severity};
@@ -69,7 +70,7 @@ fn finding_document(finding: &Finding) -> Value {
     })
 }
 
-/// Formats the findings in sections: those of each single node, those common to all nodes, and those of the node set.
+/// Formats the findings in sections: those of each single node, those that nodes share, and those of the node set.
 fn text(check_up: &CheckUp) -> String {
     let mut text = String::new();
     for node in &check_up.nodes {
@@ -85,17 +86,26 @@ fn text(check_up: &CheckUp) -> String {
             version.unwrap_or_default()
         );
         let of_node = check_up.findings.iter().filter(|finding| {
-            finding.node.as_ref() == Some(&node.name) && !is_common_to_all_nodes(check_up, finding)
+            finding.node.as_ref() == Some(&node.name) && nodes_with(check_up, finding).len() == 1
         });
         write_section(&mut text, &heading, of_node);
     }
-    // Print a finding that all nodes have only once, using the first node's copy.
-    let first_node = check_up.nodes.first().map(|node| &node.name);
-    let common = check_up
-        .findings
-        .iter()
-        .filter(|finding| finding.node.as_ref() == first_node && is_common_to_all_nodes(check_up, finding));
-    write_section(&mut text, "each node", common);
+    // Print a finding that several nodes have only once, using the first node's copy.
+    let mut shared: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for finding in &check_up.findings {
+        let nodes = nodes_with(check_up, finding);
+        if nodes.len() > 1 && finding.node.as_deref() == nodes.first().copied() {
+            shared.entry(nodes).or_default().push(finding);
+        }
+    }
+    for (nodes, findings) in shared {
+        let heading = if nodes.len() == check_up.nodes.len() {
+            "each node".to_owned()
+        } else {
+            nodes.join(", ")
+        };
+        write_section(&mut text, &heading, findings.into_iter());
+    }
     let of_set = check_up.findings.iter().filter(|finding| finding.node.is_none());
     write_section(&mut text, "the set of nodes", of_set);
     if let Some(deployment) = check_up.deployment {
@@ -105,14 +115,14 @@ fn text(check_up: &CheckUp) -> String {
     text
 }
 
-/// Returns whether there are several nodes, and every node has a finding identical to this one.
-fn is_common_to_all_nodes(check_up: &CheckUp, finding: &Finding) -> bool {
-    check_up.nodes.len() > 1
-        && finding.node.is_some()
-        && check_up
-            .nodes
-            .iter()
-            .all(|node| has_same_finding(check_up, node, finding))
+/// Returns the names of the nodes that have a finding identical to this one.
+fn nodes_with<'a>(check_up: &'a CheckUp, finding: &Finding) -> Vec<&'a str> {
+    check_up
+        .nodes
+        .iter()
+        .filter(|node| has_same_finding(check_up, node, finding))
+        .map(|node| &*node.name)
+        .collect()
 }
 
 fn has_same_finding(check_up: &CheckUp, node: &CheckedNode, finding: &Finding) -> bool {

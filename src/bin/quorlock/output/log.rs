@@ -1,7 +1,10 @@
 //! A `tracing` subscriber that prints log records as CLI events, so that they follow `--json` and never
 //! block.
 
+use std::collections::HashMap;
 use std::fmt::{self, Write};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use tracing::field::{Field, Visit};
 use tracing::{Level, Subscriber};
@@ -22,12 +25,20 @@ const GUARD_OFF_TARGET: &str = "quorlock::guard_off";
 /// Hides the warnings about nodes that grant no locks, which the commands report themselves.
 const OUTAGES: &str = "quorlock::guard=error,quorlock::quorum=error,quorlock::redis::master::reconnect=error";
 
+/// For this long, a warning about one node stands for the same warning about the others. Later, it is news again.
+const WARNING_LIFETIME: Duration = Duration::from_secs(120);
+
 /// Installs the global subscriber, which sends log records to `report`. `settings_shown` hides the library's
 /// warnings about server settings, for subcommands that print those warnings themselves.
 pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> Result<(), Failure> {
-    let filters = match std::env::var(LOG) {
-        Ok(filters) if !filters.is_empty() => filters,
-        _ => match (output.quiet, output.verbose) {
+    let chosen = std::env::var(LOG).ok().filter(|filters| !filters.is_empty());
+    let layer = ReportLayer {
+        report: report.clone(),
+        warned: (chosen.is_none() && output.verbose < 2).then(Mutex::default),
+    };
+    let filters = match chosen {
+        Some(filters) => filters,
+        None => match (output.quiet, output.verbose) {
             // Even `--quiet` shows the key prefix warning, because it means that a lock can have two holders.
             (true, _) => "error,quorlock::prefix=warn".to_owned(),
             (false, 0 | 1) if settings_shown => {
@@ -49,12 +60,31 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
     })?;
     registry()
         .with(filter)
-        .with(ReportLayer(report.clone()))
+        .with(layer)
         .try_init()
         .map_err(|error| Failure::system("start logging", &error))
 }
 
-struct ReportLayer(Report);
+struct ReportLayer {
+    report: Report,
+    /// When each recent warning about a node was printed. `None` if the user has asked for the whole log.
+    warned: Option<Mutex<HashMap<String, Instant>>>,
+}
+
+impl ReportLayer {
+    /// Notes a warning, and returns whether it was just printed for another node, or by another client of this process.
+    fn is_repeated(&self, fields: &Fields) -> bool {
+        let Some(warned) = self.warned.as_ref().filter(|_| !fields.node.is_empty()) else {
+            return false;
+        };
+        let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+        warned.retain(|_, printed| printed.elapsed() < WARNING_LIFETIME);
+        let warning = format!("{}{}", fields.message, fields.others);
+        let is_known = warned.contains_key(&warning);
+        warned.entry(warning).or_insert_with(Instant::now);
+        is_known
+    }
+}
 
 impl<S: Subscriber> Layer<S> for ReportLayer {
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
@@ -65,12 +95,13 @@ impl<S: Subscriber> Layer<S> for ReportLayer {
         event.record(&mut fields);
         let weight = match *event.metadata().level() {
             Level::ERROR => EventLevel::Error,
+            Level::WARN if self.is_repeated(&fields) => return,
             Level::WARN => EventLevel::Warning,
             Level::INFO => EventLevel::Detail,
             _ => EventLevel::Debug,
         };
         // The log filter has already selected this record, so use `print`, which skips the verbosity check.
-        self.0.print(&Event::Log {
+        self.report.print(&Event::Log {
             weight,
             text: &fields.text(),
         });

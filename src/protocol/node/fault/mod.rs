@@ -122,7 +122,7 @@ pub enum Fault {
     /// Nothing was sent, or only a request that needs no vote.
     #[error(
         "this client's list of nodes is not registered there yet, so the node's vote does not count until the next \
-         heartbeat succeeds; if this persists, check the network and the client's load"
+         heartbeat succeeds"
     )]
     Unregistered,
     /// Other clients use another list of nodes, so this client takes no locks.
@@ -217,7 +217,7 @@ pub enum Fault {
     /// The user lacks a permission (ACL).
     #[error("no permission (NOPERM): the user needs {needs}")]
     NoPermission {
-        /// The permissions that the operation needs.
+        /// The missing ACL rules, such as `+get`; or a description, if the server does not name them.
         needs: &'static str,
     },
     /// The server is a cluster node, and its cluster is down.

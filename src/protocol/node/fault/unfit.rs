@@ -30,7 +30,8 @@ pub enum Unfit {
     /// A cluster's server refuses a command without which clients cannot agree on a hash slot's master.
     #[error(
         "the cluster's server {server} refuses {commands}, so clients cannot agree on the masters: allow that on every server, \
-         or give all clients a database without the cluster API (on Redis Cloud and Azure, a clustering policy other than OSS)"
+         or give all clients a database without the cluster API (on Redis Cloud and Azure, a clustering policy other than OSS, \
+         and a key prefix with a hash tag, such as {{quorlock}}:)"
     )]
     #[non_exhaustive]
     ClusterCommandRefused {
@@ -125,6 +126,19 @@ pub enum Unfit {
         product: &'static str,
         /// The product's own version.
         version: Arc<str>,
+    },
+    /// The server spreads keys over shards behind one address, and the keys of a lock are in different hash slots.
+    #[error(
+        "it refuses scripts whose keys are in different hash slots (CROSSSLOT): give all clients a key prefix with a hash tag \
+         (key_prefix, --key-prefix '{{quorlock}}:')"
+    )]
+    CrossSlot,
+    /// The server lacks a command without which locks cannot be acquired, renewed or released.
+    #[error("it lacks the command {command}, which locks need: do not rename or disable that command")]
+    #[non_exhaustive]
+    MissingCommand {
+        /// The command's name.
+        command: &'static str,
     },
 }
 

@@ -13,7 +13,7 @@ use crate::node::{Fault, Unfit};
 use crate::options::RECORD_SUFFIX;
 use crate::protocol::set::incarnation::{Continuity, Durability, IncarnationId, Process, Record};
 use crate::redis::connection::probe::info::Info;
-use crate::redis::connection::probe::{finding::Finding, settings};
+use crate::redis::connection::probe::{commands, finding::Finding, settings};
 use crate::redis::scripts::RECORD;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
@@ -24,6 +24,8 @@ const LOG_TARGET: &str = "quorlock::redis::link::identify";
 
 /// The limit for compare-and-set attempts on the key with the ID of the server's data. Other clients may write it at the same time.
 const MAX_ATTEMPTS: u32 = 8;
+/// The pattern also matches `no-appendfsync-on-rewrite`.
+const READ_FSYNC: [&str; 3] = ["CONFIG", "GET", "*appendfsync*"];
 
 pub(super) struct Identity {
     pub(super) record: Record,
@@ -60,7 +62,8 @@ pub(super) async fn identify(
         .run_ids
         .check(endpoint.number, &process.run_id)
         .map_err(Fault::Unfit)?;
-    let (durability, persistence_finding) = settings::durability(info, &fsync_settings(connection).await);
+    let (fsync, missing_rules) = try_commands(connection, endpoint, None).await?;
+    let (durability, persistence_finding) = settings::durability(info, &fsync);
     let mut stored = read_or_swap(connection, endpoint, Vec::new()).await?;
     let mut has_proven = false;
     for _ in 0..MAX_ATTEMPTS {
@@ -75,6 +78,7 @@ pub(super) async fn identify(
                 if has_proven {
                     succession::record_successor(connection, endpoint, record.id, info).await?;
                 }
+                warn_of_forbidden_commands(endpoint, &missing_rules);
                 return Ok(Identity {
                     record: record.clone(),
                     persistence_finding,
@@ -120,6 +124,45 @@ pub(super) async fn identify(
     Err(Fault::disconnected(
         "the node's incarnation record keeps changing: check whether another program writes keys under this key prefix",
     ))
+}
+
+/// Returns the server's [`fsync_settings`] and the ACL rules that the user lacks, in one round trip. Fails if the server lacks a command.
+async fn try_commands(
+    connection: &mut Connection,
+    endpoint: &Endpoint,
+    further: Option<commands::Trial>,
+) -> Result<(Vec<(String, String)>, Vec<String>), Fault> {
+    let mut trials = commands::trials(&endpoint.prefix);
+    trials.extend(further);
+    let mut batch = vec![resp::command(&READ_FSYNC)];
+    for (name, arguments) in &trials {
+        let mut words = vec![*name];
+        words.extend(arguments.iter().map(String::as_str));
+        batch.push(resp::command(&words));
+    }
+    let mut replies = connection.ask_all(batch).await?;
+    let fsync = named_settings(replies.remove(0));
+    let failures = trials
+        .iter()
+        .zip(replies)
+        .filter_map(|((name, _), reply)| Some((*name, reply.err()?)));
+    let rules = commands::missing_rules(failures, &endpoint.common_prefix).map_err(Fault::Unfit)?;
+    Ok((fsync, rules))
+}
+
+/// Such a user is not refused, because it may never need the command. Nor does it need the keys of other locks than its own.
+fn warn_of_forbidden_commands(endpoint: &Endpoint, missing_rules: &[String]) {
+    let rules: Vec<_> = missing_rules
+        .iter()
+        .filter(|rule| rule.starts_with('+'))
+        .cloned()
+        .collect();
+    if !rules.is_empty() && endpoint.rules.participation.registers() {
+        let rules = rules.join(" ");
+        endpoint.warn_of_setting(&format!(
+            "acquires, renewals or releases will fail: give the user {rules}"
+        ));
+    }
 }
 
 /// Returns the record that must replace an unproven one, or `None` if another client has replaced it (G11).
@@ -218,6 +261,13 @@ async fn read_or_swap(
         }
         reply => reply,
     };
+    if let Err(refusal @ (Fault::NoPermission { .. } | Fault::Server { .. })) = &reply {
+        let (_, rules) =
+            try_commands(connection, endpoint, Some(commands::set_trial(&endpoint.prefix))).await?;
+        if matches!(refusal, Fault::NoPermission { .. }) && !rules.is_empty() {
+            return Err(fault::lacking(&rules.join(" ")));
+        }
+    }
     let Value::List(parts) = reply.map_err(fault::of_first_script)? else {
         return Err(malformed_reply());
     };
@@ -242,9 +292,11 @@ fn malformed_reply() -> Fault {
 
 /// Returns the server's settings that contain `appendfsync` in their name. The list is empty if `CONFIG GET` is not allowed.
 pub(crate) async fn fsync_settings(connection: &mut Connection) -> Vec<(String, String)> {
-    // The pattern also matches `no-appendfsync-on-rewrite`.
-    let command = resp::command(&["CONFIG", "GET", "*appendfsync*"]);
-    let Ok(Value::List(settings)) = connection.ask(command).await else {
+    named_settings(connection.ask(resp::command(&READ_FSYNC)).await)
+}
+
+fn named_settings(reply: Result<Value, Fault>) -> Vec<(String, String)> {
+    let Ok(Value::List(settings)) = reply else {
         return Vec::new();
     };
     settings

@@ -6,11 +6,13 @@
 //! | file | job |
 //! |---|---|
 //! | `mod.rs` | rejects unfit servers, identifies the server process, and detects duplicate servers |
+//! | `commands.rs` | finds the commands that the server lacks, or refuses to the user |
 //! | `info.rs` | parses the reply to `INFO` |
 //! | `replication.rs` | reads a server's place in replication |
 //! | `settings.rs` | finds server settings that are allowed but risky |
 //! | `finding.rs` | describes such a problem, with advice |
 
+pub(crate) mod commands;
 pub(crate) mod finding;
 pub(crate) mod info;
 pub(crate) mod replication;
@@ -30,12 +32,15 @@ const MIN_VERSION: (u32, u32) = (6, 2);
 /// Identifies the server process from its `INFO`. Fails if the server cannot be a node, for example because it is a
 /// replica. `epoch` is the configuration epoch under which the sentinels named this master, if any.
 pub(crate) fn process(info: &Info, epoch: Option<u64>, is_slot: bool) -> Result<Process, Unfit> {
-    // Kvrocks reports `redis_version:4.0.0`, but no upgrade would help.
-    if let Some(version) = info.text("kvrocks_version") {
-        return Err(Unfit::Unsupported {
-            product: "Kvrocks",
-            version: version.into(),
-        });
+    // Kvrocks reports `redis_version:4.0.0`, but no upgrade would help. Dragonfly has no `run_id`, and its `BITFIELD` saturates
+    // the other way.
+    for (product, field) in [("Kvrocks", "kvrocks_version"), ("Dragonfly", "dragonfly_version")] {
+        if let Some(version) = info.text(field) {
+            return Err(Unfit::Unsupported {
+                product,
+                version: version.into(),
+            });
+        }
     }
     if info.mode() == Some("sentinel") {
         return Err(Unfit::Sentinel);

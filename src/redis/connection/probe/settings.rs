@@ -6,6 +6,7 @@
 use super::finding::Finding;
 use super::info::Info;
 use crate::node::Unfit;
+use crate::options::literal;
 use crate::protocol::set::incarnation::Durability;
 
 /// Returns whether every acknowledged write survives a crash of the server, and a finding if that is not certain.
@@ -14,8 +15,8 @@ use crate::protocol::set::incarnation::Durability;
 pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability, Option<Finding>) {
     // The advice uses `CONFIG SET`, which writes the append-only file at once. A server that restarts with `appendonly
     // yes` and without that file ignores its snapshot, and starts empty.
-    const SWITCH_ON: &str = "run CONFIG SET appendonly yes, CONFIG SET appendfsync always and CONFIG REWRITE; \
-                             if only its file is changed, the server restarts empty";
+    const SWITCH_ON: &str = "run CONFIG SET appendonly yes and CONFIG SET appendfsync always, and only then put both into its \
+                             configuration, or the server restarts empty";
     if info.text("aof_enabled") == Some("0") {
         let seen = "appendonly is off: a restart loses the completion marks of scheduled jobs, and the result of a change of the node set";
         return partial("appendonly_off", seen.to_owned(), SWITCH_ON);
@@ -54,7 +55,7 @@ pub(crate) fn fsync_unreadable() -> Finding {
     Finding::warning(
         "appendfsync_unreadable",
         "appendfsync cannot be read, so each restart counts as a loss of data",
-        "give the user +config|get",
+        "give the user +config|get, if the server has CONFIG",
     )
 }
 
@@ -104,7 +105,12 @@ pub(crate) fn cannot_publish(command: &str, prefix: &str) -> Finding {
     Finding::warning(
         "cannot_publish",
         "releases cannot be announced, so waiters in other processes notice them up to 16 s late",
-        format!("give the user +{} and &{prefix}*", command.to_lowercase()),
+        // A server refuses the pattern for a user that has all channels.
+        format!(
+            "give the user +{}; if it has that, give it &{}*",
+            command.to_lowercase(),
+            literal(prefix)
+        ),
     )
 }
 

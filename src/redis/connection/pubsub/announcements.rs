@@ -31,6 +31,7 @@ use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
+use crate::redis::wire::fault::missing_rule;
 
 const LOG_TARGET: &str = "quorlock::redis::pubsub::announcements";
 
@@ -147,11 +148,9 @@ async fn run_subscriptions(
             failures_while_up += 1;
         }
         has_warned &= !was_subscribed;
-        if matches!(fault, Fault::NoPermission { .. }) {
+        if let Some(rule) = missing_rule(&fault, &endpoint.common_prefix) {
             // A missing permission is permanent, so warn at once.
-            endpoint.warn_of_setting(&format!(
-                "{CANNOT_SUBSCRIBE}: give the user +subscribe (on a cluster, +ssubscribe) and the channels &<prefix>*"
-            ));
+            endpoint.warn_of_setting(&format!("{CANNOT_SUBSCRIBE}: give the user {rule}"));
         } else if failures_while_up >= FAILURES_BEFORE_WARNING && !has_warned {
             has_warned = true;
             tracing::warn!(target: LOG_TARGET, node = &*endpoint.name, "{CANNOT_SUBSCRIBE}: {fault}");

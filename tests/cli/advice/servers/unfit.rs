@@ -1,0 +1,184 @@
+//! Servers that cannot work are refused before the work starts.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+
+use quorlock::testbed::{Data, Testbed};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::{
+    assert_advises, assert_healthy, assert_locks, between, findings, one_server, refusal, send, tool,
+};
+
+/// Starts a proxy that emulates a service. For a command, `rule` may return a Lua script, whose reply the client gets instead.
+async fn service(
+    server: SocketAddr,
+    rule: impl Fn(&[String]) -> Option<String> + Copy + Send + 'static,
+) -> [String; 1] {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(forward(client, server, rule));
+        }
+    });
+    [url]
+}
+
+async fn forward(
+    client: TcpStream,
+    server: SocketAddr,
+    rule: impl Fn(&[String]) -> Option<String>,
+) -> io::Result<()> {
+    let (requests, mut to_client) = client.into_split();
+    let (mut replies, mut to_server) = TcpStream::connect(server).await?.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut replies, &mut to_client).await });
+    let mut requests = BufReader::new(requests).lines();
+    let length = |line: &str| line[1..].parse::<usize>().unwrap();
+    while let Some(header) = requests.next_line().await? {
+        let (mut command, mut words) = (redis::Cmd::new(), Vec::new());
+        for _ in 0..length(&header) {
+            let header = requests.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let mut word = vec![0; length(&header)];
+            requests.get_mut().read_exact(&mut word).await?;
+            requests.next_line().await?;
+            words.push(String::from_utf8_lossy(&word).into_owned());
+            command.arg(word);
+        }
+        if let Some(script) = rule(&words) {
+            command = redis::cmd("EVAL").arg(script).arg(0).to_owned();
+        }
+        to_server.write_all(&command.get_packed_command()).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn hash_tag_cures_cross_slot() {
+    for code in ["CROSSSLOT", "ERR CROSSSLOT"] {
+        let (testbed, _) = one_server().await;
+        let urls = service(testbed.nodes()[0].addr(), move |words| {
+            let keys = match &*words[0] {
+                "EVAL" | "EVALSHA" => &words[3..][..words[2].parse().unwrap()],
+                _ => return None,
+            };
+            let tags = BTreeSet::from_iter(keys.iter().map(|key| key.split('}').next()));
+            (tags.len() > 1).then(|| format!("return {{ err = '{code} Keys in request' }}"))
+        })
+        .await;
+        let said = refusal(&urls, "", "hash tag").await;
+        assert_advises(&urls, "cross_slot", "hash tag").await;
+        let option = format!("--key-prefix {}", between(&said, "--key-prefix '", "'"));
+        assert_eq!(tool(&urls, &format!("init --yes {option}")).await.0, 0);
+        assert_healthy(&urls, &option).await;
+    }
+}
+
+#[tokio::test]
+async fn other_products_are_refused_by_their_info() {
+    let (testbed, direct) = one_server().await;
+    let server = &testbed.nodes()[0];
+    let showing = async |field: &'static str, shown: &'static str| {
+        service(server.addr(), move |words| {
+            (words[0] == "INFO")
+                .then(|| format!("return (redis.call('INFO'):gsub('{field}:%S+', '{shown}'))"))
+        })
+        .await
+    };
+    for (field, shown, words, code, advised) in [
+        (
+            "run_id",
+            "dragonfly_version:df-v1",
+            "it is Dragonfly df-v1",
+            "unsupported_server",
+            "Redis or Valkey",
+        ),
+        (
+            "run_id",
+            "other:1",
+            "run_id is missing",
+            "unreadable",
+            "Redis or Valkey",
+        ),
+        (
+            "_version",
+            "_version:6.0.16",
+            "6.2 or later",
+            "too_old",
+            "upgrade",
+        ),
+    ] {
+        let urls = showing(field, shown).await;
+        refusal(&urls, "", words).await;
+        assert_advises(&urls, code, advised).await;
+    }
+    assert_healthy(&direct, "").await;
+
+    let urls = showing("evicted_keys", "other:1").await;
+    send(server, "CONFIG SET maxmemory-policy volatile-lru").await;
+    let said = refusal(&urls, "", "--accept-eviction").await;
+    assert_locks(&urls, "--accept-eviction").await;
+    send(
+        server,
+        &format!("CONFIG SET {}", between(&said, "evict: set ", ",")),
+    )
+    .await;
+    assert_locks(&urls, "").await;
+}
+
+#[tokio::test]
+async fn missing_command_is_named() {
+    let settings = tempfile::NamedTempFile::new().unwrap();
+    let builder = Testbed::builder()
+        .nodes(1)
+        .arg("include", settings.path().to_str().unwrap());
+    let testbed = builder.start().await.unwrap();
+    let (server, urls) = (&testbed.nodes()[0], testbed.urls());
+    let restart_with = async |line: &str| {
+        std::fs::write(settings.path(), line).unwrap();
+        server.restart(Data::Keep).await.unwrap();
+    };
+    for command in ["TIME", "GET", "PTTL", "PEXPIRE", "DEL"] {
+        restart_with(&format!("rename-command {command} hidden")).await;
+        refusal(&urls, "", &format!("it lacks the command {command},")).await;
+    }
+    assert_advises(&urls, "missing_command", "remove rename-command").await;
+    restart_with("rename-command EVAL hidden").await;
+    assert_advises(&urls, "no_scripts", "remove rename-command").await;
+    restart_with("rename-command BITFIELD hidden").await;
+    assert_advises(&urls, "cannot_use_counter_table", "allow BITFIELD on the server").await;
+    restart_with("").await;
+    let found = findings(&urls, "").await;
+    assert!(found.iter().all(|(code, _)| code == "restart_guard"), "{found:?}");
+    assert_locks(&urls, "--no-restart-guard").await;
+
+    // The testbed itself needs these two commands.
+    for command in ["INFO", "SET"] {
+        let urls = service(server.addr(), move |words| match &*words[0] {
+            name if name == command => Some(format!("return {{ err = 'ERR unknown command `{name}`' }}")),
+            "EVAL" | "EVALSHA" => Some("return redis.call('HIDDEN')".into()),
+            _ => None,
+        })
+        .await;
+        refusal(&urls, "", &format!("it lacks the command {command},")).await;
+    }
+}
+
+#[tokio::test]
+async fn foreign_keys_need_another_prefix() {
+    let (testbed, urls) = one_server().await;
+    let server = &testbed.nodes()[0];
+    assert_eq!(tool(&urls, "init --yes --key-prefix other:").await.0, 0);
+    for (command, key, words) in [
+        ("RPUSH", "quorlock:job", "(WRONGTYPE)"),
+        ("SET", "quorlock:job#fence", "unknown format"),
+        ("SET", "quorlock:#node", "identity record"),
+    ] {
+        send(server, &format!("{command} {key} theirs")).await;
+        assert!(refusal(&urls, "", words).await.contains("key prefix"));
+        assert_healthy(&urls, "--key-prefix other:").await;
+        assert_eq!(common::tell(server, &["DEL", key]).await.as_int(), Some(1));
+    }
+}
