@@ -1,6 +1,7 @@
 //! Advice about servers and their rights.
 
 mod deployments;
+mod lists;
 mod rights;
 mod states;
 mod unfit;

@@ -145,3 +145,18 @@ async fn cluster_is_repaired() {
     last.resume().unwrap();
     assert_healthy(&urls, "").await;
 }
+
+#[tokio::test]
+async fn uncovered_slot_is_fixed() {
+    let cluster = Cluster::start(1, 0).await;
+    let (server, urls) = (&cluster.0.nodes()[0], [cluster.url()]);
+    send(server, "CLUSTER DELSLOTS 2730 8192").await;
+    refusal(&urls, "--connect-timeout 2s", "redis-cli --cluster fix").await;
+    let mut fix = tokio::process::Command::new("sh");
+    fix.args([
+        "-c",
+        &format!("yes yes | redis-cli --cluster fix {}", server.addr()),
+    ]);
+    assert!(fix.output().await.unwrap().status.success());
+    assert_locks(&urls, "").await;
+}
