@@ -44,6 +44,8 @@ async fn init_lets_waiting_clients_and_commands_go_on() {
 
     assert!(tool(urls, "init", 2).await.contains("give --yes"));
     tool(urls, "init --yes", 0).await;
+    assert!(refusal.contains("Redlock::ready"));
+    redlock.ready().await.unwrap();
     assert_eq!(command.end().await.0, Some(0));
     assert!(acquire.await.unwrap().unwrap().is_held());
     tool(urls, "run -n c -- true", 0).await;

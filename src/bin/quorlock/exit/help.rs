@@ -16,7 +16,8 @@ Exit codes:
    75  the lock is held by another client, or all --attempts have begun: the command was not run
        (-E sets another code)
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names),
-       or other clients use another list of nodes: the command was not run
+       other clients use another list of nodes, or this host's clock is far ahead (--once-per):
+       the command was not run
    79  the lease was lost, or --max-hold was over: quorlock ended the command, or did not run it
   126  the command was found but cannot be executed, or its interpreter is missing
   127  the command was not found
@@ -98,7 +99,7 @@ pub(crate) const DOCTOR: &str = "\
 Exit codes:
     0  nothing was found, or only warnings and checks that could not be made
     1  the nodes are unfit: findings of severity \"error\"; with --strict, any finding
-       except a missing +bitfield
+       except a missing +bitfield, counter_ahead and long_ttl
     2  usage error: options, URLs, durations
    69  no quorum of nodes is reachable
    71  the result could not be printed";

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::Pipeline;
 use super::call::{InFlight, PendingRequest, Route, Sent, items};
 use super::state::{MIN_PRUNE_LENGTH, State};
-use crate::protocol::timeouts::MIN_SILENCE;
+use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::plain::{self, evictions};
 use crate::redis::scripts::lock::{self, Target};
 use crate::redis::scripts::table::TableAccess;
@@ -16,6 +16,8 @@ use crate::redis::scripts::table::TableAccess;
 const MAX_BATCH_SIZE: usize = 128;
 /// An acquire goes without the script only if its timeout covers this many round trips: its own, the script's, and a margin.
 const MIN_ROUND_TRIPS: u32 = 4;
+/// A reply is late after this part of a request's timeout: 50 ms by default.
+const LATE_DIVISOR: u32 = 60;
 
 impl Pipeline {
     /// Sends the oldest queued requests as one batch, and skips those whose callers have given up.
@@ -103,7 +105,9 @@ impl Pipeline {
             return (requests, Vec::new());
         };
         // A late node may have stalled, and would then execute a plain `SET` whenever it resumes (A12).
-        let late_after = MIN_SILENCE.max(round_trip.saturating_mul(MIN_ROUND_TRIPS));
+        let timeout = requests.first().map(PendingRequest::timeout).unwrap_or_default();
+        let late_after = (timeout / LATE_DIVISOR).clamp(MIN_SILENCE, MAX_SILENCE);
+        let late_after = late_after.max(round_trip.saturating_mul(MIN_ROUND_TRIPS));
         let is_late = state
             .in_flight
             .front()

@@ -1,6 +1,7 @@
 //! Derives findings from the benchmark results: unavailable or slow nodes, how many nodes may fail, and whether the TTL
 //! is long enough.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use humantime::format_duration;
@@ -83,9 +84,14 @@ pub(crate) fn findings(results: &Results) -> Vec<BenchFinding> {
         );
         return all;
     }
+    let mut nodes_by_warning = BTreeMap::<_, Vec<&str>>::new();
     for node in &results.nodes {
-        let warnings = node.state.iter().flatten();
-        all.extend(warnings.map(|warning| advice("node_settings", format!("{}: {warning}", node.name))));
+        for warning in node.state.iter().flatten() {
+            nodes_by_warning.entry(warning).or_default().push(&node.name);
+        }
+    }
+    for (warning, nodes) in nodes_by_warning {
+        all.push(advice("node_settings", format!("{}: {warning}", nodes.join(", "))));
     }
     all
 }
