@@ -16,7 +16,7 @@ TRIAL := scripts/test --profile longest --no-capture
 
 .PHONY: help demo demo-fencing quick test test-all test-long test-computing short-trials long-trials release-check portability examples benches-run compat \
 	install-test stress matrix model simulate \
-	service oldest-fred fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs pauses elections transfers changes connections resources mutants mutants-rust lint options docs bench bench-quick compose-test \
+	service oldest-fred fairness ordering chaos commands-chaos shares-chaos cold-chaos fail-overs pauses rolling-restarts elections transfers changes connections resources mutants mutants-rust lint options docs bench bench-quick compose-test \
 	setup setup-nextest setup-tests setup-long setup-bench
 
 help:
@@ -27,7 +27,7 @@ help:
 	@echo "make test-all      those, and what is long by nature: chaos, simulations, models, memory, Prometheus"
 	@echo "make compat        the tool of each release beside today's, on the same nodes"
 	@echo "make release-check what CI leaves out: long trials, the oldest and newest servers, examples, benches"
-	@echo "make lint          rustfmt, clippy, the scripts' linters, licences"
+	@echo "make lint          rustfmt, clippy, the scripts' linters, the manifests' schema, licences"
 	@echo "make docs          the documentation, without warnings"
 	@echo "make bench         speed beside a raw floor and peers, written into docs/benchmarks/"
 	@echo "docs/testing.md has the other targets, and how long each takes."
@@ -199,6 +199,9 @@ fail-overs: setup-nextest
 pauses: setup-nextest
 	$(TRIAL) --test long --run-ignored only pauses
 
+rolling-restarts: setup setup-nextest
+	$(TRIAL) --test cli --run-ignored only kubernetes::rolling
+
 elections: setup-long
 	QUORLOCK_CHAOS_SECONDS=$$(( $(MINUTES) * 60 )) $(TRIAL) --test long elections
 
@@ -219,15 +222,16 @@ resources: setup-long
 	QUORLOCK_LEASES=100000 $(TRIAL) --release --test long resources::
 
 # Older scripts are not linted.
-SCRIPTS := .ci/run tests/released/script.sh \
+SCRIPTS := .ci/run tests/released/script.sh $(wildcard deploy/kubernetes/hooks/*) \
 	$(addprefix scripts/,compat fuzz install-test install-tool matrix off-disk portability record-release stress test tools)
 
 lint:
-	@scripts/tools cargo-deny shellcheck ruff mypy
+	@scripts/tools cargo-deny shellcheck ruff mypy kubernetes-validate
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --quiet --package quorlock --package quorlock-released -- -D warnings
 	$(CARGO) clippy --quiet $(ALL) --all-targets -- -D warnings
 	shellcheck $(SCRIPTS)
+	kubernetes-validate --strict $(filter-out %/kustomization.yaml,$(wildcard deploy/kubernetes/*.yaml))
 	ruff check --no-cache --target-version py311 scripts
 	mypy --strict --cache-dir /dev/null scripts/*.py
 	$(CARGO) deny check licenses bans sources

@@ -43,6 +43,8 @@ pub mod moving {}
 pub mod operating {
     #[doc = include_str!("../docs/operating/changing.md")]
     pub mod changing {}
+    #[doc = include_str!("../docs/operating/kubernetes.md")]
+    pub mod kubernetes {}
     #[doc = include_str!("../docs/operating/messages.md")]
     pub mod messages {}
     #[doc = include_str!("../docs/operating/restarts.md")]

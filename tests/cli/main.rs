@@ -9,6 +9,7 @@ mod counters;
 mod doctor;
 mod holding;
 mod input;
+mod kubernetes;
 mod manual;
 mod operating;
 mod process;

@@ -8,7 +8,7 @@ use common::server::{shift, tampered};
 use common::{PATIENCE, acquire_on_all, eventually, tell};
 use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed};
-use quorlock::{AcquireError, Lease, Redlock, ReleaseOutcome};
+use quorlock::{AcquireError, Credentials, CredentialsProvider, Lease, NodeConfig, Redlock, ReleaseOutcome};
 
 /// No guard ends during a test.
 const WINDOW: Duration = Duration::from_secs(240);
@@ -101,6 +101,39 @@ async fn a_group_fails_over_and_back_without_a_guard() {
     has_master_record(&group.0.nodes()[1], "").await;
     group.planned_fail_over(1).await;
     assert_nothing_stops(&group.url(), lease).await;
+}
+
+#[tokio::test]
+async fn a_release_follows_its_slots_to_the_new_master() {
+    let cluster = Cluster::start(1, 1).await;
+    let builder = Redlock::builder()
+        .urls([cluster.url()])
+        .ttl(WINDOW)
+        .guard_window(WINDOW);
+    let redlock = builder.node_budget(PATIENCE / 3).connect().await.unwrap();
+    let lease = acquire_on_all(&redlock, "job").await;
+    for (_, tag) in common::cluster::SLOTS {
+        has_master_record(&cluster.0.nodes()[0], tag).await;
+    }
+    cluster.planned_fail_over(0).await;
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+}
+
+#[tokio::test]
+async fn slow_credentials_do_not_defeat_the_proof() {
+    let group = Group::start(2).await;
+    let (first, lease) = holder(&group, &group.url(), "job").await;
+    let detached = lease.detach().unwrap();
+    first.shutdown().await;
+    group.planned_fail_over(0).await;
+    let slow = CredentialsProvider::from_fn(|| async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        Ok::<_, String>(Credentials::user("sentinel0", "x"))
+    });
+    let node = NodeConfig::from_url(&group.url()).unwrap().with_credentials(slow);
+    let builder = Redlock::builder().node(node).connect_timeout(PATIENCE);
+    let redlock = builder.guard_window(WINDOW).connect().await.unwrap();
+    assert_nothing_stops(&group.url(), redlock.attach(&detached).await.unwrap()).await;
 }
 
 #[tokio::test]

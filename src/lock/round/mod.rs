@@ -147,6 +147,17 @@ impl Round {
 
     /// Asks the refusing nodes again after `pause`. Returns `false`, and keeps their replies, if new ones would come too late.
     pub(crate) async fn ask_again_after(&mut self, pause: Duration, request: &Request) -> bool {
+        self.repeat_after(pause, request, |answer| matches!(answer, Ok(Reply::Held { .. })))
+            .await
+    }
+
+    /// Does the same for the nodes whose answer `is_repeated`.
+    pub(crate) async fn repeat_after(
+        &mut self,
+        pause: Duration,
+        request: &Request,
+        is_repeated: fn(&Answer) -> bool,
+    ) -> bool {
         let (end, round_trip) = (self.started + self.timeout, self.round_trip);
         let next = Instant::now() + pause;
         if !pause.is_zero() && next + round_trip < end {
@@ -155,22 +166,22 @@ impl Round {
         // The task may have woken late.
         let is_in_time = next.max(Instant::now()) + round_trip < end;
         if is_in_time {
-            self.ask_again(request);
+            self.ask_again(request, is_repeated);
         }
         is_in_time
     }
 
-    /// Resends the request to the nodes that replied `Held`, and forgets those replies. The round's timeout does not restart.
-    fn ask_again(&mut self, request: &Request) {
+    /// Resends the request to the nodes whose answer `is_repeated`, and forgets those answers. The round's timeout does not restart.
+    fn ask_again(&mut self, request: &Request, is_repeated: fn(&Answer) -> bool) {
         self.sent_at = Instant::now();
-        let held: Vec<usize> = (0..self.nodes.len())
-            .filter(|number| matches!(self.reply(*number), Some(Reply::Held { .. })))
+        let numbers: Vec<usize> = (0..self.nodes.len())
+            .filter(|number| self.answer(*number).is_some_and(is_repeated))
             .collect();
-        for number in &held {
+        for number in &numbers {
             self.answers[*number] = None;
             self.details.retain(|(node, _)| node != number);
         }
-        self.send_to(held.into_iter(), request.clone());
+        self.send_to(numbers.into_iter(), request.clone());
         self.recount();
     }
 

@@ -544,7 +544,11 @@ impl NodeMachine {
         self.on_registration_failed(&fault);
         // Once an unconfirmed master has stopped voting, reconnect: the failed lookup tells users why the node is down (G2).
         let is_unconfirmed_master = self.has_discovery && self.is_recovering(now);
-        if fault.shows_changed_server() || is_unconfirmed_master {
+        if is_unconfirmed_master && matches!(fault, Fault::Timeout { .. }) {
+            self.mark_stale(id, Fault::disconnected("no answer for too long"));
+        } else if is_unconfirmed_master && matches!(fault, Fault::Disconnected { .. }) {
+            self.mark_stale(id, fault);
+        } else if fault.shows_changed_server() || is_unconfirmed_master {
             self.mark_stale(id, Fault::server_changed());
         }
     }

@@ -160,6 +160,18 @@ fn unconfirmed_master_is_dropped_when_its_admission_expires() {
 }
 
 #[test]
+fn silent_master_is_reported_as_silent() {
+    let mut node = Node::voting(true);
+    node.now = node.now + PERIOD;
+    node.send(Event::HeartbeatFailed(
+        node.connection,
+        Fault::Timeout { after: PERIOD },
+    ));
+    let silence = Fault::disconnected("no answer for too long");
+    assert_eq!(node.expire()[0], Action::Disconnect(silence));
+}
+
+#[test]
 fn closed_connection_resumes_without_a_heartbeat() {
     let mut node = Node::voting(false);
     let epoch = node.machine.epoch();

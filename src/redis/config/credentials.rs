@@ -161,6 +161,14 @@ impl CredentialsProvider {
         })
     }
 
+    /// Repeats credentials that have been used already, so it logs no second warning about them.
+    pub(crate) fn repeating(credentials: Credentials) -> Self {
+        let provider =
+            CredentialsProvider::from_fn(move || std::future::ready(ProviderResult::Ok(credentials.clone())));
+        provider.warning.call_once(|| {});
+        provider
+    }
+
     /// Calls the provider, and logs a warning if the password looks mistyped.
     pub(crate) async fn provide(&self) -> ProviderResult {
         // A panic in the user's provider must not kill the task that keeps the node connected.

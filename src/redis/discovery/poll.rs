@@ -17,6 +17,7 @@ use crate::node::{Fault, Unfit};
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::poll::{Count, Master};
 use crate::protocol::timeouts::SEED_GRACE_PERIOD;
+use crate::redis::config::credentials::Credentials;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::slots::Slot;
 use crate::redis::wire::address::{HostAndPort, shown};
@@ -33,6 +34,8 @@ pub(crate) struct DiscoveryPeers {
     connections: Arc<PeerConnections>,
     /// The last result in which a majority named one master, and the IDs of the sentinels or cluster masters found then.
     last: Mutex<Option<(Count, BTreeSet<Arc<str>>)>>,
+    /// The credentials of the latest route to the master.
+    pub(super) credentials: Mutex<Option<Credentials>>,
 }
 
 impl DiscoveryPeers {
@@ -69,6 +72,7 @@ impl DiscoveryPeers {
             seeds: node.seeds().collect(),
             connections,
             last: Mutex::default(),
+            credentials: Mutex::default(),
         }
     }
 

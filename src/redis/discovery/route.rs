@@ -12,10 +12,12 @@ use super::advice;
 use super::poll::DiscoveryPeers;
 use crate::node::Fault;
 use crate::protocol::set::poll::Master;
+use crate::redis::config::credentials::{Credentials, CredentialsProvider};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, pinned};
 use crate::redis::wire::pool::Server;
 use crate::redis::wire::socket::Connection;
+use crate::sys::mutex::lock;
 
 /// Everything needed to connect to a node: one address, and the current credentials and certificates.
 pub(crate) struct Route {
@@ -41,10 +43,29 @@ impl Route {
         addresses: &Addresses,
         peers: Option<&DiscoveryPeers>,
     ) -> Result<Route, Fault> {
-        match peers {
-            Some(peers) => Route::to_master(node, peers.master().await?).await,
-            None => Route::to(node, addresses.resolve().await?, None).await,
+        let Some(peers) = peers else {
+            return Route::to(node, addresses.resolve().await?, None).await;
+        };
+        let route = Route::to_master(node, peers.master().await?).await?;
+        *lock(&peers.credentials) = route.config.password.as_ref().map(|password| Credentials {
+            username: route.config.username.clone(),
+            ..Credentials::password(password)
+        });
+        Ok(route)
+    }
+
+    /// Returns the route to a former master, with the credentials that were just fetched for its successor. A provider may take
+    /// longer than the proof of a fail-over can wait (G11).
+    pub(crate) async fn to_former_master(
+        node: &NodeConfig,
+        peers: &DiscoveryPeers,
+        master: Master,
+    ) -> Result<Route, Fault> {
+        let mut node = node.clone();
+        if let Some(credentials) = lock(&peers.credentials).clone() {
+            node = node.with_credentials(CredentialsProvider::repeating(credentials));
         }
+        Route::to_master(&node, master).await
     }
 
     /// Returns the route to a master that the sentinels or cluster masters have named. It leads to the reachable address,

@@ -5,6 +5,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
@@ -16,11 +17,14 @@ use crate::lock::keys::observer::{FreedLatch, ReleaseObserver};
 use crate::lock::keys::pending_delete::{DeleteHorizon, PendingDelete};
 use crate::lock::round::{Round, common_broadcast};
 use crate::node::votes::Votes;
-use crate::node::{Action, Answer, Detail, QueueChange, ReleaseKind, ReleaseNotice, Request};
+use crate::node::{Action, Answer, Detail, Fault, QueueChange, ReleaseKind, ReleaseNotice, Request};
 use crate::protocol::quorum::{HoldVerdict, quorum};
 
 pub(super) const FREE: ReleaseNotice = ReleaseNotice::anonymous(ReleaseKind::Free);
 pub(super) const ABANDONED: ReleaseNotice = ReleaseNotice::anonymous(ReleaseKind::Abandoned);
+
+/// The time between the deletions of a release that follows a slot to its new master. Finding that master takes a few round trips.
+const REDIRECTION_PAUSE: Duration = Duration::from_millis(50);
 
 /// A node that has the key, or on which a request in flight may still set it.
 #[derive(Clone, Copy)]
@@ -101,7 +105,10 @@ impl Deletion {
         let (outcome, denial) = match round.tally().members.standing() {
             HoldVerdict::Confirmed => (ReleaseOutcome::Released, None),
             HoldVerdict::Refused => (ReleaseOutcome::AlreadyGone, Some(final_denial(round).await)),
-            HoldVerdict::Unclear | HoldVerdict::Pending => (ReleaseOutcome::Uncertain(round.votes()), None),
+            HoldVerdict::Unclear | HoldVerdict::Pending => {
+                // Boxed, so that this rare case does not make every release's future larger.
+                (Box::pin(follow_redirection(round, &self.order)).await, None)
+            }
         };
         ReleaseResult { outcome, denial }
     }
@@ -230,6 +237,29 @@ impl DeletionOrder {
             ..self.keys.request(action)
         }
     }
+}
+
+/// Returns the outcome of a release that no quorum has confirmed. If a slot has just changed its master, first repeats the failed
+/// deletions until the round's timeout.
+async fn follow_redirection(round: &mut Round, order: &DeletionOrder) -> ReleaseOutcome {
+    let votes = round.votes();
+    let is_redirected = votes.any_fault(|fault| *fault == Fault::slot_moving());
+    while is_redirected
+        && round
+            .repeat_after(REDIRECTION_PAUSE, &order.request(), Result::is_err)
+            .await
+    {
+        round
+            .settle(|tally| tally.members.standing() != HoldVerdict::Pending)
+            .await;
+        match round.tally().members.standing() {
+            HoldVerdict::Confirmed => return ReleaseOutcome::Released,
+            // That shows no loss of the lease: an earlier deletion may have been executed without a reply.
+            HoldVerdict::Refused => break,
+            HoldVerdict::Unclear | HoldVerdict::Pending => {}
+        }
+    }
+    ReleaseOutcome::Uncertain(votes)
 }
 
 /// Returns the replies to a refused release. Waits for more replies as long as they could still show that another client holds the

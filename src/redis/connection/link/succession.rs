@@ -172,12 +172,13 @@ async fn find_old_master(
     new_master: &Info,
     master: &MasterRecord,
 ) -> Option<(Connection, Replication)> {
+    let peers = endpoint.discovery.as_ref()?;
     let mut addresses = replicas(new_master);
     addresses.extend(endpoint.last_master().map(|last| (last.host, last.port)));
     addresses.sort();
     addresses.dedup();
     let ask = async |(host, port)| {
-        let route = Route::to_master(&endpoint.node, Master::at(host, port))
+        let route = Route::to_former_master(&endpoint.node, peers, Master::at(host, port))
             .await
             .ok()?;
         let mut connection = route.dial(&endpoint.client_name).await.ok()?;

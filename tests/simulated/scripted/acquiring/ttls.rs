@@ -82,4 +82,6 @@ async fn short_ttl_warns_once_per_label() {
     }
     assert_eq!(warnings(), 2);
     assert!(log.text().contains("a TTL of 5s") && log.text().contains("a TTL of 10s"));
+    hold(request.label("advised").ttl(ms(5_000)), 900).await;
+    assert_eq!(warnings(), 2);
 }

@@ -1,0 +1,121 @@
+//! Advice about credentials, and about the sentinels and cluster masters that name a node's server.
+
+use common::cluster::Cluster;
+use common::group::Group;
+use common::tell;
+use quorlock::testbed::{Data, SERVICE_NAME, TestNode};
+
+use crate::support::{eventually, finish, text, with};
+
+async fn run(url: &str, options: &[&str]) -> (bool, String) {
+    let arguments = [&["run", "--no-wait"], options, &["job", "--", "true"]].concat();
+    let output = finish(with(&[url.to_owned()], &arguments)).await;
+    (output.status.success(), text(&output.stderr))
+}
+
+/// Returns the message from `words` on.
+async fn refusal(url: &str, options: &[&str], words: &str) -> String {
+    let (has_run, said) = run(url, options).await;
+    assert!(!has_run && said.contains(words), "{said}");
+    said[said.find(words).unwrap()..].to_owned()
+}
+
+async fn assert_locks(url: &str, options: &[&str]) {
+    assert_eq!(run(url, options).await, (true, String::new()));
+}
+
+/// Gives `servers` the user `app` without `command`, and then the rights that the message names.
+async fn follow_rights(url: &str, servers: &[TestNode], command: &str) {
+    for server in servers {
+        tell(
+            server,
+            &[
+                "ACL",
+                "SETUSER",
+                "app",
+                "on",
+                ">x",
+                "~*",
+                "&*",
+                "+@all",
+                &format!("-{command}"),
+            ],
+        )
+        .await;
+    }
+    let said = refusal(url, &[], &format!("+{command}|")).await;
+    let rights = said
+        .split([' ', ';', ',', ')', '`', '\n'])
+        .take_while(|word| word.starts_with('+'));
+    let grant = Vec::from_iter(["ACL", "SETUSER", "app"].into_iter().chain(rights));
+    for server in servers {
+        tell(server, &grant).await;
+    }
+    assert_locks(url, &[]).await;
+}
+
+#[tokio::test]
+async fn corrected_credentials_work() {
+    let testbed = crate::secured(1, "secret").await;
+    let url = &format!("redis://{}", testbed.nodes()[0].addr());
+    let option = "--credentials-command";
+    refusal(
+        url,
+        &[option, "echo '\"secret\"'"],
+        "correct it where it is stored",
+    )
+    .await;
+    assert_locks(url, &[option, "echo secret"]).await;
+    let said = refusal(url, &[option, "echo secret; echo soon"], "such as ").await;
+    let lifetime = said.split(|c: char| !c.is_alphanumeric()).nth(2).unwrap();
+    assert_locks(url, &[option, &format!("echo secret; echo {lifetime}")]).await;
+}
+
+#[tokio::test]
+async fn advised_cluster_rights_suffice() {
+    let cluster = Cluster::start(3, 0).await;
+    follow_rights(
+        &cluster.url().replace("//", "//app:x@"),
+        cluster.0.nodes(),
+        "cluster",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn advice_about_sentinels_works() {
+    let group = Group::start(1).await;
+    let (url, sentinels) = (&group.url(), group.0.sentinels());
+    let login = |password| format!("{url}&sentinelUsername=app&sentinelPassword={password}");
+    follow_rights(&login("x"), sentinels, "sentinel").await;
+
+    let option = "--sentinel-password-file";
+    refusal(&login("wrong"), &[], option).await;
+    let file = group.0.folder().join("password");
+    std::fs::write(&file, "x").unwrap();
+    assert_locks(&login("wrong"), &[option, file.to_str().unwrap()]).await;
+
+    for sentinel in sentinels {
+        tell(sentinel, &["SENTINEL", "SET", SERVICE_NAME, "quorum", "4"]).await;
+    }
+    refusal(url, &[], "Lower the setting").await;
+    for sentinel in sentinels {
+        tell(sentinel, &["SENTINEL", "SET", SERVICE_NAME, "quorum", "2"]).await;
+    }
+    assert_locks(url, &[]).await;
+
+    for sentinel in &sentinels[1..] {
+        sentinel.kill().await.unwrap();
+    }
+    tell(&sentinels[0], &["SENTINEL", "RESET", SERVICE_NAME]).await;
+    refusal(&group.near_url(), &[], "make the missing sentinels reachable").await;
+    for sentinel in &sentinels[1..] {
+        sentinel.restart(Data::Keep).await.unwrap();
+    }
+    eventually("the sentinels know each other", async || {
+        let others = tell(&sentinels[0], &["SENTINEL", "SENTINELS", SERVICE_NAME]).await;
+        others.as_array().unwrap().len() == 2
+    })
+    .await;
+    assert_locks(url, &[]).await;
+}
