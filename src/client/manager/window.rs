@@ -42,7 +42,7 @@ pub enum WindowError {
     },
     /// A client may hold locks for longer than the new window. The time for which restarted nodes grant no locks was not shortened.
     #[error(
-        "a client may hold locks for another {}, which is longer than this window: stop the clients, and try again by then",
+        "a client may hold locks for another {}, which is longer than this window: stop the clients, wait that long, and try again",
         humantime::format_duration(Duration::from_secs(remaining.as_secs() + 1))
     )]
     #[non_exhaustive]

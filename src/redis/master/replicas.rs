@@ -128,7 +128,7 @@ impl Worker {
         match self.count_acknowledgements(link).await {
             Ok(count) if count >= i64::from(replicas) => Ok(()),
             Ok(count) => Err(format!(
-                "{count} of {replicas} within {}; see INFO replication",
+                "{count} of {replicas} within {}",
                 humantime::format_duration(within)
             )),
             Err(Fault::NoPermission { .. }) => {

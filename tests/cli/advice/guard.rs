@@ -38,6 +38,8 @@ async fn init_lets_waiting_clients_and_commands_go_on() {
         .unwrap();
     let refusal = redlock.lock("a").try_acquire().await.unwrap_err().to_string();
     assert!(refusal.contains("run `quorlock init`"), "{refusal}");
+    let unready = redlock.ready_within(Duration::from_secs(100)).await.unwrap_err();
+    assert!(unready.to_string().contains("run `quorlock init`"), "{unready}");
     let acquire = tokio::spawn(redlock.lock("a").within(2 * PATIENCE).acquire());
     let mut command = Running::start(with(urls, &["run", "--guard-window", "5m", "b", "--", "true"]));
     assert!(command.said().await.contains("run `quorlock init`"));
@@ -160,4 +162,89 @@ async fn conflicting_list_is_reported_at_once_to_a_single_attempt() {
         connected,
         Ok(Err(quorlock::ConnectError::OtherNodes(_)))
     ));
+}
+
+#[tokio::test]
+async fn window_and_init_succeed_when_all_nodes_answer() {
+    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let (urls, proxy) = (&testbed.urls(), testbed.nodes()[2].proxy().unwrap());
+    for (line, advice) in [
+        ("init --yes", "all nodes must answer"),
+        ("window 40s", "when all nodes answer"),
+    ] {
+        proxy.cut();
+        let said = tool(urls, &format!("{line} --connect-timeout 2s"), 69).await;
+        assert!(said.contains(advice), "{said}");
+        proxy.heal();
+        tool(urls, line, 0).await;
+    }
+    assert_eq!(tool(urls, "run -n --ttl 40s job -- true", 0).await, "");
+}
+
+#[tokio::test]
+async fn window_is_shortened_after_the_advised_wait() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let urls = &testbed.urls();
+    let mut holder = Running::start(with(urls, &["hold", "--ttl=5s", "--guard-window=5s", "job"]));
+    holder.line().await;
+    let said = tool(urls, "window 2s", 75).await;
+    assert!(said.contains("stop the clients, wait that long"), "{said}");
+    holder.close_input();
+    assert_eq!(holder.end().await.0, Some(0));
+    let (wait, _) = said
+        .split_once("for another ")
+        .unwrap()
+        .1
+        .split_once(',')
+        .unwrap();
+    tokio::time::sleep(humantime::parse_duration(wait).unwrap()).await;
+    tool(urls, "window 2s", 0).await;
+    tool(urls, "run --ttl 2s job -- true", 0).await;
+}
+
+#[tokio::test]
+async fn window_is_forced_on_a_list_that_replaces_another() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = &testbed.urls();
+    tool(&urls[..1], "run job -- true", 0).await;
+    let said = tool(urls, "window 40s", 78).await;
+    assert!(said.contains("replaces that one, add --force"), "{said}");
+    tool(urls, "window 40s --force", 0).await;
+    assert!(tool(&urls[1..], "window", 0).await.contains("is 40s"));
+}
+
+#[tokio::test]
+async fn different_windows_are_stored_again() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = &testbed.urls();
+    tool(&urls[..1], "window 40s", 0).await;
+    tool(&urls[1..], "window 50s", 0).await;
+    let said = tool(urls, "run job -- true", 0).await;
+    assert!(said.contains("run `quorlock window` again"), "{said}");
+    tool(urls, "window 50s", 0).await;
+    assert_eq!(tool(urls, "run job -- true", 0).await, "");
+}
+
+#[tokio::test]
+async fn used_nodes_refuse_init_and_grant_locks_after_the_guard() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = &testbed.urls();
+    let run = "run --ttl 3s --guard-window 3s job -- true";
+    tool(urls, run, 0).await;
+    tell(&testbed.nodes()[0], &["FLUSHALL"]).await;
+    let said = tool(urls, "init --yes", 75).await;
+    assert!(said.contains("wait for the restart guard instead"), "{said}");
+    tool(urls, run, 0).await;
+}
+
+#[tokio::test]
+async fn key_without_expiry_blocks_until_it_is_deleted() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let (node, urls) = (&testbed.nodes()[0], &testbed.urls());
+    tell(node, &["SET", "quorlock:job", "theirs"]).await;
+    let inspection = common::connect(&testbed).await.inspect("job").await.unwrap();
+    let said = String::from_iter(inspection.leaks(false).iter().map(ToString::to_string));
+    assert!(said.contains("until the key is deleted"), "{said}");
+    tell(node, &["DEL", "quorlock:job"]).await;
+    tool(urls, "run -n job -- true", 0).await;
 }

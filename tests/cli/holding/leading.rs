@@ -135,5 +135,16 @@ async fn leader_and_standby_are_healthy_with_quorum() {
             get(url, "/healthz").await.0 == 503
         })
         .await;
+        assert!(
+            get(url, "/healthz")
+                .await
+                .1
+                .contains("`quorlock status` says why")
+        );
+    }
+    let status = text(&finish(with(&testbed.urls(), &["status"])).await.stdout);
+    for node in &testbed.nodes()[1..] {
+        let names_cause = |line: &str| line.contains(&node.addr().to_string()) && line.contains("refused");
+        assert!(status.lines().any(names_cause), "{status}");
     }
 }

@@ -158,6 +158,15 @@ async fn jobs_that_each_wait_for_a_second_permit_are_told() {
     while first.line().await != "nested" {}
     assert_eq!(first.end().await.0, Some(0));
     assert!(!text(&finish(with(urls, &["locks"])).await.stdout).contains("wanted-inside"));
+
+    // As advised, the inner command gets a semaphore of its own.
+    let script = script.replace("--max-hold 2s x", "y");
+    let job = ["run", "--permits", "2", "x", "--", "sh", "-c", &script, tool];
+    let [mut first, mut second] = [(); 2].map(|()| Running::start(with(urls, &job)));
+    assert_eq!([first.line().await, second.line().await], ["held", "held"]);
+    first.close_input();
+    second.close_input();
+    assert_eq!([first.end().await.0, second.end().await.0], [Some(0); 2]);
 }
 
 #[tokio::test]

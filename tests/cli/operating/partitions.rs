@@ -96,6 +96,8 @@ async fn doctor_reports_unevenly_spread_slots() {
         "{shared:?}"
     );
     assert!(findings("uneven_shards").await[0].contains("has 3 of the 6 slots"));
+    cluster.move_slot(6_826, 0, 2, std::time::Duration::ZERO).await;
+    assert_eq!(findings("uneven_shards").await, [""; 0]);
 }
 
 #[tokio::test]

@@ -251,3 +251,31 @@ async fn top_fails_when_terminal_closes() {
     .await;
     assert_eq!(fs::read_to_string(&file).unwrap(), "71\n");
 }
+
+#[tokio::test]
+async fn one_of_several_readers_is_broken_by_its_owner() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let urls = testbed.urls();
+    let printed = async |words: &[&str]| {
+        let output = finish(with(&urls, words)).await;
+        assert!(output.status.success(), "{output:?}");
+        text(&output.stdout)
+    };
+    let acquire = ["acquire", "-s", "nightly"];
+    let (broken, kept) = (printed(&acquire).await, printed(&acquire).await);
+    let mut terminal = on_a_terminal(&urls);
+    let mut screen = vt100::Parser::new(ROWS, COLUMNS, 0);
+    terminal.draws(&mut screen, "nightly").await;
+    terminal.press("b");
+    terminal.draws(&mut screen, "`quorlock break --owner`").await;
+    printed(&[
+        "break",
+        "--now",
+        "--owner",
+        broken.split(':').nth(1).unwrap(),
+        "nightly",
+    ])
+    .await;
+    printed(&["release", kept.trim()]).await;
+    printed(&["run", "-n", "nightly", "--", "true"]).await;
+}

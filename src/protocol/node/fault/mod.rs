@@ -138,10 +138,7 @@ pub enum Fault {
     OtherView(Arc<AgreedView>),
     /// The node was removed from the node set, or has lost its data since it was added. Its keys do not count towards a
     /// quorum.
-    #[error(
-        "has left the set, or has lost the data that it had when it joined, so its vote does not count; `quorlock \
-         members` shows the current nodes"
-    )]
+    #[error("has left the set, or has lost the data that it had when it joined, so its vote does not count")]
     NoMember,
     /// The request reached the node after its deadline, so the node did not execute it.
     #[error("the request reached the node too late (after its deadline), and was not executed")]
@@ -181,7 +178,8 @@ pub enum Fault {
     /// (`replica-serve-stale-data no`).
     #[error(
         "server refuses all commands (MASTERDOWN): it has become a replica, and its master is unreachable; bring that \
-         master back. Promote the replica only if no client can use its master for these locks"
+         master back, and let all clients use it. Promote the replica only if no client \
+         can use its master for these locks"
     )]
     MasterDown,
     /// The server has fewer replicas than `min-replicas-to-write`.

@@ -4,6 +4,7 @@ use common::tell;
 use quorlock::testbed::Testbed;
 
 use super::{acquire, advised, behind_proxies, between, says};
+use crate::operating::exporter::{exporter, get};
 use crate::support::{Running, eventually, finish, text, with};
 
 async fn shown_owner(urls: &[String], name: &str) -> String {
@@ -131,6 +132,12 @@ async fn locks_lists_what_top_leaves_out() {
     let fill = "for i = 1, 250 do redis.call('SET', 'quorlock:job-' .. i, 'rival', 'EX', 600) end";
     tell(&testbed.nodes()[0], &["EVAL", fill, "0"]).await;
     let said = says(urls, "top", 0, "lists all").await;
+    let (_exporter, url) = exporter(urls, "127.0.0.1:0").await;
+    let on_page = format!("<code>quorlock {}</code> lists all", advised(&said));
+    eventually("the page gives the same advice", async || {
+        get(&url, "/").await.1.contains(&on_page)
+    })
+    .await;
     assert_eq!(
         says(urls, advised(&said), 0, "").await.matches("job-").count(),
         250

@@ -8,10 +8,11 @@ use common::{connect, tell, unguarded};
 use futures_util::FutureExt;
 use quorlock::testbed::Testbed;
 use quorlock::{FenceGate, MAX_READERS, Occurrence, Period, ReleaseOutcome};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 
 use super::behind_proxies;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{PATIENCE, eventually, finish, program};
 
 #[track_caller]
 fn advises<T>(result: Result<T, impl Display>, advice: &str) {
@@ -163,4 +164,31 @@ fn earlier_start_or_named_run_is_not_near_the_end() {
     );
     assert_eq!(today.near_the_end(late - day / 24), None);
     assert_eq!(Occurrence::named("7", day).unwrap().near_the_end(late), None);
+}
+
+#[tokio::test]
+async fn raised_limit_lets_the_thread_start() {
+    // A limit applies to a whole process, so the test starts itself again.
+    let Ok(url) = std::env::var("LIMITED_CLIENT_OF") else {
+        let testbed = Testbed::start(1).await.unwrap();
+        let mut child = program(std::env::current_exe().unwrap(), &[]);
+        child
+            .args(["--exact", std::thread::current().name().unwrap()])
+            .env("LIMITED_CLIENT_OF", &testbed.urls()[0]);
+        return common::assert_one_passed(&finish(child).await);
+    };
+    let connect = || unguarded([&url]).own_thread(true).connect();
+    let usual = getrlimit(Resource::Nofile);
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: Some(3),
+            ..usual
+        },
+    )
+    .unwrap();
+    advises(connect().await, "raise the process's limits");
+    setrlimit(Resource::Nofile, usual).unwrap();
+    let redlock = connect().await.unwrap();
+    assert!(redlock.lock("x").await.unwrap().is_held());
 }

@@ -170,3 +170,23 @@ async fn force_finishes_a_change_whose_old_node_was_emptied() {
     says(new, &format!("{command} --yes --guard-window 2s"), 0, "").await;
     assert_locks(new, "").await;
 }
+
+#[tokio::test]
+async fn prefix_that_cannot_be_found_gets_its_own_change() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = testbed.urls();
+    let (old, new) = urls.split_at(1);
+    assert_locks(old, "--key-prefix billing:").await;
+    let change = format!("change --to {}", new[0]);
+    tell(&testbed.nodes()[0], &["ACL", "SETUSER", "default", "-scan"]).await;
+    members(
+        old,
+        &format!("{change} --dry-run"),
+        0,
+        "may have other key prefixes",
+    )
+    .await;
+    tell(&testbed.nodes()[0], &["ACL", "SETUSER", "default", "+scan"]).await;
+    members(old, &format!("{change} --yes --key-prefix billing:"), 0, "").await;
+    assert_locks(new, "--key-prefix billing:").await;
+}

@@ -142,6 +142,14 @@ async fn listen_address() {
 #[cfg(feature = "tls")]
 #[tokio::test]
 async fn tls() {
+    // The rows with LIBRARY start this test again, as a program that reads the variables.
+    if std::env::var_os("AS_LIBRARY").is_some() {
+        let (log, _guard) = common::log::Log::start();
+        let redlock = quorlock::RedlockBuilder::from_env().connect().await;
+        let redlock = redlock.unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!(log.lines("WARN", "TLS"), 0, "{}", log.text());
+        return redlock.lock("job").run(async |_| ()).await.unwrap();
+    }
     let folder = tempfile::tempdir().unwrap();
     let (cert, key) = (folder.path().join("cert"), folder.path().join("key"));
     let mut openssl = program("openssl", &[]);
@@ -163,10 +171,19 @@ async fn tls() {
         run --node SECURE?ssl=true | remove it, and for TLS write rediss:// | TRUSTING
         run --node tls://$ADDR | write rediss:// | TRUSTING
         run --tls-ca cert | write rediss:// | TRUSTING
+        q doctor --node SECURE >&2 | correct the certificates | q doctor --node SECURE --tls-ca cert >&2
+        LIBRARY | write rediss:// | QUORLOCK_NODES=SECURE LIBRARY
+        QUORLOCK_TLS_CERT=cert LIBRARY | set both | QUORLOCK_NODES=SECURE QUORLOCK_TLS_CERT=cert QUORLOCK_TLS_KEY=key LIBRARY
         run --tls-ca cert --node rediss://$ADDR | write redis:// in its URL | run --node redis://$ADDR && TRUSTING
         TRUSTING --tls-cert cert | needs --tls-cert and --tls-key | TRUSTING --tls-cert cert --tls-key key
         TRUSTING --tls-server-name $ADDR | without a port | TRUSTING --tls-server-name 127.0.0.1";
     let table = table.replace("TRUSTING", "run --node SECURE --tls-ca cert");
+    let library = format!(
+        "AS_LIBRARY=1 QUORLOCK_TLS_CA=cert '{}' --exact {} >&2",
+        std::env::current_exe().unwrap().display(),
+        std::thread::current().name().unwrap()
+    );
+    let table = table.replace("LIBRARY", &library);
     follow(
         &testbed,
         &table.replace("SECURE", &testbed.nodes()[0].tls_url().unwrap()),

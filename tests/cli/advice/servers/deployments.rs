@@ -1,11 +1,13 @@
 //! URLs of the wrong kind, replicas, sentinels and clusters.
 
-use common::cluster::Cluster;
+use common::cluster::{Cluster, id};
 use common::group::Group;
 use common::{eventually, info};
-use quorlock::testbed::{Data, SERVICE_NAME, Testbed};
+use quorlock::testbed::{Data, SERVICE_NAME, TestNode, Testbed};
 
-use super::{advice, assert_advises, assert_healthy, assert_locks, between, one_server, refusal, send};
+use super::{
+    advice, assert_advises, assert_healthy, assert_locks, between, findings, one_server, refusal, send, tool,
+};
 
 #[tokio::test]
 async fn replica_is_avoided_or_acknowledges() {
@@ -152,11 +154,93 @@ async fn uncovered_slot_is_fixed() {
     let (server, urls) = (&cluster.0.nodes()[0], [cluster.url()]);
     send(server, "CLUSTER DELSLOTS 2730 8192").await;
     refusal(&urls, "--connect-timeout 2s", "redis-cli --cluster fix").await;
+    fix(server).await;
+    assert_locks(&urls, "").await;
+}
+
+async fn fix(server: &TestNode) {
     let mut fix = tokio::process::Command::new("sh");
     fix.args([
         "-c",
         &format!("yes yes | redis-cli --cluster fix {}", server.addr()),
     ]);
     assert!(fix.output().await.unwrap().status.success());
+}
+
+#[tokio::test]
+async fn interrupted_move_of_a_slot_is_fixed() {
+    let cluster = Cluster::start(3, 0).await;
+    let (servers, urls) = (cluster.0.nodes(), [cluster.url()]);
+    let (from, to) = (id(&servers[0]).await, id(&servers[1]).await);
+    send(&servers[1], &format!("CLUSTER SETSLOT 2730 IMPORTING {from}")).await;
+    send(&servers[0], &format!("CLUSTER SETSLOT 2730 MIGRATING {to}")).await;
+    let (_, said) = tool(&urls, "status").await;
+    assert!(said.contains("--cluster fix finish the move"), "{said}");
+    fix(&servers[0]).await;
+    cluster.agreed().await;
+    assert_eq!(cluster.owner(2_730, 2).await, Some(1));
+    let (code, said) = tool(&urls, "status").await;
+    assert!(code == 0 && !said.contains("is moving"), "{said}");
     assert_locks(&urls, "").await;
+}
+
+#[tokio::test]
+async fn single_shard_waits_for_its_replica_or_gives_way_to_three() {
+    let (one, three) = tokio::join!(Cluster::start(1, 1), Cluster::start(3, 0));
+    let advised = advice(&[one.url()], "", "too_few_shards").await;
+    assert_locks(&[one.url()], between(&advised, "pass ", ",")).await;
+    assert!(common::calls(&one.0.nodes()[0], "wait").await > 0);
+    assert_healthy(&[three.url()], "").await;
+}
+
+#[tokio::test]
+async fn partitioned_cluster_is_repaired() {
+    let cluster = Cluster::start(6, 0).await;
+    let (servers, urls) = (cluster.0.nodes(), [format!("{}&partitions=2", cluster.url())]);
+    assert_eq!(tool(&urls, "init --yes").await.0, 0);
+    send(&servers[0], "CONFIG SET maxmemory-policy allkeys-lru").await;
+    let (_, said) = tool(&urls, "status").await;
+    let (_, said) = tool(&urls, between(&said, "cluster slots (`quorlock ", "`")).await;
+    assert!(
+        said.contains(&servers[0].addr().to_string()) && said.contains("[eviction]"),
+        "{said}"
+    );
+    send(&servers[0], "CONFIG SET maxmemory-policy noeviction").await;
+
+    // One shard gets two metadata slots.
+    cluster.move_slot(2_730, 1, 3, std::time::Duration::ZERO).await;
+    servers[3].stop().unwrap();
+    let advised = advice(&urls, "--connect-timeout 5s", "home_slots").await;
+    assert!(
+        advised.contains("bring the shards of these slots back"),
+        "{advised}"
+    );
+    servers[3].resume().unwrap();
+    let found = findings(&urls, "").await;
+    assert!(found.iter().all(|(code, _)| code != "home_slots"), "{found:?}");
+    assert_locks(&urls, "").await;
+}
+
+#[tokio::test]
+async fn demoted_server_gives_way_to_its_master() {
+    let (testbed, said) = common::set_up("a request comes before the next heartbeat", async || {
+        let testbed = Testbed::start(2).await.unwrap();
+        let (master, demoted) = (&testbed.nodes()[0], &testbed.nodes()[1]);
+        master.kill().await.unwrap();
+        send(demoted, "CONFIG SET replica-serve-stale-data no").await;
+        let redlock = common::unguarded([demoted.url()]).connect().await.unwrap();
+        send(demoted, &format!("REPLICAOF 127.0.0.1 {}", master.addr().port())).await;
+        let said = redlock.lock("job").try_acquire().await.unwrap_err().to_string();
+        said.contains("MASTERDOWN").then_some((testbed, said))
+    })
+    .await;
+    assert!(said.contains("master back, and let all clients use it"), "{said}");
+    let urls = testbed.urls();
+    testbed.nodes()[0].restart(Data::Keep).await.unwrap();
+    eventually("the replica follows", async || {
+        info(&testbed.nodes()[1], "master_link_status").await == "up"
+    })
+    .await;
+    refusal(&urls[1..], "--connect-timeout 2s", "it is a replica").await;
+    assert_locks(&urls[..1], "--no-restart-guard --acknowledged-by 1").await;
 }

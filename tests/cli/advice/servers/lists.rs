@@ -3,7 +3,7 @@
 use common::eventually;
 use quorlock::testbed::Testbed;
 
-use super::{assert_advises, assert_healthy, assert_locks, between, one_server, refusal, send, tool};
+use super::{advice, assert_advises, assert_healthy, assert_locks, between, one_server, refusal, send, tool};
 
 const SHORT: &str = "--ttl 2s --guard-window 2s";
 
@@ -84,4 +84,53 @@ async fn forced_window_ends_a_mistaken_wait() {
     let (_, said) = tool(&urls, "status").await;
     assert!(!said.contains("--force") && !said.contains("59m"), "{said}");
     assert_locks(&urls, "").await;
+}
+
+#[tokio::test]
+async fn unfinished_change_is_finished_or_undone() {
+    let follow = async |action: &str, remaining: usize| {
+        let testbed = Testbed::start(2).await.unwrap();
+        let urls = testbed.urls();
+        let (old, new) = urls.split_at(1);
+        let options = "--yes --guard-window 2s";
+        succeeds(
+            old,
+            &format!("members change {options} --no-finish --to {}", new[0]),
+        )
+        .await;
+        let advised = advice(old, &format!("{SHORT} --follow-changes"), "unfinished_change").await;
+        assert!(advised.contains(action), "{advised}");
+        refusal(
+            new,
+            &format!("{SHORT} --connect-timeout 2s"),
+            "Wait until that change is finished",
+        )
+        .await;
+        succeeds(old, &format!("{action} {options} --follow-changes")).await;
+        let urls = &urls[remaining..=remaining];
+        succeeds(urls, &format!("run {SHORT} job -- true")).await;
+        assert_healthy(urls, SHORT).await;
+    };
+    tokio::join!(follow("members undo", 0), follow("members finish", 1));
+}
+
+#[tokio::test]
+async fn clients_of_two_lists_agree_on_one() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = testbed.urls();
+    let window = std::time::Duration::from_secs(2);
+    let client = async |urls: &[String]| {
+        let builder = quorlock::Redlock::builder().urls(urls).ttl(window);
+        builder.guard_window(window).connect().await.unwrap()
+    };
+    let shows = async |words| tool(&urls, "members").await.1.contains(words);
+    let (_first, second) = (client(&urls[..1]).await, client(&urls[1..]).await);
+    assert!(shows("Let all clients use the same list").await);
+    drop(second);
+    let _second = client(&urls[..1]).await;
+    eventually("one list remains", async || {
+        shows("one list of nodes is in use").await
+    })
+    .await;
+    assert_healthy(&urls[..1], SHORT).await;
 }

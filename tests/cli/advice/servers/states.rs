@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use common::server::{shift, slow_disk, tampered};
 use common::{eventually, info};
 use quorlock::testbed::{Data, Testbed};
 
@@ -221,4 +222,69 @@ async fn shared_warning_is_given_once() {
     for line in ["doctor", "window"] {
         assert_once(line, "it is a replica").await;
     }
+}
+
+#[tokio::test]
+async fn corrected_clock_catches_up_with_the_counter() {
+    let testbed = Testbed::builder()
+        .nodes(1)
+        .server(tampered())
+        .start()
+        .await
+        .unwrap();
+    let (server, urls) = (&testbed.nodes()[0], testbed.urls());
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
+    common::cells::set(server, "job", now.try_into().unwrap()).await;
+    shift(server, -600_000_000);
+    assert_advises(&urls, "counter_ahead", "clock is behind, correct it").await;
+    shift(server, 0);
+    assert_healthy(&urls, "").await;
+}
+
+#[tokio::test]
+async fn locks_checks_what_is_too_much_for_the_doctor() {
+    let (testbed, urls) = one_server().await;
+    let fill = "for i = 1, 10500 do redis.call('SET', 'quorlock:job-' .. i, 'rival', 'EX', 600) end";
+    common::tell(&testbed.nodes()[0], &["EVAL", fill, "0"]).await;
+    let advised = advice(&urls, "", "not_checked").await;
+    send(&testbed.nodes()[0], "SET quorlock:leaked rival").await;
+    let (_, listed) = tool(&urls, between(&advised, "`quorlock ", "`")).await;
+    assert!(listed.contains("leaked"), "{advised}");
+}
+
+#[tokio::test]
+async fn delayed_syncs_are_forgotten_on_request() {
+    let testbed = Testbed::builder()
+        .nodes(1)
+        .server(tampered())
+        .start()
+        .await
+        .unwrap();
+    let (server, urls) = (&testbed.nodes()[0], testbed.urls());
+    send(server, "CONFIG SET appendfsync everysec").await;
+    slow_disk(server, Duration::from_secs(4));
+    eventually("a sync is delayed", async || {
+        send(server, "INCR written").await;
+        info(server, "aof_delayed_fsync").await != "0"
+    })
+    .await;
+    slow_disk(server, Duration::ZERO);
+    send(server, "CONFIG SET appendfsync always").await;
+    assert_advises(&urls, "slow_disk", "CONFIG RESETSTAT").await;
+    send(server, "CONFIG RESETSTAT").await;
+    assert_healthy(&urls, "").await;
+}
+
+#[tokio::test]
+async fn clock_is_checked_from_nearby() {
+    let builder = Testbed::builder().nodes(3).server(tampered()).proxies(true);
+    let testbed = builder.start().await.unwrap();
+    let (server, urls) = (&testbed.nodes()[0], testbed.urls());
+    // Only the offset and the delay together exceed the limit of a second.
+    shift(server, 800_000);
+    server.proxy().unwrap().delay(Duration::from_millis(250));
+    let advised = advice(&urls, "", "not_checked").await;
+    assert!(advised.contains("nearer to the node"), "{advised}");
+    server.proxy().unwrap().delay(Duration::ZERO);
+    assert_healthy(&urls, "").await;
 }

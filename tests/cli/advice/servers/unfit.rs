@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorlock::testbed::{Data, Testbed};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -181,4 +183,17 @@ async fn foreign_keys_need_another_prefix() {
         assert_healthy(&urls, "--key-prefix other:").await;
         assert_eq!(common::tell(server, &["DEL", key]).await.as_int(), Some(1));
     }
+}
+
+#[tokio::test]
+async fn check_is_run_again_after_a_passing_fault() {
+    static IS_FAULTY: AtomicBool = AtomicBool::new(true);
+    let (testbed, _) = one_server().await;
+    let urls = service(testbed.nodes()[0].addr(), |words| {
+        (words[0] == "SCAN" && IS_FAULTY.load(Relaxed)).then(|| "return { err = 'ERR not now' }".into())
+    })
+    .await;
+    assert_advises(&urls, "not_checked", "run the check again").await;
+    IS_FAULTY.store(false, Relaxed);
+    assert_healthy(&urls, "").await;
 }
