@@ -128,7 +128,7 @@ examples: setup
 
 # Not for their figures: that takes an optimised build and a quiet machine.
 benches-run: setup-bench
-	scripts/off-disk $(CARGO) test --quiet $(ALL) --bench uncontended --bench contended --bench fleet --bench composite --bench partitions
+	scripts/off-disk $(CARGO) test --quiet $(ALL) --bench uncontended --bench contended --bench fleet --bench composite --bench partitions --bench scale
 
 compat: setup-tests
 	scripts/compat

@@ -7,6 +7,7 @@
     "[failures]: docs/failures/index.html\n",
     "[formats]: docs/formats/index.html\n",
     "[guarantees]: docs/guarantees/index.html\n",
+    "[kubernetes]: docs/operating/kubernetes/index.html\n",
     "[library]: docs/library/index.html\n",
     "[logging]: docs/logging/index.html\n",
     "[metrics]: docs/metrics/index.html\n",

@@ -115,6 +115,7 @@ fn until(is_ahead: bool) -> Option<Uptime> {
 
 fn connected(incarnation: u8) -> Event {
     Event::Connected(Probed {
+        master: None,
         id: ConnectionId(incarnation.into()),
         incarnation: u128::from(incarnation).into(),
         warnings: Vec::new(),

@@ -29,6 +29,8 @@ is_replaced() {
 
 # A sentinel refuses while it finishes an earlier fail-over, or has no news of a restarted replica. Writes go on between the attempts.
 begin_fail_over() {
+    # After that earlier fail-over, another one would hit the new master, which is not paused.
+    if is_replaced; then return 0; fi
     reply=$(server CLIENT PAUSE 15000 WRITE)
     [ "$reply" = OK ] || fail "writes cannot be paused: $reply"
     reply=$(sentinel FAILOVER "$name")

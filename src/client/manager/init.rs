@@ -151,7 +151,7 @@ async fn sign_in_records(
         Some(Fault::OtherNodes(_)) => Some("serves another list of nodes"),
         None if !state.used_lists.is_empty() => Some("already grants locks, and clients use it"),
         _ if node.maintenance().was_used_before_guard().await? => {
-            Some("was used before its restart guard began")
+            Some("was used before its restart guard began, with this list of nodes or with another")
         }
         _ => None,
     })

@@ -13,6 +13,8 @@ pub(crate) struct ConnectionId(pub(crate) u64);
 pub(crate) struct Probed {
     pub(crate) id: ConnectionId,
     pub(crate) incarnation: IncarnationId,
+    /// The address of the server, if sentinels or a cluster have named it.
+    pub(crate) master: Option<String>,
     /// Risky server settings that do not prevent voting, such as an eviction policy.
     pub(crate) warnings: Vec<String>,
 }

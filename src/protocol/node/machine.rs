@@ -398,7 +398,7 @@ impl NodeMachine {
                 } else {
                     Outcome::Hung
                 };
-                let fault = Fault::disconnected("no answer for too long");
+                let fault = connection.silence();
                 return self.disconnect(outcome, fault, is_connecting, now, actions);
             }
             Liveness::Responsive | Liveness::Replacing { .. } => {}
@@ -544,8 +544,11 @@ impl NodeMachine {
         self.on_registration_failed(&fault);
         // Once an unconfirmed master has stopped voting, reconnect: the failed lookup tells users why the node is down (G2).
         let is_unconfirmed_master = self.has_discovery && self.is_recovering(now);
-        if is_unconfirmed_master && matches!(fault, Fault::Timeout { .. }) {
-            self.mark_stale(id, Fault::disconnected("no answer for too long"));
+        if is_unconfirmed_master
+            && matches!(fault, Fault::Timeout { .. })
+            && let Some(connection) = self.connection()
+        {
+            self.mark_stale(id, connection.silence());
         } else if is_unconfirmed_master && matches!(fault, Fault::Disconnected { .. }) {
             self.mark_stale(id, fault);
         } else if fault.shows_changed_server() || is_unconfirmed_master {
@@ -555,6 +558,14 @@ impl NodeMachine {
 }
 
 impl Connection {
+    /// The name of a slot or a group does not tell which server is silent.
+    fn silence(&self) -> Fault {
+        Fault::disconnected(match &self.probed.master {
+            Some(master) => format!("its master {master}: no answer for too long"),
+            None => "no answer for too long".to_owned(),
+        })
+    }
+
     fn is_being_replaced(&self) -> bool {
         matches!(
             self.liveness,

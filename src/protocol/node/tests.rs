@@ -64,6 +64,7 @@ impl Node {
     fn probe(&mut self, number: u128) -> Probed {
         self.connection.0 += 1;
         Probed {
+            master: Some("a:1".into()),
             id: self.connection,
             incarnation: incarnation(number),
             warnings: vec!["risky".into()],
@@ -167,7 +168,7 @@ fn silent_master_is_reported_as_silent() {
         node.connection,
         Fault::Timeout { after: PERIOD },
     ));
-    let silence = Fault::disconnected("no answer for too long");
+    let silence = Fault::disconnected("its master a:1: no answer for too long");
     assert_eq!(node.expire()[0], Action::Disconnect(silence));
 }
 

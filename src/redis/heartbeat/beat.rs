@@ -32,6 +32,8 @@ use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::heartbeat::beat";
 const FAIL_OVER_LOG_TARGET: &str = "quorlock::redis::link";
+/// If that has given no quorum, a connected node refuses heartbeats, and the slow one is needed.
+const MAX_TIMES_CUT_SHORT: u32 = 2;
 
 /// The nodes of one heartbeat, as they were when it began.
 struct Recipients {
@@ -168,7 +170,9 @@ impl Heartbeat {
         mut requests: FuturesUnordered<impl Future<Output = Option<T>>>,
         roster: &Roster,
     ) -> Vec<T> {
-        let is_hasty = self.connect_grace <= FIRST_HEARTBEAT_DELAY && !self.has_beaten.load(Relaxed);
+        let is_hasty = self.connect_grace <= FIRST_HEARTBEAT_DELAY
+            && !self.has_beaten.load(Relaxed)
+            && self.times_cut_short.load(Relaxed) < MAX_TIMES_CUT_SHORT;
         let (started, mut answers) = (Instant::now(), Vec::new());
         while !requests.is_empty() {
             let answer = if is_hasty && !answers.is_empty() {
@@ -183,6 +187,7 @@ impl Heartbeat {
             // Nodes that have connected since this heartbeat began count, too.
             let connected = roster.nodes.iter().filter(|node| node.is_connected()).count();
             if connected >= quorum(roster.nodes.len()) + requests.len() {
+                self.times_cut_short.fetch_add(1, Relaxed);
                 self.trigger();
                 break;
             }
@@ -206,14 +211,19 @@ impl Heartbeat {
         let (node, link) = recipients.get(number)?;
         let name = &**node.address();
         let after = self.reply_timeout();
+        let mut silence = Fault::Timeout { after };
         let replies = timeout(after, async {
             tokio::try_join!(
                 confirm_master(node, link),
-                self.register_on(node, link, registration, was_paused),
+                async {
+                    let registered = self.register_on(node, link, registration, was_paused).await?;
+                    silence = Fault::disconnected("no answer from the servers that confirm its master");
+                    Ok(registered)
+                },
                 async { Ok(succession::read_cluster_info(node, link).await) }
             )
         });
-        let (registered, cluster_info) = match replies.await.unwrap_or(Err(Fault::Timeout { after })) {
+        let (registered, cluster_info) = match replies.await.unwrap_or(Err(silence)) {
             Ok(((), registered, cluster_info)) => (registered, cluster_info),
             Err(fault) => {
                 tracing::debug!(target: LOG_TARGET, node = name, %fault, "heartbeat failed: the client is not registered on this node");

@@ -25,7 +25,8 @@ mod operator;
 pub(crate) mod register;
 mod succession;
 
-use std::sync::atomic::AtomicBool;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -52,6 +53,11 @@ use register::{Mode, Registrar, Registration};
 
 /// The limit for attempts of a step that another client's concurrent write can invalidate.
 const MAX_ATTEMPTS: u32 = 4;
+/// The interval of an idle client, with the longest heartbeat period. If a node hangs, its connection is given up a second later (T4),
+/// just before the other nodes' votes would expire.
+const IDLE_INTERVAL_MILLIS: Range<u64> = 3_750..3_850;
+/// How soon an idle client returns to the regular interval.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The heartbeats of one client on one node set.
 pub(super) struct Heartbeat {
@@ -73,6 +79,8 @@ pub(super) struct Heartbeat {
     pub(super) was_used: AtomicBool,
     /// Whether a quorum has answered a heartbeat.
     has_beaten: AtomicBool,
+    /// How many heartbeats have not waited for slow nodes.
+    times_cut_short: AtomicU32,
     triggered: Notify,
     /// Held during a heartbeat, so that a heartbeat in progress cannot write the client's entry again after `leave` has deleted it.
     in_progress: tokio::sync::Mutex<()>,
@@ -109,6 +117,7 @@ impl Heartbeat {
             has_stored_window: AtomicBool::new(false),
             was_used: AtomicBool::new(false),
             has_beaten: AtomicBool::new(false),
+            times_cut_short: AtomicU32::new(0),
             triggered: Notify::new(),
             in_progress: tokio::sync::Mutex::default(),
             membership: Mutex::new(Membership::new(settings.rules)),
@@ -212,15 +221,16 @@ impl Heartbeat {
                 && node.is_connected()
                 && node.pipeline.left_out(guard).is_none()
         };
-        let is_idle =
-            !clock.may_have_leases() && clock.leases_so_far() == leases_before && !self.only_observes();
-        // A shorter period would leave too little time for the replies.
-        if is_idle
-            && was_smooth
-            && self.period() == MAX_HEARTBEAT_PERIOD
-            && self.roster().nodes.iter().all(is_healthy_master)
-        {
-            sleep_until(started + self.period().mul_f64(0.8 + fastrand::f64() / 20.0)).await;
+        let is_idle = || {
+            !clock.may_have_leases()
+                && clock.leases_so_far() == leases_before
+                && self.roster().nodes.iter().all(is_healthy_master)
+        };
+        if was_smooth && self.period() == MAX_HEARTBEAT_PERIOD && !self.only_observes() {
+            let due = started + Duration::from_millis(fastrand::u64(IDLE_INTERVAL_MILLIS));
+            while Instant::now() < due && is_idle() {
+                sleep_until(due.min(Instant::now() + IDLE_CHECK_INTERVAL)).await;
+            }
         }
     }
 

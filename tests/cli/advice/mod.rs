@@ -1,7 +1,7 @@
 //! Each test provokes a message that advises something, follows the advice, and sees the problem gone.
 
 mod commands;
-mod guard;
 mod discovery;
+mod guard;
 mod input;
 mod servers;

@@ -27,7 +27,7 @@ fn healthy_nodes(seed: u64, ledger: SharedLedger) -> World {
 }
 
 #[test]
-fn idle_client_sends_half_as_many_heartbeats_and_is_always_ready() {
+fn idle_client_sends_about_half_as_many_heartbeats_and_is_always_ready() {
     run(|seed, ledger| {
         let mut world = healthy_nodes(seed, ledger);
         world.start(&[0, 1, 2], async |host, builder| {
@@ -46,7 +46,7 @@ fn idle_client_sends_half_as_many_heartbeats_and_is_always_ready() {
             world.pass(195_000);
             world.nodes[0].server.infos
         });
-        assert!(idle > 0 && 2 * idle < holding, "{idle} and {holding}");
+        assert!((50..=52).contains(&idle) && holding > 95, "{idle} and {holding}");
     });
 }
 
@@ -73,5 +73,26 @@ fn node_that_hangs_at_any_moment_hardly_delays_a_short_lived_client() {
             world.nodes[0].is_hung = false;
             world.pass(100);
         }
+    });
+}
+
+#[test]
+fn node_that_hangs_costs_an_idle_client_no_other_vote() {
+    run(|seed, ledger| {
+        let mut world = healthy_nodes(seed, ledger);
+        let gaps = Rc::new(Cell::new(0));
+        let counted = gaps.clone();
+        world.start(&[0, 1, 2], async move |_, builder| {
+            let redlock = builder.connect().await.unwrap();
+            loop {
+                counted.set(counted.get() + u32::from(redlock.ready_in() != Some(ms(0))));
+                sleep(ms(20)).await;
+            }
+        });
+        for is_hung in [false, true].repeat(4) {
+            world.nodes[0].is_hung = is_hung;
+            world.pass(15_000);
+        }
+        assert_eq!(gaps.get(), 0);
     });
 }

@@ -24,6 +24,8 @@ use crate::output::report::{Report, escape_control_characters};
 /// A restarted node grants no locks for about the length of the guard window. A window longer than this is probably a typo, such
 /// as `5M` (months) for `5m` (minutes), so it needs `--force`.
 const MAX_WINDOW_WITHOUT_FORCE: Duration = Duration::from_secs(24 * 3_600);
+/// The JSON has all clients.
+const MAX_CLIENTS_SHOWN: usize = 20;
 
 /// For each client that has announced itself on the nodes, the longest TTL that it allows for (its guard window). `None` for a
 /// client whose version does not report that value.
@@ -120,7 +122,7 @@ fn text(window: Option<Duration>, clients: &ClientWindows) -> String {
 /// Formats each client with its maximum TTL (guard window). `separator` precedes every entry.
 fn client_list(clients: &ClientWindows, separator: &str) -> String {
     let mut list = String::new();
-    for (client, window) in clients {
+    for (client, window) in clients.iter().take(MAX_CLIENTS_SHOWN) {
         let client = escape_control_characters(client);
         list += &match window {
             Some(window) => format!("{separator}{client}: {}", format_duration(*window)),
@@ -128,6 +130,9 @@ fn client_list(clients: &ClientWindows, separator: &str) -> String {
                 format!("{separator}{client}: window not reported; version 0.2.0 ignores the stored window")
             }
         };
+    }
+    if clients.len() > MAX_CLIENTS_SHOWN {
+        let _ = write!(list, "{separator}and {} more", clients.len() - MAX_CLIENTS_SHOWN);
     }
     list
 }

@@ -22,6 +22,9 @@ use crate::exit::Failure;
 /// warning is suppressed, because the CLI prints its own once per process instead of once per client.
 const GUARD_OFF_TARGET: &str = "quorlock::guard_off";
 
+/// Its warnings, such as a rollback, are news for each node.
+const INCIDENT_TARGET: &str = "quorlock::redis::heartbeat::beat";
+
 /// Hides the warnings about nodes that grant no locks, which the commands report themselves.
 const OUTAGES: &str = "quorlock::guard=error,quorlock::quorum=error,quorlock::redis::master::reconnect=error";
 
@@ -95,7 +98,9 @@ impl<S: Subscriber> Layer<S> for ReportLayer {
         event.record(&mut fields);
         let weight = match *event.metadata().level() {
             Level::ERROR => EventLevel::Error,
-            Level::WARN if self.is_repeated(&fields) => return,
+            Level::WARN if event.metadata().target() != INCIDENT_TARGET && self.is_repeated(&fields) => {
+                return;
+            }
             Level::WARN => EventLevel::Warning,
             Level::INFO => EventLevel::Detail,
             _ => EventLevel::Debug,

@@ -148,7 +148,11 @@ impl Unfit {
     pub fn is_passing(&self) -> bool {
         matches!(
             self,
-            Unfit::Replica | Unfit::UncoveredSlot | Unfit::SeedWithoutCluster { .. }
+            Unfit::Replica
+                | Unfit::UncoveredSlot
+                | Unfit::SeedWithoutCluster { .. }
+                | Unfit::MissingCommand { .. }
+                | Unfit::CrossSlot
         )
     }
 }

@@ -224,7 +224,7 @@ impl Link {
             discovered: discovered(route),
             has_script: permissions.has_script,
             // Both came with Redis 7.
-            has_info_sections: Arc::new(probe::has_sharded_channels(&info).into()),
+            has_info_sections: Arc::new(probe::has_sharded_channels(info).into()),
             time: endpoint.time.clone(),
             process,
             target,
@@ -236,6 +236,7 @@ impl Link {
     /// Returns what the node's state machine needs to know about this connection.
     pub(crate) fn probed(&self) -> Probed {
         Probed {
+            master: self.master().map(Master::to_string),
             id: self.id,
             incarnation: self.incarnation().id,
             warnings: self.warnings.clone(),

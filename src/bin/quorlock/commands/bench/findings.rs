@@ -91,7 +91,10 @@ pub(crate) fn findings(results: &Results) -> Vec<BenchFinding> {
         }
     }
     for (warning, nodes) in nodes_by_warning {
-        all.push(advice("node_settings", format!("{}: {warning}", nodes.join(", "))));
+        all.push(advice(
+            "node_settings",
+            format!("{}: {warning}", nodes.join(", ")),
+        ));
     }
     all
 }
