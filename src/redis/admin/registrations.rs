@@ -155,8 +155,8 @@ fn add_partition(
                 .values()
                 .any(|other| have_different_nodes(&one.views, &other.views))
         });
-    // The description of a handle's first holder can outlast the registration of its list.
-    lists.retain(|_, list| !list.views.is_empty());
+    // The description of a handle's first holder can outlast a list that the nodes have replaced.
+    lists.retain(|_, list| !is_agreed || !list.views.is_empty());
     for (nodes, list) in lists {
         found.lists.push(NodeList {
             nodes,

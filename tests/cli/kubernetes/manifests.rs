@@ -51,6 +51,8 @@ impl Namespace {
         let set = resource("masters.yaml", "StatefulSet");
         let free = || TcpListener::bind("127.0.0.1:0").unwrap();
         let reserved = Vec::from_iter((0..set["spec"]["replicas"].as_i64().unwrap()).map(|_| free()));
+        // Kept until the masters are ready, so that no other test takes the port meanwhile.
+        let exporter = free();
         let mut namespace = Namespace {
             set,
             servers: BTreeMap::new(),
@@ -58,7 +60,7 @@ impl Namespace {
                 .iter()
                 .map(|socket| socket.local_addr().unwrap().port())
                 .collect(),
-            exporter: free().local_addr().unwrap().to_string(),
+            exporter: exporter.local_addr().unwrap().to_string(),
             settings,
             folder: TempDir::new().unwrap(),
         };
