@@ -88,3 +88,14 @@ async fn one_server() -> (Testbed, Vec<String>) {
     let urls = testbed.urls();
     (testbed, urls)
 }
+
+async fn wait_until_registrations_expire(testbed: &Testbed) {
+    common::eventually("the registrations have expired", async || {
+        common::tell(&testbed.nodes()[0], &["KEYS", "*#client"])
+            .await
+            .as_array()
+            .unwrap()
+            .is_empty()
+    })
+    .await;
+}

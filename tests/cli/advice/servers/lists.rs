@@ -34,14 +34,7 @@ async fn other_name_and_list_end_with_their_clients() {
     )
     .await;
     drop(clients);
-    eventually("the registrations have expired", async || {
-        common::tell(&testbed.nodes()[0], &["KEYS", "*#client"])
-            .await
-            .as_array()
-            .unwrap()
-            .is_empty()
-    })
-    .await;
+    super::wait_until_registrations_expire(&testbed).await;
     succeeds(&urls, &format!("run {SHORT} job -- true")).await;
     assert_healthy(&urls, SHORT).await;
 }

@@ -12,6 +12,15 @@ use super::{
 };
 use crate::support::{Running, with};
 
+async fn tampered_server() -> Testbed {
+    Testbed::builder()
+        .nodes(1)
+        .server(tampered())
+        .start()
+        .await
+        .unwrap()
+}
+
 #[tokio::test]
 async fn advised_settings_cure() {
     let (testbed, urls) = one_server().await;
@@ -140,14 +149,7 @@ async fn long_ttl_is_reported_before_a_restart() {
     holder.close_input();
     assert_eq!(holder.end().await.0, Some(0));
     let options = format!("--ttl {0} --guard-window {0}", between(&advised, "at most ", ","));
-    eventually("the registration has expired", async || {
-        common::tell(&testbed.nodes()[0], &["KEYS", "*#client"])
-            .await
-            .as_array()
-            .unwrap()
-            .is_empty()
-    })
-    .await;
+    super::wait_until_registrations_expire(&testbed).await;
     assert_locks(&urls, &options).await;
     assert!(
         findings(&urls, &options)
@@ -226,12 +228,7 @@ async fn shared_warning_is_given_once() {
 
 #[tokio::test]
 async fn corrected_clock_catches_up_with_the_counter() {
-    let testbed = Testbed::builder()
-        .nodes(1)
-        .server(tampered())
-        .start()
-        .await
-        .unwrap();
+    let testbed = tampered_server().await;
     let (server, urls) = (&testbed.nodes()[0], testbed.urls());
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
     common::cells::set(server, "job", now.try_into().unwrap()).await;
@@ -254,12 +251,7 @@ async fn locks_checks_what_is_too_much_for_the_doctor() {
 
 #[tokio::test]
 async fn delayed_syncs_are_forgotten_on_request() {
-    let testbed = Testbed::builder()
-        .nodes(1)
-        .server(tampered())
-        .start()
-        .await
-        .unwrap();
+    let testbed = tampered_server().await;
     let (server, urls) = (&testbed.nodes()[0], testbed.urls());
     send(server, "CONFIG SET appendfsync everysec").await;
     slow_disk(server, Duration::from_secs(4));
