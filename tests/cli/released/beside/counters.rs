@@ -53,6 +53,10 @@ async fn lead_of_one_name_does_not_reorder_its_neighbours() {
     let tools = tools(&testbed);
     let ahead = tools[0].token("now").await + HOUR;
     store_counter(&testbed, "job", ahead).await;
+    // A lead this large stays out of the cell (F8), but a client of 0.2.2 stores it there.
+    for node in testbed.nodes() {
+        cells::set(node, "job", ahead).await;
+    }
     assert!(tools[0].token("job").await > ahead);
     for (number, order) in ORDERS.into_iter().enumerate() {
         let name = cells::neighbour("job", &format!("other{number}"));
