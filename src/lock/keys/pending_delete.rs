@@ -64,7 +64,7 @@ impl Drop for PendingDelete {
 /// Describes the requests that may still set a key, to decide whether a deletion was executed after all of them.
 #[derive(Clone, Copy)]
 pub(super) struct DeleteHorizon {
-    /// A deletion that is sent at or after this time is always executed after the acquire.
+    /// A deletion that is sent at or after this time is executed after every acquire that has a deadline (A9).
     pub(super) from: Instant,
     /// The acquire's connection, if known. A deletion over the same connection is executed after the acquire, whenever it is sent.
     pub(super) connection: Option<u64>,
@@ -100,7 +100,7 @@ impl DeleteHorizon {
             return true;
         }
         let is_same_connection = self.connection.is_some() && self.connection == node.connection();
-        is_same_connection || sent >= self.from
+        is_same_connection || (sent >= self.from && !node.has_abandoned_acquires())
     }
 }
 

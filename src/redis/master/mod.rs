@@ -192,6 +192,10 @@ impl Node for RedisNode {
         None
     }
 
+    fn has_abandoned_acquires(&self) -> bool {
+        self.handle.pipeline.has_abandoned_acquires()
+    }
+
     fn expect_deletion(&self, deletion: &Request) {
         let key = self.handle.endpoint.key(&deletion.key);
         self.handle.pipeline.expect_deletion(&Request {

@@ -25,6 +25,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of deletions in flight to a healthy node.
 pub(super) const MAX_IN_FLIGHT: usize = 128;
 
+/// How often a deletion is repeated while a plain `SET`, which has no deadline, may still arrive (A12).
+const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of deletions queued for a failing node, which take about 30 MB. Beyond that, the oldest keys are left to expire.
@@ -179,6 +181,9 @@ impl CleanupWorker {
         }
         // Even if another owner holds the key now, this client's delayed acquire may set it once that owner has released it.
         if !job.pending.horizon.is_final(&reply, &*self.node, sent) {
+            if sent >= job.pending.horizon.from {
+                job.pending.horizon.from = (Instant::now() + REPEAT_INTERVAL).min(job.pending.expired_at);
+            }
             let from = job.pending.horizon.from;
             let index = self
                 .deferred

@@ -136,6 +136,10 @@ impl Pipeline {
         state.unchecked.note_request(deletion, is_connected);
     }
 
+    pub(crate) fn has_abandoned_acquires(&self) -> bool {
+        self.state().unchecked.has_orphans()
+    }
+
     /// Sends plain commands over `link`, bypassing the queue, and waits for their replies. Fails if `link` was replaced.
     pub(crate) async fn ask(&self, link: &Arc<Link>, commands: &[BytesMut]) -> Result<Vec<Value>, Fault> {
         let receivers = self.state().send_commands(link, commands);
