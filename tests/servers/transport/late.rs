@@ -141,7 +141,10 @@ async fn stale_request_leaves_no_key_on_a_resumed_server(path: Path) {
     assert!(matches!(only_fault(&error), Fault::Timeout { .. }), "{error}");
     sleep(Duration::from_secs(1)).await;
     node.resume().unwrap();
-    redlock.shutdown().await;
+    assert!(
+        redlock.shutdown_within(Duration::from_secs(30)).await,
+        "the shutdown waited for the TTL"
+    );
     assert!(
         common::lock_calls(node).await > before,
         "the request never arrived, so this test shows nothing"

@@ -132,6 +132,7 @@ impl Cleanup {
             _unconfirmed: UnconfirmedGuard::insert(&worker.unconfirmed, &pending.request),
             pending,
             was_sent: false,
+            has_awaited_plain_set: false,
             permit,
             _tracked: tracked,
         };

@@ -25,8 +25,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of deletions in flight to a healthy node.
 pub(super) const MAX_IN_FLIGHT: usize = 128;
 
-/// How often a deletion is repeated while a plain `SET`, which has no deadline, may still arrive (A12).
-const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the clean-up waits for a plain `SET` on an abandoned connection, once the node answers on a new one (A12).
+const PLAIN_SET_DELAY: Duration = Duration::from_secs(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of deletions queued for a failing node, which take about 30 MB. Beyond that, the oldest keys are left to expire.
@@ -37,6 +37,8 @@ pub(super) struct Job {
     pub(super) pending: PendingDelete,
     /// Whether a deletion was sent. The first one is sent even if the key should have expired, because the node's clock may have jumped.
     pub(super) was_sent: bool,
+    /// Whether the deletion was already deferred by [`PLAIN_SET_DELAY`].
+    pub(super) has_awaited_plain_set: bool,
     /// Held while a deletion that the caller sent itself is in flight.
     pub(super) permit: Option<OwnedSemaphorePermit>,
     pub(super) _unconfirmed: UnconfirmedGuard,
@@ -182,7 +184,10 @@ impl CleanupWorker {
         // Even if another owner holds the key now, this client's delayed acquire may set it once that owner has released it.
         if !job.pending.horizon.is_final(&reply, &*self.node, sent) {
             if sent >= job.pending.horizon.from {
-                job.pending.horizon.from = (Instant::now() + REPEAT_INTERVAL).min(job.pending.expired_at);
+                if std::mem::replace(&mut job.has_awaited_plain_set, true) {
+                    return;
+                }
+                job.pending.horizon.from = (Instant::now() + PLAIN_SET_DELAY).min(job.pending.expired_at);
             }
             let from = job.pending.horizon.from;
             let index = self
