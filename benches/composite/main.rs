@@ -11,11 +11,10 @@ mod sharing;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use common::Outcome;
 use common::report::Report;
 use quorlock::testbed::Testbed;
 use quorlock::{Redlock, RedlockBuilder};
-
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 struct Bench {
     urls: Vec<String>,

@@ -1,16 +1,14 @@
 //! What all parts need.
 
 use std::cell::Cell;
-use std::error::Error;
 use std::time::{Duration, Instant};
 
+use crate::common::Outcome;
 use crate::contender::ContenderKind;
 use crate::contender::servers::Servers;
 use crate::plan::{Plan, World};
 use crate::record::Job;
 use crate::round::Turns;
-
-pub(crate) type Outcome<T> = Result<T, Box<dyn Error>>;
 
 pub(crate) struct Bench {
     pub(crate) everybody: Vec<ContenderKind>,

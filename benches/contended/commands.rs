@@ -7,7 +7,7 @@ use quorlock::testbed::{TestNode, Testbed};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 
-use crate::bench::Outcome;
+use crate::common::Outcome;
 
 /// Commands that serve connections and no lock. The benchmark sends them, too.
 const IGNORED: [&str; 4] = ["info", "ping", "hello", "client"];

@@ -31,7 +31,8 @@ use std::{fs, thread};
 use tokio::time::sleep;
 
 use arguments::{Arguments, Part};
-use bench::{Bench, Outcome, Progress};
+use bench::{Bench, Progress};
+use common::Outcome;
 use common::report::{self, RSLOCK_VERSION, Report};
 use contender::TTL;
 use contender::servers::{Server, Servers};

@@ -6,7 +6,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use crate::contender::ContenderKind;
-use crate::contender::servers::Addresses;
+use crate::contender::addresses::Addresses;
 
 /// Nanoseconds on a clock that all processes of a machine share, and that is never set.
 pub(crate) type Moment = u64;

@@ -3,8 +3,8 @@ use std::time::Duration;
 
 use quorlock::testbed::Testbed;
 
-use crate::bench::Outcome;
 use crate::commands::Monitor;
+use crate::common::Outcome;
 use crate::common::report::Report;
 use crate::contender::ContenderKind;
 use crate::plan::{Plan, World};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls, Statement};
 
-use super::servers::Addresses;
+use super::addresses::Addresses;
 use super::{Contender, ContenderKind, Failure};
 
 const EVERY: Duration = Duration::from_millis(10);

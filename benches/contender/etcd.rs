@@ -9,7 +9,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
-use super::servers::Addresses;
+use super::addresses::Addresses;
 use super::{Contender, ContenderKind, Failure};
 
 /// Longer than the benchmark: unlike usual clients, this one does not keep its lease alive.

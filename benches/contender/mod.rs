@@ -1,5 +1,6 @@
 //! The locks that the benchmarks `contended` and `fleet` compare, and their servers.
 
+pub(crate) mod addresses;
 pub(crate) mod advisory;
 pub(crate) mod etcd;
 pub(crate) mod etcd_server;
@@ -11,7 +12,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use servers::{Addresses, Server};
+use addresses::Addresses;
+use servers::Server;
 
 /// The TTL of contenders whose locks expire: quorlock's default. None does during the benchmark.
 pub(crate) const TTL: Duration = Duration::from_secs(30);

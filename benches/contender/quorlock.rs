@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorlock::{Lease, Redlock};
 
-use super::servers::Addresses;
+use super::addresses::Addresses;
 use super::{Contender, ContenderKind, Failure, TTL};
 use crate::common::release;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rslock::{Lock, LockManager};
 
-use super::servers::Addresses;
+use super::addresses::Addresses;
 use super::{Contender, ContenderKind, Failure, TTL};
 
 /// The longest delay between two tries. It is drawn evenly, in whole milliseconds.

@@ -3,8 +3,8 @@
 use std::error::Error;
 
 use quorlock::testbed::Testbed;
-use serde::{Deserialize, Serialize};
 
+use super::addresses::Addresses;
 use super::etcd_server::{self, EtcdServers};
 use crate::postgres::{self, Database};
 
@@ -25,13 +25,6 @@ impl Server {
             Server::Etcd => etcd_server::version().is_none().then_some("etcd-server"),
         }
     }
-}
-
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Addresses {
-    pub(crate) redis: Vec<String>,
-    pub(crate) postgres: Option<String>,
-    pub(crate) etcd: Vec<String>,
 }
 
 pub(crate) struct Servers {

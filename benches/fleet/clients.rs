@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::common::Outcome;
+use crate::contender::addresses::Addresses;
 use crate::contender::advisory::Advisory;
 use crate::contender::etcd::Etcd;
 use crate::contender::quorlock::Quorlock;
 use crate::contender::rslock::Rslock;
-use crate::contender::servers::Addresses;
 use crate::contender::{Contender, ContenderKind, Failure};
 use crate::ledger::Ledger;
 use crate::plan::Load;

@@ -8,7 +8,7 @@ use crate::clients::{Clients, Job};
 use crate::common::Outcome;
 use crate::common::stats::percentile_us;
 use crate::contender::ContenderKind;
-use crate::contender::servers::Addresses;
+use crate::contender::addresses::Addresses;
 use crate::figures::Figures;
 use crate::ledger::{Faults, Ledger, Window};
 use crate::meter::Meter;

@@ -9,12 +9,11 @@ mod servers;
 
 use std::time::Duration;
 
+use common::Outcome;
 use common::report::Report;
 use futures_util::future::try_join_all;
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{Redlock, RedlockBuilder};
-
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// The numbers of shards and of partitions that are measured. The first is the base of the ratios.
 const CASES: [(usize, usize); 6] = [(3, 1), (6, 2), (12, 4), (12, 1), (12, 16), (12, 64)];

@@ -13,10 +13,9 @@ use crate::floor::Floor;
 use crate::measure::{one_by_one, pause, side_by_side};
 use crate::plan::Plan;
 use crate::servers::urls;
-use crate::tables::Series;
+use crate::tables::{RSLOCK, Series};
 
 pub(crate) const FLOOR: &str = "floor";
-pub(crate) const RSLOCK: &str = "rslock";
 pub(crate) const QUORLOCK: &str = "quorlock";
 const UNFENCED: &str = "quorlock, fencing off";
 

@@ -1,7 +1,9 @@
-use crate::all_contenders::RSLOCK;
 use crate::common::report::{Report, Row};
 use crate::common::stats::median;
 use crate::measure::{Failures, Sample};
+
+/// The name of the series that the ratios refer to.
+pub(crate) const RSLOCK: &str = "rslock";
 
 /// One contender's rounds, in the same order as the others'.
 pub(crate) struct Series {

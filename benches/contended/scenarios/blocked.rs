@@ -5,7 +5,8 @@ use std::time::Duration;
 use quorlock::testbed::Testbed;
 use tokio::time::sleep;
 
-use crate::bench::{Bench, Outcome};
+use crate::bench::Bench;
+use crate::common::Outcome;
 use crate::common::report::Report;
 use crate::contender::ContenderKind;
 use crate::plan::World;

@@ -1,6 +1,7 @@
 //! All contenders in all worlds, by turns.
 
-use crate::bench::{Bench, Outcome};
+use crate::bench::Bench;
+use crate::common::Outcome;
 use crate::common::report::Report;
 use crate::plan::World;
 use crate::results::tables::Series;

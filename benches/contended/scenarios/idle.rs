@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::bench::{Bench, Outcome};
+use crate::bench::Bench;
 use crate::commands::Monitor;
+use crate::common::Outcome;
 use crate::common::report::{Report, Row};
 use crate::contender::ContenderKind;
 use crate::plan::World;

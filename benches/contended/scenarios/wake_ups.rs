@@ -7,7 +7,8 @@ use futures_util::future::try_join_all;
 use quorlock::testbed::TestNode;
 use tokio::task::spawn_blocking;
 
-use crate::bench::{Bench, Outcome};
+use crate::bench::Bench;
+use crate::common::Outcome;
 use crate::common::report::{Report, Row};
 use crate::common::stats::percentile;
 use crate::contender::ContenderKind;
