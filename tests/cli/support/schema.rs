@@ -1,54 +1,46 @@
 //! What the tool prints with `--json`, compared with `docs/schema`. `mod.rs` checks the output of every test.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
 
-use jsonschema::{Registry, Validator};
+use boon::{Compiler, SchemaIndex, Schemas};
 use quorlock::testbed::Testbed;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::process::Command;
 
 use super::{finish, text, with};
 
 const EVENTS: &str = "events";
 
-/// Every schema by the name of its file, and every event's part of `events.json` by the name of the event.
-static SCHEMAS: LazyLock<BTreeMap<String, Validator>> = LazyLock::new(|| {
+/// The location of every schema by the name of its file, and of every event's part of `events.json` by the name of the event.
+static SCHEMAS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/schema");
-    let read = |file: &Path| -> Value { serde_json::from_slice(&fs::read(file).unwrap()).unwrap() };
-    let files: BTreeMap<String, Value> = fs::read_dir(folder)
-        .unwrap()
-        .map(|file| file.unwrap().path())
-        .map(|file| {
-            (
-                file.file_stem().unwrap().to_str().unwrap().to_owned(),
-                read(&file),
-            )
-        })
-        .collect();
-    let address = |name: &str| format!("json-schema:///{name}.json");
-    let mut registry = Registry::new();
-    for (name, schema) in &files {
-        registry = registry.add(address(name), schema.clone()).unwrap();
+    let mut locations = BTreeMap::new();
+    for file in fs::read_dir(folder).unwrap() {
+        let file = file.unwrap().path();
+        let name = file.file_stem().unwrap().to_str().unwrap();
+        locations.insert(name.to_owned(), file.display().to_string());
     }
-    let registry = registry.prepare().unwrap();
-    let validator = |address: String| {
-        let reference = json!({"$schema": files[EVENTS]["$schema"], "$ref": address});
-        jsonschema::options()
-            .with_registry(&registry)
-            .build(&reference)
-            .unwrap()
-    };
-    let events = files[EVENTS]["$defs"].as_object().unwrap().keys();
-    let events = events.map(|event| (event_part(event), format!("{}#/$defs/{event}", address(EVENTS))));
-    let whole = files.keys().map(|name| (name.clone(), address(name)));
-    whole
-        .chain(events)
-        .map(|(name, address)| (name, validator(address)))
-        .collect()
+    let file = locations[EVENTS].clone();
+    let events: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    for event in events["$defs"].as_object().unwrap().keys() {
+        locations.insert(event_part(event), format!("{file}#/$defs/{event}"));
+    }
+    locations
 });
+
+thread_local! {
+    /// Compiles each schema on its first use: most tests need only one.
+    static COMPILED: RefCell<(Compiler, Schemas)> = RefCell::default();
+}
+
+/// Panics if the schema itself is not valid.
+fn compile(location: &str) -> SchemaIndex {
+    COMPILED.with_borrow_mut(|(compiler, schemas)| compiler.compile(location, schemas).unwrap())
+}
 
 fn event_part(event: &str) -> String {
     format!("{EVENTS}/{event}")
@@ -56,24 +48,13 @@ fn event_part(event: &str) -> String {
 
 /// Returns how a document differs from its schema. `None` if it does not.
 fn difference(name: &str, document: &Value) -> Option<String> {
-    let Some(schema) = SCHEMAS.get(name) else {
+    let Some(location) = SCHEMAS.get(name) else {
         return Some(format!("docs/schema has no {name}"));
     };
-    let errors: Vec<String> = schema
-        .iter_errors(document)
-        .map(|error| {
-            format!(
-                "{} at {:?}: {error}",
-                error.schema_path(),
-                error.instance_path().as_str()
-            )
-        })
-        .collect();
-    (!errors.is_empty()).then(|| {
-        format!(
-            "{document}\ndiffers from docs/schema ({name}):\n{}",
-            errors.join("\n")
-        )
+    let schema = compile(location);
+    COMPILED.with_borrow(|(_, schemas)| {
+        let error = schemas.validate(document, schema).err()?;
+        Some(format!("{document}\ndiffers from docs/schema ({name}):\n{error:#}"))
     })
 }
 
@@ -212,7 +193,8 @@ async fn schema_check_detects_changed_fields() {
 #[test]
 fn schemas_are_valid_and_documented() {
     let document = include_str!("../../../docs/tool/json.md");
-    for name in SCHEMAS.keys() {
+    for (name, location) in &*SCHEMAS {
+        compile(location);
         let words = match name.strip_prefix(&event_part("")) {
             Some(event) => format!("| `{event}`"),
             None => format!("schema/{name}.json"),
@@ -221,10 +203,5 @@ fn schemas_are_valid_and_documented() {
             document.contains(&words),
             "docs/tool/json.md does not contain {words:?}"
         );
-    }
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/schema");
-    for file in fs::read_dir(folder).unwrap() {
-        let schema = serde_json::from_slice(&fs::read(file.unwrap().path()).unwrap()).unwrap();
-        jsonschema::meta::validate(&schema).unwrap();
     }
 }
