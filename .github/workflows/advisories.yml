@@ -1,0 +1,23 @@
+name: Advisories
+
+on:
+  # An advisory may appear while nothing changes here.
+  schedule:
+    - cron: "23 5 * * 1"
+  pull_request:
+    paths: [Cargo.lock, deny.toml]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  advisories:
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make advisories
