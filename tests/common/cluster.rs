@@ -7,7 +7,7 @@ use quorlock::fred::util::redis_keyslot;
 use quorlock::testbed::{TestNode, Testbed, Value};
 use tokio::time::sleep;
 
-use crate::{PATIENCE, eventually, info, tell, unique, within};
+use crate::{MOMENT, PATIENCE, eventually, info, tell, unique, within};
 
 /// The slots that are a client's nodes, and their tags.
 pub const SLOTS: [(i64, &str); 3] = [(2_730, "{21418}"), (8_192, "{8209}"), (13_653, "{16418}")];
@@ -113,6 +113,10 @@ impl Cluster {
                     .filter(|line| line.contains("current_epoch"));
                 views.insert(BTreeSet::from_iter(roles.chain(epoch.map(str::to_owned))));
             }
+            if views.len() > 1 {
+                // Gossip takes seconds, and each look costs a dozen connections.
+                sleep(2 * MOMENT).await;
+            }
             views.len() == 1
         })
         .await;
@@ -147,11 +151,11 @@ impl Cluster {
         // The servers give up an attempt after five seconds.
         within(3 * PATIENCE, "the replica is promoted", async || {
             let _ = self.0.nodes()[heir].command(&["CLUSTER", "FAILOVER"]).await;
-            for _ in 0..100 {
+            for _ in 0..25 {
                 if self.owner(slot, heir).await == Some(heir) {
                     return true;
                 }
-                sleep(Duration::from_millis(10)).await;
+                sleep(Duration::from_millis(40)).await;
             }
             false
         })

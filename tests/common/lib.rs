@@ -3,12 +3,14 @@
 pub mod cells;
 pub mod cluster;
 pub mod counted;
+pub mod forwarder;
 pub mod group;
 pub mod http;
 pub mod log;
 pub mod polled;
 pub mod postgres;
 pub mod program;
+pub mod route;
 pub mod server;
 
 use std::future::Future;
@@ -45,6 +47,17 @@ pub async fn tell(node: &TestNode, command: &[&str]) -> Value {
     answer
 }
 
+/// Deletes all of a node's data.
+pub async fn flush(node: &TestNode) {
+    tell(node, &["FLUSHALL"]).await;
+}
+
+/// Waits until a client sees all of its nodes up.
+pub async fn all_up(redlock: &Redlock) {
+    let is_up = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. });
+    eventually("all nodes are up", async || redlock.nodes().iter().all(is_up)).await;
+}
+
 /// Waits until `is` is true. Panics after `PATIENCE`.
 pub async fn eventually<F: Future<Output = bool>>(what: &str, is: impl FnMut() -> F) {
     within(PATIENCE, what, is).await;
@@ -56,7 +69,7 @@ pub async fn within<F: Future<Output = bool>>(limit: Duration, what: &str, mut i
     while !is().await {
         assert!(began.elapsed() < limit, "not within {limit:?}: {what}");
         // Long waits ask less often: asking takes the processors from other tests.
-        sleep((began.elapsed() / 10).clamp(Duration::from_millis(3), Duration::from_millis(30))).await;
+        sleep((began.elapsed() / 5).clamp(Duration::from_millis(3), Duration::from_millis(60))).await;
     }
 }
 
@@ -199,19 +212,6 @@ pub fn assert_one_passed(output: &std::process::Output) {
     );
 }
 
-/// Says that this machine cannot run the current test. `scripts/test` repeats that after its summary.
-pub fn not_run(reason: &str) {
-    let line = format!(
-        "NOT RUN: {}: {reason}\n",
-        std::thread::current().name().unwrap_or_default()
-    );
-    eprint!("{line}");
-    if let Some(file) = std::env::var_os("QUORLOCK_NOT_RUN") {
-        let mut file = std::fs::File::options().append(true).open(file).unwrap();
-        std::io::Write::write_all(&mut file, line.as_bytes()).unwrap();
-    }
-}
-
 /// Starts two servers: a master, and its replica.
 pub async fn master_with_replica(builder: TestbedBuilder) -> Testbed {
     let builder = builder.nodes(2).arg("repl-diskless-sync-delay", "0");
@@ -235,4 +235,9 @@ pub async fn inboxes(node: &quorlock::testbed::TestNode) -> Vec<String> {
         .unwrap();
     let names = reply.as_array().unwrap().iter();
     names.map(|name| name.as_str().unwrap().to_owned()).collect()
+}
+
+/// Returns whether tests should try more seeds and larger sizes, as they do in `make thorough`.
+pub fn is_thorough() -> bool {
+    std::env::var_os("QUORLOCK_THOROUGH").is_some()
 }

@@ -5,6 +5,7 @@
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -23,6 +24,7 @@ folder=$(mktemp -d "$2/quorlock-postgres-XXXXXX") && cd "$folder" || exit 1
     "$bin/initdb" --pgdata=data --username=quorlock --auth=trust --encoding=UTF8 --no-locale --no-sync &&
         cat >>data/postgresql.conf <<SETTINGS &&
 listen_addresses = ''
+port = 5432
 unix_socket_directories = '$folder'
 max_connections = 1100
 shared_buffers = 32MB
@@ -82,6 +84,7 @@ impl Database {
         vec![
             ("PATH", format!("{path}:{}", folder.display())),
             ("PGHOST", server().folder.display().to_string()),
+            ("PGPORT", "5432".to_owned()),
             ("PGUSER", "quorlock".to_owned()),
             ("PGDATABASE", "postgres".to_owned()),
             ("PGOPTIONS", self.config.get_options().unwrap().to_owned()),
@@ -106,13 +109,16 @@ fn server() -> &'static Server {
 
 /// Blocks until the server is up, for a second or two.
 fn start() -> Server {
-    let binaries =
-        binaries().expect("no PostgreSQL here: `make test` installs it, or put its `pg_ctl` on the PATH");
+    let binaries = binaries().expect(
+        "no PostgreSQL here: put its `pg_ctl` on the PATH. For root, its folder must be open to all users",
+    );
     let mut command = Command::new("/bin/sh");
     command
         .args(["-c", REAPER, "quorlock-postgres"])
         .args([binaries, env::temp_dir()])
         .current_dir("/")
+        // On macOS, the server needs a valid locale. Without a zone, `initdb` may compare all zones with the machine's.
+        .envs([("LC_ALL", "C"), ("TZ", "UTC")])
         .process_group(0) // Ctrl-C must not end the reaper
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
@@ -138,14 +144,24 @@ pub fn is_installed() -> bool {
 
 /// Returns the folder with `pg_ctl` and `initdb`: from the PATH, or else Debian's latest version.
 fn binaries() -> Option<PathBuf> {
-    let complete = |folder: &PathBuf| folder.join("pg_ctl").is_file() && folder.join("initdb").is_file();
+    let complete = |folder: &PathBuf| {
+        folder.join("pg_ctl").is_file() && folder.join("initdb").is_file() && is_in_reach(folder)
+    };
     let path = env::var_os("PATH").unwrap_or_default();
-    if let Some(folder) = env::split_paths(&path).find(complete) {
+    // The server starts in another folder.
+    let mut on_path = env::split_paths(&path).filter_map(|folder| folder.canonicalize().ok());
+    if let Some(folder) = on_path.find(complete) {
         return Some(folder);
     }
     let versions = fs::read_dir("/usr/lib/postgresql").ok()?;
     let folders = versions.filter_map(|version| Some(version.ok()?.path().join("bin")));
     folders.filter(complete).max_by_key(|folder| version(folder))
+}
+
+/// Returns whether the server's user may enter the folder. For root, that is another user.
+fn is_in_reach(folder: &Path) -> bool {
+    let is_open = |folder: &Path| folder.metadata().is_ok_and(|folder| folder.mode() & 0o001 != 0);
+    !rustix::process::geteuid().is_root() || folder.ancestors().all(is_open)
 }
 
 fn version(bin: &Path) -> Option<u32> {

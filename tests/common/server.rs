@@ -1,13 +1,13 @@
-//! Servers with adjustable clocks and disks, and more settings at their next start.
+//! Servers with adjustable clocks and disks, and more settings at their next start. They need Linux.
 
 use std::fs::{self, OpenOptions};
+use std::hash::{DefaultHasher, Hasher};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use quorlock::testbed::TestNode;
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 /// In a node's folder: how far its clock is ahead, and how long a sync of its disk takes, each in microseconds.
 const TAMPER: &str = "tamper";
@@ -21,15 +21,7 @@ const SETTINGS: &str = "settings";
 pub fn tampered() -> PathBuf {
     let folder = crate::build_folder().join("tampered");
     fs::create_dir_all(&folder).unwrap();
-    let source = crate::root().join("tests/common/tamper.c");
-    let library = put(&folder.join("tamper.so"), |new| {
-        // Rust needs a C compiler for linking.
-        let mut compiler = Command::new("cc");
-        compiler
-            .args(["-shared", "-fPIC", "-O1", "-o"])
-            .args([new, &source]);
-        assert!(compiler.status().unwrap().success());
-    });
+    let library = library(&folder);
     // A server starts in its node's folder. An empty file cannot be mapped. A write beyond a limit of its process is to fail, not
     // to end it.
     let text = format!(
@@ -49,6 +41,25 @@ pub fn tampered() -> PathBuf {
     put(&server, |new| {
         fs::write(new, &text).unwrap();
         fs::set_permissions(new, PermissionsExt::from_mode(0o700)).unwrap();
+    })
+}
+
+/// Compiles `tamper.c`, unless an earlier test has compiled the same text.
+fn library(folder: &Path) -> PathBuf {
+    let source = crate::root().join("tests/common/tamper.c");
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&fs::read(&source).unwrap());
+    let library = folder.join(format!("tamper-{:x}.so", hasher.finish()));
+    if library.exists() {
+        return library;
+    }
+    put(&library, |new| {
+        // Rust needs a C compiler for linking.
+        let mut compiler = Command::new("cc");
+        compiler
+            .args(["-shared", "-fPIC", "-O1", "-o"])
+            .args([new, &source]);
+        assert!(compiler.status().unwrap().success());
     })
 }
 
@@ -85,13 +96,22 @@ pub fn shifted(node: &TestNode) -> i64 {
 }
 
 /// Makes each write of a node's server to a file fail, or lets them succeed again.
+#[cfg(target_os = "linux")]
 pub fn fail_writes(node: &TestNode, fail: bool) {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
     let server = Pid::from_raw(node.pid().unwrap().try_into().unwrap());
     let limit = Rlimit {
         current: fail.then_some(1),
         maximum: None,
     };
     prlimit(server, Resource::Fsize, limit).unwrap();
+}
+
+/// Lets the tests that need Linux compile elsewhere.
+#[cfg(not(target_os = "linux"))]
+pub fn fail_writes(_: &TestNode, _: bool) {
+    panic!("only Linux can set the limits of another process");
 }
 
 /// Sets more settings for all later starts of a node's server.

@@ -1,5 +1,7 @@
 //! Configures running servers as a Redis Cluster.
 
+use std::ops::Range;
+
 use super::error::TestbedError;
 use super::group::{execute, wait_until, wait_until_replicating};
 use super::node::TestNode;
@@ -13,12 +15,11 @@ const TAGS: [&str; 3] = ["{21418}", "{8209}", "{16418}"];
 pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) -> Result<(), TestbedError> {
     let (masters, replicas) = servers.split_at(shards);
     for (number, master) in masters.iter().enumerate() {
-        let slots: Vec<String> = (number * HASH_SLOTS / shards..(number + 1) * HASH_SLOTS / shards)
-            .map(|slot| slot.to_string())
-            .collect();
-        let mut command = vec!["CLUSTER", "ADDSLOTS"];
-        command.extend(slots.iter().map(String::as_str));
-        execute(master, &command).await?;
+        assign(
+            master,
+            number * HASH_SLOTS / shards..(number + 1) * HASH_SLOTS / shards,
+        )
+        .await?;
         execute(
             master,
             &["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()],
@@ -74,6 +75,21 @@ pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) 
     }
     for replica in replicas {
         wait_until_replicating(replica).await?;
+    }
+    Ok(())
+}
+
+async fn assign(master: &TestNode, slots: Range<usize>) -> Result<(), TestbedError> {
+    let (first, last) = (slots.start.to_string(), slots.end.saturating_sub(1).to_string());
+    let reply = master
+        .command(&["CLUSTER", "ADDSLOTSRANGE", &first, &last])
+        .await?;
+    if reply.is_error() {
+        // Redis 6.2 has no command for a range.
+        let slots: Vec<String> = slots.map(|slot| slot.to_string()).collect();
+        let mut command = vec!["CLUSTER", "ADDSLOTS"];
+        command.extend(slots.iter().map(String::as_str));
+        execute(master, &command).await?;
     }
     Ok(())
 }

@@ -241,3 +241,27 @@ impl<S: AsRef<TcpStream>> Drop for ResetOnDrop<S> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Timers tick once in a millisecond, so a wait for zero would move the paused clock to the next tick.
+    #[tokio::test(start_paused = true)]
+    async fn without_a_delay_none_is_added() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut echo, _) = listener.accept().await.unwrap();
+        client.write_u8(7).await.unwrap();
+        client.shutdown().await.unwrap();
+        tokio::time::advance(Duration::from_micros(500)).await;
+
+        let (network, began) = (watch::Sender::new(NetworkState::default()), Instant::now());
+        let (from, to) = echo.split();
+        forward(from, to, network.subscribe(), |_| true).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 7);
+        assert_eq!(began.elapsed(), Duration::ZERO);
+    }
+}

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::error::TestbedError;
 use super::node::TestNode;
+use super::polling;
 use super::resp::Value;
 
 /// The name under which the sentinels of a testbed monitor their master.
@@ -127,9 +128,9 @@ pub(super) async fn wait_until(
     failure_reason: &str,
     is_done: impl Fn(&Value) -> bool,
 ) -> Result<(), TestbedError> {
-    let deadline = Instant::now() + READY_TIMEOUT;
+    let began = Instant::now();
     while !is_done(&execute(node, command).await?) {
-        if Instant::now() >= deadline {
+        if began.elapsed() >= READY_TIMEOUT {
             return Err(TestbedError::NotReady {
                 node: node.number(),
                 waited: READY_TIMEOUT,
@@ -137,7 +138,7 @@ pub(super) async fn wait_until(
                 log: String::new(),
             });
         }
-        sleep(Duration::from_millis(20)).await;
+        sleep(polling::pause(began.elapsed())).await;
     }
     Ok(())
 }

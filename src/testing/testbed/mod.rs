@@ -36,6 +36,7 @@
 // | `slot.rs` | a node's ports, folder and settings, which outlive restarts of its server |
 // | `server.rs` | starts one server process and waits until it is ready |
 // | `binary.rs` | finds the server executable |
+// | `polling.rs` | paces the loops that wait for another process |
 // | `port.rs` | reserves free loopback ports |
 // | `reaper.rs` | shell processes that kill the servers and remove the folder if this process dies |
 // | `group.rs`, `cluster.rs` | configure running servers as a Sentinel group, or as a Redis Cluster |
@@ -50,6 +51,7 @@ mod error;
 mod forward;
 mod group;
 mod node;
+mod polling;
 mod port;
 mod proxy;
 mod reaper;

@@ -26,6 +26,8 @@ use std::{
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
+use super::polling;
+
 const LOG_TARGET: &str = "quorlock::testbed::reaper";
 
 /// Starts the server and prints its pid. Then sends the server each signal named on stdin, and kills the
@@ -156,12 +158,12 @@ impl Reaper {
             return Ok(()); // `end` has already run, and this call comes from `drop`
         }
         let pid = Pid::from_child(&self.child);
-        let deadline = Instant::now() + EXIT_TIMEOUT;
+        let began = Instant::now();
         // Poll without reaping. Until `wait` below reaps the shell process, its pid and process group ID cannot be reused, so
         // killing the group is safe.
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        while waitid(WaitId::Pid(pid), peek)?.is_none() && Instant::now() < deadline {
-            thread::sleep(Duration::from_millis(1));
+        while waitid(WaitId::Pid(pid), peek)?.is_none() && began.elapsed() < EXIT_TIMEOUT {
+            thread::sleep(polling::pause(began.elapsed()));
         }
         match kill_process_group(pid, Signal::KILL) {
             Ok(()) | Err(rustix::io::Errno::SRCH | rustix::io::Errno::PERM) => {} // macOS returns EPERM if only zombies are left

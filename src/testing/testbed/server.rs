@@ -13,12 +13,13 @@ use tokio::{
     io::{AsyncReadExt, BufStream},
     net::{TcpStream, unix::pipe},
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
     background::blocking,
     error::TestbedError,
+    polling,
     reaper::Reaper,
     resp::{self, Value},
 };
@@ -87,9 +88,10 @@ impl Server {
 
         let mut last = "the first probe did not finish".to_owned();
         let ready = async {
+            let began = Instant::now();
             while let Err(why) = probe(&spec, pid).await {
                 last = why;
-                sleep(Duration::from_millis(3)).await;
+                sleep(polling::pause(began.elapsed())).await;
             }
         };
         let outcome = tokio::select! {
