@@ -2,15 +2,11 @@
 //!
 //! * `scripted/`: each test scripts the nodes' replies, and asserts exact times.
 //! * `cold/`: seeded random faults, with the library's real connections on simulated sockets.
-//! * `randomised/`: seeded random faults, with a model of the connections that includes announcements.
 //! * `calls.rs`, `mock.rs`: the public API on the mock.
-//! * `node_model/`, `latency.rs`, `seeds.rs`: shared by the simulations.
+//! * `node_model/`: the in-memory server that the simulations share.
 
 mod calls;
 mod cold;
-mod latency;
 mod mock;
 mod node_model;
-mod randomised;
 mod scripted;
-mod seeds;

@@ -2,7 +2,7 @@
 
 /// All times are in microseconds.
 #[derive(Clone, Debug)]
-pub(super) struct Clock {
+pub(crate) struct Clock {
     /// The reading at the start of the run, since 1970. Changing it makes the clock jump.
     pub(super) base: i64,
     /// How much faster than the true time the clock runs, in parts per million. Negative for a slow clock.

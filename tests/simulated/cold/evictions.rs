@@ -10,22 +10,18 @@ use super::plan::Plan;
 use super::process::ms;
 use super::server::Server;
 use super::world::World;
-use super::{SharedLedger, simulate};
+use super::{SharedLedger, run_once};
 
 const WINDOW: u64 = 30_000;
 
 #[test]
 fn plain_acquire_detects_eviction_before_the_next_heartbeat() {
-    let ledger = simulate(0, run, false);
-    assert_eq!(ledger.violations, [""; 0], "{}", ledger.text());
-    for event in [
+    let events = [
         "granted",
         "void key deleted, and repeated in the script",
         "rival refused",
-    ] {
-        let has_occurred = ledger.log.iter().any(|(_, logged, _)| *logged == event);
-        assert!(has_occurred, "{event}: {}", ledger.text());
-    }
+    ];
+    run_once(0, &events, run);
 }
 
 fn run(seed: u64, ledger: SharedLedger) {

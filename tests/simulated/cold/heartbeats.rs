@@ -3,33 +3,26 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use fastrand::Rng;
 use tokio::time::sleep;
 
-use super::plan::Plan;
 use super::process::ms;
 use super::world::World;
-use super::{Scenario, SharedLedger, Simulation};
+use super::{Scenario, Simulation};
 
 fn run(scenario: Scenario) {
     Simulation {
         scenario,
-        seeds: 2,
-        events: &["granted"],
+        seeds: (1, 2),
+        events: &[],
+        rare_events: &[],
     }
     .run_many();
-}
-
-fn healthy_nodes(seed: u64, ledger: SharedLedger) -> World {
-    let mut world = World::new(Rng::with_seed(seed), Plan::without_faults(3, 30_000), ledger);
-    world.settle();
-    world
 }
 
 #[test]
 fn idle_client_sends_about_half_as_many_heartbeats_and_is_always_ready() {
     run(|seed, ledger| {
-        let mut world = healthy_nodes(seed, ledger);
+        let mut world = World::with_three_nodes(seed, ledger);
         world.start(&[0, 1, 2], async |host, builder| {
             let redlock = builder.connect().await.unwrap();
             for _ in 0..2_000 {
@@ -53,7 +46,7 @@ fn idle_client_sends_about_half_as_many_heartbeats_and_is_always_ready() {
 #[test]
 fn node_that_hangs_at_any_moment_hardly_delays_a_short_lived_client() {
     run(|seed, ledger| {
-        let mut world = healthy_nodes(seed, ledger);
+        let mut world = World::with_three_nodes(seed, ledger);
         // A node that connects after the others counts only once all of them have replied again (M6).
         for node in &mut world.nodes {
             node.latency = 1;
@@ -79,7 +72,7 @@ fn node_that_hangs_at_any_moment_hardly_delays_a_short_lived_client() {
 #[test]
 fn node_that_hangs_costs_an_idle_client_no_other_vote() {
     run(|seed, ledger| {
-        let mut world = healthy_nodes(seed, ledger);
+        let mut world = World::with_three_nodes(seed, ledger);
         let gaps = Rc::new(Cell::new(0));
         let counted = gaps.clone();
         world.start(&[0, 1, 2], async move |_, builder| {

@@ -1,13 +1,16 @@
 //! The record of a run (events, traffic and leases), and the checks of mutual exclusion and token order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 
 use quorlock::DetachedLease;
+use quorlock::change::AgreedView;
 use quorlock::simulation::OwnerToken;
 
-use super::server::{self, acquiring_or_extending_owner};
+use super::observer::owner;
+use super::server::take_command;
 
 /// An interval in which a client may rely on a lease. Times are in milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +23,16 @@ pub(super) struct Hold {
     pub(super) asked: u64,
     pub(super) from: u64,
     pub(super) to: u64,
+}
+
+/// Requests that a node has executed, and its replies. A pub/sub message has no requests.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct Traffic {
+    time: u64,
+    client: usize,
+    node: usize,
+    requests: Vec<u8>,
+    replies: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -35,58 +48,70 @@ pub(super) struct Ledger {
     pub(super) messages: u64,
     /// What the scenario has measured. The largest value of each figure over all seeds is printed.
     pub(super) figures: Vec<(String, u64)>,
-    /// A running hash of all requests and replies, with their times.
-    traffic: DefaultHasher,
-    /// Whether requests and replies also go into the log.
+    /// For each owner token: its client, and when the client first sent a deletion.
+    pub(super) first_deletions: BTreeMap<OwnerToken, (usize, u64)>,
+    /// The owners of the keys that deletions have found.
+    pub(super) deleted: BTreeSet<OwnerToken>,
+    /// The views that nodes have installed, until the scenario takes them.
+    pub(super) views: Vec<Arc<AgreedView>>,
+    pub(super) traffic: Vec<Traffic>,
+    /// Whether `traffic` is recorded.
     pub(super) logs_traffic: bool,
 }
 
 impl Ledger {
-    /// Updates `last_sent` from the bytes that a client has written.
-    pub(super) fn note_sent(&mut self, time: u64, client: usize, bytes: &[u8]) {
-        let lines = Vec::from_iter(bytes.split(|byte| *byte == b'\n'));
-        let in_script = lines.iter().copied().filter_map(acquiring_or_extending_owner);
-        // Each word of a command follows a line with its length.
-        let in_plain_set = lines.windows(7).filter_map(|words| match words {
-            [b"SET\r", _, _, _, value, _, b"NX\r"] => server::owner(value),
-            _ => None,
-        });
-        for owner in in_script.chain(in_plain_set) {
-            self.last_sent.insert(owner, (client, time));
+    /// Updates `last_sent` and `first_deletions` from the bytes that a client has written.
+    pub(super) fn note_sent(&mut self, time: u64, client: usize, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            match &take_command(&mut bytes)[..] {
+                [b"SET", _, value, b"NX", ..] => {
+                    self.last_sent.extend(owner(value).map(|it| (it, (client, time))))
+                }
+                [b"EVAL" | b"EVALSHA", _, words @ ..] => {
+                    for word in words {
+                        self.note_request(time, client, word);
+                    }
+                }
+                _ => {}
+            }
         }
     }
 
-    /// Records that a node has executed `requests` from a client.
+    /// `lock.lua` describes the format of a request.
+    fn note_request(&mut self, time: u64, client: usize, request: &[u8]) {
+        match request {
+            [b'a' | b'A' | b's' | b'S' | b'e', rest @ ..] => {
+                self.last_sent.extend(owner(rest).map(|it| (it, (client, time))))
+            }
+            [b'r' | b'b', rest @ ..] => {
+                if let Some(owner) = owner(rest) {
+                    self.first_deletions.entry(owner).or_insert((client, time));
+                }
+            }
+            _ => {}
+        }
+    }
+
     pub(super) fn trace(&mut self, time: u64, client: usize, node: usize, requests: &[u8], replies: &[u8]) {
-        (time, client, node, requests, replies).hash(&mut self.traffic);
         if self.logs_traffic {
-            let (requests, replies) = (readable(requests), readable(replies));
-            let detail = format_args!("client {client} to node {node}: {requests} => {replies}");
-            self.note(time, "traffic", detail);
+            self.traffic.push(Traffic {
+                time,
+                client,
+                node,
+                requests: requests.to_vec(),
+                replies: replies.to_vec(),
+            });
         }
     }
 
-    /// Records that a node has sent a pub/sub message to a client.
-    pub(super) fn trace_message(&mut self, time: u64, client: usize, node: usize, message: &[u8]) {
-        self.messages += 1;
-        (time, client, node, message).hash(&mut self.traffic);
-        if self.logs_traffic {
-            let message = readable(message);
-            self.note(
-                time,
-                "traffic",
-                format_args!("node {node} to client {client}: {message}"),
-            );
-        }
+    pub(super) fn has(&self, event: &str) -> bool {
+        self.log.iter().any(|(_, logged, _)| *logged == event)
     }
 
     /// Returns a hash of the whole run: every byte on the wire with its time, all events and all violations.
     pub(super) fn digest(&self) -> u64 {
-        let mut hasher = self.traffic.clone();
-        for entry in self.log.iter().filter(|(_, event, _)| *event != "traffic") {
-            entry.hash(&mut hasher);
-        }
-        self.violations.hash(&mut hasher);
+        let mut hasher = DefaultHasher::new();
+        (&self.traffic, &self.log, &self.violations).hash(&mut hasher);
         hasher.finish()
     }
 
@@ -105,10 +130,15 @@ impl Ledger {
 
     /// Returns the log in the order of time. Each process notes its events when it runs, which may be ahead of the others.
     pub(super) fn text(&self) -> String {
-        let mut log = Vec::from_iter(&self.log);
+        let traffic = self.traffic.iter().map(|it| {
+            let (requests, replies) = (readable(&it.requests), readable(&it.replies));
+            let detail = format!("client {}, node {}: {requests} => {replies}", it.client, it.node);
+            (it.time, "traffic", detail)
+        });
+        let mut log = Vec::from_iter(traffic.chain(self.log.iter().cloned()));
         log.sort_by_key(|(time, ..)| *time);
         let line = |(time, event, detail): &(u64, _, _)| format!("{time:>10} {event}: {detail}\n");
-        log.into_iter().map(line).collect()
+        log.iter().map(line).collect()
     }
 
     /// Checks that no two leases were valid at once.

@@ -2,7 +2,7 @@
 //! subscriptions and Lua scripts run. A run follows exactly from its seed, down to the bytes on the wire.
 //!
 //! ```text
-//! make simulate SECONDS=600                                                     optimised, and longer
+//! make trial NAME=simulation                                                    optimised, and longer
 //! QUORLOCK_SIM_SEED=7 scripts/test --test simulated --no-capture cold::without  one run, with its log
 //! ```
 //!
@@ -10,13 +10,17 @@
 //!
 //! | files | |
 //! |---|---|
-//! | `world.rs`, `process.rs`, `network.rs`, `wire.rs`, `server.rs`, `clock.rs` | the simulator |
+//! | `world.rs`, `process.rs`, `network.rs`, `latency.rs`, `wire.rs`, `server.rs`, `clock.rs` | the simulator |
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
-//! | `busy.rs` | a scenario with long-running clients under network and clock faults |
+//! | `busy/` | a scenario with long-running clients under network and clock faults, with and without membership changes |
+//! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
+//! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
 //! | `queue/` | many waiters for one lock: their cost, their order, and idle time under faults |
 //! | `subscriptions.rs` | checks whom a simulated `PUBLISH` counts, and when its message arrives |
 //! | `ledger.rs` | the log of a run, and the invariants on its leases |
+//! | `observer.rs` | names the events on a server |
+//! | `seeds.rs` | selects seeds, and runs them in parallel |
 //! | `replay.rs` | checks that runs repeat |
 
 mod busy;
@@ -26,13 +30,17 @@ mod evictions;
 mod faults;
 mod heartbeats;
 mod jobs;
+mod latency;
 mod ledger;
 mod network;
+mod observer;
 mod plan;
 mod process;
 mod queue;
+mod regressions;
 mod replay;
 mod scenes;
+mod seeds;
 mod server;
 mod subscriptions;
 mod wire;
@@ -44,8 +52,8 @@ use std::env;
 use std::rc::Rc;
 use std::time::Instant;
 
-use crate::seeds::{self, number};
 use ledger::Ledger;
+use seeds::number;
 
 type SharedLedger = Rc<RefCell<Ledger>>;
 
@@ -54,15 +62,17 @@ type Scenario = fn(u64, SharedLedger);
 
 struct Simulation {
     scenario: Scenario,
-    /// The number of seeds, unless the environment sets a time or a number.
-    seeds: u64,
-    /// The events that must occur in that many seeds. Otherwise the runs prove nothing about these events.
+    /// The number of seeds in `make test`, and together with those that `make thorough` adds.
+    seeds: (u64, u64),
+    /// The events that must occur in each of these two passes. Otherwise the runs prove nothing about these events.
     events: &'static [&'static str],
+    /// Further events that must occur in the thorough pass.
+    rare_events: &'static [&'static str],
 }
 
 const SHORT_LIVED: Simulation = Simulation {
     scenario: scenes::run,
-    seeds: 32,
+    seeds: (8, 32),
     events: &[
         "granted",
         "released",
@@ -94,15 +104,14 @@ const SHORT_LIVED: Simulation = Simulation {
         "wrong clock",
         "drifting clocks",
         "request after its connection was closed",
-        "member emptied",
         "node emptied and used again",
         "proposer killed",
-        "client with counter keys",
         "neighbour in the cell granted",
         "plain SET",
         "plain SET refused, and repeated in the script",
         "void key deleted, and repeated in the script",
     ],
+    rare_events: &["member emptied", "client with counter keys"],
 };
 
 #[test]
@@ -120,8 +129,9 @@ impl Simulation {
         }
         let (mut tally, started) = (BTreeMap::new(), Instant::now());
         let mut figures = BTreeMap::new();
+        let (few, all) = self.seeds;
         let failures = seeds::many(
-            self.seeds,
+            seeds::selected(few, all),
             |seed| self.check(seed),
             |ledger| {
                 ledger.add_to(&mut tally);
@@ -148,16 +158,11 @@ impl Simulation {
             failures[0],
             summary.join("\n")
         );
-        let missing: Vec<_> = self
-            .events
-            .iter()
-            .filter(|event| !tally.contains_key(**event))
-            .collect();
         let runs = tally.get("run").copied().unwrap_or(0);
-        assert!(
-            missing.is_empty() || runs < self.seeds,
-            "never occurred: {missing:?}"
-        );
+        let usual = self.events.iter().filter(|_| runs >= few);
+        let rare = self.rare_events.iter().filter(|_| runs >= all - few);
+        let missing = Vec::from_iter(usual.chain(rare).filter(|event| !tally.contains_key(**event)));
+        assert!(missing.is_empty(), "never occurred: {missing:?}");
     }
 
     /// Runs one seed. An error has the violations, then an empty line, then the log.
@@ -172,6 +177,16 @@ impl Simulation {
             ledger.text()
         ))
     }
+}
+
+/// Runs a directed scenario. Panics on a violation, or if one of these events is missing.
+fn run_once(seed: u64, events: &[&str], scenario: Scenario) -> Ledger {
+    let ledger = simulate(seed, scenario, env::var_os("QUORLOCK_SIM_TRAFFIC").is_some());
+    assert_eq!(ledger.violations, [""; 0], "{}", ledger.text());
+    for event in events {
+        assert!(ledger.has(event), "never occurred: {event}\n{}", ledger.text());
+    }
+    ledger
 }
 
 /// Runs one seed. Panics, including those of the library's tasks, count as violations.

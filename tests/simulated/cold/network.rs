@@ -4,12 +4,13 @@
 //! its requests in flight are either lost or executed later. Such late requests must do no harm (A9).
 //!
 //! Pub/sub messages travel like replies. A server drops the subscriptions of a closed connection at once, even across a partition.
+//! Correctness must not depend on messages, so a scenario may have some of them lost or reordered.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::wire::Wire;
 use super::world::{Node, World};
-use crate::latency::Latency;
+use crate::cold::latency::Latency;
 
 /// The state of the network between one client process and the nodes.
 #[derive(Default)]
@@ -45,6 +46,8 @@ pub(super) struct Network {
     /// When the first request in flight arrives, for each connection that has one.
     arrivals: BTreeSet<(u64, ConnectionId)>,
     opened: usize,
+    /// Whether some pub/sub messages are lost, or overtake others.
+    pub(super) garbles_messages: bool,
 }
 
 impl Network {
@@ -172,6 +175,7 @@ impl World {
         if connection.generation != Some(node.generation) || self.now < node.down_until {
             return;
         }
+        node.server.observer.is_late = connection.wire.is_none();
         let reply = node.server.serve(id, node.clock.read(self.now), &request);
         if connection.wire.is_none() || connection.is_reset {
             // The request may have been a late `SUBSCRIBE`.
@@ -181,27 +185,47 @@ impl World {
         let mut ledger = self.ledger.borrow_mut();
         ledger.trace(self.now, id.client, number, &request, &reply);
         let detail = format_args!("client {} to node {number}", id.client);
-        for event in node.server.events.drain(..) {
-            ledger.note(self.now, event, detail);
-        }
-        let mut output = std::mem::take(&mut node.server.messages);
-        for (subscriber, message) in &output {
-            ledger.trace_message(self.now, subscriber.client, number, message);
-        }
-        if connection.wire.is_some() {
-            output.push((id, reply));
-        } else {
+        node.server.observer.report(&mut ledger, self.now, detail);
+        let is_open = connection.wire.is_some();
+        if !is_open {
             ledger.note(self.now, "request after its connection was closed", detail);
         }
-        for (to, bytes) in output {
-            let latency = self
-                .routes(to.client)
-                .and_then(|it| it.latencies.get(number).copied());
-            let delay = latency.map_or(self.nodes[number].latency, |it| it.draw(&mut self.rng));
-            self.network
-                .get_mut(to)
-                .replies
-                .push_back((self.now + delay, bytes));
+        drop(ledger);
+        for (subscriber, message) in std::mem::take(&mut node.server.messages) {
+            self.send_message(number, subscriber, message);
+        }
+        if is_open {
+            self.send_reply(number, id, reply);
+        }
+    }
+
+    fn send_reply(&mut self, node: usize, to: ConnectionId, bytes: Vec<u8>) {
+        let latency = self
+            .routes(to.client)
+            .and_then(|it| it.latencies.get(node).copied());
+        let delay = latency.map_or(self.nodes[node].latency, |it| it.draw(&mut self.rng));
+        self.network
+            .get_mut(to)
+            .replies
+            .push_back((self.now + delay, bytes));
+    }
+
+    fn send_message(&mut self, node: usize, to: ConnectionId, message: Vec<u8>) {
+        let detail = format_args!("node {node} to client {}", to.client);
+        if self.network.garbles_messages && self.one_in(8) {
+            return self.note("message lost", detail);
+        }
+        self.ledger.borrow_mut().messages += 1;
+        self.ledger
+            .borrow_mut()
+            .trace(self.now, to.client, node, &[], &message);
+        self.send_reply(node, to, message);
+        if self.network.garbles_messages
+            && let [.., earlier, later] = self.network.get_mut(to).replies.make_contiguous()
+            && later.0 < earlier.0
+        {
+            std::mem::swap(earlier, later);
+            self.note("message overtook", detail);
         }
     }
 
@@ -215,6 +239,12 @@ impl World {
         for connection in self.network.of_client(process.host.number) {
             let Some(wire) = &connection.wire else { continue };
             let mut is_open = wire.is_used();
+            if !is_open && !connection.requests.is_empty() {
+                let detail = format_args!("client {} to node {}", connection.id.client, connection.node);
+                self.ledger
+                    .borrow_mut()
+                    .note(self.now, "connection given up", detail);
+            }
             if !process.routes.blocked_replies.contains(&connection.node) {
                 let generation = self.nodes[connection.node].generation;
                 if connection.is_reset || connection.generation.is_some_and(|it| it != generation) {
@@ -268,6 +298,13 @@ impl World {
             .filter(|it| it.wire.is_some());
         for id in Vec::from_iter(open.map(|it| it.id)) {
             self.abandon(id);
+        }
+    }
+
+    /// Resets the connections between a client and a node that have no subscription.
+    pub(super) fn reset_request_connections(&mut self, client: usize, node: usize) {
+        for connection in self.network.of_client(client) {
+            connection.is_reset |= connection.node == node && !connection.is_subscribed;
         }
     }
 

@@ -30,6 +30,15 @@ pub(super) fn node_at(address: &str) -> usize {
     address.split(['.', ':']).nth(3).unwrap().parse().unwrap()
 }
 
+/// Returns a builder for a client of these nodes.
+pub(super) fn builder(nodes: &[usize]) -> RedlockBuilder {
+    Redlock::builder()
+        .urls(nodes.iter().map(|node| format!("redis://{}", address(*node))))
+        // The default is the name of the executable, which differs between builds.
+        .name("simulated")
+        .suspended_time(|| Duration::ZERO)
+}
+
 pub(super) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -65,11 +74,7 @@ impl Host {
     /// Returns a builder for a client of these nodes, which sees the suspensions of this process.
     pub(super) fn builder(&self, nodes: &[usize]) -> RedlockBuilder {
         let slept = self.slept.clone();
-        Redlock::builder()
-            .urls(nodes.iter().map(|node| format!("redis://{}", address(*node))))
-            // The default is the name of the executable, which differs between builds.
-            .name("simulated")
-            .suspended_time(move || ms(slept.load(Relaxed)))
+        builder(nodes).suspended_time(move || ms(slept.load(Relaxed)))
     }
 
     /// Ends the process. Destructors that run afterwards cannot send anything.

@@ -10,11 +10,11 @@
 use std::process::Command;
 use std::{env, thread};
 
-use super::busy::BUSY;
+use super::busy::{BUSY, CHANGING};
 use super::ledger::Ledger;
 use super::plan::THEMES;
 use super::{Scenario, SharedLedger, scenes, simulate};
-use crate::seeds;
+use crate::cold::seeds;
 
 /// Tells a child process to print the digests of its runs.
 const PRINT_DIGESTS: &str = "QUORLOCK_SIM_PRINT_DIGESTS";
@@ -24,22 +24,28 @@ const SEEDS: u64 = THEMES.len() as u64;
 
 #[test]
 fn a_run_repeats_on_another_thread() {
-    let run_both = |seed| run_twice(seed, scenes::run).and_then(|_| run_twice(seed, BUSY.scenario));
-    let failures = seeds::many(SEEDS, run_both, drop);
+    assert_repeats((1, SEEDS), scenes::run);
+    assert_repeats((1, 3), BUSY.scenario);
+    assert_repeats((0, 2), CHANGING.scenario);
+}
+
+pub(super) fn assert_repeats((few, all): (u64, u64), scenario: Scenario) {
+    let failures = seeds::many(seeds::selected(few, all), |seed| run_twice(seed, scenario), drop);
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
 #[test]
 fn a_run_repeats_in_another_process() {
+    let seeds = if common::is_thorough() { 2..4 } else { 0..2 };
     let digest_line = |seed| {
         format!(
             "digest of {seed}: {:x}",
-            simulate(seed, scenes::run, false).digest()
+            simulate(seed, scenes::run, true).digest()
         )
     };
     if env::var_os(PRINT_DIGESTS).is_some() {
         // In reverse order, so that state left behind by an earlier run would show.
-        for seed in (0..SEEDS / 2).rev() {
+        for seed in seeds.rev() {
             println!("{}", digest_line(seed));
         }
         return;
@@ -52,7 +58,7 @@ fn a_run_repeats_in_another_process() {
         .output()
         .unwrap();
     let printed = String::from_utf8(child.stdout).unwrap();
-    for line in (0..SEEDS / 2).map(digest_line) {
+    for line in seeds.map(digest_line) {
         assert!(
             printed.contains(&line),
             "{line}, but the child printed:\n{printed}"
@@ -68,7 +74,8 @@ fn a_failing_run_repeats_with_the_same_failure() {
         ledger.borrow_mut().check_exclusion();
     }
     let snapshots = THEMES.iter().position(|theme| theme.name == "snapshots").unwrap() as u64;
-    let failed = (0..20)
+    // The first two rounds have no violation.
+    let failed = (2..20)
         .map(|round| run_twice(round * SEEDS + snapshots, demand_exclusion))
         .map(|run| run.unwrap_or_else(|difference| panic!("{difference}")))
         .find(|ledger| !ledger.violations.is_empty())
@@ -81,30 +88,23 @@ fn a_failing_run_repeats_with_the_same_failure() {
 }
 
 /// Runs a seed on this thread and on a new one. If the runs differ, returns the first difference.
-pub(super) fn run_twice(seed: u64, scenario: Scenario) -> Result<Ledger, String> {
+fn run_twice(seed: u64, scenario: Scenario) -> Result<Ledger, String> {
     let first = simulate(seed, scenario, true);
-    assert!(
-        first.log.iter().any(|(_, event, _)| *event == "traffic"),
-        "{:?}",
-        first.violations
-    );
+    assert!(!first.traffic.is_empty(), "{:?}", first.violations);
     let second = thread::spawn(move || simulate(seed, scenario, true))
         .join()
         .unwrap();
-    if first.violations == second.violations && first.digest() == second.digest() {
+    if first.violations == second.violations && first.log == second.log && first.traffic == second.traffic {
         return Ok(first);
     }
-    let equal = first
-        .log
-        .iter()
-        .zip(&second.log)
-        .take_while(|(a, b)| a == b)
-        .count();
+    let texts = [first.text(), second.text()];
+    let [one, other] = texts.each_ref().map(|text| Vec::from_iter(text.lines()));
+    let equal = one.iter().zip(&other).take_while(|(a, b)| a == b).count();
     Err(format!(
         "seed {seed} does not repeat. After\n  {:?}\none run has\n  {:?}\nand the other\n  {:?}\nViolations: {:?} and {:?}",
-        first.log[..equal].last(),
-        first.log.get(equal),
-        second.log.get(equal),
+        one[..equal].last(),
+        one.get(equal),
+        other.get(equal),
         first.violations,
         second.violations,
     ))

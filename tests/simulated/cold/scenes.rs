@@ -22,6 +22,13 @@ pub(super) fn run(seed: u64, ledger: SharedLedger) {
 }
 
 impl World {
+    /// Returns healthy nodes whose restart guard is over, for a directed run.
+    pub(super) fn with_three_nodes(seed: u64, ledger: SharedLedger) -> World {
+        let mut world = World::new(Rng::with_seed(seed), Plan::without_faults(3, 30_000), ledger);
+        world.settle();
+        world
+    }
+
     fn run(mut self) {
         let (nodes, window, off) = (self.plan.nodes, self.plan.window, self.plan.wrong_clock);
         let theme = self.plan.theme.name;

@@ -1,17 +1,46 @@
 //! An in-memory Redis server. It parses RESP, runs the Lua scripts that clients send, and keeps their subscriptions.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::rc::Rc;
 
 use quorlock::simulation::OwnerToken;
 
 use super::network::ConnectionId;
+use super::observer::Observer;
 use crate::node_model::{self, Keyspace, Resp, Runner};
 
 thread_local! {
-    /// The compiled scripts of all servers, by digest.
-    static SCRIPTS: RefCell<HashMap<String, Runner>> = RefCell::default();
+    /// The compiled scripts of all servers.
+    static SCRIPTS: RefCell<Vec<Rc<Script>>> = RefCell::default();
+}
+
+pub(super) struct Script {
+    text: Vec<u8>,
+    digest: String,
+    is_lock_script: bool,
+    runner: Runner,
+}
+
+impl Script {
+    /// Each new connection sends the scripts, and comparing their texts is far cheaper than hashing them.
+    fn of(text: &[u8]) -> Rc<Script> {
+        SCRIPTS.with_borrow_mut(|scripts| {
+            if let Some(known) = scripts.iter().find(|it| it.text == text) {
+                return known.clone();
+            }
+            let source = str::from_utf8(text).unwrap();
+            let script = Rc::new(Script {
+                text: text.to_vec(),
+                digest: sha1_smol::Sha1::from(text).digest().to_string(),
+                is_lock_script: source.contains("TOO_LATE"),
+                runner: Runner::new(source).unwrap(),
+            });
+            scripts.push(script.clone());
+            script
+        })
+    }
 }
 
 pub(super) struct Server {
@@ -24,12 +53,9 @@ pub(super) struct Server {
     /// The replication ID of the former master if the server is a promoted replica, and otherwise zero.
     pub(super) former_master: u64,
     pub(super) evicted: usize,
-    /// The digests in the server's script cache.
-    pub(super) scripts: BTreeSet<String>,
-    /// What happened to lock requests, until the network moves it to the log.
-    pub(super) events: Vec<&'static str>,
-    /// The owners and keys of plain acquires that the script has not repeated, and whether the `SET` succeeded.
-    pub(super) plain_sets: BTreeMap<(OwnerToken, Vec<u8>), bool>,
+    /// The server's script cache, by digest.
+    pub(super) scripts: BTreeMap<String, Rc<Script>>,
+    pub(super) observer: Observer,
     /// The channels of each connection that has any. The keyspace has the count for each channel, which `PUBLISH` returns.
     pub(super) subscriptions: BTreeMap<ConnectionId, BTreeSet<String>>,
     /// The encoded messages for subscribers, until the network takes them.
@@ -49,9 +75,8 @@ impl Server {
             run_id,
             former_master: 0,
             evicted: 0,
-            scripts: BTreeSet::new(),
-            events: Vec::new(),
-            plain_sets: BTreeMap::new(),
+            scripts: BTreeMap::new(),
+            observer: Observer::default(),
             subscriptions: BTreeMap::new(),
             messages: Vec::new(),
             counted_lock: None,
@@ -96,11 +121,7 @@ impl Server {
         self.keyspace.now = now;
         let mut replies = Vec::new();
         while !commands.is_empty() {
-            let words = (0..length(&mut commands)).map(|_| {
-                let length = length(&mut commands);
-                &commands.split_off(..length + 2).expect("a whole word")[..length]
-            });
-            match &Vec::from_iter(words)[..] {
+            match &take_command(&mut commands)[..] {
                 [b"SUBSCRIBE", channels @ ..] => {
                     for channel in channels {
                         encode(
@@ -111,6 +132,7 @@ impl Server {
                 }
                 command => encode(&self.execute(from, command), &mut replies),
             }
+            self.observer.note_effects(&self.keyspace);
             self.publish();
         }
         replies
@@ -190,7 +212,7 @@ impl Server {
             _ => match self.keyspace.execute(command) {
                 Resp::Error(error) => panic!("{}: {error}", command[0].escape_ascii()),
                 reply => {
-                    self.note_plain_set(command, &reply);
+                    self.observer.note_plain_set(command, &reply);
                     reply
                 }
             },
@@ -208,103 +230,55 @@ impl Server {
         self.counted_calls += u64::from(is_for_lock);
     }
 
-    fn note_plain_set(&mut self, command: &[&[u8]], reply: &Resp) {
-        if let [b"SET", key, value, b"NX", b"PX", _] = command
-            && let Some(owner) = owner(value)
-        {
-            self.events.push("plain SET");
-            self.plain_sets.insert((owner, key.to_vec()), *reply != Resp::Nil);
-        }
-    }
-
-    /// Notes the acquires in a call of the lock script that were sent as plain commands before (A10).
-    fn note_repeats(&mut self, keys: &[&[u8]], requests: &[&[u8]]) {
-        let requests = Vec::from_iter(keys.iter().zip(requests));
-        for (place, (key, request)) in requests.iter().enumerate() {
-            let [b'a' | b's', rest @ ..] = request else {
-                continue;
-            };
-            let Some(acquirer) = owner(rest) else { continue };
-            let is_deleted = requests[..place].iter().any(|(its_key, earlier)| {
-                its_key == key && earlier.strip_prefix(b"r").and_then(owner) == Some(acquirer)
-            });
-            self.events
-                .push(match self.plain_sets.remove(&(acquirer, key.to_vec())) {
-                    None => continue,
-                    Some(false) => "plain SET refused, and repeated in the script",
-                    Some(true) if is_deleted => "void key deleted, and repeated in the script",
-                    Some(true) => "plain SET resent to the script",
-                });
-        }
-    }
-
     /// Returns the script's digest.
     fn load(&mut self, text: &[u8]) -> String {
-        let digest = sha1_smol::Sha1::from(text).digest().to_string();
-        SCRIPTS.with_borrow_mut(|scripts| {
-            let compile = || Runner::new(str::from_utf8(text).unwrap()).unwrap();
-            scripts.entry(digest.clone()).or_insert_with(compile);
-        });
-        self.scripts.insert(digest.clone());
-        digest
+        let script = Script::of(text);
+        self.scripts.insert(script.digest.clone(), script.clone());
+        script.digest.clone()
     }
 
     fn run(&mut self, digest: &str, words: &[&[u8]]) -> Resp {
-        if !self.scripts.contains(digest) {
+        let Some(script) = self.scripts.get(digest) else {
             return Resp::Error("NOSCRIPT No matching script. Please use EVAL.".into());
-        }
+        };
         let (keys, args) = words[1..].split_at(number(words[0]));
-        let reply = SCRIPTS.with_borrow(|scripts| {
-            scripts[digest].run(&mut self.keyspace, keys.iter().copied(), args.iter().copied())
-        });
-        match &reply {
+        let before = (!script.is_lock_script).then(|| Observer::record(&self.keyspace).to_owned());
+        let reply = script
+            .runner
+            .run(&mut self.keyspace, keys.iter().copied(), args.iter().copied());
+        match (&reply, before) {
             // A script error is a bug: no other application writes to this server, and there are no ACLs.
-            Resp::Error(error) => panic!("a script has failed: {error}"),
-            Resp::Array(answers) => {
-                self.note_repeats(keys, args);
-                self.note_rejections(args, answers);
-            }
-            _ => {}
+            (Resp::Error(error), _) => panic!("a script has failed: {error}"),
+            (_, Some(before)) => self.observer.note_record(&before, &self.keyspace),
+            (Resp::Array(answers), None) => self.observer.note_call(keys, args, answers),
+            (answer, None) => self.observer.note_call(keys, args, std::slice::from_ref(answer)),
         }
         reply
     }
+}
 
-    /// The lock script returns one answer for each request. `lock.lua` defines the codes.
-    fn note_rejections(&mut self, requests: &[&[u8]], answers: &[Resp]) {
-        for (request, answer) in requests.iter().zip(answers) {
-            let reason = match answer {
-                Resp::Integer(-1) => "late request rejected",
-                Resp::Integer(-4) => "rejected by another incarnation",
-                Resp::Integer(-5) => "rejected by the restart guard",
-                _ => continue,
-            };
-            if acquiring_or_extending_owner(request).is_some() {
-                self.events.push(reason);
-            }
-        }
+/// Consumes one command, and returns its words.
+pub(super) fn take_command<'a>(bytes: &mut &'a [u8]) -> Vec<&'a [u8]> {
+    let count = length(bytes);
+    let mut words = Vec::with_capacity(count);
+    while words.len() < count {
+        let length = length(bytes);
+        words.push(&bytes[..length]);
+        *bytes = &bytes[length + 2..];
     }
-}
-
-/// Returns the owner token if `request` is an acquire or an extension. `lock.lua` describes the format of a request.
-pub(super) fn acquiring_or_extending_owner(request: &[u8]) -> Option<OwnerToken> {
-    let [b'a' | b'A' | b's' | b'S' | b'e', rest @ ..] = request else {
-        return None;
-    };
-    owner(rest)
-}
-
-/// Parses the owner token at the beginning of `text`.
-pub(super) fn owner(text: &[u8]) -> Option<OwnerToken> {
-    OwnerToken::from_value(str::from_utf8(text.get(..36)?).ok()?)
+    words
 }
 
 /// Consumes the header of a RESP array or bulk string, and returns the length in it.
 fn length(bytes: &mut &[u8]) -> usize {
-    let end = bytes
-        .iter()
-        .position(|byte| *byte == b'\r')
-        .expect("a whole line");
-    number(&bytes.split_off(..end + 2).unwrap()[1..end])
+    // Without optimisation, iterators and `parse` would take much of a run's time.
+    let (mut length, mut place) = (0, 1);
+    while bytes[place] != b'\r' {
+        length = 10 * length + usize::from(bytes[place] - b'0');
+        place += 1;
+    }
+    *bytes = &bytes[place + 2..];
+    length
 }
 
 fn bulk(text: &str) -> Resp {

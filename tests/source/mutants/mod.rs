@@ -2,7 +2,7 @@
 //! text replacements, and the test here checks that each replacement still applies.
 //!
 //! A mutant that quotes source text breaks whenever that text is refactored. So these mutants may only edit Lua scripts, which
-//! cargo-mutants cannot mutate, `src/protocol/`, and [`PLAIN_REPLIES`]. For other Rust code, use `make mutants-rust`.
+//! cargo-mutants cannot mutate, `src/protocol/`, and [`PLAIN_REPLIES`]. For other Rust code, use `make trial NAME=mutants-rust`.
 //!
 //! With `QUORLOCK_MUTANTS_INTO=DIR`, it writes the script's input into `DIR/<name>/`: the changed files under `tree/`, the
 //! suites in `suites`, the reason in `why`.
@@ -85,7 +85,7 @@ fn mutant_outside_lua_and_protocol_is_rejected() {
         suites: vec!["unit".into()],
     };
     let error = mutant.apply(None).unwrap_err().to_string();
-    assert!(error.contains("make mutants-rust"), "{error}");
+    assert!(error.contains("make trial NAME=mutants-rust"), "{error}");
 }
 
 impl Mutant {
@@ -102,7 +102,7 @@ impl Mutant {
         let mut changed: BTreeMap<String, String> = BTreeMap::new();
         for Edit { file, old, new } in [first].into_iter().chain(self.also) {
             if !file.ends_with(".lua") && !file.starts_with("src/protocol/") && file != PLAIN_REPLIES {
-                let advice = "use `make mutants-rust` for other code";
+                let advice = "use `make trial NAME=mutants-rust` for other code";
                 return Err(format!("{file} is neither a Lua script nor in src/protocol/: {advice}").into());
             }
             let text = match changed.remove(&file) {

@@ -5,22 +5,23 @@ use super::run;
 use crate::cold::SharedLedger;
 
 const FEW: usize = 8;
-const MANY: usize = 128;
 
 #[test]
 fn messages_for_a_grant_do_not_grow_with_the_waiters() {
-    run(1, |seed, ledger| {
-        let [few, many] = [FEW, MANY].map(|waiters| messages_for_a_grant(seed, ledger.clone(), waiters));
+    run((1, 2), |seed, ledger| {
+        let most = if common::is_thorough() { 128 } else { 32 };
+        let [few, many] =
+            [FEW, most].map(|waiters| messages_for_a_grant(seed, ledger.clone(), waiters, most));
         // The count begins and ends within a hand-over, and is rounded.
         assert!(
             many <= few + few / 10,
-            "{few} messages with {FEW} waiters, {many} with {MANY}"
+            "{few} messages with {FEW} waiters, {many} with {most}"
         );
     });
 }
 
 /// Returns the calls and deliveries on all nodes together. Each waiter comes back, so the queue keeps its length.
-fn messages_for_a_grant(seed: u64, ledger: SharedLedger, waiters: usize) -> u64 {
+fn messages_for_a_grant(seed: u64, ledger: SharedLedger, waiters: usize, grants: usize) -> u64 {
     let mut room = Room::new(seed, ledger.clone(), Kind::Lock, DEFAULT_TTL);
     room.has_jitter = false;
     let clients = room.add_waiters(&vec![Waiter::Repeats; waiters], 1);
@@ -31,7 +32,7 @@ fn messages_for_a_grant(seed: u64, ledger: SharedLedger, waiters: usize) -> u64 
     let end = room.world.now + PATIENCE;
     room.release();
     room.serve(&clients);
-    while room.grants().len() < MANY {
+    while room.grants().len() < grants {
         assert!(room.world.now < end, "only {} grants", room.grants().len());
         room.world.pass(20);
     }

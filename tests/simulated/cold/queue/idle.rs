@@ -9,7 +9,7 @@ use super::room::{DEFAULT_TTL, Kind, Room, Waiter};
 use super::run;
 use crate::cold::SharedLedger;
 use crate::cold::faults::Fault;
-use crate::cold::replay::run_twice;
+use crate::cold::replay::assert_repeats;
 use crate::node_model::Snapshot;
 
 const MAX_IDLE: u64 = 1_000;
@@ -60,7 +60,7 @@ fn with_two_dead_nodes() {
         dead_nodes: 2,
         ..NONE
     };
-    run(6, |seed, ledger| check(seed, ledger, FAULTS));
+    run((1, 6), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn with_two_emptied_nodes() {
         emptied_nodes: 2,
         ..NONE
     };
-    run(6, |seed, ledger| check(seed, ledger, FAULTS));
+    run((1, 6), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn after_a_crashed_holder() {
         crash: SAME_TTL,
         ..NONE
     };
-    run(3, |seed, ledger| check(seed, ledger, FAULTS));
+    run((1, 3), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]
@@ -87,19 +87,19 @@ fn after_a_crashed_holder_with_a_short_ttl() {
         crash: SHORT_TTL,
         ..NONE
     };
-    run(3, |seed, ledger| check(seed, ledger, FAULTS));
+    run((1, 3), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]
 fn behind_30_killed_waiters() {
     const FAULTS: Faults = Faults { killed: 30, ..NONE };
-    run(3, |seed, ledger| check(seed, ledger, FAULTS));
+    run((1, 3), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]
 fn behind_30_stopped_waiters() {
     const FAULTS: Faults = Faults { stopped: 30, ..NONE };
-    run(3, |seed, ledger| check(seed, ledger, FAULTS));
+    run((1, 3), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn behind_30_stopped_waiters_with_both_backups_stopped() {
         stops_youngest: true,
         ..NONE
     };
-    run(3, |seed, ledger| check(seed, ledger, FAULTS));
+    run((1, 3), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]
@@ -119,19 +119,17 @@ fn behind_30_killed_waiters_after_a_crashed_holder() {
         crash: SHORT_TTL,
         ..NONE
     };
-    run(3, |seed, ledger| check(seed, ledger, FAULTS));
+    run((1, 3), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]
 fn with_mixed_faults() {
-    run(12, mixed);
+    run((1, 12), mixed);
 }
 
 #[test]
 fn a_run_with_mixed_faults_repeats() {
-    for seed in 0..3 {
-        run_twice(seed, mixed).unwrap_or_else(|difference| panic!("{difference}"));
-    }
+    assert_repeats((1, 3), mixed);
 }
 
 fn mixed(seed: u64, ledger: SharedLedger) {

@@ -10,7 +10,7 @@ const MOMENT: u64 = 200;
 
 #[test]
 fn after_all_were_served() {
-    run(3, |seed, ledger| {
+    run((1, 3), |seed, ledger| {
         let (mut room, clients) = with_queue(seed, ledger, Waiter::Once);
         // All permits, so that several hand-overs run at once.
         for _ in 0..room.kind.capacity() {
@@ -23,7 +23,7 @@ fn after_all_were_served() {
 
 #[test]
 fn after_all_have_timed_out() {
-    run(3, |seed, ledger| {
+    run((1, 3), |seed, ledger| {
         let (room, _) = with_queue(seed, ledger, Waiter::TimesOut(LIMIT));
         assert_gone_after(room, LIMIT + MOMENT);
     });
@@ -31,7 +31,7 @@ fn after_all_have_timed_out() {
 
 #[test]
 fn after_all_were_cancelled() {
-    run(3, |seed, ledger| {
+    run((1, 3), |seed, ledger| {
         let (room, _) = with_queue(seed, ledger, Waiter::Cancels(LIMIT));
         assert_gone_after(room, LIMIT + MOMENT);
     });
@@ -39,7 +39,7 @@ fn after_all_were_cancelled() {
 
 #[test]
 fn after_a_release_to_killed_waiters() {
-    run(3, |seed, ledger| {
+    run((1, 3), |seed, ledger| {
         let (mut room, clients) = with_queue(seed, ledger, Waiter::Once);
         clients.iter().for_each(|client| room.kill(*client));
         room.world.pass(MOMENT);
@@ -50,7 +50,7 @@ fn after_a_release_to_killed_waiters() {
 
 #[test]
 fn after_every_client_was_killed() {
-    run(3, |seed, ledger| {
+    run((1, 3), |seed, ledger| {
         let (mut room, _) = with_queue(seed, ledger, Waiter::Once);
         while !room.world.processes.is_empty() {
             room.world.kill(0);

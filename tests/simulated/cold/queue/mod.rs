@@ -20,13 +20,14 @@ mod room;
 
 use super::{Scenario, Simulation};
 
-/// Runs this many seeds, unless the environment asks for others. Three consecutive seeds cover locks, permits and readers.
-fn run(seeds: u64, scenario: Scenario) {
+/// Runs as many seeds as [`Simulation::seeds`] says. Three consecutive seeds cover locks, permits and readers.
+fn run(seeds: (u64, u64), scenario: Scenario) {
     let events = &["granted", "arrived"];
     Simulation {
         scenario,
         seeds,
         events,
+        rare_events: &[],
     }
     .run_many();
 }

@@ -5,15 +5,16 @@ use std::future::pending;
 use std::rc::Rc;
 
 use fastrand::Rng;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock::{AcquireError, Lease, LeaseHandle, LockRequest, Redlock};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::cold::SharedLedger;
+use crate::cold::latency::Latency;
 use crate::cold::plan::Plan;
 use crate::cold::process::{Host, ms};
 use crate::cold::world::World;
-use crate::latency::Latency;
 
 pub(super) const NAME: &str = "contended";
 pub(super) const NODES: usize = 5;
@@ -128,7 +129,8 @@ impl Room {
         let host = process.host.clone();
         process.set_job(async move {
             let redlock = host.builder(&members).connect().await.unwrap();
-            job(&host, &redlock).await;
+            // This polls the job only when it was woken, and not in each step of the process.
+            FuturesUnordered::from_iter([job(&host, &redlock)]).next().await;
             pending().await
         });
         process.host.number
@@ -173,7 +175,10 @@ impl Room {
             }));
             arrival += apart;
         }
+        // The lock stays held meanwhile, so no message is urgent.
+        self.world.subscriber_step = CLEARLY_LATER;
         self.world.pass(arrival + START_UP - self.world.now);
+        self.world.subscriber_step = 1;
         clients
     }
 

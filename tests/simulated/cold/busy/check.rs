@@ -8,14 +8,13 @@
 //! * I6: after all faults, every lock can be acquired.
 //! * I7: without faults, a multi-lock is acquired within a bound (`workload/sets.rs`).
 //! * I8: each version of the node set has one content, and each membership change can be finished or undone. Without faults, a
-//!   change ends no lease (`workload/changes.rs`).
+//!   change ends no lease (`views.rs`, `workload/changes.rs`).
 
 use std::collections::BTreeMap;
 
-use crate::randomised::client::Pause;
-use crate::randomised::ledger::{End, Grant, Records};
-use crate::randomised::plan::Plan;
-use crate::randomised::store::{Write, WriteOutcome};
+use crate::cold::busy::plan::Plan;
+use crate::cold::busy::records::{End, Grant, Pause, Records};
+use crate::cold::busy::store::{Write, WriteOutcome};
 
 /// How late timers may be, in microseconds.
 const TIMERS: i64 = 2_000;
@@ -30,7 +29,7 @@ pub(crate) struct Accepted {
 }
 
 impl Accepted {
-    pub(crate) fn beat(&mut self, records: &mut Records, write: Write, written: WriteOutcome) {
+    pub(crate) fn check(&mut self, records: &mut Records, write: Write, written: WriteOutcome) {
         if written == WriteOutcome::Stale {
             records.tally.count("stale write refused by the store");
             return;

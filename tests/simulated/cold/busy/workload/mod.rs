@@ -6,19 +6,18 @@ mod sets;
 
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use fastrand::Rng;
 use quorlock::{AcquireError, Drift, ExtendError, Lease, LeaseHandle, LockRequest, LossReason, Redlock};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::cold::busy::outside::{Message, Outside};
+use crate::cold::busy::plan::{LONGEST_TTL, MAX_RESOURCES, Plan, Profile};
+use crate::cold::busy::records::{End, Grant, Recorder};
+use crate::cold::busy::store::{Write, WriteOutcome};
+use crate::cold::process::ms;
 use crate::node_model::table::name_in_cell_of;
-use crate::randomised::connections::node::Tagged;
-use crate::randomised::connections::{Connections, Message};
-use crate::randomised::ledger::{End, Grant, Ledger};
-use crate::randomised::plan::{LONGEST_TTL, MAX_RESOURCES, Plan, Profile};
-use crate::randomised::store::{Write, WriteOutcome};
 
 /// In a calm run, nearly always longer than all other tasks together hold a lock.
 const LONG: u64 = 20_000;
@@ -26,13 +25,9 @@ const PERMITS: usize = 2;
 
 pub(crate) struct Workload {
     pub(crate) client: usize,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) outside: Arc<Outside>,
+    pub(crate) recorder: Arc<Recorder>,
     pub(crate) plan: Arc<Plan>,
-}
-
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
 }
 
 /// Names that have the same cell in the table of counters. They sort by their resource's number, as the leases of a multi-lock do.
@@ -55,7 +50,7 @@ impl Workload {
         for _ in 0..self.plan.tasks[self.client] {
             let (this, redlock, mut rng) = (self.clone(), redlock.clone(), rng.fork());
             tasks.spawn(async move {
-                while this.connections.now() < this.plan.until {
+                while this.outside.now() < this.plan.until {
                     sleep(ms(rng.u64(0..300))).await;
                     match this.plan.has_sets {
                         true => this.use_set(&redlock, &mut rng).await,
@@ -79,24 +74,20 @@ impl Workload {
     /// After all faults, acquires every lock (I6).
     pub(crate) async fn finish(self: Arc<Self>, redlock: Redlock) {
         for resource in 0..self.plan.fenced.len() {
-            let acquire = self.ledger.records().next_acquire();
             let request = self
                 .request(&redlock, resource, false)
                 .ttl(ms(1_000))
                 .within(ms(6_000));
-            let began = self.connections.now();
-            match self
-                .tagged(acquire, request.fencing(self.plan.fenced[resource]).acquire())
-                .await
-            {
+            let began = self.outside.now();
+            match request.fencing(self.plan.fenced[resource]).acquire().await {
                 Ok(lease) => {
-                    let grant = self.granted(&lease, acquire, resource, began);
+                    let grant = self.granted(&lease, resource, began);
                     self.ended(grant, End::Released);
                     let _ = lease.release().await;
                 }
                 // Waiting for the other locks, too, would take longer than a run may.
                 Err(_) if self.may_need_operator() => {
-                    self.ledger
+                    self.recorder
                         .records()
                         .tally
                         .count("change: no locks without an operator");
@@ -104,7 +95,7 @@ impl Workload {
                 }
                 // A key outlives the run if its server's clock was put back.
                 Err(_) if !self.plan.clocks_behave => self
-                    .ledger
+                    .recorder
                     .records()
                     .tally
                     .count("held by a clock that was put back"),
@@ -124,22 +115,14 @@ impl Workload {
 
     /// Shuts down, which must end in time (I5).
     async fn shut_down(&self, redlock: Redlock) {
-        let began = self.connections.now();
+        let began = self.outside.now();
         redlock.shutdown().await;
-        let took = self.connections.now() - began;
+        let took = self.outside.now() - began;
         if took > LONGEST_TTL + 1_000 {
             self.violated(format!("I5: shutdown of client {} took {took} ms", self.client));
         }
         drop(redlock);
-        self.connections.send(Message::Done);
-    }
-
-    fn tagged<F: Future>(&self, acquire: u32, future: F) -> Tagged<F> {
-        Tagged {
-            connections: self.connections.clone(),
-            acquire,
-            future: Box::pin(future),
-        }
+        self.outside.send(Message::Done);
     }
 
     fn request(&self, redlock: &Redlock, resource: usize, reads: bool) -> LockRequest {
@@ -169,8 +152,7 @@ impl Workload {
         if is_capped {
             request = request.max_hold(ms(rng.u64(ttl / 2..=ttl * 3)));
         }
-        let acquire = self.ledger.records().next_acquire();
-        let began = self.connections.now();
+        let began = self.outside.now();
         let limit = match rng.u8(..10) {
             0..3 => 0,
             3..9 => rng.u64(50..=3_000),
@@ -189,7 +171,7 @@ impl Workload {
             LONG * 10
         };
         let outcome = {
-            let mut acquiring = pin!(self.tagged(acquire, acquiring));
+            let mut acquiring = pin!(acquiring);
             tokio::select! {
                 biased;
                 outcome = &mut acquiring => Some(outcome),
@@ -198,12 +180,12 @@ impl Workload {
         };
         match outcome {
             None => {
-                let mut records = self.ledger.records();
+                let mut records = self.recorder.records();
                 records.tally.count("acquires cancelled");
-                records.cancelled.insert((self.client, acquire));
+                records.cancelled.insert((self.client, self.outside.now()));
             }
             Some(Ok(lease)) => {
-                let grant = self.granted(&lease, acquire, resource, began);
+                let grant = self.granted(&lease, resource, began);
                 self.hold(lease, grant, resource, watchdog, manual && !watchdog, rng)
                     .await;
                 // With a shorter TTL, even a calm network may be too slow.
@@ -211,7 +193,7 @@ impl Workload {
                     && watchdog
                     && !is_capped
                     && ttl >= 500
-                    && self.ledger.records().grants[grant].lost.is_some()
+                    && self.recorder.records().grants[grant].lost.is_some()
                 {
                     self.violated(format!(
                         "I8: client {} lost grant {grant} without a fault",
@@ -224,14 +206,14 @@ impl Workload {
     }
 
     fn refused(&self, error: &AcquireError, limit: u64) {
-        let mut records = self.ledger.records();
+        let mut records = self.recorder.records();
         records.tally.count(match error {
             AcquireError::Held { .. } => "contention: held",
             AcquireError::NoQuorum { .. } => "no quorum",
             AcquireError::TooLate { .. } => "granted too late",
             _ => "other errors",
         });
-        // Idle clients get announcements only with the next tick, so turns are not fair here.
+        // The holders before a waiter may together take longer than its limit.
         let is_in_use = |grant: &Grant| grant.ended.is_none() && grant.lost.is_none();
         let others_work = matches!(error, AcquireError::Held { .. }) && records.grants.iter().any(is_in_use);
         if self.plan.profile == Profile::Calm && limit == LONG && !others_work {
@@ -242,15 +224,14 @@ impl Workload {
         }
     }
 
-    fn granted(&self, lease: &LeaseHandle, acquire: u32, resource: usize, began: u64) -> usize {
+    fn granted(&self, lease: &LeaseHandle, resource: usize, began: u64) -> usize {
         assert!(lease.permit().is_none_or(|number| number < PERMITS));
         let drift = Drift::default().over(lease.ttl());
-        let mut records = self.ledger.records();
+        let mut records = self.recorder.records();
         records.tally.count("grants");
-        let now = self.connections.now();
+        let now = self.outside.now();
         records.grants.push(Grant {
             client: self.client,
-            acquire,
             owner: lease.owner(),
             resource,
             token: lease.read_token().map(|token| token.get()),
@@ -259,42 +240,33 @@ impl Workload {
             began,
             returned: now,
             validity_micros: lease.ttl().saturating_sub(drift).as_micros() as i64,
-            deadline: self.connections.moment(lease.deadline()),
+            deadline: self.outside.moment(lease.deadline()),
             lowered: false,
             ended: None,
             lost: None,
         });
         let grant = records.grants.len() - 1;
         drop(records);
-        self.connections.keep(grant, lease.clone());
+        self.outside.keep(grant, lease.clone());
         grant
     }
 
     /// Records the end of a lease. To be called before the end.
     fn ended(&self, grant: usize, end: End) {
-        let now = self.connections.now();
-        let lease = self
-            .connections
-            .leases()
-            .into_iter()
-            .find(|(number, _)| *number == grant);
-        let mut records = self.ledger.records();
-        let grant_ = &mut records.grants[grant];
-        if let Some((_, lease)) = lease {
-            grant_.see(self.connections.moment(lease.deadline()));
-        }
-        grant_.ended = Some((now, end));
-        drop(records);
-        self.connections.let_go(grant);
+        let now = self.outside.now();
+        let deadline = self.outside.moment(self.outside.let_go(grant).deadline());
+        let grant = &mut self.recorder.records().grants[grant];
+        grant.see(deadline);
+        grant.ended = Some((now, end));
     }
 
     fn watch(&self, lease: &LeaseHandle, grant: usize) -> tokio::task::JoinHandle<()> {
-        let (lease, connections, ledger) = (lease.clone(), self.connections.clone(), self.ledger.clone());
+        let (lease, outside, recorder) = (lease.clone(), self.outside.clone(), self.recorder.clone());
         tokio::spawn(async move {
             let lost = lease.lost().await;
-            let mut records = ledger.records();
+            let mut records = recorder.records();
             let clock = matches!(lost.reason, LossReason::ClockPutForward { .. });
-            records.grants[grant].lost = Some((connections.now(), clock));
+            records.grants[grant].lost = Some((outside.now(), clock));
             records.tally.count(match lost.reason {
                 LossReason::Expired { .. } => "lost: expired",
                 LossReason::Gone(_) => "lost: gone",
@@ -317,33 +289,32 @@ impl Workload {
     ) {
         let watch = self.watch(&lease, grant);
         let ttl = lease.ttl().as_millis() as u64;
-        let until =
-            self.connections.now() + rng.u64(0..=if watchdog || manual { ttl * 2 } else { ttl * 5 / 4 });
+        let until = self.outside.now() + rng.u64(0..=if watchdog || manual { ttl * 2 } else { ttl * 5 / 4 });
         // Some holders check the lease before they write, which alone is not safe.
-        let beats = rng.bool();
+        let checks_lease = rng.bool();
         loop {
             if let Some(token) = lease.fencing_token()
-                && (!beats || lease.is_held())
+                && (!checks_lease || lease.is_held())
             {
                 let write = Write {
                     resource,
                     grant,
                     token: token.get(),
                 };
-                let written = self.connections.write(write);
+                let written = self.outside.write(write);
                 if rng.bool() && written.await == Ok(WriteOutcome::Stale) {
                     break;
                 }
             }
-            let now = self.connections.now();
-            if now >= until || (beats && !lease.is_held()) {
+            let now = self.outside.now();
+            if now >= until || (checks_lease && !lease.is_held()) {
                 break;
             }
             sleep(ms(rng.u64(1..=ttl / 3).min(until - now))).await;
             if manual && lease.remaining() < ms(ttl / 2) {
                 match lease.extend().await {
-                    Ok(_) => self.ledger.records().tally.count("extended by hand"),
-                    Err(ExtendError::NoQuorum { .. }) => self.ledger.records().tally.count("not extended"),
+                    Ok(_) => self.recorder.records().tally.count("extended by hand"),
+                    Err(ExtendError::NoQuorum { .. }) => self.recorder.records().tally.count("not extended"),
                     Err(_) => break,
                 }
             }
@@ -352,7 +323,7 @@ impl Workload {
             0..6 => {
                 self.ended(grant, End::Released);
                 let outcome = lease.release().await;
-                self.ledger.records().tally.count(match outcome {
+                self.recorder.records().tally.count(match outcome {
                     quorlock::ReleaseOutcome::Released => "released",
                     quorlock::ReleaseOutcome::AlreadyGone => "already gone",
                     _ => "release uncertain",
@@ -362,10 +333,8 @@ impl Workload {
                 watch.abort();
                 let _ = watch.await;
                 self.ended(grant, End::Forgotten);
-                let mut records = self.ledger.records();
+                let mut records = self.recorder.records();
                 records.tally.count("forgotten");
-                let acquire = records.grants[grant].acquire;
-                records.forgotten.insert(acquire);
                 records.leaky.insert(self.client);
                 drop(records);
                 std::mem::forget(lease);
@@ -389,6 +358,6 @@ impl Workload {
     }
 
     fn violated(&self, what: String) {
-        self.ledger.records().violated(what);
+        self.recorder.records().violated(what);
     }
 }

@@ -7,8 +7,8 @@ use quorlock::{Drift, LeaseHandle, Redlock};
 use tokio::time::{sleep, timeout};
 
 use super::{LONG, Workload, ms};
-use crate::randomised::ledger::End;
-use crate::randomised::plan::Profile;
+use crate::cold::busy::plan::Profile;
+use crate::cold::busy::records::End;
 
 /// The longest hold of a calm run, and the same with its hand-over, in milliseconds.
 const HOLD: u64 = 100;
@@ -47,24 +47,19 @@ impl Workload {
         } else {
             LONG * 10
         };
-        let (acquire, began) = (self.ledger.records().next_acquire(), self.connections.now());
-        let set = match timeout(
-            ms(patience),
-            self.tagged(acquire, request.clone().within(ms(limit)).acquire()),
-        )
-        .await
-        {
+        let began = self.outside.now();
+        let set = match timeout(ms(patience), request.clone().within(ms(limit)).acquire()).await {
             Ok(Ok(set)) => set,
             Ok(Err(error)) if calm => {
                 return self.violated(format!("I7: no {resources:?} in {bound} ms: {error}"));
             }
             Ok(Err(error)) => return self.refused(&error, limit),
-            Err(_) => return self.ledger.records().tally.count("acquires cancelled"),
+            Err(_) => return self.recorder.records().tally.count("acquires cancelled"),
         };
         self.count_mode(set.leases());
         let leases = set.leases().iter().zip(resources);
         let grants: Vec<usize> = leases
-            .map(|(lease, resource)| self.granted(lease, acquire, resource, began))
+            .map(|(lease, resource)| self.granted(lease, resource, began))
             .collect();
         let watches: Vec<_> = set
             .leases()
@@ -78,7 +73,7 @@ impl Workload {
         if is_scoped && set.is_held() {
             let longer = ms(self.plan.ttl.1.max(ttl));
             for grant in &grants {
-                self.ledger.records().grants[*grant].validity_micros =
+                self.recorder.records().grants[*grant].validity_micros =
                     (longer - Drift::default().over(longer)).as_micros() as i64;
             }
             if request
@@ -88,7 +83,7 @@ impl Workload {
                 .await
                 .is_ok()
             {
-                self.ledger.records().tally.count("set: nested");
+                self.recorder.records().tally.count("set: nested");
             }
         }
         sleep(hold / 2).await;
@@ -107,7 +102,7 @@ impl Workload {
 
     fn count_mode(&self, leases: &[LeaseHandle]) {
         let attempts: BTreeSet<_> = leases.iter().map(LeaseHandle::owner).collect();
-        self.ledger
+        self.recorder
             .records()
             .tally
             .count(match (leases.len(), attempts.len()) {

@@ -1,12 +1,11 @@
 //! The settings and faults of a run, drawn from its seed.
 
-use std::fmt;
 use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::latency::Latency;
-use crate::randomised::server::{Incarnation, ServerClock};
+use crate::cold::clock::Clock;
+use crate::cold::latency::Latency;
 
 /// The servers' time at the beginning of every run, in microseconds since 1970.
 const EPOCH: i64 = 1_795_000_000_000_000;
@@ -15,8 +14,6 @@ pub(crate) const LONGEST_TTL: u64 = 2_000;
 pub(crate) const CHANGES_FROM: u64 = 1_000_000_000;
 /// Runs use shared locks and semaphores if their seed, modulo `CHANGES_FROM`, is at least this.
 pub(crate) const SHARES_FROM: u64 = CHANGES_FROM / 2;
-/// Added to a seed, this gives the same run with a cell for each resource, and with `counter_retention` for every single lock.
-pub(crate) const KEYS_ONLY: u64 = 1_000 * CHANGES_FROM;
 /// The most resources of a run.
 pub(crate) const MAX_RESOURCES: usize = 5;
 
@@ -45,17 +42,13 @@ impl Profile {
     }
 }
 
-impl fmt::Display for Profile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Profile::Calm => "calm",
-            Profile::Crashes => "crashes",
-            Profile::Network => "network",
-            Profile::Pauses => "pauses",
-            Profile::Clocks => "clocks",
-            Profile::Everything => "everything",
-        })
-    }
+/// The data with which a server restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Data {
+    Kept,
+    Lost,
+    /// The data as it was so many milliseconds ago.
+    Older(u64),
 }
 
 /// A fault. Times are in milliseconds.
@@ -63,7 +56,7 @@ impl fmt::Display for Profile {
 pub(crate) enum Trouble {
     Crash {
         server: usize,
-        incarnation: Incarnation,
+        data: Data,
         down: u64,
     },
     Stop {
@@ -122,34 +115,23 @@ pub(crate) struct Plan {
     pub(crate) sets_retention: Vec<bool>,
     /// Whether all resources have the same cell in the table of counters.
     pub(crate) shares_cell: bool,
+    /// Whether pub/sub messages are lost and reordered, and subscriptions may outlive the other connections.
+    pub(crate) garbles_messages: bool,
     /// By client and server.
     pub(crate) latencies: Vec<Vec<Latency>>,
-    pub(crate) clocks: Vec<ServerClock>,
+    pub(crate) clocks: Vec<Clock>,
     pub(crate) durable: Vec<bool>,
     pub(crate) troubles: Vec<(u64, Trouble)>,
     /// Clocks run at about the same rate, and are never set.
     pub(crate) clocks_behave: bool,
     /// No server loses data.
-    pub(crate) incarnation_intact: bool,
+    pub(crate) keeps_data: bool,
     /// Whether tokens must rise: no fencing counter is lost, or a lost counter restarts above its old value.
     pub(crate) counters_keep_order: bool,
 }
 
 impl Plan {
     pub(crate) fn of(seed: u64) -> Plan {
-        let mut plan = Plan::with_counter_keys(seed % KEYS_ONLY);
-        if seed < KEYS_ONLY {
-            // A generator of its own, so that the rest of the plan is the same as with `KEYS_ONLY`.
-            let rng = &mut Rng::with_seed(!seed);
-            // A counter key sends all acquires of its resource to the script, so half of the runs have no such client.
-            let is_mixed = rng.bool();
-            plan.sets_retention.fill_with(|| is_mixed && rng.bool());
-            plan.shares_cell = rng.u8(..4) > 0;
-        }
-        plan
-    }
-
-    fn with_counter_keys(seed: u64) -> Plan {
         let rng = &mut Rng::with_seed(seed ^ 0x9e37_79b9_7f4a_7c15);
         let profile = Profile::ALL[rng.usize(..Profile::ALL.len())];
         let calm = profile == Profile::Calm;
@@ -166,7 +148,8 @@ impl Plan {
         let shortest = [200, 200, 500, 1_000][rng.usize(..4)];
         let longest = rng.u64(shortest..=LONGEST_TTL);
         let short_retention = rng.u8(..4) == 0 && agree && clocks_behave;
-        let clock = |rng: &mut Rng| ServerClock {
+        let clock = |rng: &mut Rng| Clock {
+            max_drift: None,
             base: EPOCH
                 + if agree {
                     rng.i64(-400_000..=400_000)
@@ -179,8 +162,10 @@ impl Plan {
                 rng.i64(-30_000..=30_000)
             },
         };
-        // Derived from the seed without a draw, which would change the runs that `seeds.txt` names.
         let has_sets = seed % 9 == 5;
+        let extras = &mut Rng::with_seed(!seed);
+        // A counter key sends all acquires of its resource to the script, so half of the runs have no such client.
+        let is_mixed = extras.bool();
         let mut plan = Plan {
             profile,
             clients,
@@ -199,8 +184,9 @@ impl Plan {
             } else {
                 Duration::from_secs(86_400)
             },
-            sets_retention: vec![!has_sets; clients],
-            shares_cell: false,
+            sets_retention: (0..clients).map(|_| is_mixed && extras.bool()).collect(),
+            shares_cell: extras.u8(..4) > 0,
+            garbles_messages: profile.has(Profile::Network) && seed % 3 != 2,
             latencies: (0..clients)
                 .map(|_| (0..servers).map(|_| Latency::choose(rng, calm)).collect())
                 .collect(),
@@ -208,15 +194,15 @@ impl Plan {
             durable: (0..servers).map(|_| !forgets || rng.u8(..4) == 0).collect(),
             troubles: Vec::new(),
             clocks_behave,
-            incarnation_intact: !forgets,
+            keeps_data: !forgets,
             counters_keep_order: false,
         };
-        plan.counters_keep_order = plan.incarnation_intact || (plan.guard.is_some() && clocks_behave);
+        plan.counters_keep_order = plan.keeps_data || (plan.guard.is_some() && clocks_behave);
         if changes {
             (plan.proposers, plan.pins) = (rng.usize(1..=2), rng.u8(..4) == 0);
             plan.first_members = [1, 3, 3, 3, servers - 1][rng.usize(..5)];
             // Long enough for a whole change.
-            plan.until = if is_small { 6_000 } else { plan.until.max(6_000) };
+            plan.until = 9_000;
         }
         plan.trouble(rng);
         if plan.has_sets {
@@ -225,15 +211,15 @@ impl Plan {
         plan
     }
 
-    /// Returns the heartbeat period (P).
-    pub(crate) fn heartbeat_period(&self) -> Duration {
-        let window = self.guard.unwrap_or(Duration::from_secs(30));
-        (window / 6).clamp(Duration::from_millis(500), Duration::from_secs(5))
+    /// Returns the clients' guard window, in milliseconds. A membership change waits for it even without the restart guard.
+    pub(crate) fn window(&self) -> u64 {
+        let unguarded = if self.proposers > 0 { 2_500 } else { 30_000 };
+        self.guard.map_or(unguarded, |window| window.as_millis() as u64)
     }
 
     /// Returns whether leases must not overlap (I1).
     pub(crate) fn excludes(&self) -> bool {
-        self.clocks_behave && (self.incarnation_intact || self.guard.is_some())
+        self.clocks_behave && (self.keeps_data || self.guard.is_some())
     }
 
     fn trouble(&mut self, rng: &mut Rng) {
@@ -244,7 +230,7 @@ impl Plan {
         let has = |profile| self.profile.has(profile);
         if has(Profile::Crashes) {
             kinds.extend([0, 0]);
-            if !self.incarnation_intact {
+            if !self.keeps_data {
                 kinds.push(7);
             }
         }
@@ -276,10 +262,10 @@ impl Plan {
         match kind {
             0 => Trouble::Crash {
                 server,
-                incarnation: match (self.durable[server], rng.u8(..3)) {
-                    (true, _) => Incarnation::Kept,
-                    (false, 0) => Incarnation::Older(rng.u64(0..=1_000)),
-                    (false, _) => Incarnation::Lost,
+                data: match (self.durable[server], rng.u8(..3)) {
+                    (true, _) => Data::Kept,
+                    (false, 0) => Data::Older(rng.u64(0..=1_000)),
+                    (false, _) => Data::Lost,
                 },
                 down: if rng.bool() { rng.u64(5..=100) } else { time },
             },

@@ -3,53 +3,58 @@
 use std::sync::Arc;
 
 use fastrand::Rng;
-use quorlock::Redlock;
+use quorlock::RedlockBuilder;
 use quorlock::change::{ChangeError, Proposer};
 use tokio::time::{sleep, timeout};
 
 use super::{Workload, ms};
-use crate::randomised::connections::node::{SimulatedNode, address};
-use crate::randomised::plan::LONGEST_TTL;
+use crate::cold::process::{address, builder, node_at};
 
 impl Workload {
     /// Returns the list for a new client: the first one, unless nodes that have left may forget where the set went.
-    pub(crate) fn own_list(&self) -> Vec<Arc<str>> {
+    pub(crate) fn own_list(&self) -> Vec<usize> {
         let latest = self
-            .ledger
+            .recorder
             .records()
             .views
             .last()
             .cloned()
-            .filter(|_| !self.plan.incarnation_intact);
+            .filter(|_| !self.plan.keeps_data);
         latest.map_or_else(
-            || (0..self.plan.first_members).map(address).collect(),
-            |view| view.members(),
+            || (0..self.plan.first_members).collect(),
+            |view| view.members().iter().map(|it| node_at(it)).collect(),
         )
     }
 
     /// Returns whether losses of data may have left the set without a quorum for good.
     pub(super) fn may_need_operator(&self) -> bool {
-        self.plan.pins && !self.plan.incarnation_intact || self.ledger.records().change_is_forgotten
+        self.plan.pins && !self.plan.keeps_data || self.recorder.records().change_is_forgotten
+    }
+
+    /// Applies the plan's settings.
+    pub(crate) fn configure(&self, builder: RedlockBuilder) -> RedlockBuilder {
+        builder
+            .follow_changes(self.plan.proposers > 0)
+            .restart_guard(self.plan.guard.is_some())
+            .guard_window(ms(self.plan.window()))
     }
 
     fn proposer(&self) -> Proposer {
-        let nodes = SimulatedNode::all(self.plan.clocks.len(), &self.connections);
-        let builder = Redlock::builder()
+        self.configure(builder(&self.own_list()))
             .connect_timeout(ms(2_000))
-            .restart_guard(self.plan.guard.is_some());
-        let builder = builder.guard_window(self.plan.guard.unwrap_or(ms(LONGEST_TTL)));
-        builder.custom_proposer(self.own_list(), Arc::new(nodes)).unwrap()
+            .proposer()
+            .unwrap()
     }
 
     pub(super) async fn change_nodes(self: Arc<Self>, mut rng: Rng) {
         let mut is_under_way = false;
         // Often at the same time as the other proposer.
         sleep(ms(500 * rng.u64(1..=2))).await;
-        while let Some(left @ 1..) = self.plan.until.checked_sub(self.connections.now()) {
+        while let Some(left @ 1..) = self.plan.until.checked_sub(self.outside.now()) {
             let life = if rng.u8(..3) == 0 { rng.u64(..400) } else { left };
             let outcome = timeout(ms(life), self.operate(is_under_way, &mut rng)).await;
             is_under_way = !matches!(outcome, Ok(Ok(_)));
-            self.ledger.records().tally.count(match outcome {
+            self.recorder.records().tally.count(match outcome {
                 Ok(Ok(done)) => done,
                 Ok(Err(ChangeError::OtherChange(_))) => "change: another came first",
                 Ok(Err(ChangeError::ClocksBehind { .. })) => "change: clocks behind",
@@ -86,10 +91,10 @@ impl Workload {
         match ended {
             // A finish completes the undo of a proposer that was killed.
             Ok(view) | Err(ChangeError::OtherChange(view)) if view.target().is_none() => {
-                self.ledger.records().tally.count("I8 checked")
+                self.recorder.records().tally.count("I8 checked")
             }
-            Err(_) if self.ledger.records().tally.0.contains_key("memory began") => self
-                .ledger
+            Err(_) if self.recorder.records().has_lost_data => self
+                .recorder
                 .records()
                 .tally
                 .count("change: not ended after losses of data"),

@@ -1,4 +1,4 @@
-//! Network latency, for `cold` and `randomised`.
+//! Network latency.
 
 use fastrand::Rng;
 

@@ -6,6 +6,7 @@
 //! | `QUORLOCK_SIM_FIRST`, `QUORLOCK_SIM_SEEDS` | the first seed, and the seed at which to stop |
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, Once};
@@ -47,22 +48,29 @@ pub(crate) fn with_panics<T>(run: impl FnOnce() -> T) -> (Option<T>, Vec<String>
     (result.ok(), PANICS.take().unwrap_or_default())
 }
 
-/// Calls `check` for each seed, and passes each successful outcome to `add`. Returns the failures. `count` is the number of seeds
-/// unless the environment sets a time or a number.
+/// Returns the first `few` seeds, or in a thorough pass the rest of `all`. The environment may ask for others.
+pub(crate) fn selected(few: u64, all: u64) -> Range<u64> {
+    let end = number("QUORLOCK_SIM_SEEDS").or(number("QUORLOCK_SIM_SECONDS").map(|_| u64::MAX));
+    match end {
+        Some(end) => number("QUORLOCK_SIM_FIRST").unwrap_or(0)..end,
+        None if common::is_thorough() => few..all,
+        None => 0..few,
+    }
+}
+
+/// Calls `check` for each seed until the time is over, and passes each successful outcome to `add`. Returns the failures.
 pub(crate) fn many<T>(
-    count: u64,
+    seeds: Range<u64>,
     check: impl Fn(u64) -> Result<T, String> + Sync,
     add: impl FnMut(T) + Send,
 ) -> Vec<String> {
-    let seconds = number("QUORLOCK_SIM_SECONDS");
-    let end = number("QUORLOCK_SIM_SEEDS").unwrap_or(seconds.map_or(count, |_| u64::MAX));
-    let time = seconds.map_or(Duration::MAX, Duration::from_secs);
-    let next = AtomicU64::new(number("QUORLOCK_SIM_FIRST").unwrap_or(0));
+    let time = number("QUORLOCK_SIM_SECONDS").map_or(Duration::MAX, Duration::from_secs);
+    let next = AtomicU64::new(seeds.start);
     let (add, failures, started) = (Mutex::new(add), Mutex::new(Vec::new()), Instant::now());
     let worker = || {
         while started.elapsed() < time && failures.lock().unwrap().len() < MAX_FAILURES {
             let seed = next.fetch_add(1, SeqCst);
-            if seed >= end {
+            if seed >= seeds.end {
                 break;
             }
             match check(seed) {

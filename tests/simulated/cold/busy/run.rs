@@ -1,12 +1,4 @@
-//! Runs the plans, the workload and the invariants of `randomised` over the library's real connections.
-//!
-//! A few long-running clients compete for locks, shared locks, semaphores and multi-locks, while servers crash, hang and are
-//! flushed, the network delays, partitions and resets connections, clocks drift and jump, and clients pause. The invariants are
-//! I1 to I7 of `randomised/check.rs`. The node set does not change.
-//!
-//! ```text
-//! QUORLOCK_SIM_SEED=7 scripts/test --test simulated --no-capture cold::busy   one run, with its log
-//! ```
+//! One run: starts the clients, injects the faults of the plan, and inspects leases and leftovers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::pending;
@@ -16,62 +8,21 @@ use std::sync::Arc;
 use fastrand::Rng;
 use quorlock::Redlock;
 use quorlock::simulation::OwnerToken;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
-use super::clock::Clock;
-use super::plan::Plan as ColdPlan;
-use super::process::{Host, ms};
-use super::server::Server;
-use super::world::World;
-use super::{Simulation, jobs};
+use super::check::{self, Accepted};
+use super::outside::{Message, Outside};
+use super::plan::{Data, LONGEST_TTL, Plan, Trouble};
+use super::records::{End, Pause, Recorder, Records};
+use super::store::{Store, Write, WriteOutcome};
+use super::views;
+use super::workload::Workload;
+use crate::cold::plan::Plan as ColdPlan;
+use crate::cold::process::{Host, address};
+use crate::cold::server::Server;
+use crate::cold::world::World;
+use crate::cold::{SharedLedger, jobs};
 use crate::node_model::Snapshot;
-use crate::randomised::check::{self, Accepted};
-use crate::randomised::client::Pause;
-use crate::randomised::connections::{Connections, Message};
-use crate::randomised::ledger::{End, Ledger};
-use crate::randomised::plan::{LONGEST_TTL, Plan, SHARES_FROM, Trouble};
-use crate::randomised::server::Incarnation;
-use crate::randomised::store::{Store, Write};
-use crate::randomised::workload::Workload;
-
-pub(super) const BUSY: Simulation = Simulation {
-    scenario: run,
-    seeds: 24,
-    events: &[
-        "grants",
-        "message",
-        "plain SET",
-        "plain SET refused, and repeated in the script",
-        "void key deleted, and repeated in the script",
-        "contention: held",
-        "acquires cancelled",
-        "extended by hand",
-        "forgotten",
-        "takeover after a loss",
-        "lost: expired",
-        "lost: max_hold",
-        "readers together",
-        "permits together",
-        "set: acquired together",
-        "stale write refused by the store",
-        "request after its connection was closed",
-        "late request rejected",
-        "rejected by another incarnation",
-        "rejected by the restart guard",
-        "crash",
-        "flush",
-        "hung",
-        "partition",
-        "connection reset",
-        "clock jump",
-        "frozen",
-        "I1 checked",
-        "I2 checked",
-        "I3 checked",
-        "I4 checked",
-        "I5 checked",
-    ],
-};
 
 // All times are in milliseconds.
 
@@ -85,15 +36,9 @@ const AUDIT_DELAY: u64 = 110;
 /// A run that is not over this long after its last fault has a client that hangs.
 const RUN_TIMEOUT: u64 = 60_000;
 
-#[test]
-fn invariants_hold_for_busy_clients() {
-    BUSY.run_many();
-}
-
 /// A client process. Its index is the same in `Run::clients` and in `World::processes`.
 struct Client {
-    /// The workload's clock, its leases, and its messages to the simulation. It has no links: the connections are real.
-    outside: Arc<Connections>,
+    outside: Arc<Outside>,
     /// Starts the last phase, in which the client acquires every lock.
     last_phase: Rc<Notify>,
     pauses: Vec<Pause>,
@@ -106,11 +51,7 @@ enum Event {
     /// The end of a fault that lasts.
     Recovery(Trouble),
     /// A client's write reaches the store.
-    Write {
-        client: usize,
-        id: u64,
-        write: Write,
-    },
+    Write(Write, oneshot::Sender<WriteOutcome>),
     Audit {
         client: usize,
     },
@@ -122,7 +63,7 @@ enum Event {
 struct Run {
     world: World,
     plan: Arc<Plan>,
-    ledger: Arc<Ledger>,
+    recorder: Arc<Recorder>,
     /// The world's time at which the plan's time is zero.
     start: u64,
     clients: Vec<Client>,
@@ -138,20 +79,22 @@ struct Run {
     last_restart: u64,
 }
 
-fn run(seed: u64, log: super::SharedLedger) {
-    let plan = Arc::new(Plan::of(seed + seed % 2 * SHARES_FROM));
-    let mut run = Run::new(seed, plan, log);
+pub(super) fn run(seed: u64, plan: Plan, log: SharedLedger) {
+    let mut run = Run::new(seed, Arc::new(plan), log);
     while run.clients.iter().any(|client| client.phases < 2) {
         run.tick();
         if run.now() > run.plan.until + RUN_TIMEOUT {
-            run.ledger.records().violated("I5: the clients do not end".into());
+            run.recorder
+                .records()
+                .violated("I5: the clients do not end".into());
         }
-        if !run.ledger.records().violations.is_empty() {
+        if !run.recorder.records().violations.is_empty() {
             break;
         }
     }
-    let mut records = std::mem::take(&mut *run.ledger.records());
+    let mut records = std::mem::take(&mut *run.recorder.records());
     let pauses: Vec<_> = run.clients.iter().map(|client| client.pauses.clone()).collect();
+    run.count_cleaned_cancellations(&mut records);
     check::history(&mut records, &run.plan, &pauses);
     for (event, count) in &records.tally.0 {
         run.world.note(event, format_args!("{count} times"));
@@ -164,22 +107,29 @@ fn run(seed: u64, log: super::SharedLedger) {
 }
 
 impl Run {
-    fn new(seed: u64, plan: Arc<Plan>, log: super::SharedLedger) -> Run {
+    fn new(seed: u64, plan: Arc<Plan>, log: SharedLedger) -> Run {
         let nodes = plan.clocks.len();
-        let window = plan.guard.map_or(30_000, |window| window.as_millis() as u64);
-        let mut world = World::new(Rng::with_seed(seed), ColdPlan::without_faults(nodes, window), log);
+        let window = plan.window();
+        let mut world = World::new(
+            Rng::with_seed(seed),
+            ColdPlan::without_faults(plan.first_members, window),
+            log,
+        );
+        world.network.garbles_messages = plan.garbles_messages;
         for (number, node) in world.nodes[..nodes].iter_mut().enumerate() {
             node.server = Server::new(node.server.run_id, plan.durable[number], "noeviction");
-            node.clock = Clock {
-                base: plan.clocks[number].base,
-                ppm: plan.clocks[number].ppm,
-                max_drift: None,
-            };
+            node.clock = plan.clocks[number].clone();
         }
         // The plan assumes a node set that is in use, and whose restart guard is over.
         world.start(&world.members.clone(), |host, builder| {
             jobs::probe(host, builder, false)
         });
+        if plan.proposers > 0 {
+            // Planning begins the incarnations of the spare servers. It fails if their clocks are far off, which does not matter here.
+            world.start(&world.members.clone(), async move |_, builder| {
+                let _ = builder.proposer().unwrap().plan((0..nodes).map(address)).await;
+            });
+        }
         world.pass(2 * window);
         let start = world.now;
         for node in &mut world.nodes {
@@ -190,7 +140,7 @@ impl Run {
         let (profile, clients) = (plan.profile, plan.clients);
         world.note(
             "run",
-            format_args!("{profile}, {nodes} nodes, {clients} clients; their times count from here"),
+            format_args!("{profile:?}, {nodes} nodes, {clients} clients; their times count from here"),
         );
         let faults = plan
             .troubles
@@ -198,7 +148,7 @@ impl Run {
             .map(|(at, fault)| (*at, Event::Fault(*fault)));
         let mut run = Run {
             world,
-            ledger: Arc::default(),
+            recorder: Arc::default(),
             start,
             clients: Vec::new(),
             events: faults.collect(),
@@ -229,24 +179,18 @@ impl Run {
         let last_phase = Rc::new(Notify::new());
         let process = self.world.spawn();
         process.routes.latencies = self.plan.latencies[client].clone();
-        let outside = process.inside(|| Connections::new(0, self.plan.heartbeat_period()));
+        let outside = Arc::new(process.inside(Outside::new));
         let workload = Arc::new(Workload {
             client,
-            connections: outside.clone(),
-            ledger: self.ledger.clone(),
+            outside: outside.clone(),
+            recorder: self.recorder.clone(),
             plan: self.plan.clone(),
         });
         let (host, begin) = (process.host.clone(), last_phase.clone());
         process.set_job(async move {
-            workload
-                .clone()
-                .work(connect(&host, &workload.plan).await, rng)
-                .await;
+            workload.clone().work(connect(&host, &workload).await, rng).await;
             begin.notified().await;
-            workload
-                .clone()
-                .finish(connect(&host, &workload.plan).await)
-                .await;
+            workload.clone().finish(connect(&host, &workload).await).await;
             pending().await
         });
         self.clients.push(Client {
@@ -266,7 +210,15 @@ impl Run {
                 }
             }
         }
+        let logged = self.world.ledger.borrow().log.len();
         self.world.pass(TICK);
+        // A clock that is put back behind the date of the incarnation record counts as a loss of data.
+        self.recorder.records().has_lost_data |= self.world.ledger.borrow().log[logged..]
+            .iter()
+            .any(|(_, event, _)| *event == "incarnation replaced");
+        for view in self.world.ledger.borrow_mut().views.drain(..) {
+            views::check_installed(&mut self.recorder.records(), &self.plan, view);
+        }
         for client in 0..self.clients.len() {
             if !self.world.processes[client].is_frozen {
                 self.take_messages(client);
@@ -284,16 +236,15 @@ impl Run {
     fn take_messages(&mut self, client: usize) {
         for message in self.clients[client].outside.take_outbox() {
             match message {
-                Message::Write(id, write) => {
+                Message::Write(write, reply) => {
                     let delay = if self.world.one_in(20) {
                         self.world.rng.u64(..=300)
                     } else {
                         0
                     };
-                    self.schedule(delay, Event::Write { client, id, write });
+                    self.schedule(delay, Event::Write(write, reply));
                 }
                 Message::Done => self.schedule(AUDIT_DELAY, Event::Audit { client }),
-                _ => unreachable!("requests use the real connections"),
             }
         }
     }
@@ -304,7 +255,7 @@ impl Run {
         let now = self.now() as i64 * 1_000;
         for (grant, lease) in outside.leases() {
             let (deadline, is_held) = process.inside(|| (outside.moment(lease.deadline()), lease.is_held()));
-            let mut records = self.ledger.records();
+            let mut records = self.recorder.records();
             records.tally.count("I4 checked");
             records.grants[grant].see(deadline);
             let grant = records.grants[grant].clone();
@@ -322,10 +273,11 @@ impl Run {
         match event {
             Event::Fault(fault) => self.inject(fault),
             Event::Recovery(fault) => self.recover(fault),
-            Event::Write { client, id, write } => {
+            Event::Write(write, reply) => {
                 let outcome = self.store.write(write);
-                self.accepted.beat(&mut self.ledger.records(), write, outcome);
-                self.clients[client].outside.written(id, outcome);
+                self.accepted.check(&mut self.recorder.records(), write, outcome);
+                // Some holders do not wait for the outcome.
+                let _ = reply.send(outcome);
             }
             Event::Audit { client } => self.audit(client),
             Event::LastPhase { client } => self.clients[client].last_phase.notify_one(),
@@ -335,15 +287,11 @@ impl Run {
     fn inject(&mut self, fault: Trouble) {
         let now = self.now();
         let (event, duration) = match fault {
-            Trouble::Crash {
-                server,
-                incarnation,
-                down,
-            } => {
+            Trouble::Crash { server, data, down } => {
                 if self.world.now < self.world.nodes[server].down_until {
                     return;
                 }
-                self.crash(server, incarnation, down);
+                self.crash(server, data, down);
                 ("crash", None)
             }
             Trouble::Flush { server } => {
@@ -352,6 +300,7 @@ impl Run {
                     .keyspace
                     .restore(Snapshot::default());
                 self.last_restart = self.last_restart.max(now);
+                views::note_loss(&mut self.recorder.records(), &self.world.nodes);
                 ("flush", None)
             }
             Trouble::Stop { server, time } => {
@@ -376,7 +325,11 @@ impl Run {
             }
             Trouble::Break { client, server } => {
                 let number = self.world.processes[client].host.number;
-                self.world.reset_connections(number, server);
+                if self.plan.garbles_messages && self.world.one_in(2) {
+                    self.world.reset_request_connections(number, server);
+                } else {
+                    self.world.reset_connections(number, server);
+                }
                 ("connection reset", None)
             }
             Trouble::Step { server, by } => {
@@ -433,14 +386,14 @@ impl Run {
     }
 
     /// Replaces a server by a new process, which accepts connections after `down`.
-    fn crash(&mut self, number: usize, data: Incarnation, down: u64) {
+    fn crash(&mut self, number: usize, data: Data, down: u64) {
         self.last_restart = self.last_restart.max(self.now() + down);
         let node = &mut self.world.nodes[number];
         let snapshots = std::mem::take(&mut self.snapshots[number]);
         let snapshot = match data {
-            Incarnation::Kept => node.server.keyspace.snapshot(),
-            Incarnation::Lost => Snapshot::default(),
-            Incarnation::Older(age) => {
+            Data::Kept => node.server.keyspace.snapshot(),
+            Data::Lost => Snapshot::default(),
+            Data::Older(age) => {
                 let older = snapshots.get((age / SNAPSHOT_INTERVAL) as usize);
                 older.or(snapshots.back()).cloned().unwrap_or_default()
             }
@@ -450,17 +403,31 @@ impl Run {
         node.generation += 1;
         node.is_hung = false;
         node.down_until = self.world.now + down;
-        if data != Incarnation::Kept {
+        if data != Data::Kept {
             let owners = node.server.lock_owners(0);
             self.restored
                 .extend(owners.into_iter().map(|(_, owner)| (number, owner)));
+            views::note_loss(&mut self.recorder.records(), &self.world.nodes);
+        }
+    }
+
+    /// Counts the attempts whose deletion was sent at the moment of a cancellation, and found a key.
+    fn count_cleaned_cancellations(&self, records: &mut Records) {
+        let ledger = self.world.ledger.borrow();
+        for (owner, &(sender, time)) in &ledger.first_deletions {
+            if let Some(client) = self.world.find(sender)
+                && records.cancelled.contains(&(client, time - self.start))
+                && ledger.deleted.contains(owner)
+            {
+                records.tally.count("cancelled, and cleaned");
+            }
         }
     }
 
     /// Checks that a client has left neither tasks nor keys after its shutdown (I5). Then schedules the next phase.
     fn audit(&mut self, client: usize) {
         let process = &self.world.processes[client];
-        let mut records = self.ledger.records();
+        let mut records = self.recorder.records();
         records.tally.count("I5 checked");
         let tasks = process.alive_tasks();
         if tasks > 0 && !records.leaky.contains(&client) {
@@ -473,8 +440,10 @@ impl Run {
                     .grants
                     .iter()
                     .any(|grant| grant.owner == owner && matches!(grant.ended, Some((_, End::Forgotten))));
-                let is_excused =
-                    is_leaked || self.restored.contains(&(number, owner)) || !self.plan.clocks_behave;
+                let is_excused = is_leaked
+                    || self.restored.contains(&(number, owner))
+                    || !self.plan.clocks_behave
+                    || views::may_have_left(&records, number);
                 if sender == process.host.number && !is_excused {
                     records.violated(format!(
                         "I5: client {client} is done, but {key} is held on node {number}"
@@ -489,20 +458,16 @@ impl Run {
         } else if self.clients.iter().all(|client| client.phases == 1) {
             // By then, leftover keys have expired, and the restart guard is over.
             let guard =
-                (self.plan.guard.unwrap_or_default() + self.plan.heartbeat_period()).as_millis() as u64;
+                self.plan.guard.unwrap_or_default().as_millis() as u64 + self.world.plan.heartbeat_period();
             let guard_left = (self.last_restart + guard + 2_500).saturating_sub(self.now());
             self.schedule(guard_left.max(LONGEST_TTL + 500), Event::LastPhase { client: 0 });
         }
     }
 }
 
-/// Connects to all nodes. Faults may prevent a quorum, which the workload then meets as failed acquires.
-async fn connect(host: &Host, plan: &Plan) -> Redlock {
-    let nodes: Vec<usize> = (0..plan.clocks.len()).collect();
-    let builder = host
-        .builder(&nodes)
-        .restart_guard(plan.guard.is_some())
-        .guard_window(plan.guard.unwrap_or(ms(30_000)));
+/// Faults may prevent a quorum, which the workload then meets as failed acquires.
+async fn connect(host: &Host, workload: &Workload) -> Redlock {
+    let builder = workload.configure(host.builder(&workload.own_list()));
     builder.connect_without_quorum().await.unwrap().0
 }
 

@@ -14,11 +14,19 @@ pub(crate) enum End {
     Forgotten,
 }
 
+/// A time in which a client did not run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pause {
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+    /// The machine was suspended, so its monotonic clock stood still.
+    pub(crate) suspended: bool,
+}
+
 /// One lease, in true time: milliseconds, unless a field says microseconds.
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
     pub(crate) client: usize,
-    pub(crate) acquire: u32,
     pub(crate) owner: quorlock::node::OwnerToken,
     pub(crate) resource: usize,
     pub(crate) token: Option<u64>,
@@ -55,17 +63,7 @@ pub(crate) struct Tally(pub(crate) BTreeMap<&'static str, u64>);
 
 impl Tally {
     pub(crate) fn count(&mut self, what: &'static str) {
-        self.add(what, 1);
-    }
-
-    pub(crate) fn add(&mut self, what: &'static str, count: u64) {
-        *self.0.entry(what).or_default() += count;
-    }
-
-    pub(crate) fn merge(&mut self, other: &Tally) {
-        for (what, count) in &other.0 {
-            self.add(what, *count);
-        }
+        *self.0.entry(what).or_default() += 1;
     }
 }
 
@@ -73,10 +71,9 @@ impl Tally {
 pub(crate) struct Records {
     pub(crate) grants: Vec<Grant>,
     pub(crate) tally: Tally,
-    /// Cancelled acquires, by client.
-    pub(crate) cancelled: BTreeSet<(usize, u32)>,
-    /// Acquires whose leases were leaked, and the clients that did so.
-    pub(crate) forgotten: BTreeSet<u32>,
+    /// The clients and times of cancelled acquires.
+    pub(crate) cancelled: BTreeSet<(usize, u64)>,
+    /// The clients that have leaked a lease.
     pub(crate) leaky: BTreeSet<usize>,
     /// The views that were installed on any server, in the order in which that first happened.
     pub(crate) views: Vec<Arc<AgreedView>>,
@@ -84,15 +81,11 @@ pub(crate) struct Records {
     /// guarantee exclusion then (N, "Limits").
     pub(crate) change_is_forgotten: bool,
     pub(crate) violations: Vec<String>,
-    acquires: u32,
+    /// Whether a server has lost data so far, or clients have had to assume so.
+    pub(crate) has_lost_data: bool,
 }
 
 impl Records {
-    pub(crate) fn next_acquire(&mut self) -> u32 {
-        self.acquires += 1;
-        self.acquires
-    }
-
     pub(crate) fn violated(&mut self, what: String) {
         if self.violations.len() < 20 {
             self.violations.push(what);
@@ -101,9 +94,9 @@ impl Records {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Ledger(Mutex<Records>);
+pub(crate) struct Recorder(Mutex<Records>);
 
-impl Ledger {
+impl Recorder {
     pub(crate) fn records(&self) -> MutexGuard<'_, Records> {
         self.0.lock().unwrap()
     }
