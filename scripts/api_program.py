@@ -1,9 +1,12 @@
-"""Writes a program that uses each public item of a release, one item a line.
+"""Writes a program that pins the types in a release's public API, one item a line.
 
     python3 scripts/api_program.py SOURCE > program.rs
 
 SOURCE is the release's source. The items come from rustdoc's JSON, once for each feature. Hidden items are left out.
 A line that the release itself does not compile is left out and reported.
+
+cargo-semver-checks compares no types. What it does compare is left to it: paths, the sets of fields and variants, and the automatic
+and derived traits of types without parameters.
 """
 
 import json
@@ -19,6 +22,7 @@ Json = Any
 
 NO_PROMISE = {"default", "cli"}
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "UnsafeUnpin", "TrivialClone", "Drop"}
+DERIVED_TRAITS = {"Clone", "Copy", "Debug", "Eq", "Hash", "Ord", "PartialEq", "PartialOrd"}
 # Rustdoc knows where other crates define an item, not where they export it.
 EXPORTS = {
     "fred::types::config::Config": "quorlock::fred::types::config::Config",
@@ -131,8 +135,9 @@ class Api:
 
     def lines(self) -> Iterator[str]:
         for number, paths in sorted(self.public.items(), key=lambda entry: entry[1]):
-            yield from (f"use {path};" for path in paths)
-            if str(number) not in self.index:
+            # cargo-semver-checks sees neither the items of other crates nor aliases.
+            if str(number) not in self.index or "type_alias" in self.item(number)["inner"]:
+                yield from (f"use {path};" for path in paths)
                 continue
             item, path = self.item(number), paths[0]
             ((kind, inner),) = item["inner"].items()
@@ -143,14 +148,16 @@ class Api:
                 case "constant":
                     yield f"const _: {self.type(inner['type'])} = {path};"
                 case "struct":
-                    yield from self.fields(path, path, item, inner["kind"])
+                    yield from self.fields(path, inner["kind"])
                 case "enum":
-                    yield from self.variants(path, item)
+                    for variant in map(self.item, inner["variants"]):
+                        yield from self.fields(f"{path}::{variant['name']}", variant["inner"]["variant"]["kind"])
                 case "trait":
                     yield from self.implement(path, inner)
             if kind in ("struct", "enum"):
-                for block in inner["impls"]:
-                    yield from self.impl(self.item(block)["inner"]["impl"])
+                for block in map(self.item, inner["impls"]):
+                    if inner["generics"]["params"] or not is_built_in(block):
+                        yield from self.impl(block["inner"]["impl"])
 
     def call(self, path: str, function: Json, *outer: Json) -> Iterator[str]:
         names, clauses = self.generics(*outer, function["generics"])
@@ -170,29 +177,13 @@ class Api:
             clauses += [f"{bound.split(':')[0]}::Output: Send" for bound in clauses if ": std::future::Future" in bound]
             yield f"fn f{angled(names)}({parameters(sendable)}){where(clauses)} {{ let _: &dyn Send = &{called}; }}"
 
-    def fields(self, own_type: str, path: str, item: Json, shape: Json) -> Iterator[str]:
-        """Reads each field of a struct or a variant, and makes the whole if a program can."""
+    def fields(self, path: str, shape: Json) -> Iterator[str]:
+        """Reads each field of a struct or a variant. The second reference keeps `Deref` from hiding another type."""
         ((_, inner),) = ({shape: []} if isinstance(shape, str) else shape).items()
         numbers = inner["fields"] if isinstance(inner, dict) else inner
-        is_open = None in numbers or isinstance(inner, dict) and inner["has_stripped_fields"] or is_extensible(item)
-        fields = [(field["name"], self.type(field["inner"]["struct_field"])) for field in map(self.item, filter(None, numbers))]
-        for name, of in fields:
-            yield f"fn f(x: &{own_type}) {{ if let {path} {{ {name}: a, .. }} = x {{ let _: &{of} = a; }} }}"
-        if is_open:
-            return
-        if isinstance(inner, dict):
-            made = f"{path} {{ {', '.join(f'{name}: a{number}' for number, (name, _) in enumerate(fields))} }}"
-        else:
-            made = path + (f"({', '.join(f'a{name}' for name, _ in fields)})" if fields else "")
-        yield f"fn f({parameters([of for _, of in fields])}) -> {own_type} {{ {made} }}"
-
-    def variants(self, path: str, item: Json) -> Iterator[str]:
-        variants = [self.item(number) for number in item["inner"]["enum"]["variants"]]
-        for variant in variants:
-            yield from self.fields(path, f"{path}::{variant['name']}", variant, variant["inner"]["variant"]["kind"])
-        if not is_extensible(item):
-            arms = " | ".join(f"{path}::{variant['name']} {{ .. }}" for variant in variants)
-            yield f"fn f(x: {path}) {{ match x {{ {arms} => {{}} }} }}"
+        for field in (self.item(number) for number in numbers if number is not None):
+            name, of = field["name"], self.type(field["inner"]["struct_field"])
+            yield f"fn f(x: &{self.own_type}) {{ if let {path} {{ {name}: a, .. }} = x {{ let _: &&{of} = &a; }} }}"
 
     def implement(self, path: str, trait: Json) -> Iterator[str]:
         """Implements a trait with the methods that it requires, and once more for each method that it provides."""
@@ -229,8 +220,9 @@ class Api:
             yield demand + use * bool(names)
 
 
-def is_extensible(item: Json) -> bool:
-    return "non_exhaustive" in item["attrs"]
+def is_built_in(block: Json) -> bool:
+    impl = block["inner"]["impl"]
+    return bool(impl["is_synthetic"] or "automatically_derived" in block["attrs"] and impl["trait"]["path"] in DERIVED_TRAITS)
 
 
 def angled(words: list[str]) -> str:
