@@ -1,7 +1,6 @@
 //! The rules of the design in every interleaving of small worlds, and that weaker rules fail.
 //!
-//! Ignored tests have larger worlds. `make test-all` runs all but the largest. `make model` runs all, and prints
-//! the sizes and how weaker rules fail.
+//! Ignored tests have larger worlds. `make thorough` runs the others, and `make trial NAME=models` runs all.
 
 mod fail_overs;
 mod fencing;

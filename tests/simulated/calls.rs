@@ -7,13 +7,15 @@ use quorlock::mock::Mock;
 use quorlock::{AcquireError, ConfigError, Error, RunError};
 use tokio::time::{Instant, sleep};
 
+use crate::mock::seeded_mock;
+
 const WINDOW: Duration = Duration::from_secs(30);
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(start_paused = true)]
 async fn ttl_above_window_is_capped_and_logged_once() {
     let (log, _guard) = Log::start();
-    let redlock = Mock::new().connect().await.unwrap();
+    let redlock = seeded_mock().connect().await.unwrap();
     let lease = redlock.lock("a").ttl(MINUTE).await.unwrap();
     let several = redlock.lock_all(["b", "c"]).ttl(MINUTE).await.unwrap();
     let leader = redlock.election("d").ttl(MINUTE).campaign().await.unwrap();
@@ -28,7 +30,7 @@ async fn ttl_above_window_is_capped_and_logged_once() {
 
 #[tokio::test(start_paused = true)]
 async fn options_needing_uncapped_ttl_are_rejected() {
-    let mock = Mock::new();
+    let mock = seeded_mock();
     let redlock = mock.connect().await.unwrap();
     let request = redlock.lock("a").ttl(MINUTE);
     let longer = WINDOW + Duration::from_secs(1);
@@ -65,7 +67,7 @@ async fn options_needing_uncapped_ttl_are_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn awaiting_a_request_acquires_its_lock() {
-    let mock = Mock::new();
+    let mock = seeded_mock();
     let redlock = mock.connect().await.unwrap();
     let _one = redlock.lock("a").await.unwrap();
     let _several = redlock.lock_all(["b", "c"]).await.unwrap();
@@ -75,7 +77,7 @@ async fn awaiting_a_request_acquires_its_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn run_unless_held_skips_held_but_reports_outage() {
-    let (mock, began) = (Mock::new(), Instant::now());
+    let (mock, began) = (seeded_mock(), Instant::now());
     let redlock = mock.connect().await.unwrap();
     let (one, several) = (redlock.lock("a"), redlock.lock_all(["a", "b"]));
     assert_eq!(one.clone().run_unless_held(async |_| 7).await.unwrap(), Some(7));
@@ -113,7 +115,7 @@ async fn all_errors_convert_to_common_error() {
         lease.min_hold(Duration::ZERO)?;
         redlock.lock("b").try_run(async |_| Ok(())).await
     }
-    let mock = Mock::new();
+    let mock = seeded_mock();
     work(&mock).await.unwrap();
     let _rival = mock.hold("b");
     let error = work(&mock).await.unwrap_err();
@@ -135,7 +137,7 @@ async fn all_errors_convert_to_common_error() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_within_keeps_its_limit_in_an_outage() {
-    let mock = Mock::new();
+    let mock = seeded_mock();
     let (healthy, redlock) = (mock.connect().await.unwrap(), mock.connect().await.unwrap());
     drop(healthy.lock("a").await.unwrap());
     assert!(healthy.shutdown_within(Duration::MAX).await);

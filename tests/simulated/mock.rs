@@ -8,9 +8,14 @@ use tokio::time::{Instant, sleep};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
+pub(crate) fn seeded_mock() -> Mock {
+    crate::scripted::runs::ensure_seeded();
+    Mock::new()
+}
+
 #[tokio::test(start_paused = true)]
 async fn mock_grants_at_once_and_follows_paused_clock() {
-    let (mock, began) = (Mock::new(), Instant::now());
+    let (mock, began) = (seeded_mock(), Instant::now());
     let redlock = mock.connect().await.unwrap();
     redlock.ready().await.unwrap();
     let renewed = redlock.lock("renewed").acquire().await.unwrap();
@@ -23,7 +28,7 @@ async fn mock_grants_at_once_and_follows_paused_clock() {
 
 #[tokio::test(start_paused = true)]
 async fn dropping_rival_wakes_waiter() {
-    let mock = Mock::new().key_prefix("app:");
+    let mock = seeded_mock().key_prefix("app:");
     let redlock = mock.connect().await.unwrap();
     let rival = mock.hold("job");
     let waiter = tokio::spawn(redlock.lock("job").forever().acquire());
@@ -41,7 +46,7 @@ async fn dropping_rival_wakes_waiter() {
 
 #[tokio::test(start_paused = true)]
 async fn revoking_any_lock_kind_cancels_work() {
-    let mock = Mock::new();
+    let mock = seeded_mock();
     let redlock = mock.connect().await.unwrap();
     for request in [
         redlock.lock("job"),
@@ -66,7 +71,7 @@ async fn revoking_any_lock_kind_cancels_work() {
 
 #[tokio::test(start_paused = true)]
 async fn one_stopped_node_is_tolerated_but_not_two() {
-    let mock = Mock::new();
+    let mock = seeded_mock();
     let (redlock, [one, other, _]) = (mock.connect().await.unwrap(), mock.nodes());
     one.stop();
     let lease = redlock.lock("job").try_acquire().await.unwrap();
@@ -85,7 +90,7 @@ const GUARD: Duration = Duration::from_secs(35);
 
 #[tokio::test(start_paused = true)]
 async fn restart_keeps_leases_and_guards_new_locks() {
-    let mock = Mock::new();
+    let mock = seeded_mock();
     let redlock = mock.connect().await.unwrap();
     let lease = redlock.lock("old").await.unwrap();
     for _ in 0..2 {
@@ -102,7 +107,7 @@ async fn restart_keeps_leases_and_guards_new_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn flush_ends_leases_and_starts_guard() {
-    let mock = Mock::new();
+    let mock = seeded_mock();
     let redlock = mock.connect().await.unwrap();
     let lease = redlock.lock("job").await.unwrap();
     mock.nodes()[0].flush();
@@ -121,7 +126,7 @@ async fn flush_ends_leases_and_starts_guard() {
 #[tokio::test(start_paused = true)]
 async fn daily_work_runs_once_per_simulated_day() {
     let (log, _guard) = common::log::Log::start();
-    let mock = Mock::new();
+    let mock = seeded_mock();
     let redlock = mock.connect().await.unwrap();
     // From noon on, so that no run is near the end of its day.
     let today = Period::containing(mock.now(), 24 * HOUR).unwrap();

@@ -89,13 +89,13 @@ fn two_attempts_on_four_nodes() {
 }
 
 #[test]
-#[ignore = "a larger world: make model"]
+#[ignore = "a larger world: make trial NAME=models"]
 fn two_attempts_on_four_nodes_with_unequal_counters() {
     exhaust(complete::<4, 2>(1, false), 200_000);
 }
 
 #[test]
-#[ignore = "a larger world: make model"]
+#[ignore = "a larger world: make trial NAME=models"]
 fn three_attempts_on_three_nodes_with_unequal_counters() {
     exhaust(complete::<3, 3>(1, false), 1_500_000);
 }

@@ -69,8 +69,8 @@ fn weaker_rules_for_entries_give_two_holders() {
         // A reader or a reservation replaces a writer.
         (
             [WRITER, "r", "w"],
-            "not value and '' or read_group(value)",
-            "read_group(value) or ''",
+            "not value and '' or read_group(value)\n  if not group",
+            "read_group(value) or ''\n  if not group",
         ),
         // Each node counts the permits, and does not tell them apart.
         (

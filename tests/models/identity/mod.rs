@@ -41,7 +41,7 @@ fn the_rules_never_give_two_holders() {
 }
 
 #[test]
-#[ignore = "larger worlds: make model"]
+#[ignore = "larger worlds: make trial NAME=models"]
 fn the_rules_never_give_two_holders_in_larger_worlds() {
     check(worlds::safe(), Size::Larger, exhaust);
 }

@@ -98,7 +98,7 @@ fn a_node_is_replaced() {
 }
 
 #[test]
-#[ignore = "large: make model"]
+#[ignore = "large: make trial NAME=models"]
 fn a_node_is_replaced_with_other_counters() {
     holds(replacing());
     holds(replacing().with_counter_ahead(1));
@@ -121,19 +121,19 @@ fn two_proposers_compete_while_clients_lock() {
 }
 
 #[test]
-#[ignore = "large: make model"]
+#[ignore = "large: make trial NAME=models"]
 fn three_nodes_become_five() {
     holds(World::changing(&[THREE, FIVE]));
 }
 
 #[test]
-#[ignore = "large: make model"]
+#[ignore = "large: make trial NAME=models"]
 fn four_nodes_become_one() {
     holds(World::changing(&[FOUR, &[0]]));
 }
 
 #[test]
-#[ignore = "large: make model"]
+#[ignore = "large: make trial NAME=models"]
 fn all_nodes_move() {
     holds(World::changing(&[THREE, MOVED]));
 }

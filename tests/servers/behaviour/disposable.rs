@@ -1,10 +1,9 @@
 //! Disposable servers: with `?restart_guard=off`, locks work at once.
 
-use quorlock::node::NodeState;
 use quorlock::testbed::{Data, Testbed};
-use quorlock::{NodeStatus, Redlock, ReleaseOutcome};
+use quorlock::{Redlock, ReleaseOutcome};
 
-use common::eventually;
+use common::all_up;
 use common::log::Log;
 
 fn list(testbed: &Testbed) -> String {
@@ -71,8 +70,7 @@ async fn a_running_client_locks_at_once() {
         }
         restart(&testbed).await;
         // The time without a server is an outage like any other.
-        let is_up = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. });
-        eventually("connected again", || async { redlock.nodes().iter().all(is_up) }).await;
+        all_up(&redlock).await;
         assert_locks(&redlock, "restart").await;
     }
 }
@@ -98,8 +96,7 @@ async fn warnings_are_logged_once_for_all_nodes() {
     let testbed = testbed.start().await.unwrap();
     let (log, _guard) = Log::start();
     let redlock = Redlock::connect_url(&list(&testbed)).await.unwrap();
-    let is_up = |node: &NodeStatus| matches!(node.state, NodeState::Up { .. });
-    eventually("connected", || async { redlock.nodes().iter().all(is_up) }).await;
+    all_up(&redlock).await;
     flush(&testbed).await;
     assert_locks(&redlock, "flush").await;
     let text = log.text();

@@ -10,7 +10,8 @@ use quorlock::node::OwnerToken;
 use quorlock::{AcquireError, Holder, Inspection, KeyValue, Leak, Lease, LockStatus, LossReason, Redlock};
 
 use crate::behaviour::in_memory::ask;
-use crate::behaviour::world::{World, behaviours, on_own_nodes};
+use crate::behaviour::suite::{behaviours, on_own_nodes};
+use crate::behaviour::world::World;
 use common::polled::polled;
 use common::{PATIENCE, eventually};
 
@@ -275,7 +276,9 @@ async fn on_all_nodes(
     let acquire = |name: &String| {
         redlock
             .lock(name)
-            .ttl(PATIENCE)
+            // Hundreds of renewals would slow a busy machine down further.
+            .ttl(20 * PATIENCE)
+            .watchdog(false)
             .node_budget(PATIENCE / 2)
             .within(PATIENCE)
             .acquire()

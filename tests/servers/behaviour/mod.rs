@@ -1,4 +1,5 @@
-//! The lock's behaviour. Most tests run in several worlds (`world.rs`), as `theme::behaviour::world`.
+//! The lock's behaviour. Most tests run in several worlds (`world.rs`, `suite.rs`), as `theme::behaviour::world` or
+//! `theme::behaviour::thorough::world`.
 //!
 //! The world `external` is ignored by default. It uses the nodes of `QUORLOCK_NODES` (URLs, separated by commas), and leaves no
 //! key there. `QUORLOCK_DEAD=k` says that the last k do not answer.
@@ -14,4 +15,5 @@ mod runtimes;
 mod secrets;
 mod servers;
 mod sharing;
+mod suite;
 mod world;

@@ -6,7 +6,13 @@ use quorlock::node::{Fault, NodeState, Unfit};
 use quorlock::testbed::Testbed;
 use quorlock::{ConfigError, ConnectError, Redlock, ReleaseOutcome, Votes};
 
-use common::{ask, eventually, unguarded};
+use common::{PATIENCE, ask, eventually, unguarded};
+
+/// Waits for each node's answer. By default, a slow node is not waited for, and so is not judged.
+async fn connect_to_all(urls: impl IntoIterator<Item: AsRef<str>>) -> Result<Redlock, ConnectError> {
+    let builder = Redlock::builder().urls(urls).connect_timeout(PATIENCE);
+    builder.connect_grace(PATIENCE).connect().await
+}
 
 fn misconfigured(error: &ConnectError) -> &Votes {
     match error {
@@ -58,7 +64,7 @@ async fn the_same_server_under_two_names_is_refused() {
         format!("{url}/1"),
         node.unix_url().unwrap(),
     ] {
-        let error = Redlock::connect([&url, &other, &alias]).await.unwrap_err();
+        let error = connect_to_all([&url, &other, &alias]).await.unwrap_err();
         let found = unfit(misconfigured(&error));
         assert!(
             matches!(&found[..], [(_, Unfit::Duplicate { .. })]),
@@ -100,7 +106,7 @@ async fn a_member_of_a_cluster_is_refused() {
         .unwrap();
     let others = Testbed::start(2).await.unwrap();
     let urls = [testbed.urls(), others.urls()].concat();
-    let error = Redlock::connect(urls).await.unwrap_err();
+    let error = connect_to_all(urls).await.unwrap_err();
     let member = testbed.nodes()[0].addr().to_string();
     assert_eq!(
         unfit(misconfigured(&error)),
@@ -155,7 +161,7 @@ async fn unix_sockets_work() {
         .await
         .unwrap();
     let sockets = testbed.nodes().iter().map(|node| node.unix_url().unwrap());
-    let redlock = Redlock::connect(sockets).await.unwrap();
+    let redlock = connect_to_all(sockets).await.unwrap();
     let lease = redlock.lock("job").acquire().await.unwrap();
     for url in testbed.urls() {
         eventually("every node has the key", || async {

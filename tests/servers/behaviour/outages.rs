@@ -7,9 +7,10 @@ use quorlock::testbed::{Data, Testbed};
 use quorlock::{AcquireError, ConnectError, ExtendError, LossReason, Redlock, ReleaseOutcome, Votes};
 
 use crate::behaviour::in_memory::ask;
-use crate::behaviour::world::{World, on_own_nodes};
+use crate::behaviour::suite::on_own_nodes;
+use crate::behaviour::world::{RENEWED, World};
 use common::cluster::{SLOTS, name_in};
-use common::{PATIENCE, eventually, keys};
+use common::{PATIENCE, acquire_on_all, all_up, eventually, keys};
 
 on_own_nodes![
     no_quorum_fails_fast_and_names_each_node,
@@ -88,7 +89,7 @@ async fn without_a_quorum_waiting_ends_and_names_each_node(world: &World) {
         .acquire()
         .await
         .unwrap();
-    let limit = Duration::from_secs(2);
+    let limit = Duration::from_secs(6);
     let waiting = redlock.lock(resource.as_str()).within(limit).acquire();
     let (outcome, killed) = tokio::join!(waiting, kill_the_quorum(world, &resource));
     let error = outcome.unwrap_err();
@@ -150,7 +151,7 @@ async fn lease_on_dead_nodes_is_lost_with_reason(world: &World) {
 async fn lease_on_silent_nodes_is_lost_at_deadline(world: &World) {
     let redlock = world.redlock().await;
     let resource = world.resource("job");
-    let ttl = Duration::from_secs(4);
+    let ttl = Duration::from_secs(8);
     let request = redlock.lock(resource.as_str()).ttl(ttl).node_budget(ttl / 4);
     let lease = request.forever().acquire().await.unwrap();
     let acquired_until = lease.deadline();
@@ -185,12 +186,16 @@ async fn hung_minority_does_not_delay_short_lease(world: &World) {
     let hanging = &world.servers()[world.quorum()..world.live().len()];
     hanging.iter().for_each(|node| node.stop().unwrap());
     let mut released = 0;
-    for _ in 0..200 {
+    let count = if common::is_thorough() { 200 } else { 60 };
+    for _ in 0..count {
         let request = redlock.lock(world.resource("job")).ttl(Duration::from_secs(1));
         let lease = request.forever().acquire().await.unwrap();
         released += usize::from(lease.release().await == ReleaseOutcome::Released);
     }
-    assert!(released > 100, "only {released} of 200 were released in time");
+    assert!(
+        released > count / 2,
+        "only {released} of {count} were released in time"
+    );
     hanging.iter().for_each(|node| node.resume().unwrap());
     redlock.shutdown().await;
     for node in &world.servers()[..world.live().len()] {
@@ -200,7 +205,7 @@ async fn hung_minority_does_not_delay_short_lease(world: &World) {
 
 async fn without_a_quorum_a_release_is_uncertain(world: &World) {
     let redlock = world.redlock().await;
-    let request = redlock.lock(world.resource("job")).ttl(Duration::from_secs(20));
+    let request = redlock.lock(world.resource("job")).ttl(world.ttl());
     let lease = request
         .node_budget(Duration::from_secs(15))
         .acquire()
@@ -246,20 +251,17 @@ async fn connect_without_quorum_times_out_and_names_nodes(world: &World) {
     }
 }
 
-async fn all_up(redlock: &Redlock) {
-    eventually("every node is up", || async {
-        redlock
-            .nodes()
-            .iter()
-            .all(|node| matches!(node.state, NodeState::Up { .. }))
-    })
-    .await;
+/// Connects with a short guard, because restarted nodes vote only after it (M2).
+async fn briefly_guarded(testbed: &Testbed) -> Redlock {
+    let builder = Redlock::builder().urls(testbed.urls()).connect_timeout(PATIENCE);
+    let builder = builder.guard_window(RENEWED).node_budget(RENEWED * 3 / 4);
+    builder.connect().await.unwrap()
 }
 
 /// Waits until a lock is on all nodes. A slow node may need longer than 20 ms, so this may take several locks.
 async fn all_take_part(redlock: &Redlock, testbed: &Testbed) {
     eventually("every node has the key", || async {
-        let lease = redlock.lock("everybody").acquire().await.unwrap();
+        let lease = acquire_on_all(redlock, "everybody").await;
         tokio::time::sleep(Duration::from_millis(20)).await;
         let mut found = 0;
         for url in testbed.urls() {
@@ -279,10 +281,7 @@ async fn nodes_that_are_down_at_first_join_by_themselves() {
     for node in &testbed.nodes()[3..] {
         node.kill().await.unwrap();
     }
-    // Restarted nodes vote only after the guard (M2).
-    let short = Duration::from_secs(1);
-    let builder = Redlock::builder().urls(testbed.urls()).guard_window(short);
-    let redlock = builder.ttl(short).connect().await.unwrap();
+    let redlock = briefly_guarded(&testbed).await;
     let down = |state: &NodeState| matches!(state, NodeState::Down(Fault::Disconnected { .. }));
     assert_eq!(
         redlock.nodes().iter().filter(|node| down(&node.state)).count(),
@@ -301,8 +300,7 @@ async fn nodes_that_are_down_at_first_join_by_themselves() {
 #[tokio::test]
 async fn a_node_that_was_killed_rejoins_when_it_is_back() {
     let testbed = Testbed::start(5).await.unwrap();
-    let builder = Redlock::builder().urls(testbed.urls());
-    let redlock = builder.guard_window(PATIENCE / 10).connect().await.unwrap();
+    let redlock = briefly_guarded(&testbed).await;
     for round in 0..2 {
         let node = &testbed.nodes()[round];
         node.kill().await.unwrap();

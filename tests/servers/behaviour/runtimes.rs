@@ -18,7 +18,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::behaviour::world::{World, in_one_world, in_worlds};
+use crate::behaviour::suite::{in_one_world, in_worlds};
+use crate::behaviour::world::{SHORT, World};
 use common::PATIENCE;
 
 in_one_world![
@@ -103,7 +104,7 @@ async fn drop_after_runtime_ends_neither_panics_nor_blocks(world: &World) {
     let resource = world.resource("job");
     let (done, waiting) = mpsc::channel();
     thread::spawn(move || {
-        let (redlock, mut leases) = ended(builder, &[resource], Duration::from_secs(3));
+        let (redlock, mut leases) = ended(builder, &[resource], 2 * PATIENCE);
         let lease = leases.remove(0);
         let handle = lease.handle();
         drop(lease);
@@ -198,11 +199,7 @@ async fn a_lock_needs_no_timers_where_it_is_used(world: &World) {
             let broken = redlock.break_lock(&resource, lease.owner()).await.unwrap();
             assert!(broken.yes() >= broken.quorum(), "{broken}");
             assert_eq!(lease.release().await, ReleaseOutcome::AlreadyGone);
-            let lease = lock()
-                .max_hold(Duration::from_millis(20))
-                .acquire()
-                .await
-                .unwrap();
+            let lease = lock().max_hold(SHORT).acquire().await.unwrap();
             lease.lost().await;
             redlock
         };

@@ -7,7 +7,8 @@ use quorlock::node::Fault;
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{ConnectError, Redlock};
 
-use crate::behaviour::world::{World, in_one_world};
+use crate::behaviour::suite::in_one_world;
+use crate::behaviour::world::World;
 use common::log::Log;
 use common::{ask, eventually};
 
@@ -85,9 +86,7 @@ async fn guarded() -> (Testbed, impl Fn(&str) -> Vec<String>) {
 
 async fn refused(urls: Vec<String>) -> (ConnectError, String) {
     let (log, _guard) = Log::start();
-    let builder = Redlock::builder()
-        .urls(urls)
-        .connect_timeout(Duration::from_secs(2));
+    let builder = Redlock::builder().urls(urls).connect_timeout(common::PATIENCE);
     let mut seen = format!("{builder:?}");
     let error = builder.connect().await.unwrap_err();
     seen += &shown(&error);

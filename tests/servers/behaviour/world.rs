@@ -1,12 +1,9 @@
 //! Worlds: sets of nodes to test on.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::env;
-use std::future::Future;
 use std::iter::repeat_with;
-use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -14,7 +11,7 @@ use quorlock::mock::Mock;
 use quorlock::node::NodeState;
 use quorlock::simulation::lock_script::cell_of;
 use quorlock::testbed::{TestNode, Testbed};
-use quorlock::{FencingToken, Lease, LockRequest, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
+use quorlock::{FencingToken, Lease, LockRequest, MAX_TTL, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use redis::FromRedisValue;
 
 use crate::behaviour::in_memory::ask;
@@ -27,7 +24,7 @@ const CELLS_PER_PROCESS: u64 = 24;
 
 /// How to start a world.
 #[derive(Clone, Copy)]
-struct Spec {
+pub(super) struct Spec {
     nodes: usize,
     /// If there are any, the node is a Sentinel group.
     sentinels: usize,
@@ -40,7 +37,7 @@ struct Spec {
     /// Locks are taken by plain `SET`.
     plain: bool,
     /// Tests run on several threads.
-    threads: bool,
+    pub(super) threads: bool,
     /// The node has a replica, which must acknowledge each vote.
     replicated: bool,
     /// The nodes are a mock's.
@@ -62,7 +59,7 @@ const ALL_UP: Spec = Spec {
 
 /// Returns the world of this name.
 #[rustfmt::skip]
-fn spec(name: &str) -> Spec {
+pub(super) fn spec(name: &str) -> Spec {
     match name {
         "n1" => Spec { nodes: 1, ..ALL_UP },
         "n1_sentinel" => Spec { nodes: 1, sentinels: 3, ..ALL_UP },
@@ -87,17 +84,48 @@ pub(crate) struct World {
     urls: Vec<String>,
     missing: usize,
     plain: bool,
+    has_silent_nodes: bool,
     is_cluster: bool,
     is_replicated: bool,
     partitions: usize,
     bed: Option<Testbed>,
     mock: Option<Mock>,
     resources: Mutex<Vec<String>>,
-    reserved_cells: AtomicU64,
+    reserved_cells: Mutex<BTreeSet<u64>>,
 }
 
 impl World {
-    async fn start(spec: Spec) -> World {
+    pub(super) async fn start(spec: Spec) -> World {
+        World::start_all_nodes(spec).await.without_missing_nodes().await
+    }
+
+    /// Starts a world for hundreds of clients. Without a stored guard window, each would leave a registration of its own for a year,
+    /// and each heartbeat would read them all.
+    pub(super) async fn start_shared(spec: Spec) -> World {
+        let world = World::start_all_nodes(spec).await;
+        if !spec.in_memory {
+            let operator = world.connect(world.builder().observe()).await;
+            eventually("the window is stored", async || {
+                operator.set_guard_window(MAX_TTL).await.is_ok()
+            })
+            .await;
+        }
+        world.without_missing_nodes().await
+    }
+
+    async fn without_missing_nodes(self) -> World {
+        for number in self.live().len()..self.nodes() {
+            let node = &self.servers()[number];
+            if self.has_silent_nodes {
+                node.stop().unwrap();
+            } else {
+                node.kill().await.unwrap();
+            }
+        }
+        self
+    }
+
+    async fn start_all_nodes(spec: Spec) -> World {
         if spec.in_memory {
             let mock = Mock::new();
             let world = World::without_testbed(super::in_memory::urls(&mock), 0);
@@ -129,29 +157,24 @@ impl World {
             .start()
             .await
             .unwrap();
-        for node in &bed.nodes()[spec.nodes - spec.missing..] {
-            if spec.silent {
-                node.stop().unwrap();
-            } else {
-                node.kill().await.unwrap();
+        if spec.shards == 0 && spec.sentinels == 0 {
+            for node in bed.nodes() {
+                common::route::skip_first_second(node, "quorlock:").await;
             }
         }
+        let urls = bed.nodes().iter().map(TestNode::url).collect();
         World {
-            urls: bed.nodes().iter().map(TestNode::url).collect(),
-            missing: spec.missing,
             plain: spec.plain,
+            has_silent_nodes: spec.silent,
             is_cluster: spec.shards > 0,
-            is_replicated: false,
             partitions: spec.partitions,
             bed: Some(bed),
-            mock: None,
-            resources: Mutex::default(),
-            reserved_cells: AtomicU64::new(0),
+            ..World::without_testbed(urls, spec.missing)
         }
     }
 
     /// Uses external servers, which others may use at the same time.
-    fn external() -> World {
+    pub(super) fn external() -> World {
         let nodes = env::var("QUORLOCK_NODES").expect("QUORLOCK_NODES names the nodes");
         let urls: Vec<String> = nodes.split(',').map(|url| url.trim().to_owned()).collect();
         let missing = env::var("QUORLOCK_DEAD").map_or(0, |dead| dead.trim().parse().unwrap());
@@ -167,18 +190,19 @@ impl World {
             urls,
             missing,
             plain: false,
+            has_silent_nodes: missing > 0,
             is_cluster: false,
             is_replicated: false,
             partitions: 1,
             bed: None,
             mock: None,
             resources: Mutex::default(),
-            reserved_cells: AtomicU64::new(0),
+            reserved_cells: Mutex::default(),
         }
     }
 
     /// Stops own servers; deletes the tests' keys on external ones.
-    async fn end(self) {
+    pub(super) async fn end(self) {
         let resources = self
             .resources
             .into_inner()
@@ -272,21 +296,21 @@ impl World {
         } else {
             Redlock::builder().urls(self.client_urls())
         };
+        // A silent node would be waited for as long.
+        let builder = match self.has_silent_nodes {
+            true => builder,
+            false => builder.connect_timeout(PATIENCE),
+        };
         builder
             .fencing(!self.plain)
             // No TTL may be longer than the guard window.
-            .guard_window(Duration::from_secs(365 * 24 * 3_600))
+            .guard_window(MAX_TTL)
             .restart_guard(false)
     }
 
     /// Connects a new client, and waits until all live nodes are up.
     pub(crate) async fn redlock(&self) -> Redlock {
-        // A silent node would be waited for as long.
-        let builder = match self.all_live() {
-            true => self.builder().connect_timeout(PATIENCE),
-            false => self.builder(),
-        };
-        self.connect(builder).await
+        self.connect(self.builder()).await
     }
 
     /// Does the same with other settings.
@@ -322,27 +346,31 @@ impl World {
     }
 
     pub(crate) fn resource(&self, what: &str) -> String {
-        self.resource_in(what, RESERVED_CELLS..u64::MAX)
+        self.resource_in(what, |cell| cell >= RESERVED_CELLS)
     }
 
     /// Returns a name whose cell is empty, and shared with no running test. Any other name's counter moves with other tests' grants.
     pub(crate) async fn resource_with_own_counter(&self, what: &str) -> String {
         // Under nextest, the tests on external nodes are processes of their own.
-        let process = env::var("NEXTEST_TEST_GLOBAL_SLOT").map_or(0, |slot| slot.parse().unwrap());
-        let number = self.reserved_cells.fetch_add(1, Relaxed);
-        let cell = process * CELLS_PER_PROCESS + number;
-        assert!(
-            number < CELLS_PER_PROCESS && cell < RESERVED_CELLS,
-            "too few reserved cells"
-        );
-        let name = self.resource_in(what, cell..cell + 1);
+        let slot = env::var("NEXTEST_TEST_GLOBAL_SLOT").map(|slot| slot.parse::<u64>().unwrap());
+        let cells = slot.map_or(0..RESERVED_CELLS, |slot| {
+            slot * CELLS_PER_PROCESS..(slot + 1) * CELLS_PER_PROCESS
+        });
+        let name = {
+            let mut taken = self.reserved_cells.lock().unwrap();
+            assert!(
+                cells.start + (taken.len() as u64) < cells.end && cells.end <= RESERVED_CELLS,
+                "too few reserved cells"
+            );
+            self.resource_in(what, |cell| cells.contains(&cell) && taken.insert(cell))
+        };
         self.lose(&name, u32::MAX).await;
         name
     }
 
-    fn resource_in(&self, what: &str, cells: Range<u64>) -> String {
+    fn resource_in(&self, what: &str, mut takes_cell: impl FnMut(u64) -> bool) -> String {
         let name = repeat_with(|| unique(what))
-            .find(|name| cells.contains(&(cell_of(&format!("quorlock:{name}")).1 / 64)))
+            .find(|name| takes_cell(cell_of(&format!("quorlock:{name}")).1 / 64))
             .unwrap();
         self.resources
             .lock()
@@ -356,7 +384,7 @@ impl World {
         if self.all_live() {
             Duration::from_secs(3_600)
         } else {
-            Duration::from_secs(5)
+            Duration::from_secs(40)
         }
     }
 
@@ -457,6 +485,9 @@ impl World {
     }
 }
 
+/// TTL of leases whose renewals a test waits for. They survive a stall of two thirds of it.
+pub(crate) const RENEWED: Duration = Duration::from_secs(5);
+
 /// TTL of leases whose end a test waits for.
 pub(crate) const SHORT: Duration = Duration::from_secs(2);
 
@@ -464,87 +495,3 @@ pub(crate) const SHORT: Duration = Duration::from_secs(2);
 pub(crate) fn short(request: LockRequest) -> LockRequest {
     request.ttl(SHORT).node_budget(SHORT * 3 / 4).forever()
 }
-
-/// Runs a behaviour on new servers.
-pub(crate) fn run_alone(world: &'static str, behaviour: impl AsyncFnOnce(&World)) {
-    let spec = spec(world);
-    let world = on_a_runtime(false, World::start(spec));
-    on_a_runtime(spec.threads, behaviour(&world));
-    on_a_runtime(false, world.end());
-}
-
-/// Runs a behaviour on the servers that the tests of this process share. They end with the process.
-pub(crate) fn run_shared(world: &'static str, behaviour: impl AsyncFnOnce(&World)) {
-    static WORLDS: Mutex<BTreeMap<&str, Arc<World>>> = Mutex::new(BTreeMap::new());
-    let spec = spec(world);
-    let start = || Arc::new(on_a_runtime(false, World::start(spec)));
-    let world = WORLDS.lock().unwrap().entry(world).or_insert_with(start).clone();
-    on_a_runtime(spec.threads, behaviour(&world));
-}
-
-/// Runs a behaviour on the nodes of `QUORLOCK_NODES`.
-pub(crate) fn run_externally(behaviour: impl AsyncFnOnce(&World)) {
-    let world = World::external();
-    on_a_runtime(false, behaviour(&world));
-    on_a_runtime(false, world.end());
-}
-
-/// Runs `work` on a new runtime, for two minutes at most. Its tasks end with it.
-fn on_a_runtime<T>(threads: bool, work: impl Future<Output = T>) -> T {
-    let mut builder = if threads {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        builder.worker_threads(2);
-        builder
-    } else {
-        tokio::runtime::Builder::new_current_thread()
-    };
-    let limited = async { tokio::time::timeout(Duration::from_secs(120), work).await };
-    let runtime = builder.enable_all().build().unwrap();
-    runtime
-        .block_on(limited)
-        .expect("the test ends within two minutes")
-}
-
-/// Makes a module of tests of one behaviour: one for each of these worlds, and perhaps one for external nodes.
-macro_rules! in_worlds {
-    ($run:ident $name:ident; all $(, $more:ident)*; $($external:ident)?) => {
-        $crate::behaviour::world::in_worlds!(
-            $run $name; n1, n1_sentinel, n3, n3_cluster, n3_partitions, n4, n5, n5_two_dead, n5_two_silent, n3_plain_set, n3_threads $(, $more)*; $($external)?
-        );
-    };
-    ($run:ident $name:ident; $($world:ident),*; $($external:ident)?) => {
-        mod $name {
-            use $crate::behaviour::world;
-            $(
-                #[test]
-                fn $world() {
-                    world::$run(stringify!($world), super::$name);
-                }
-            )*
-            $(
-                #[test]
-                #[ignore = "needs QUORLOCK_NODES: make compose-test"]
-                fn $external() {
-                    world::run_externally(super::$name);
-                }
-            )?
-        }
-    };
-}
-
-/// Runs behaviours in every world.
-macro_rules! behaviours {
-    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; all, n1_replicated, n3_mock; external);)* };
-}
-
-/// Runs behaviours that break nodes, or count what they are sent: in every world but the replicated one, the mock and the external one.
-macro_rules! on_own_nodes {
-    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_alone $name; all;);)* };
-}
-
-/// Runs behaviours that do not depend on the number or the state of the nodes.
-macro_rules! in_one_world {
-    ($($name:ident),* $(,)?) => { $($crate::behaviour::world::in_worlds!(run_shared $name; n3, n3_mock; external);)* };
-}
-
-pub(crate) use {behaviours, in_one_world, in_worlds, on_own_nodes};

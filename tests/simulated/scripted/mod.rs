@@ -9,4 +9,5 @@ pub(crate) mod holding;
 mod lock_script;
 mod nodes;
 pub(crate) mod observing;
+pub(crate) mod runs;
 pub(crate) mod waiting;

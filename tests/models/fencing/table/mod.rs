@@ -77,7 +77,7 @@ fn two_plain_acquires() {
 }
 
 #[test]
-#[ignore = "a larger world: make model"]
+#[ignore = "a larger world: make trial NAME=models"]
 fn two_plain_acquires_on_a_shared_cell() {
     exhaust(counting([Table, Table], Rules::Complete), BOTH, 500_000);
 }
@@ -141,7 +141,7 @@ fn stored_counters_behind_and_ahead_of_the_clock() {
 }
 
 #[test]
-#[ignore = "a larger world: make model"]
+#[ignore = "a larger world: make trial NAME=models"]
 fn resent_acquires() {
     let world = World {
         resends: true,

@@ -7,7 +7,8 @@ use quorlock::testbed::Testbed;
 use quorlock::{AcquireError, LockStatus, Redlock, ReleaseOutcome, Votes};
 
 use crate::behaviour::in_memory::ask;
-use crate::behaviour::world::{World, behaviours, on_own_nodes};
+use crate::behaviour::suite::{behaviours, on_own_nodes};
+use crate::behaviour::world::World;
 use common::PATIENCE;
 
 behaviours![

@@ -7,11 +7,15 @@ use quorlock::node::Reply;
 use quorlock::{AcquireError, ReleaseOutcome};
 
 use super::calls::{take_calls, undisturbed};
-use crate::behaviour::world::{SHORT, World, behaviours, on_own_nodes};
+use crate::behaviour::suite::{basic_behaviours, behaviours, on_own_nodes};
+use crate::behaviour::world::{SHORT, World};
 
-behaviours![
+basic_behaviours![
     all_nodes_store_one_token_until_release,
     second_client_is_refused_with_all_votes,
+];
+
+behaviours![
     settings_of_a_call_override_those_of_the_manager,
     clients_that_collide_never_both_win,
 ];
@@ -96,6 +100,7 @@ async fn settings_of_a_call_override_those_of_the_manager(world: &World) {
         .connect()
         .await
         .unwrap();
+    world.all_up(&redlock).await;
     let resource = world.resource("job");
     let hour = Duration::from_secs(3_600);
 

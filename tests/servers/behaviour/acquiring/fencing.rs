@@ -6,7 +6,8 @@ use quorlock::{AcquireError, Lease, LockRequest, ReleaseOutcome};
 
 use super::calls::{live, take_calls, undisturbed};
 use crate::behaviour::in_memory::ask;
-use crate::behaviour::world::{World, behaviours, on_own_nodes, short};
+use crate::behaviour::suite::{behaviours, on_own_nodes};
+use crate::behaviour::world::{World, short};
 use common::eventually;
 
 behaviours![
@@ -252,6 +253,8 @@ async fn acquire_is_one_call_per_node_from_first_use(world: &World) {
         let resource = world.resource("job");
         // A watchdog renews a second after the acquire, which would be another call.
         let request = redlock.lock(resource.as_str()).fencing(true).watchdog(false);
+        // The script is used if the budget is only a few round trips long.
+        let request = request.ttl(world.ttl()).node_budget(world.generous_budget());
         let mut made = Vec::new();
         for _ in 0..3 {
             let before = unknown(world).await;

@@ -2,7 +2,8 @@
 
 use quorlock::{MAX_RESOURCE_BYTES, MAX_TTL, ReleaseOutcome};
 
-use crate::behaviour::world::{World, in_one_world};
+use crate::behaviour::suite::in_one_world;
+use crate::behaviour::world::World;
 
 in_one_world![
     any_text_up_to_the_limit_is_a_name,

@@ -2,7 +2,8 @@
 
 use quorlock::ReleaseOutcome;
 
-use crate::behaviour::world::{World, in_one_world};
+use crate::behaviour::suite::in_one_world;
+use crate::behaviour::world::World;
 
 in_one_world![
     a_scope_nests_in_functions_and_tasks,

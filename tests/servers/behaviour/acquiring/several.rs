@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use futures_util::future::join_all;
 use quorlock::{AcquireError, ConfigError, ExtendError, MAX_RESOURCES, ReleaseOutcome, RunError};
 
-use crate::behaviour::world::{World, behaviours};
+use crate::behaviour::suite::behaviours;
+use crate::behaviour::world::World;
 
 behaviours![
     each_resource_is_the_lock_of_its_name,

@@ -1,11 +1,10 @@
 //! Waiting for a lock that another client holds.
 
-use std::time::Duration;
-
 use quorlock::{AcquireError, ReleaseOutcome};
 use tokio::time::sleep;
 
-use crate::behaviour::world::{World, behaviours};
+use crate::behaviour::suite::behaviours;
+use crate::behaviour::world::{RENEWED, World};
 
 behaviours![
     a_waiter_gets_the_lock_after_the_release,
@@ -13,7 +12,7 @@ behaviours![
 ];
 
 async fn a_waiter_gets_the_lock_after_the_release(world: &World) {
-    let ttl = Duration::from_secs(3);
+    let ttl = RENEWED;
     let resource = world.resource("job");
     let lease = world
         .redlock()

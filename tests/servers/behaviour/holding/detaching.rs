@@ -6,7 +6,8 @@ use quorlock::testbed::Testbed;
 use quorlock::{AttachError, DetachedLease, ExtendError, LossReason, ReleaseOutcome};
 
 use crate::behaviour::in_memory::ask;
-use crate::behaviour::world::{World, behaviours, in_one_world};
+use crate::behaviour::suite::{behaviours, in_one_world};
+use crate::behaviour::world::World;
 use common::polled::polled;
 use common::{acquire_on_all, connect};
 
@@ -29,11 +30,15 @@ in_one_world![
 
 /// Acquires a lock with a client of its own, which then ends.
 async fn detached(world: &World, resource: &str) -> DetachedLease {
+    detached_for(world, resource, world.ttl()).await
+}
+
+async fn detached_for(world: &World, resource: &str, ttl: Duration) -> DetachedLease {
     let redlock = world.redlock().await;
     let lock = redlock
         .lock(resource)
-        .ttl(world.ttl())
-        .node_budget(world.generous_budget());
+        .ttl(ttl)
+        .node_budget(world.generous_budget().min(ttl * 3 / 4));
     let lease = lock.acquire().await.unwrap();
     world.spread(resource).await;
     let detached = lease.detach().unwrap();
@@ -104,7 +109,8 @@ async fn a_detached_lease_that_was_lost_is_not_attached(world: &World) {
 /// Dropped at any of its polls, until it is done.
 async fn a_dropped_attach_deletes_nothing(world: &World) {
     let resource = world.resource("job");
-    let detached = detached(world, &resource).await;
+    // The shutdown tries to reach missing nodes until the TTL has passed.
+    let detached = detached_for(world, &resource, world.ttl() / 3).await;
     let other = world.redlock().await;
     for polls in 1.. {
         let attached = polled(other.attach(&detached), polls).await;
@@ -153,11 +159,12 @@ async fn attach_repairs_nodes_missing_the_key(world: &World) {
 }
 
 async fn a_detached_lease_keeps_its_maximum(world: &World) {
-    let (resource, most) = (world.resource("job"), Duration::from_secs(3));
+    let resource = world.resource("job");
     let began = Instant::now();
     let other = world.redlock().await;
     // A client's estimate of the nodes' clocks errs by up to half of a round trip, such as these.
     let error = began.elapsed() / 2;
+    let most = error + Duration::from_secs(6);
     let lock = world.redlock().await.lock(&resource).max_hold(most);
     let handle = lock.acquire().await.unwrap().detach().unwrap().to_string();
     tokio::time::sleep(error).await;
@@ -246,6 +253,7 @@ async fn hung_node_does_not_delay_attach() {
         .connect()
         .await
         .unwrap();
+    common::all_up(&other).await;
     testbed.nodes()[0].stop().unwrap();
     let began = Instant::now();
     let _lease = other.attach(&detached).await.unwrap();

@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures_util::future::{FutureExt, join_all};
 use quorlock::ReleaseOutcome;
 
-use crate::behaviour::world::{World, behaviours, on_own_nodes};
+use crate::behaviour::suite::{behaviours, on_own_nodes};
+use crate::behaviour::world::World;
 use common::polled::polled;
 use common::{eventually, keys};
 
@@ -88,7 +89,8 @@ async fn acquires_dropped_at_any_poll_leave_nothing(world: &World) {
     let nodes = &world.servers()[..world.live().len()];
     let mut random = fastrand::Rng::with_seed(7);
     let (mut dropped, mut ended) = (0, 0);
-    for round in 0..250 {
+    let rounds = if common::is_thorough() { 250 } else { 100 };
+    for round in 0..rounds {
         let node = &nodes[random.usize(..nodes.len())];
         let hangs = round % 10 == 0;
         if hangs {

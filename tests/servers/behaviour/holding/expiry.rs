@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use quorlock::{AcquireError, LossReason, ReleaseOutcome};
 use tokio::time::{sleep, timeout};
 
-use crate::behaviour::world::{SHORT, World, behaviours, short};
+use crate::behaviour::suite::behaviours;
+use crate::behaviour::world::{RENEWED, SHORT, World, short};
 
 behaviours![
     unrenewed_lease_is_lost_exactly_at_deadline,
@@ -81,7 +82,7 @@ async fn an_expired_lock_is_free_for_others(world: &World) {
 }
 
 async fn watchdog_keeps_lease_beyond_three_ttls(world: &World) {
-    let ttl = Duration::from_secs(3);
+    let ttl = RENEWED;
     let other = world.redlock().await;
     let resource = world.resource("job");
     let lease = world
@@ -132,10 +133,10 @@ async fn a_watchdog_notices_that_the_keys_are_gone(world: &World) {
 
 async fn max_hold_ends_lease_despite_watchdog(world: &World) {
     let resource = world.resource("job");
-    let most = SHORT * 3 / 2;
+    let most = RENEWED * 3 / 2;
     let before = Instant::now();
     let request = short(world.redlock().await.lock(resource.as_str()));
-    let lease = request.max_hold(most).acquire().await.unwrap();
+    let lease = request.ttl(RENEWED).max_hold(most).acquire().await.unwrap();
     let acquired = Instant::now();
     let lost = lease.lost().await;
     assert_eq!(lost.reason, LossReason::MaxHold);
@@ -151,11 +152,11 @@ async fn max_hold_may_be_shorter_than_the_ttl(world: &World) {
         .await
         .lock(resource.as_str())
         .ttl(Duration::from_secs(30))
-        .max_hold(Duration::from_millis(200))
+        .max_hold(SHORT)
         .acquire()
         .await
         .unwrap();
-    assert!(lease.remaining() <= Duration::from_millis(200));
+    assert!(lease.remaining() <= SHORT);
     assert_eq!(lease.lost().await.reason, LossReason::MaxHold);
     // The key does not stay for the rest of its TTL.
     world.gone(&resource).await;

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use quorlock::{ExtendError, LossReason, ReleaseOutcome};
 
-use crate::behaviour::world::{World, behaviours, short};
+use crate::behaviour::suite::behaviours;
+use crate::behaviour::world::{World, short};
 use common::eventually;
 
 behaviours![

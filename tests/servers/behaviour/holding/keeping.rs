@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorlock::{AcquireError, Lease, LockRequest, Redlock, ReleaseOutcome};
 
-use crate::behaviour::world::{World, behaviours};
+use crate::behaviour::suite::behaviours;
+use crate::behaviour::world::World;
 
 behaviours![
     early_release_keeps_lock_until_min_hold,

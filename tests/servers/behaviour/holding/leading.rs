@@ -4,7 +4,8 @@ use quorlock::{ElectionState, Leadership, ReleaseOutcome};
 use tokio::sync::watch::Receiver;
 use tokio::time::timeout;
 
-use crate::behaviour::world::{World, behaviours, on_own_nodes};
+use crate::behaviour::suite::{behaviours, on_own_nodes};
+use crate::behaviour::world::World;
 use common::{PATIENCE, eventually};
 
 behaviours![

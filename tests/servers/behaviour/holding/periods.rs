@@ -6,7 +6,8 @@ use futures_util::future::join_all;
 use quorlock::{Period, PeriodError, RunError};
 
 use crate::behaviour::in_memory::ask;
-use crate::behaviour::world::{World, behaviours};
+use crate::behaviour::suite::behaviours;
+use crate::behaviour::world::World;
 
 /// The test is over well before the next period.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);

@@ -6,7 +6,8 @@ use futures_util::poll;
 use quorlock::{AcquireError, ReleaseOutcome};
 use tokio::time::timeout;
 
-use crate::behaviour::world::{SHORT, World, behaviours, short};
+use crate::behaviour::suite::behaviours;
+use crate::behaviour::world::{SHORT, World, short};
 
 /// Longer than any test.
 const LONG: Duration = Duration::from_secs(3_600);
@@ -74,10 +75,10 @@ async fn a_minority_without_the_key_does_not_matter(world: &World) {
 async fn a_release_is_not_a_loss(world: &World) {
     let redlock = world.redlock().await;
     let lock = |what| short(redlock.lock(world.resource(what))).acquire();
-    let (released, dropped) = (lock("released").await.unwrap(), lock("dropped").await.unwrap());
-    let (first, second) = (released.handle(), dropped.handle());
+    let released = lock("released").await.unwrap();
+    let first = released.handle();
     let _ = released.release().await;
-    drop(dropped);
+    let second = lock("dropped").await.unwrap().handle();
     let announced = async {
         tokio::select! { lost = first.lost() => lost, lost = second.lost() => lost }
     };

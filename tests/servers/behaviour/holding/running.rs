@@ -8,7 +8,8 @@ use quorlock::{AcquireError, LossReason, RunError};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::behaviour::world::{World, behaviours, short};
+use crate::behaviour::suite::behaviours;
+use crate::behaviour::world::{RENEWED, World, short};
 use common::PATIENCE;
 
 behaviours![
@@ -78,7 +79,7 @@ async fn run_does_not_start_without_lock(world: &World) {
 }
 
 async fn run_renews_while_work_runs(world: &World) {
-    let ttl = Duration::from_secs(3);
+    let ttl = RENEWED;
     let redlock = world.redlock().await;
     let outcome = redlock
         .lock(world.resource("job"))

@@ -9,7 +9,8 @@ use quorlock::{AcquireError, ConfigError, MAX_PERMITS};
 use tokio::time::sleep;
 
 use super::{joined, left};
-use crate::behaviour::world::{World, behaviours, in_one_world, short};
+use crate::behaviour::suite::{behaviours, in_one_world};
+use crate::behaviour::world::{World, short};
 
 behaviours![
     permits_are_exclusive_and_reused,

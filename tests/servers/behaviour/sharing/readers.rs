@@ -9,7 +9,8 @@ use quorlock::{
 
 use super::{entries, joined, left};
 use crate::behaviour::in_memory::ask;
-use crate::behaviour::world::{World, behaviours, in_one_world, in_worlds, short};
+use crate::behaviour::suite::{behaviours, in_one_world, in_worlds};
+use crate::behaviour::world::{World, short};
 
 behaviours![
     readers_hold_together_and_a_writer_alone,

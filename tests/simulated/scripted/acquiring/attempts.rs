@@ -8,6 +8,7 @@ use quorlock::{AcquireError, Drift, Lease, Redlock, ReleaseOutcome};
 use tokio::time::Instant;
 
 use crate::scripted::nodes::{Answer, Plan, ScriptedNode, at_once, ms, redlock, scripted_nodes, yes};
+use crate::scripted::runs::{one_in, size};
 
 const TTL: Duration = ms(10_000);
 const BUDGET: Duration = ms(1_000);
@@ -214,9 +215,10 @@ async fn all_replies_of_up_to_three_nodes_in_all_orders() {
 
 #[tokio::test(start_paused = true)]
 async fn all_replies_of_four_and_five_nodes() {
+    let mut is_chosen = one_in(7, 1);
     for nodes in 4..=5 {
         let orders = orders(nodes);
-        for (number, world) in worlds(nodes).enumerate() {
+        for (number, world) in worlds(nodes).enumerate().filter(|_| is_chosen()) {
             // Each combination of replies gets one order. Together, they cover all orders.
             check(&world, &orders[number % orders.len()]).await;
         }
@@ -225,9 +227,10 @@ async fn all_replies_of_four_and_five_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn hung_minority_adds_no_delay() {
+    let mut is_chosen = one_in(7, 1);
     for nodes in 1..=5 {
         let quorum = nodes / 2 + 1;
-        for world in worlds(nodes) {
+        for world in worlds(nodes).filter(|_| nodes < 5 || is_chosen()) {
             let plan = world.clone();
             let nodes = scripted_nodes(nodes, move |node, action| match action {
                 Action::Acquire { .. } => plan[node].plan(action, Duration::ZERO),
@@ -383,8 +386,8 @@ async fn forever_waits_for_holder_but_not_outage() {
         assert!(started.elapsed() >= patience && started.elapsed() < patience + ms(1_000));
     }
 
-    // The holder stays for an hour. With two of five nodes down, a single "held" decides an attempt.
-    let until = Instant::now() + ms(3_600_000);
+    // The holder stays much longer than an outage may last. With two of five nodes down, a single "held" decides an attempt.
+    let until = Instant::now() + ms(size(300_000, 3_600_000, 3_600_000));
     let nodes = scripted_nodes(5, move |node, action| match action {
         Action::Acquire { .. } if node >= 3 => at_once(Err(Fault::Disconnected {
             reason: "gone".into(),

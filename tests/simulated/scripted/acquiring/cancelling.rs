@@ -7,6 +7,7 @@ use quorlock::{AcquireError, Redlock, ReleaseOutcome};
 use tokio::time::{Instant, sleep};
 
 use crate::scripted::nodes::{Server, ms, redlock};
+use crate::scripted::runs::size;
 use common::polled::polled;
 
 const TTL: Duration = ms(60_000);
@@ -95,7 +96,7 @@ async fn acquire_dropped_during_raise_leaves_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_waiter_does_not_affect_the_holder() {
-    for polls in 0..60 {
+    for polls in 0..size(20, 60, 60) {
         let servers = servers();
         let holder = redlock(&servers, Redlock::builder().ttl(TTL));
         let lease = holder.lock("job").acquire().await.unwrap();

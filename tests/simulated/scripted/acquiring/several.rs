@@ -9,6 +9,7 @@ use quorlock::{AcquireError, Lease, LockRequest, LossReason, MultiLease, Several
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::scripted::nodes::{Server, ms};
+use crate::scripted::runs::{one_in, reseed, seeds};
 use crate::scripted::waiting::crowd::{ONE_WAY, assert_nothing_left, is_free, manager, scattered, servers};
 use common::polled::polled;
 
@@ -158,7 +159,7 @@ async fn multi_lock_does_not_overtake_a_local_waiter() {
 
 #[tokio::test(start_paused = true)]
 async fn multi_lock_gets_resources_that_are_never_free_together() {
-    fastrand::seed(7);
+    reseed(7);
     let (servers, names) = (servers(3), ["a", "b", "c", "d"]);
     for (number, name) in names.into_iter().chain(names).enumerate() {
         let request = manager(&servers).lock(name);
@@ -179,8 +180,7 @@ async fn multi_lock_gets_resources_that_are_never_free_together() {
 
 #[tokio::test(start_paused = true)]
 async fn dining_philosophers_do_not_starve() {
-    for seed in 0..5 {
-        fastrand::seed(seed);
+    for seed in seeds(1, 3, 5) {
         let servers = scattered(seed, 500..=8_000, None);
         let dine = async |seat: usize| {
             let forks = manager(&servers).lock_all([seat.to_string(), ((seat + 1) % 5).to_string()]);
@@ -199,8 +199,9 @@ async fn dining_philosophers_do_not_starve() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_multi_lock_leaves_no_keys() {
+    let mut is_chosen = one_in(3, 1);
     for is_kept in [false, true] {
-        for polls in 0.. {
+        for polls in (0..).filter(|_| is_chosen()) {
             let servers = scattered(1, 1_000..=9_000, None);
             let (manager, other) = (manager(&servers), manager(&servers));
             let a = other.lock("a").acquire().await.unwrap();

@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::scripted::nodes::{Plan, ms, redlock, scripted_nodes, yes};
+use crate::scripted::runs::{reseed, seeds};
 use crate::scripted::waiting::crowd::{manager, scattered};
 
 /// Two contenders have two grants each. The fifth node could decide, but it hangs, and is not waited for.
@@ -16,7 +17,7 @@ use crate::scripted::waiting::crowd::{manager, scattered};
 async fn hung_node_does_not_delay_split_vote() {
     let mut won = 0;
     for seed in 0..50 {
-        fastrand::seed(seed);
+        reseed(seed);
         let servers = scattered(seed, 9_000..=11_000, Some(4));
         let managers: Vec<Redlock> = (0..3).map(|_| manager(&servers)).collect();
         let started = Instant::now();
@@ -38,8 +39,9 @@ async fn hung_node_does_not_delay_split_vote() {
 #[tokio::test(start_paused = true)]
 async fn a_hung_node_does_not_keep_the_lock_from_its_contenders() {
     let (mut longest, mut together) = (Duration::ZERO, Duration::ZERO);
-    for seed in 0..200 {
-        fastrand::seed(seed);
+    let seeds = seeds(3, 20, 200);
+    let runs = seeds.len() as u32;
+    for seed in seeds {
         let servers = scattered(seed, 4_000..=6_000, Some(4));
         let started = Instant::now();
         let mut contenders = JoinSet::new();
@@ -64,7 +66,7 @@ async fn a_hung_node_does_not_keep_the_lock_from_its_contenders() {
         longest = longest.max(started.elapsed());
         together += started.elapsed();
     }
-    println!("20 grants: {:?}, {longest:?} at most", together / 200);
+    println!("20 grants: {:?}, {longest:?} at most", together / runs);
     // Without the silent node, it takes half a second at most.
     assert!(longest < ms(1_500), "{longest:?}");
 }
@@ -72,8 +74,9 @@ async fn a_hung_node_does_not_keep_the_lock_from_its_contenders() {
 #[tokio::test(start_paused = true)]
 async fn a_split_vote_is_settled_in_the_same_attempt() {
     let mut settled = 0;
-    for seed in 0..200 {
-        fastrand::seed(seed);
+    let seeds = seeds(40, 200, 200);
+    let runs = seeds.len();
+    for seed in seeds {
         let servers = scattered(seed, 9_000..=11_000, None);
         let managers: Vec<Redlock> = (0..3).map(|_| manager(&servers)).collect();
         let tries = managers.iter().map(|manager| manager.lock("job").try_acquire());
@@ -88,8 +91,8 @@ async fn a_split_vote_is_settled_in_the_same_attempt() {
             }
         }
     }
-    println!("{settled} of 200");
-    assert!(settled > 180, "{settled} of 200");
+    println!("{settled} of {runs}");
+    assert!(settled > runs * 9 / 10, "{settled} of {runs}");
 }
 
 /// The first request may have set a key, so the validity starts before it (A5).

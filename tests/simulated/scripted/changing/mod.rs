@@ -49,7 +49,7 @@ struct Faults {
 
 impl Network {
     fn new() -> Network {
-        let servers = (0..6).map(|number| Server::new(number, || ms(1))).collect();
+        let servers = Server::several(6, ms(1));
         Network {
             servers,
             faults: Arc::default(),

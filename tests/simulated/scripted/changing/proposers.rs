@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{NEW, Network, OLD, TTL, addresses, builder, carry_out};
 use crate::scripted::nodes::ms;
+use crate::scripted::runs::{one_in, seeds};
 
 /// Runs a change to the new nodes with a limit on the number of its requests. Returns whether the change completed.
 async fn killed_after(requests: i64, network: Network) -> bool {
@@ -27,8 +28,9 @@ fn assert_one_view_of_each_version(mut views: Vec<Arc<AgreedView>>) {
 /// The second proposer cannot reach the node that the first proposer contacts first.
 #[tokio::test(start_paused = true)]
 async fn a_change_that_is_killed_at_any_request_is_finished_or_undone() {
+    let mut is_chosen = one_in(13, 4);
     for undoes in [false, true] {
-        for requests in 0.. {
+        for requests in (0..).filter(|_| is_chosen()) {
             let network = Network::new();
             let lease = network.follower().lock("r").acquire().await.unwrap();
             if killed_after(requests, network.without(&[])).await {
@@ -59,8 +61,7 @@ async fn a_change_that_is_killed_at_any_request_is_finished_or_undone() {
 
 #[tokio::test(start_paused = true)]
 async fn only_one_of_two_concurrent_changes_wins() {
-    for seed in 0..200 {
-        fastrand::seed(seed);
+    for seed in seeds(40, 200, 200) {
         let network = Network::new();
         let (one, other) = (network.without(&[0]), network.without(&[2]));
         let later = async {

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{NEW, Network, OLD, TTL, addresses, builder, carry_out};
 use crate::node_model::change;
+use crate::scripted::runs::{one_in, reseed};
 
 const STEPS: [WayOut; 5] = [
     WayOut::Undo,
@@ -104,7 +105,7 @@ async fn killed(is_pinned: bool, target: &[usize], requests: i64) -> Option<Netw
 async fn stages(is_pinned: bool, target: &[usize]) -> Vec<i64> {
     let (mut seen, mut stages) = (BTreeSet::new(), Vec::new());
     for requests in 0.. {
-        fastrand::seed(0);
+        reseed(0);
         let Some(network) = killed(is_pinned, target, requests).await else {
             break;
         };
@@ -157,11 +158,12 @@ async fn check_all(is_pinned: bool, target: &[usize]) {
     let stages = stages(is_pinned, target).await;
     assert!(stages.len() >= 8, "{stages:?}");
     let joining = Vec::from_iter(target.iter().copied().filter(|server| !OLD.contains(server)));
+    let mut is_chosen = one_in(43, 17);
     for requests in stages {
         for old in [Intact, Restarted(3), Emptied(2), Gone(2)] {
             for new in [Intact, Emptied(joining.len()), Gone(joining.len())] {
-                for first in STEPS {
-                    fastrand::seed(0);
+                for first in STEPS.into_iter().filter(|_| is_chosen()) {
+                    reseed(0);
                     let network = killed(is_pinned, target, requests).await.unwrap();
                     network.suffer(&OLD, old);
                     network.suffer(&joining, new);

@@ -9,6 +9,7 @@ use quorlock::simulation::{Action, OwnerToken, Reply};
 use tokio::time::Instant;
 
 use crate::scripted::nodes::{Plan, ScriptedNode, ms, redlock, seeded, yes};
+use crate::scripted::runs::reseed;
 
 fn free(number: usize, after: Duration) -> Arc<ScriptedNode> {
     ScriptedNode::new(number, move |action| Plan::Answer(after, Ok(yes(action))))
@@ -111,7 +112,7 @@ async fn wait_ends_at_the_request_timeout() {
 #[tokio::test(start_paused = true)]
 async fn waiter_retries_when_a_needed_key_expires() {
     for seed in 0..50 {
-        fastrand::seed(seed);
+        reseed(seed);
         let at = Instant::now() + ms(300);
         let three = [
             free(0, ms(3)),

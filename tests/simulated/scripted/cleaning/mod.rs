@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::scripted::nodes::{
-    Answer, DelayedLine, Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes,
+    Answer, FaultyLine, Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes,
 };
 
 #[tokio::test(start_paused = true)]
@@ -105,10 +105,10 @@ async fn deletions_to_a_hung_node_are_limited() {
 async fn waiters_for_dropped_lease_skip_hung_node() {
     const LOCKS: usize = 400;
     let hung = Arc::new(AtomicBool::new(false));
-    let servers: Vec<_> = (0..3).map(|number| Server::new(number, || ms(1))).collect();
+    let servers = Server::several(3, ms(1));
     let way = |(number, server)| {
         let hung = hung.clone();
-        DelayedLine::to(server, move |_| {
+        FaultyLine::delaying(server, move |_| {
             match number == 0 && hung.load(Ordering::Relaxed) {
                 true => Duration::from_secs(100_000),
                 false => Duration::ZERO,

@@ -1,54 +1,17 @@
 //! Tests with keys whose deletion has failed. The same client's next attempt deletes them, and does not report the lock as held (A6).
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use quorlock::simulation::{Action, Fault, Listener, Listening, Node, Request};
+use quorlock::simulation::{Action, Fault};
 use quorlock::{AcquireError, Redlock};
 use tokio::time::{Instant, sleep};
 
-use crate::scripted::nodes::{Answer, Reachable, Server, ms, redlock};
+use crate::scripted::nodes::{Answer, FaultyLine, Server, ms, redlock};
 
 const TTL: Duration = ms(60_000);
 const ROUND_TRIP: Duration = ms(2);
-
-/// A connection that loses deletions while `loses` is set.
-struct LossyNode {
-    node: Arc<dyn Node>,
-    loses: Arc<AtomicBool>,
-}
-
-impl fmt::Debug for LossyNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.fmt(f)
-    }
-}
-
-impl Node for LossyNode {
-    fn name(&self) -> &Arc<str> {
-        self.node.name()
-    }
-
-    fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
-        self.node.listen(key, listener)
-    }
-
-    fn clock(&self) -> Option<u64> {
-        self.node.clock()
-    }
-
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
-        let is_release = matches!(request.action, Action::Release { .. });
-        if is_release && self.loses.load(Relaxed) {
-            let reason = "lost".into();
-            return Box::pin(std::future::ready(Err(Fault::ConnectionLost { reason })));
-        }
-        self.node.call(request, budget)
-    }
-}
 
 struct World {
     servers: Vec<Arc<Server>>,
@@ -58,17 +21,12 @@ struct World {
 
 /// Returns nodes of which the first `lossy` can lose deletions.
 fn world(nodes: usize, lossy: usize) -> World {
-    let servers: Vec<_> = (0..nodes)
-        .map(|number| Server::new(number, || ROUND_TRIP / 2))
-        .collect();
+    let servers = Server::several(nodes, ROUND_TRIP / 2);
     let loses = Arc::new(AtomicBool::new(false));
     let way = |(number, server): (usize, &Arc<Server>)| {
-        Arc::new(LossyNode {
-            node: server.clone().reach(),
-            loses: match number < lossy {
-                true => loses.clone(),
-                false => Arc::default(),
-            },
+        let loses = loses.clone();
+        FaultyLine::losing(server, move |action| {
+            number < lossy && matches!(action, Action::Release { .. }) && loses.load(Relaxed)
         })
     };
     let lines: Vec<_> = servers.iter().enumerate().map(way).collect();

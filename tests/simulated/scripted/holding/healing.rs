@@ -7,14 +7,9 @@ use quorlock::{ExtendError, Lease, Redlock, ReleaseOutcome};
 use tokio::time::sleep;
 
 use crate::scripted::nodes::{Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes};
+use crate::scripted::runs::one_in;
 
 const TTL: std::time::Duration = ms(3_000);
-
-fn servers(one_way: u64) -> Vec<Arc<Server>> {
-    (0..5)
-        .map(|number| Server::new(number, move || ms(one_way)))
-        .collect()
-}
 
 async fn acquire(redlock: &Redlock, fencing: bool) -> Lease {
     let request = redlock.lock("job").ttl(TTL).fencing(fencing);
@@ -38,7 +33,7 @@ fn heals(scripted_nodes: &[Arc<ScriptedNode>]) -> Vec<usize> {
 #[tokio::test(start_paused = true)]
 async fn renewals_repair_nodes_flushed_in_turn() {
     for fencing in [true, false] {
-        let servers = servers(1);
+        let servers = Server::several(5, ms(1));
         let redlock = redlock(&servers, Redlock::builder());
         let lease = acquire(&redlock, fencing).await;
         let token = lease.fencing_token();
@@ -67,7 +62,7 @@ async fn renewals_repair_nodes_flushed_in_turn() {
 
 #[tokio::test(start_paused = true)]
 async fn manual_extension_repairs_a_node() {
-    let servers = servers(1);
+    let servers = Server::several(5, ms(1));
     let redlock = redlock(&servers, Redlock::builder().watchdog(false));
     let lease = acquire(&redlock, true).await;
     servers[0].forget();
@@ -111,9 +106,10 @@ async fn only_nodes_that_reply_missing_are_repaired() {
 /// A repair may be in flight when the lease ends.
 #[tokio::test(start_paused = true)]
 async fn repair_racing_with_the_release_is_deleted() {
+    let mut is_chosen = one_in(3, 1);
     for dropped in [false, true] {
-        for after in 0..120 {
-            let servers = servers(20);
+        for after in (0..120).filter(|_| is_chosen()) {
+            let servers = Server::several(5, ms(20));
             let redlock = redlock(&servers, Redlock::builder().watchdog(false));
             let lease = acquire(&redlock, true).await;
             servers[2].forget();
@@ -158,7 +154,7 @@ async fn unanswered_repair_is_cleaned_up() {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_of_another_client_is_not_overwritten() {
-    let servers = servers(1);
+    let servers = Server::several(5, ms(1));
     let redlock = redlock(&servers, Redlock::builder().watchdog(false));
     let lease = acquire(&redlock, true).await;
     servers[0].forget();

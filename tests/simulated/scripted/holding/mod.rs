@@ -5,4 +5,5 @@ pub(crate) mod healing;
 pub(crate) mod jumps;
 pub(crate) mod leading;
 pub(crate) mod losing;
+mod marks;
 pub(crate) mod renewing;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::node_model::Runner;
+use crate::scripted::runs::seeds;
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const RETENTION: Duration = ms(100_000);
@@ -177,7 +178,7 @@ fn run(runner: &Runner, seed: u64) -> (Resp, String) {
 #[test]
 fn fast_path_matches_the_general_script() {
     let (whole, general) = (Runner::new(lock_script::TEXT).unwrap(), variant(false));
-    for seed in 0..20_000 {
+    for seed in seeds(1_000, 4_000, 20_000) {
         assert_eq!(run(&whole, seed), run(&general, seed), "seed {seed}");
     }
 }

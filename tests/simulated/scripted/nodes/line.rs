@@ -162,31 +162,42 @@ impl Drop for Leave {
     }
 }
 
-/// A connection on which some requests are delayed.
-pub(crate) struct DelayedLine {
+/// A connection on which some requests are delayed or lost.
+pub(crate) struct FaultyLine {
     line: Arc<Line>,
-    delay: Box<dyn Fn(Action) -> Duration + Send + Sync>,
+    /// `None` loses the request.
+    delay: Box<dyn Fn(Action) -> Option<Duration> + Send + Sync>,
 }
 
-impl DelayedLine {
-    pub(crate) fn to(
+impl FaultyLine {
+    pub(crate) fn delaying(
         server: &Arc<Server>,
         delay: impl Fn(Action) -> Duration + Send + Sync + 'static,
-    ) -> Arc<DelayedLine> {
-        Arc::new(DelayedLine {
+    ) -> Arc<FaultyLine> {
+        Arc::new(FaultyLine {
             line: Arc::new(Line::to(server)),
-            delay: Box::new(delay),
+            delay: Box::new(move |action| Some(delay(action))),
+        })
+    }
+
+    pub(crate) fn losing(
+        server: &Arc<Server>,
+        is_lost: impl Fn(Action) -> bool + Send + Sync + 'static,
+    ) -> Arc<FaultyLine> {
+        Arc::new(FaultyLine {
+            line: Arc::new(Line::to(server)),
+            delay: Box::new(move |action| (!is_lost(action)).then_some(Duration::ZERO)),
         })
     }
 }
 
-impl fmt::Debug for DelayedLine {
+impl fmt::Debug for FaultyLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.line.fmt(f)
     }
 }
 
-impl Node for DelayedLine {
+impl Node for FaultyLine {
     fn name(&self) -> &Arc<str> {
         self.line.name()
     }
@@ -200,7 +211,10 @@ impl Node for DelayedLine {
     }
 
     fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
-        let delay = (self.delay)(request.action);
+        let Some(delay) = (self.delay)(request.action) else {
+            let reason = "lost".into();
+            return Box::pin(std::future::ready(Err(Fault::ConnectionLost { reason })));
+        };
         if delay.is_zero() {
             return self.line.call(request, budget);
         }

@@ -10,7 +10,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use quorlock::simulation::{Fault, Node, Reply};
 use quorlock::{Occurrence, Period, Redlock, RedlockBuilder};
 
-pub(crate) use line::{DelayedLine, Line};
+use crate::scripted::runs::ensure_seeded;
+
+pub(crate) use line::{FaultyLine, Line};
 pub(crate) use scripted_node::{Plan, ScriptedNode, at_once, scripted_nodes, yes};
 pub(crate) use server::Server;
 
@@ -28,10 +30,12 @@ pub(crate) type Answer = Result<Reply, Fault>;
 
 /// Returns a builder whose owner tokens come from the seeded `fastrand`. The tokens decide split votes, so they must be reproducible.
 pub(crate) fn seeded() -> RedlockBuilder {
+    ensure_seeded();
     Redlock::builder().simulated_owner_tokens(crate::node_model::owner_token)
 }
 
 pub(crate) fn redlock<N: Reachable>(nodes: &[Arc<N>], builder: RedlockBuilder) -> Redlock {
+    ensure_seeded();
     let nodes = nodes.iter().map(|node| node.clone().reach());
     builder.custom_nodes(nodes.collect()).unwrap()
 }

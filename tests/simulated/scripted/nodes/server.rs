@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::Answer;
 use crate::node_model::{self, Keyspace, Snapshot, table};
+use crate::scripted::runs::ensure_seeded;
 
 /// The servers' time at the beginning of every test, in microseconds since 1970.
 const EPOCH: i64 = 1_795_000_000_000_000;
@@ -55,11 +56,16 @@ pub(super) type Distance = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 impl Server {
     pub(crate) fn new(number: usize, latency: impl FnMut() -> Duration + Send + 'static) -> Arc<Server> {
+        ensure_seeded();
         Arc::new(Server {
             name: format!("server{number}").into(),
             state: Arc::new(Mutex::new(State::new(number))),
             latency: Mutex::new(Box::new(latency)),
         })
+    }
+
+    pub(crate) fn several(count: usize, one_way: Duration) -> Vec<Arc<Server>> {
+        Vec::from_iter((0..count).map(|number| Server::new(number, move || one_way)))
     }
 
     pub(crate) fn keys(&self) -> usize {

@@ -12,7 +12,8 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::crowd::{ONE_WAY, asked, manager, servers};
-use crate::scripted::nodes::{DelayedLine, Server, at_once, ms, redlock, scripted_nodes, seeded, yes};
+use crate::scripted::nodes::{FaultyLine, Server, at_once, ms, redlock, scripted_nodes, seeded, yes};
+use crate::scripted::runs::{one_in, reseed, size};
 
 type Waiting = JoinHandle<Result<Lease, AcquireError>>;
 
@@ -43,7 +44,7 @@ async fn nobody_asks(servers: &[Arc<Server>], before: usize) {
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_of_another_process_is_notified_and_asks_at_once() {
-    fastrand::seed(7);
+    reseed(7);
     let servers = servers(5);
     let (holder, waiter) = (manager(&servers), manager(&servers));
     for _ in 0..20 {
@@ -180,7 +181,7 @@ async fn forged_announcements_do_not_hide_an_expired_lock() {
 
 /// Returns the number of acquires in six seconds in which nodes exceed their budgets, so that no attempt can succeed.
 async fn asked_in_an_overload(listening: bool) -> usize {
-    fastrand::seed(7);
+    reseed(7);
     let slow = Arc::new(AtomicBool::new(false));
     let server = |number| {
         let slow = slow.clone();
@@ -199,7 +200,7 @@ async fn asked_in_an_overload(listening: bool) -> usize {
     let _ = lease.release().await;
     sleep(ms(2_000)).await;
     let before = asked(&servers);
-    sleep(ms(6_000)).await;
+    sleep(ms(size(1_500, 3_000, 6_000))).await;
     waiting.iter().for_each(JoinHandle::abort);
     asked(&servers) - before
 }
@@ -238,7 +239,8 @@ async fn waiters_poll_only_while_notifications_are_interrupted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_release_while_nobody_listens_yet_is_not_missed() {
-    for after in 0..120 {
+    let mut is_chosen = one_in(3, 1);
+    for after in (0..120).filter(|_| is_chosen()) {
         let servers = servers(5);
         let lease = manager(&servers).lock("job").acquire().await.unwrap();
         // An early poll would find the release, too.
@@ -348,7 +350,7 @@ async fn a_successor_that_is_cancelled_passes_its_turn_on() {
 #[tokio::test(start_paused = true)]
 async fn a_release_that_a_minority_announces_is_not_slept_through() {
     for seed in 0..20 {
-        fastrand::seed(seed);
+        reseed(seed);
         let servers = servers(5);
         let (lease, waiting) = held_and_waited_for(&servers).await;
         sleep(ms(2_000)).await;
@@ -363,10 +365,10 @@ async fn a_release_that_a_minority_announces_is_not_slept_through() {
 #[tokio::test(start_paused = true)]
 async fn a_waiter_that_asked_too_early_is_notified_again() {
     for seed in 0..20 {
-        fastrand::seed(seed);
+        reseed(seed);
         let servers = servers(3);
         let lines = [0, 1, 2].map(|number| {
-            DelayedLine::to(&servers[number], move |action| match action {
+            FaultyLine::delaying(&servers[number], move |action| match action {
                 Action::Release { .. } if number != 1 => ms(400),
                 _ => ms(0),
             })
@@ -391,7 +393,7 @@ async fn a_waiter_that_asked_too_early_is_notified_again() {
 async fn waiters_that_time_out_share_their_last_attempts() {
     // Their times end one after the other, or at once.
     for (apart, most) in [(5, 50), (0, 1)] {
-        fastrand::seed(7);
+        reseed(7);
         let servers = servers(5);
         let (holder, waiter) = (manager(&servers), manager(&servers));
         let lease = holder.lock("job").acquire().await.unwrap();

@@ -9,6 +9,7 @@ use quorlock::{AcquireError, LeaseHandle, Redlock};
 use tokio::time::{Instant, sleep};
 
 use crate::scripted::nodes::{Server, ms, redlock, seeded};
+use crate::scripted::runs::seeds;
 
 const TTL: Duration = ms(1_000);
 
@@ -68,8 +69,6 @@ async fn live(servers: &[Arc<Server>], watch: &Watch, seed: u64, client: u64) {
 
 /// Returns how often a second round trip was needed for a raise, and the number of grants.
 async fn world(nodes: usize, clients: u64, slowest: u64, seed: u64) -> (usize, usize) {
-    // The library draws its back-off from this generator.
-    fastrand::seed(seed);
     let servers = servers(nodes, seed, slowest);
     // Counters that are ahead of the time only count, so lost attempts make them differ.
     for server in &servers[..nodes / 2 + 1] {
@@ -87,7 +86,9 @@ async fn world(nodes: usize, clients: u64, slowest: u64, seed: u64) -> (usize, u
 #[tokio::test(start_paused = true)]
 async fn clients_on_five_nodes_never_overlap() {
     let mut total = (0, 0);
-    for seed in 0..40 {
+    let seeds = seeds(4, 12, 40);
+    let runs = seeds.len();
+    for seed in seeds {
         // With the largest latencies, a round trip may exceed the node budget.
         let (raises, grants) = world(5, 4, 1 + 20 * (seed % 4), seed).await;
         total = (total.0 + raises, total.1 + grants);
@@ -98,13 +99,13 @@ async fn clients_on_five_nodes_never_overlap() {
         raises > 0,
         "no second round trip was needed, so this run shows little"
     );
-    assert!(grants == 40 * 4 * 4, "{grants}");
+    assert!(grants == runs * 4 * 4, "{grants}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn clients_on_any_number_of_nodes_never_overlap() {
     for nodes in 1..=4 {
-        for seed in 0..15 {
+        for seed in seeds(1, 4, 15) {
             world(nodes, 3, 1 + 20 * (seed % 4), seed).await;
         }
     }
@@ -112,8 +113,7 @@ async fn clients_on_any_number_of_nodes_never_overlap() {
 
 #[tokio::test(start_paused = true)]
 async fn of_clients_that_start_in_the_same_moment_at_most_one_wins_and_soon_one_does() {
-    for seed in 0..100 {
-        fastrand::seed(seed);
+    for seed in seeds(10, 60, 100) {
         let nodes = 1 + (seed % 5) as usize;
         let servers = servers(nodes, seed, 3);
         let managers: Vec<Redlock> = (0..6).map(|_| redlock(&servers, seeded())).collect();

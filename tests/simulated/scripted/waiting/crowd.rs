@@ -9,9 +9,7 @@ use crate::scripted::nodes::{Server, ms, redlock, seeded};
 pub(crate) const ONE_WAY: u64 = 10;
 
 pub(crate) fn servers(nodes: usize) -> Vec<Arc<Server>> {
-    (0..nodes)
-        .map(|number| Server::new(number, || ms(ONE_WAY)))
-        .collect()
+    Server::several(nodes, ms(ONE_WAY))
 }
 
 pub(crate) fn manager(servers: &[Arc<Server>]) -> Redlock {

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::crowd::{manager, servers};
 use super::turns::work;
 use crate::scripted::nodes::{Server, ms};
+use crate::scripted::runs::{reseed, seeds, size};
 
 const KEY: &str = "quorlock:job";
 const QUEUE: &str = "quorlock:job#queue#views";
@@ -34,7 +35,7 @@ fn dead_waiters(count: u64, inbox: char) -> String {
 async fn acquires_that_are_not_polled_block_nobody_and_go_on_later() {
     // After 5 ms, the first attempt is in flight, and has the request timeout of three seconds.
     for (count, polled_for, most) in [(1, 300, 300), (1_000, 300, 300), (1, 5, 3_300)] {
-        fastrand::seed(1);
+        reseed(1);
         let servers = servers(5);
         let (holder, client) = (manager(&servers), manager(&servers));
         let lease = holder.lock("job").acquire().await.unwrap();
@@ -49,7 +50,6 @@ async fn acquires_that_are_not_polled_block_nobody_and_go_on_later() {
 
 #[tokio::test(start_paused = true)]
 async fn search_for_the_last_permit_that_is_not_polled_blocks_nobody() {
-    fastrand::seed(1);
     let servers = servers(5);
     let (holder, client) = (manager(&servers), manager(&servers));
     let lease = holder.semaphore("job", 1).acquire().await.unwrap();
@@ -64,7 +64,7 @@ async fn search_for_the_last_permit_that_is_not_polled_blocks_nobody() {
 #[tokio::test(start_paused = true)]
 async fn timeout_names_the_current_holder() {
     for has_older_task in [false, true] {
-        fastrand::seed(1);
+        reseed(1);
         let servers = servers(5);
         let clients = [(); 6].map(|()| manager(&servers));
         let first = clients[0].lock("job").acquire().await.unwrap();
@@ -92,7 +92,7 @@ async fn timeout_names_the_current_holder() {
 #[tokio::test(start_paused = true)]
 async fn timeout_does_not_call_a_free_lock_held() {
     for limit in [1, 30, 100] {
-        fastrand::seed(1);
+        reseed(1);
         let servers = servers(5);
         on_all(&servers, &["SET", QUEUE, &dead_waiters(100, '?')]);
         let client = manager(&servers);
@@ -112,18 +112,22 @@ async fn timeout_does_not_call_a_free_lock_held() {
 
 #[tokio::test(start_paused = true)]
 async fn busy_processes_without_subscriptions_share_the_lock() {
+    let length = size(2_400, 4_000, 8_000);
     for (processes, tasks) in [(2, 1), (2, 3), (12, 1)] {
-        fastrand::seed(1);
-        let servers = Vec::from_iter((0..3).map(|number| Server::new(number, || ms(1))));
+        reseed(1);
+        let servers = Server::several(3, ms(1));
         servers.iter().for_each(|server| server.mute(true));
         let clients = Vec::from_iter((0..processes).map(|_| manager(&servers)));
-        let until = Instant::now() + ms(8_000);
+        let until = Instant::now() + ms(length as u64);
         let waits =
             join_all((0..processes * tasks).map(|task| work(clients[task % processes].clone(), until))).await;
         let grants = Vec::from_iter(waits.iter().map(Vec::len));
         let (fewest, all) = (grants.iter().min().unwrap(), grants.iter().sum::<usize>());
         println!("{grants:?}");
-        assert!(all > 300 && 2 * fewest * grants.len() > all, "{grants:?}");
+        assert!(
+            all > 300 * length / 8_000 && 2 * fewest * grants.len() > all,
+            "{grants:?}"
+        );
         assert!(waits.iter().flatten().all(|wait| *wait < ms(2_000)));
     }
 }
@@ -135,7 +139,7 @@ async fn queue_that_cannot_be_read_stays_and_fails_no_request() {
         ["SET", QUEUE, "1;short"],
         ["RPUSH", QUEUE, "list"],
     ] {
-        fastrand::seed(1);
+        reseed(1);
         let servers = servers(3);
         on_all(&servers, &command);
         let (before, until) = (queue_of(&servers[0]), Instant::now() + ms(2_000));
@@ -147,8 +151,7 @@ async fn queue_that_cannot_be_read_stays_and_fails_no_request() {
 
 #[tokio::test(start_paused = true)]
 async fn damaged_entries_fail_no_request() {
-    for seed in 0..40 {
-        fastrand::seed(seed);
+    for seed in seeds(10, 40, 40) {
         let servers = servers(1);
         let mut value = dead_waiters(3, '?').into_bytes();
         for _ in 0..fastrand::usize(1..60) {
@@ -164,7 +167,6 @@ async fn damaged_entries_fail_no_request() {
 
 #[tokio::test(start_paused = true)]
 async fn waiter_polls_beside_a_full_queue() {
-    fastrand::seed(1);
     let (servers, full) = (servers(1), dead_waiters(1_024, '+'));
     let lease = manager(&servers).lock("job").acquire().await.unwrap();
     on_all(&servers, &["SET", QUEUE, &full]);
@@ -178,7 +180,6 @@ async fn waiter_polls_beside_a_full_queue() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_waiters_hide_no_release_of_an_outsider() {
-    fastrand::seed(1);
     let servers = servers(3);
     on_all(
         &servers,
@@ -193,7 +194,6 @@ async fn dead_waiters_hide_no_release_of_an_outsider() {
 
 #[tokio::test(start_paused = true)]
 async fn writer_behind_a_dead_one_keeps_the_readers_of_outsiders_out() {
-    fastrand::seed(1);
     let servers = servers(3);
     let readers = format!("v2 group {}:r:9999999999999", OwnerToken::from(1).value());
     on_all(&servers, &["SET", KEY, &readers]);
@@ -213,7 +213,6 @@ async fn writer_behind_a_dead_one_keeps_the_readers_of_outsiders_out() {
 
 #[tokio::test(start_paused = true)]
 async fn older_waiter_with_a_lower_limit_keeps_no_permit_idle() {
-    fastrand::seed(1);
     let servers = servers(3);
     let permit = |limit| manager(&servers).semaphore("job", limit).acquire();
     let (_low, high) = (permit(1).await.unwrap(), permit(2).await.unwrap());
@@ -227,7 +226,6 @@ async fn older_waiter_with_a_lower_limit_keeps_no_permit_idle() {
 
 #[tokio::test(start_paused = true)]
 async fn node_without_the_holders_key_causes_no_flood_of_attempts() {
-    fastrand::seed(1);
     let servers = servers(3);
     let _lease = manager(&servers)
         .lock("job")

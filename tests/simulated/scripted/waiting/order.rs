@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::scripted::nodes::{Line, Server, ms, seeded};
+use crate::scripted::runs::{one_in, reseed, seeds};
 
 const WAITERS: usize = 32;
 
@@ -47,7 +48,7 @@ const PLAIN: Scene = Scene {
 };
 
 fn servers() -> Vec<Arc<Server>> {
-    (0..5).map(|number| Server::new(number, || ms(1))).collect()
+    Server::several(5, ms(1))
 }
 
 impl Scene {
@@ -76,7 +77,7 @@ impl Scene {
     /// Lets the waiters arrive 50 ms apart while the lock is held. Asserts that they are served in that order, and returns how long
     /// that takes after the first release.
     async fn assert_order(self) -> Duration {
-        fastrand::seed(self.seed);
+        reseed(self.seed);
         let servers = servers();
         let mut held = Vec::new();
         for _ in 0..self.permits.unwrap_or(1) {
@@ -135,6 +136,7 @@ impl Scene {
 
 #[tokio::test(start_paused = true)]
 async fn short_lived_processes_are_served_in_order() {
+    let mut is_chosen = one_in(13, 7);
     for seed in 0..3 {
         // Permits that are free together are taken in any order, so the releases are further apart than the turns of dead waiters.
         for (permits, hold) in [
@@ -145,6 +147,9 @@ async fn short_lived_processes_are_served_in_order() {
             (Some(3), 3_000),
         ] {
             for (has_hung_node, has_losses) in [(false, false), (true, false), (false, true), (true, true)] {
+                if !is_chosen() {
+                    continue;
+                }
                 let scene = Scene {
                     seed,
                     permits,
@@ -166,7 +171,7 @@ async fn short_lived_processes_are_served_in_order() {
 
 #[tokio::test(start_paused = true)]
 async fn tasks_of_several_processes_are_served_in_order() {
-    for seed in 0..5 {
+    for seed in seeds(1, 3, 5) {
         for (permits, hold) in [(None, 60), (Some(3), 300)] {
             let scene = Scene {
                 seed,
@@ -197,8 +202,7 @@ async fn task_of_the_holders_process_does_not_pass_an_older_process() {
 
 #[tokio::test(start_paused = true)]
 async fn oldest_living_waiter_follows_a_holder_that_died() {
-    for seed in 0..20 {
-        fastrand::seed(seed);
+    for seed in seeds(2, 12, 20) {
         let servers = servers();
         let holder = PLAIN.process(&servers).lock("job").ttl(ms(3_000)).watchdog(false);
         std::mem::forget(holder.acquire().await.unwrap());
@@ -226,8 +230,7 @@ async fn oldest_living_waiter_follows_a_holder_that_died() {
 
 #[tokio::test(start_paused = true)]
 async fn reader_waits_for_an_older_writer_and_goes_before_a_younger_one() {
-    for seed in 0..10 {
-        fastrand::seed(seed);
+    for seed in seeds(2, 10, 10) {
         let servers = servers();
         let held = PLAIN.process(&servers).lock("job").acquire().await.unwrap();
         let (served, mut waiters) = (Arc::new(Mutex::new(String::new())), JoinSet::new());
@@ -252,7 +255,7 @@ async fn reader_waits_for_an_older_writer_and_goes_before_a_younger_one() {
 /// Each hold outlasts a turn, so the two backups ask, too.
 #[tokio::test(start_paused = true)]
 async fn hand_over_costs_three_attempts_however_many_wait() {
-    fastrand::seed(7);
+    reseed(7);
     let servers = servers();
     let held = PLAIN.process(&servers).lock("job").acquire().await.unwrap();
     let mut waiters = JoinSet::new();
@@ -306,8 +309,7 @@ async fn waiters_follow_a_minimum_hold_that_was_released_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn permits_that_are_released_together_go_to_the_oldest_waiters() {
-    for seed in 0..10 {
-        fastrand::seed(seed);
+    for seed in seeds(2, 10, 10) {
         let servers = servers();
         let processes = [(); 4].map(|()| PLAIN.process(&servers));
         let request = |process: usize| processes[process].semaphore("job", 3).forever().acquire();
@@ -328,7 +330,7 @@ async fn permits_that_are_released_together_go_to_the_oldest_waiters() {
 #[tokio::test(start_paused = true)]
 async fn process_does_not_take_the_lock_back_after_a_long_hold() {
     for (permits, tasks) in [(None, 1), (None, 2), (Some(1), 1), (Some(1), 2)] {
-        fastrand::seed(1);
+        reseed(1);
         let (scene, servers) = (Scene { permits, ..PLAIN }, servers());
         let processes = [(); 2].map(|()| scene.process(&servers));
         let (served, mut waiters) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
@@ -353,8 +355,7 @@ async fn process_does_not_take_the_lock_back_after_a_long_hold() {
 /// The lock is free during a dead waiter's turn, and some waiter's routine poll is often due by then.
 #[tokio::test(start_paused = true)]
 async fn routine_poll_does_not_pass_older_waiters() {
-    for seed in 0..5 {
-        fastrand::seed(seed);
+    for seed in seeds(2, 5, 5) {
         let servers = servers();
         let held = PLAIN.process(&servers).lock("job").acquire().await.unwrap();
         let mut first = Box::pin(PLAIN.request(&PLAIN.process(&servers)).acquire());

@@ -6,6 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use super::crowd::{asked, manager, servers};
 use crate::scripted::nodes::{ms, redlock};
+use crate::scripted::runs::reseed;
 
 const KEY: &str = "quorlock:job";
 const FREE: ReleaseNotice = ReleaseNotice {
@@ -21,7 +22,7 @@ async fn only_the_two_oldest_waiters_watch_an_outsider() {
     for (value, listeners, most_attempts, within) in
         [(earlier.value(), 2, 6, 30), ("other".to_owned(), 0, 45, 550)]
     {
-        fastrand::seed(1);
+        reseed(1);
         let (servers, mut waiters) = (servers(1), JoinSet::new());
         servers[0].with_keyspace(|keyspace| keyspace.execute(&["SET", KEY, &value, "PX", "60000"]));
         for number in 0..WAITERS {
@@ -52,7 +53,7 @@ async fn only_the_two_oldest_waiters_watch_an_outsider() {
 #[tokio::test(start_paused = true)]
 async fn waiter_listens_if_any_permit_has_an_outsider() {
     for seed in 0..8 {
-        fastrand::seed(seed);
+        reseed(seed);
         let servers = servers(1);
         let earlier = redlock(
             &servers,
@@ -81,7 +82,7 @@ async fn waiter_listens_if_any_permit_has_an_outsider() {
 #[tokio::test(start_paused = true)]
 async fn release_that_wakes_nobody_is_noticed() {
     for (hold, within) in [(200, 450), (3_000, 30)] {
-        fastrand::seed(1);
+        reseed(1);
         let servers = servers(1);
         let lease = manager(&servers)
             .lock("job")

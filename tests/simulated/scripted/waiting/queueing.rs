@@ -10,15 +10,9 @@ use quorlock::simulation::{Action, Fault, Reply};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::scripted::nodes::{
-    DelayedLine, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, seeded, yes,
-};
-
-const ONE_WAY: u64 = 10;
-
-fn servers() -> Vec<Arc<Server>> {
-    (0..5).map(|number| Server::new(number, || ms(ONE_WAY))).collect()
-}
+use super::crowd::{ONE_WAY, servers};
+use crate::scripted::nodes::{FaultyLine, ScriptedNode, at_once, ms, redlock, scripted_nodes, seeded, yes};
+use crate::scripted::runs::{reseed, seeds, size};
 
 fn held_by_another() -> Vec<Arc<ScriptedNode>> {
     scripted_nodes(3, |_, action| match action {
@@ -40,7 +34,7 @@ fn out_of_reach() -> Vec<Arc<ScriptedNode>> {
 
 /// Returns how many acquires a node gets while this many waiters, with these TTLs in turn, wait for five seconds.
 async fn acquires(nodes: &[Arc<ScriptedNode>], waiters: usize, ttls: &[u64]) -> usize {
-    fastrand::seed(7);
+    reseed(7);
     let redlock = redlock(nodes, seeded());
     let waiting = (0..waiters).map(|number| {
         let ttl = ms(ttls[number % ttls.len()]);
@@ -67,7 +61,7 @@ async fn a_thousand_waiters_ask_no_more_often_than_one() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_get_the_lock_in_the_order_of_their_arrival() {
-    let servers = servers();
+    let servers = servers(5);
     let redlock = redlock(&servers, seeded().within(ms(600_000)));
     let order: Arc<Mutex<Vec<usize>>> = Arc::default();
     let lives = (0..50).map(|number| {
@@ -86,8 +80,8 @@ async fn waiters_get_the_lock_in_the_order_of_their_arrival() {
 /// The next waiter's acquire is sent right behind the deletion. Only if an attempt is in flight, its answer comes first.
 #[tokio::test(start_paused = true)]
 async fn a_lock_is_handed_over_in_one_round_trip() {
-    fastrand::seed(7);
-    let servers = servers();
+    reseed(7);
+    let servers = servers(5);
     let redlock = redlock(&servers, seeded());
     let mut lease = redlock.lock("job").acquire().await.unwrap();
     let mut at_once = 0;
@@ -107,10 +101,9 @@ async fn a_lock_is_handed_over_in_one_round_trip() {
 /// Whichever task leaves the queue or drops its lease, the other waiters get the lock, and it is never idle for more than a back-off.
 #[tokio::test(start_paused = true)]
 async fn a_waiter_may_give_up_at_any_time() {
-    for seed in 0..100 {
-        fastrand::seed(seed);
+    for seed in seeds(10, 100, 100) {
         let mut random = fastrand::Rng::with_seed(seed);
-        let servers = servers();
+        let servers = servers(5);
         let redlock = redlock(&servers, seeded().within(ms(600_000)));
         let mut waiting = JoinSet::new();
         let mut handles = Vec::new();
@@ -191,7 +184,7 @@ async fn a_single_attempt_does_not_queue() {
 
 #[tokio::test(start_paused = true)]
 async fn other_locks_have_other_queues() {
-    let servers = servers();
+    let servers = servers(5);
     let redlock = redlock(&servers, seeded());
     let _held = redlock.lock("job").acquire().await.unwrap();
     let waiting = tokio::spawn(redlock.lock("job").forever().acquire());
@@ -205,13 +198,13 @@ async fn other_locks_have_other_queues() {
 /// A user's node may panic half way through a release. The next waiter still gets the lock.
 #[tokio::test(start_paused = true)]
 async fn a_release_that_panics_leaves_no_waiter_asleep() {
-    let servers = servers();
+    let servers = servers(5);
     let has_panicked = Arc::new(AtomicBool::new(false));
     let lines: Vec<_> = servers
         .iter()
         .map(|server| {
             let has_panicked = has_panicked.clone();
-            DelayedLine::to(server, move |action| {
+            FaultyLine::delaying(server, move |action| {
                 if matches!(action, Action::Release { .. }) && !has_panicked.swap(true, SeqCst) {
                     panic!("a user's node panics");
                 }
@@ -233,7 +226,7 @@ async fn a_release_that_panics_leaves_no_waiter_asleep() {
 /// The first waiter cannot win: its node budget is shorter than a round trip. Waiters with other settings do not share this.
 #[tokio::test(start_paused = true)]
 async fn waiters_with_other_settings_do_not_share_a_failure() {
-    let redlock = redlock(&servers(), seeded());
+    let redlock = redlock(&servers(5), seeded());
     let front = tokio::spawn(redlock.lock("job").node_budget(ms(2)).forever().acquire());
     sleep(ms(50)).await;
     for behind in [
@@ -246,7 +239,7 @@ async fn waiters_with_other_settings_do_not_share_a_failure() {
         let _ = lease.release().await;
     }
     // Too short to become the first waiter. The first waiter's attempts may be in the way, but no node is unreachable.
-    for _ in 0..1_000 {
+    for _ in 0..size(200, 1_000, 1_000) {
         let outcome = redlock.lock("job").within(ms(5)).acquire().await;
         assert!(
             !matches!(outcome, Err(AcquireError::NoQuorum { .. })),
@@ -262,7 +255,7 @@ async fn waiters_with_other_settings_do_not_share_a_failure() {
 /// The same with a thousand waiters that cannot win.
 #[tokio::test(start_paused = true)]
 async fn waiters_that_cannot_win_do_not_block_those_that_can() {
-    let redlock = redlock(&servers(), seeded());
+    let redlock = redlock(&servers(5), seeded());
     let mut waiting: JoinSet<_> = (0..1_000)
         .map(|_| redlock.lock("job").node_budget(ms(2)).forever().acquire())
         .collect();

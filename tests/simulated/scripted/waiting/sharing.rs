@@ -11,11 +11,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::scripted::nodes::{Line, Server, ms, seeded};
+use crate::scripted::runs::{one_in, reseed, seeds, size};
 
 const ONE_WAY: Duration = ms(2);
 
 fn servers() -> Vec<Arc<Server>> {
-    (0..5).map(|number| Server::new(number, || ONE_WAY)).collect()
+    Server::several(5, ONE_WAY)
 }
 
 /// Returns a process whose messages take 1 to 4 ms, so that the nodes see requests in different orders.
@@ -60,11 +61,15 @@ fn fewest_grants(waits: &[Arc<Mutex<Vec<Duration>>>]) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn a_writer_among_readers_that_never_pause_waits_for_one_hold() {
-    for (seed, processes, hold) in [(1, 1, 50), (2, 4, 200), (3, 8, 3_000), (4, 32, 20)] {
-        fastrand::seed(seed);
+    let (count, mut is_chosen) = (size(8, 16, 32), one_in(2, 1));
+    for (seed, processes, hold) in [(1, 1, 50), (2, 4, 200), (3, 8, 3_000), (4, count, 20)] {
+        if !is_chosen() {
+            continue;
+        }
+        reseed(seed);
         let (servers, mut tasks) = (servers(), JoinSet::new());
         let clients = Vec::from_iter((0..processes).map(|_| process(&servers)));
-        let readers = (0..32).map(|task| clients[task % processes].lock("catalog").shared());
+        let readers = (0..count).map(|task| clients[task % processes].lock("catalog").shared());
         let reads = busy(&mut tasks, readers, hold);
         for writer in [process(&servers), clients[0].clone(), process(&servers)] {
             let before = fewest_grants(&reads);
@@ -85,15 +90,19 @@ async fn a_writer_among_readers_that_never_pause_waits_for_one_hold() {
 
 #[tokio::test(start_paused = true)]
 async fn readers_among_busy_writers_get_their_turns_and_so_do_the_writers() {
+    let (seconds, mut is_chosen) = (size(2, 4, 8), one_in(2, 1));
     for (seed, processes) in [(1, 1), (2, 2), (3, 4)] {
-        fastrand::seed(seed);
+        if !is_chosen() {
+            continue;
+        }
+        reseed(seed);
         let (servers, mut tasks) = (servers(), JoinSet::new());
         let clients = Vec::from_iter((0..processes).map(|_| process(&servers)));
         let lock = |task: usize| clients[task % processes].lock("catalog");
         let writes = busy(&mut tasks, (0..8).map(lock), 20);
         sleep(ms(100)).await;
         let reads = busy(&mut tasks, (0..16).map(|task| lock(task).shared()), 20);
-        sleep(ms(8_000)).await;
+        sleep(ms(1_000 * seconds as u64)).await;
         for waits in [&reads, &writes] {
             let longest = waits
                 .iter()
@@ -101,7 +110,7 @@ async fn readers_among_busy_writers_get_their_turns_and_so_do_the_writers() {
                 .max()
                 .unwrap();
             assert!(
-                fewest_grants(waits) >= 8 && longest < ms(1_500),
+                fewest_grants(waits) >= seconds && longest < ms(1_500),
                 "{} grants, {longest:?}, seed {seed}",
                 fewest_grants(waits)
             );
@@ -144,7 +153,6 @@ async fn a_writer_that_gives_up_or_hangs_lets_readers_in() {
 
 #[tokio::test(start_paused = true)]
 async fn a_free_permit_takes_one_round_trip_or_two_after_a_wrong_guess() {
-    fastrand::seed(1);
     let (servers, mut leases, mut trips) = (servers(), Vec::new(), Vec::new());
     for _ in 0..16 {
         let (redlock, began) = (near(&servers), Instant::now());
@@ -166,8 +174,7 @@ async fn a_free_permit_takes_one_round_trip_or_two_after_a_wrong_guess() {
 
 #[tokio::test(start_paused = true)]
 async fn a_release_wakes_one_waiter_which_asks_for_that_permit() {
-    for seed in 0..4 {
-        fastrand::seed(seed);
+    for _ in seeds(1, 2, 4) {
         busy_semaphore_needs_few_attempts().await;
     }
 }
@@ -188,10 +195,11 @@ async fn busy_semaphore_needs_few_attempts() {
     };
     sleep(ms(1_000)).await;
     let before = (grants(), servers[0].acquires());
-    sleep(ms(10_000)).await;
+    let seconds = size(2, 5, 10);
+    sleep(ms(1_000 * seconds as u64)).await;
     let (grants, asked) = (grants() - before.0, servers[0].acquires() - before.1);
     assert!(
-        grants > 400 && fewest_grants(&waits) > 12,
+        grants > 40 * seconds && fewest_grants(&waits) > 12 * seconds / 10,
         "{grants} grants, {}",
         fewest_grants(&waits)
     );

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::crowd::{asked, manager, servers};
 use super::worlds::{Figures, World};
 use crate::scripted::nodes::{Server, ms};
+use crate::scripted::runs::{one_in, reseed, seeds, size};
 
 /// Acquires the lock, holds it for 5 ms, and starts again at once. Returns how long each acquire waited.
 pub(super) async fn work(manager: Redlock, until: Instant) -> Vec<Duration> {
@@ -26,16 +27,21 @@ pub(super) async fn work(manager: Redlock, until: Instant) -> Vec<Duration> {
     waits
 }
 
-/// Runs this many tasks in each process for a minute, on five servers. Returns the servers and the tasks' results.
+/// Returns how long a crowd runs, in milliseconds.
+fn crowd_millis() -> usize {
+    size(600, 1_500, 60_000)
+}
+
+/// Runs this many tasks in each process, on five servers. Returns the servers and the tasks' results.
 async fn crowd<F: Future>(
     processes: usize,
     workers: usize,
     life: impl Fn(Redlock, Instant) -> F,
 ) -> (Vec<Arc<Server>>, Vec<F::Output>) {
-    fastrand::seed(7);
-    let servers: Vec<_> = (0..5).map(|number| Server::new(number, || ms(1))).collect();
+    reseed(7);
+    let servers = Server::several(5, ms(1));
     let managers: Vec<Redlock> = (0..processes).map(|_| manager(&servers)).collect();
-    let until = Instant::now() + ms(60_000);
+    let until = Instant::now() + ms(crowd_millis() as u64);
     let lives = managers
         .iter()
         .flat_map(|manager| (0..workers).map(|_| life(manager.clone(), until)));
@@ -58,7 +64,7 @@ async fn no_waiter_starves_and_the_lock_is_hardly_ever_idle() {
             asked(&servers) / grants
         );
         // In milliseconds: a lease is held for 6, and a hand-over takes at least 2.
-        assert!(grants > 60_000 / 20, "{grants}");
+        assert!(grants > crowd_millis() / 20, "{grants}");
         assert!(*longest < 20 * mean, "{longest:?}");
         assert!(most <= 2 * fewest, "{fewest} to {most}");
         // A waiter asks each node to take its place, as a backup, and in its turn.
@@ -74,9 +80,10 @@ async fn no_waiter_starves_and_the_lock_is_hardly_ever_idle() {
 #[tokio::test(start_paused = true)]
 async fn processes_that_begin_to_wait_one_after_the_other_soon_take_turns() {
     const PROCESSES: u64 = 5;
-    for stagger_ms in 0..10 {
-        fastrand::seed(7);
-        let servers: Vec<_> = (0..5).map(|number| Server::new(number, || ms(1))).collect();
+    let mut is_chosen = one_in(7, 2);
+    for stagger_ms in (0..10).filter(|_| is_chosen()) {
+        reseed(7);
+        let servers = Server::several(5, ms(1));
         let (grants, until) = (Cell::new(0), Instant::now() + ms(500));
         let contend = async |process: u64| {
             let manager = manager(&servers);
@@ -104,6 +111,7 @@ async fn processes_that_begin_to_wait_one_after_the_other_soon_take_turns() {
 /// The announcement of a release must reach the far process, and its request the nodes, before a near process asks again.
 #[tokio::test(start_paused = true)]
 async fn no_waiter_starves_however_far_away() {
+    let mut is_chosen = one_in(13, 5);
     for hold in [5, 50, 300] {
         for places in [
             // All far away.
@@ -118,6 +126,9 @@ async fn no_waiter_starves_however_far_away() {
             vec![(1, 1), (1, 1), (30, 2)],
             vec![(1, 2), (30, 2), (100, 2)],
         ] {
+            if !is_chosen() {
+                continue;
+            }
             let world = World::new(&places, hold);
             let figures = world.run().await;
             println!("held {hold}: {places:?}: {:?}, {figures}", figures.turns());
@@ -151,69 +162,6 @@ async fn a_process_that_never_has_to_wait_hears_of_one_that_has_to() {
     nobody_starves(&world, &world.run().await);
 }
 
-/// The stopped processes are dropped in batches of 1, 2, 4 and then 8, of which each costs one turn.
-#[tokio::test(start_paused = true)]
-async fn stopped_processes_cost_one_turn_for_each_batch() {
-    let world = |frozen| World {
-        frozen,
-        length: 15,
-        ..World::new(&[(1, 4); 3], 2)
-    };
-    let without = world((0, 1)).run().await;
-    for (frozen, idle) in [((20, 80), 5 * 440), ((200, 1), 28 * 60)] {
-        let with = world(frozen).run().await;
-        println!("without: {without}\nwith {frozen:?}: {with}");
-        assert!(
-            with.total() * 15_000 > without.total() * (14_500 - idle as usize),
-            "{frozen:?}: {with}"
-        );
-        assert!(
-            with.longest < 2 * without.longest + ms(idle),
-            "{frozen:?}: {with}"
-        );
-    }
-}
-
-/// Some tasks are always there. Visitors come now and then, and leave.
-#[tokio::test(start_paused = true)]
-async fn waiters_that_give_up_do_not_delay_the_others() {
-    let mut grants = Vec::new();
-    for visitors in [0, 1, 10] {
-        fastrand::seed(7);
-        let servers: Vec<_> = (0..5).map(|number| Server::new(number, || ms(1))).collect();
-        let until = Instant::now() + ms(60_000);
-        let staying = manager(&servers);
-        let stay = join_all((0..4).map(|_| work(staying.clone(), until)));
-        let visits = (0..visitors).map(|number| {
-            let (manager, mut random) = (manager(&servers), fastrand::Rng::with_seed(number));
-            async move {
-                let mut longest = Duration::ZERO;
-                while Instant::now() < until {
-                    sleep(ms(random.u64(1_500..4_500))).await;
-                    let asked = Instant::now();
-                    let lease = manager.lock("job").acquire().await.unwrap();
-                    longest = longest.max(asked.elapsed());
-                    sleep(ms(5)).await;
-                    let _ = lease.release().await;
-                }
-                longest
-            }
-        });
-        let (stayed, longest) = tokio::join!(stay, join_all(visits));
-        grants.push(stayed.iter().map(Vec::len).sum::<usize>());
-        println!(
-            "{visitors} visitors: {grants:?}, waited {:?}",
-            longest.iter().max()
-        );
-        assert!(longest.iter().all(|longest| *longest < ms(1_000)), "{longest:?}");
-    }
-    // Each of 200 visits takes time, and afterwards costs a hand-over or two.
-    assert!(
-        grants[1] * 10 > grants[0] * 8 && grants[2] * 10 > grants[0] * 6,
-        "{grants:?}"
-    );
-}
-
 /// Measures the longest time for which the lock was free although a task wanted it.
 #[derive(Default)]
 struct Idle {
@@ -238,8 +186,7 @@ impl Idle {
 #[tokio::test(start_paused = true)]
 async fn a_waiter_that_gives_up_leaves_no_other_asleep() {
     let mut longest = Duration::ZERO;
-    for seed in 0..100 {
-        fastrand::seed(seed);
+    for seed in seeds(1, 6, 100) {
         let mut random = fastrand::Rng::with_seed(seed);
         let servers = servers(5);
         let managers: Vec<Redlock> = (0..3).map(|_| manager(&servers)).collect();
@@ -305,6 +252,76 @@ async fn no_waiter_starves_where_leases_are_dropped() {
         println!("{processes} x {workers}: {grants:?}");
         let (fewest, most) = (grants.iter().min().unwrap(), grants.iter().max().unwrap());
         assert!(most <= &(3 * fewest), "{grants:?}");
-        assert!(grants.iter().sum::<usize>() > 60_000 / 40, "{grants:?}");
+        assert!(grants.iter().sum::<usize>() > crowd_millis() / 40, "{grants:?}");
+    }
+}
+
+/// These compare throughputs, which a short run cannot tell apart.
+mod thorough {
+    use super::*;
+
+    /// The stopped processes are dropped in batches of 1, 2, 4 and then 8, of which each costs one turn.
+    #[tokio::test(start_paused = true)]
+    async fn stopped_processes_cost_one_turn_for_each_batch() {
+        let length = size(5, 5, 15);
+        let millis = length as usize * 1_000;
+        let world = |frozen| World {
+            frozen,
+            length,
+            ..World::new(&[(1, 4); 3], 2)
+        };
+        let without = world((0, 1)).run().await;
+        for (frozen, idle) in [((20, 80), 5 * 440), ((200, 1), 28 * 60)] {
+            let with = world(frozen).run().await;
+            println!("without: {without}\nwith {frozen:?}: {with}");
+            assert!(
+                with.total() * millis > without.total() * (millis - 500 - idle as usize),
+                "{frozen:?}: {with}"
+            );
+            assert!(
+                with.longest < 2 * without.longest + ms(idle),
+                "{frozen:?}: {with}"
+            );
+        }
+    }
+
+    /// Some tasks are always there. Visitors come now and then, and leave.
+    #[tokio::test(start_paused = true)]
+    async fn waiters_that_give_up_do_not_delay_the_others() {
+        let mut grants = Vec::new();
+        for visitors in [0, 1, 10] {
+            reseed(7);
+            let servers = Server::several(5, ms(1));
+            let until = Instant::now() + ms(size(6_000, 6_000, 60_000));
+            let staying = manager(&servers);
+            let stay = join_all((0..4).map(|_| work(staying.clone(), until)));
+            let visits = (0..visitors).map(|number| {
+                let (manager, mut random) = (manager(&servers), fastrand::Rng::with_seed(number));
+                async move {
+                    let mut longest = Duration::ZERO;
+                    while Instant::now() < until {
+                        sleep(ms(random.u64(1_500..4_500))).await;
+                        let asked = Instant::now();
+                        let lease = manager.lock("job").acquire().await.unwrap();
+                        longest = longest.max(asked.elapsed());
+                        sleep(ms(5)).await;
+                        let _ = lease.release().await;
+                    }
+                    longest
+                }
+            });
+            let (stayed, longest) = tokio::join!(stay, join_all(visits));
+            grants.push(stayed.iter().map(Vec::len).sum::<usize>());
+            println!(
+                "{visitors} visitors: {grants:?}, waited {:?}",
+                longest.iter().max()
+            );
+            assert!(longest.iter().all(|longest| *longest < ms(1_000)), "{longest:?}");
+        }
+        // Each visit takes time, and afterwards costs a hand-over or two.
+        assert!(
+            grants[1] * 10 > grants[0] * 8 && grants[2] * 10 > grants[0] * 6,
+            "{grants:?}"
+        );
     }
 }

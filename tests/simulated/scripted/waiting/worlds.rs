@@ -9,6 +9,7 @@ use quorlock::Redlock;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::scripted::nodes::{Line, Server, ms, redlock, seeded};
+use crate::scripted::runs::{reseed, size};
 
 /// One simulated scenario. The shortest one-way distance is 1 ms, the resolution of timers.
 pub(crate) struct World {
@@ -33,7 +34,7 @@ impl World {
             frozen: (0, 1),
             hold,
             drops: false,
-            length: 60,
+            length: size(8, 15, 60),
         }
     }
 }
@@ -105,10 +106,8 @@ impl World {
     }
 
     pub(crate) async fn run(&self) -> Figures {
-        fastrand::seed(7);
-        let servers: Vec<_> = (0..self.servers)
-            .map(|number| Server::new(number, || ms(0)))
-            .collect();
+        reseed(7);
+        let servers = Server::several(self.servers, ms(0));
         let managers: Vec<Redlock> = (0..)
             .zip(&self.processes)
             .map(|(number, (one_way, _))| at(&servers, number, *one_way))
@@ -173,7 +172,7 @@ impl World {
 
 /// Prints figures with which versions can be compared.
 #[tokio::test(start_paused = true)]
-#[ignore = "prints a table: make fairness"]
+#[ignore = "prints a table: make trial NAME=fairness"]
 async fn figures_of_many_worlds() {
     let near = |processes: usize, tasks: usize| vec![(1, tasks); processes];
     let mixed = |tasks: usize| {
