@@ -44,12 +44,21 @@ async fn schedule(
     periods
 }
 
-/// `QUORLOCK_YEARS` sets the years.
+/// Returns whether the day is near a change of the zone's clocks, a leap day, or the turn of the year. January has more such days
+/// than a job has marks.
+fn is_special(day: Date, zone: &str) -> bool {
+    let offset = |days: i32| (day + days.days()).in_tz(zone).unwrap().offset();
+    offset(-2) != offset(2) || matches!(day.day_of_year(), 1..=10 | 59..=61 | 365..)
+}
+
+/// Daily jobs run on the special days of one year, or on all days if the run is thorough or `QUORLOCK_YEARS` sets the years.
 #[tokio::test]
 async fn each_period_has_one_run() {
-    let years: i64 = std::env::var("QUORLOCK_YEARS").map_or(1, |years| years.parse().unwrap());
+    let years = std::env::var("QUORLOCK_YEARS");
+    let has_all_days = years.is_ok() || common::is_thorough();
+    let years: i64 = years.map_or(1, |years| years.parse().unwrap());
     let testbed = Testbed::builder().nodes(1).arg("appendonly", "no");
-    let testbed = testbed.start().await.unwrap();
+    let testbed = common::route::plain(testbed).await;
     let hosts = join_all([(); 3].map(|()| common::connect(&testbed))).await;
     let first = date(2036, 1, 1);
     let every = |from: Date, step: Span| {
@@ -63,10 +72,15 @@ async fn each_period_has_one_run() {
             (CalendarUnit::Week, every(sunday, 1.week())),
             (CalendarUnit::Month, every(first, 1.month())),
         ]
-        .map(|(unit, days)| schedule(&hosts, *zone, unit, days))
+        .map(|(unit, days)| {
+            let is_due =
+                move |day: &Date| has_all_days || unit != CalendarUnit::Day || is_special(*day, zone.0);
+            schedule(&hosts, *zone, unit, days.filter(is_due))
+        })
     });
     let periods: usize = join_all(jobs).await.into_iter().sum();
-    assert!(periods >= 5 * (365 + 52 + 12) * years as usize, "{periods}");
+    let days = if has_all_days { 365 } else { 15 };
+    assert!(periods >= 5 * (days + 52 + 12) * years as usize, "{periods}");
     // Each job has a counter and eight marks.
     assert!(common::keys(&testbed.nodes()[0]).await < 15 * 9 + 10);
 }

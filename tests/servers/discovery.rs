@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use common::cluster::{Cluster, SLOTS};
+use common::forwarder::Forwarder;
 use common::{acquire_on_all, eventually, read_info, tell, unguarded};
 use quorlock::Redlock;
 use quorlock::node::NodeState;
@@ -161,35 +162,13 @@ async fn server_without_myid_counts_only_if_it_is_identified() {
 
 /// Starts a proxy that garbles these subcommands, so that the server does not know them.
 async fn refusing(server: &TestNode, subcommands: &'static [&'static str]) -> std::net::SocketAddr {
-    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, target) = (listener.local_addr().unwrap(), server.addr());
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let Ok(server) = tokio::net::TcpStream::connect(target).await else {
-                return;
-            };
-            server.set_nodelay(true).unwrap();
-            let (requests, mut to_client) = client.into_split();
-            let (mut replies, mut to_server) = server.into_split();
-            tokio::spawn(async move { tokio::io::copy(&mut replies, &mut to_client).await });
-            tokio::spawn(async move {
-                let (mut requests, mut line) = (BufReader::new(requests), Vec::new());
-                while requests.read_until(b'\n', &mut line).await? > 0 {
-                    if subcommands
-                        .iter()
-                        .any(|name| name.as_bytes() == line.trim_ascii_end())
-                    {
-                        line[0] = b'X';
-                    }
-                    to_server.write_all(&std::mem::take(&mut line)).await?;
-                }
-                std::io::Result::Ok(())
-            });
+    let garble = move |words: &[String]| match words {
+        [command, name] if subcommands.contains(&name.as_str()) => {
+            Some(vec![command.clone(), format!("X{}", &name[1..])])
         }
-    });
-    address
+        _ => None,
+    };
+    Forwarder::rewriting(server.addr(), garble).await.addr()
 }
 
 /// Starts one shard with 8,192 ranges of slots, among which are a client's slots.

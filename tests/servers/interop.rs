@@ -19,6 +19,9 @@ struct Both {
 impl Both {
     async fn start() -> Both {
         let testbed = Testbed::start(5).await.unwrap();
+        for node in testbed.nodes() {
+            common::route::skip_first_second(node, "").await;
+        }
         let builder = unguarded(testbed.urls()).key_prefix("").ttl(TTL);
         let ours = builder.connect().await.unwrap();
         let theirs = LockManager::new(testbed.urls());
@@ -114,10 +117,15 @@ async fn other_library_lock_excludes_ours() {
 #[tokio::test]
 async fn neither_deletes_the_others_key_after_a_takeover() {
     let both = Both::start().await;
-    let short = Duration::from_millis(300);
+    let short = Duration::from_secs(2);
 
     // The lease has expired, and `rslock` takes over.
-    let request = both.ours.lock(RESOURCE).ttl(short).watchdog(false);
+    let request = both
+        .ours
+        .lock(RESOURCE)
+        .ttl(short)
+        .node_budget(short / 2)
+        .watchdog(false);
     let lease = request.acquire().await.unwrap();
     lease.lost().await;
     both.free().await;

@@ -1,6 +1,6 @@
 //! A listing reads plain locks in bulk, and must agree with the inspection of each.
 
-use common::{connect, tell};
+use common::{PATIENCE, tell, unguarded};
 use futures_util::future::try_join_all;
 use quorlock::Inspection;
 use quorlock::testbed::Testbed;
@@ -25,15 +25,10 @@ fn summary(lock: &Inspection) -> String {
 
 #[tokio::test]
 async fn listing_agrees_with_inspections_whatever_the_rights() {
-    let testbed = Testbed::builder()
-        .nodes(2)
-        .arg("appendfsync", "no")
-        .start()
-        .await
-        .unwrap();
-    let redlock = connect(&testbed).await;
-    // A node's first second leaves counter keys.
-    tokio::time::sleep(std::time::Duration::from_millis(1_100)).await;
+    let testbed = common::route::plain(Testbed::builder().nodes(2).arg("appendfsync", "no")).await;
+    // No key may expire or be repaired between the two readings.
+    let builder = unguarded(testbed.urls()).ttl(20 * PATIENCE).watchdog(false);
+    let redlock = builder.connect().await.unwrap();
     let _leases = try_join_all((0..400).map(|number| redlock.lock(number.to_string()).acquire()))
         .await
         .unwrap();

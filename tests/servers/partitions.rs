@@ -9,7 +9,7 @@ use futures_util::future::{FutureExt, join_all};
 use quorlock::node::{Fault, NodeState, Unfit};
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{AcquireError, ConnectError, LockStatus, NodeConfig, Redlock, RedlockBuilder, ReleaseOutcome};
-use tokio::time::timeout;
+use tokio::time::{advance, pause, timeout};
 
 /// The heartbeat period is then a second.
 const WINDOW: Duration = Duration::from_secs(6);
@@ -124,7 +124,8 @@ async fn different_partition_count_is_always_rejected() {
 #[tokio::test]
 async fn concurrent_clients_agree_on_one_partition_count() {
     let cluster = Cluster::start(3, 0).await;
-    for round in 0..10 {
+    let rounds = if common::is_thorough() { 10 } else { 3 };
+    for round in 0..rounds {
         let numbers = [1, 2, 3, 2, 1, 3];
         let connect = |number: usize| client(&cluster, number).key_prefix(format!("{round}:")).connect();
         let outcomes = join_all(numbers.map(connect)).await;
@@ -486,7 +487,7 @@ async fn ttl_is_limited_by_own_partition_window() {
         let storing = std::thread::spawn(move || {
             let mut storing = std::pin::pin!(operator.set_guard_window(hour));
             std::iter::repeat_with(|| storing.as_mut().now_or_never())
-                .inspect(|_| std::thread::yield_now())
+                .inspect(|_| std::thread::sleep(Duration::from_millis(1)))
                 .flatten()
                 .next()
         });
@@ -571,14 +572,33 @@ async fn dead_shared_connection_is_replaced_mid_request() {
         eventually("all name the proxy", is_told).await;
     }
     let redlock = client(&cluster, 2).watchdog(false).connect().await.unwrap();
-    eventually("the slot gets the key", async || {
-        let name = name_in(0, 2);
-        let _ = acquire_on_all(&redlock, &name_in(0, 2)).await.release().await;
-        server.proxy().unwrap().strand();
-        let _lease = redlock.lock(&name).acquire().await.unwrap();
-        let key = format!("quorlock:{}{name}", slots_of(0, 2)[0].1);
-        let has_key = async { while tell(server, &["EXISTS", &key]).await.as_int() != Some(1) {} };
-        timeout(Duration::from_secs(3), has_key).await.is_ok()
-    })
-    .await;
+    let _ = acquire_on_all(&redlock, &name_in(0, 2)).await.release().await;
+
+    // The connection is suspect after 500 ms, and its slots are down 500 ms later. The client's clock crawls through that
+    // second half, so that a slow machine connects in time. A blocking task keeps a paused clock from moving by itself.
+    let (_running, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv());
+    pause();
+    server.proxy().unwrap().strand();
+    let name = name_in(0, 2);
+    let _lease = redlock
+        .lock(&name)
+        .node_budget(PATIENCE / 2)
+        .try_acquire()
+        .await
+        .unwrap();
+    let key = format!("quorlock:{}{name}", slots_of(0, 2)[0].1);
+    let has_key = async || tell(server, &["EXISTS", &key]).await.as_int() == Some(1);
+    assert!(
+        !has_key().await,
+        "the first copy arrived, so this test shows nothing"
+    );
+    let mut steps = [20; 25].into_iter().chain([1; 400]);
+    while !has_key().await {
+        let step = steps.next().expect("the slot did not get the key");
+        tokio::task::spawn_blocking(|| std::thread::sleep(Duration::from_millis(20)))
+            .await
+            .unwrap();
+        advance(Duration::from_millis(step)).await;
+    }
 }

@@ -6,7 +6,7 @@ use common::cluster::Cluster;
 use common::group::Group;
 use common::server::{shift, tampered};
 use common::{PATIENCE, acquire_on_all, eventually, tell};
-use quorlock::node::{Fault, NodeState};
+use quorlock::node::Fault;
 use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed};
 use quorlock::{AcquireError, Credentials, CredentialsProvider, Lease, NodeConfig, Redlock, ReleaseOutcome};
 
@@ -50,12 +50,7 @@ async fn holder(group: &Group, url: &str, name: &str) -> (Redlock, Lease) {
 /// Asserts that a new client finds no guard, that the lease goes on, and that the next token is larger.
 async fn assert_nothing_stops(url: &str, lease: Lease) {
     let new = connect(url).await;
-    eventually("all nodes are up", async || {
-        new.nodes()
-            .iter()
-            .all(|node| matches!(node.state, NodeState::Up { .. }))
-    })
-    .await;
+    common::all_up(&new).await;
     assert_eq!(new.nodes().into_iter().find_map(|node| node.left_out), None);
     let refused = new.lock("job").try_acquire().await;
     assert!(matches!(refused, Err(AcquireError::Held { .. })), "{refused:?}");
@@ -187,6 +182,7 @@ async fn fail_over_to_clock_ahead(micros: i64) -> (Group, Redlock, Lease) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_small_lead_of_the_clock_delays_grants() {
     const LEAD: i64 = 30_000;
     let (group, redlock, lease) = fail_over_to_clock_ahead(LEAD).await;
@@ -197,10 +193,7 @@ async fn a_small_lead_of_the_clock_delays_grants() {
     // A lower bound, which a busy machine cannot break.
     let direct = connect(&group.0.nodes()[1].url()).await;
     for (name, client) in [("other", redlock), ("direct", direct)] {
-        eventually("the node is up", async || {
-            matches!(client.nodes()[0].state, NodeState::Up { .. })
-        })
-        .await;
+        common::all_up(&client).await;
         let started = std::time::Instant::now();
         let _lease = client.lock(name).try_acquire().await.unwrap();
         assert!(started.elapsed().as_micros() >= LEAD as u128, "{name}");
@@ -246,6 +239,7 @@ async fn an_epoch_that_no_other_shard_has_is_no_proof() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_large_lead_of_the_clock_is_no_proof() {
     let (group, ..) = fail_over_to_clock_ahead(500_000).await;
     assert_guarded(&group.url()).await;

@@ -8,21 +8,22 @@ mod several;
 
 use std::ffi::OsStr;
 use std::process::Command;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 const INSIDE: &str = "QUORLOCK_HOSTS_ARE_OURS";
 
 /// Makes a test of each function.
 macro_rules! with_own_hosts {
     ($($name:ident),* $(,)?) => {
-        mod with_own_hosts {
-            $(
+        $(
+            mod $name {
                 #[test]
-                fn $name() {
+                #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+                fn it_needs_namespaces() {
                     $crate::addresses::run(super::$name());
                 }
-            )*
-        }
+            }
+        )*
     };
 }
 use with_own_hosts;
@@ -53,11 +54,7 @@ fn go_inside() {
         tried.is_ok_and(|tried| tried.status.success())
     };
     let options: [&[&str]; 2] = [&["--mount"], &["--mount", "--map-root-user"]];
-    let Some(options) = options.iter().find(is_allowed) else {
-        return common::not_run("namespaces are not allowed here (run as root, or allow them to users)");
-    };
-    let mut command = inside(options, env::current_exe().unwrap().as_os_str());
-    // A test's thread has the name of the test.
-    command.args(["--exact", thread::current().name().unwrap()]);
-    common::assert_one_passed(&command.output().unwrap());
+    let options = options.iter().find(is_allowed);
+    let options = options.expect("namespaces are not allowed here: run as root, or allow them to users");
+    crate::own_process::rerun(&mut inside(options, env::current_exe().unwrap().as_os_str()));
 }

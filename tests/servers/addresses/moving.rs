@@ -61,7 +61,7 @@ async fn node_follows_dns_change() {
     let testbed = Testbed::start(2).await.unwrap();
     let [a, b] = testbed.nodes() else { unreachable!() };
     let [at_a, at_b] = one_port(["127.0.0.2", "127.0.0.3"]).await;
-    let ((at_a, _door_a), (at_b, _door_b)) = (open(at_a, a), open(at_b, b));
+    let (at_a, at_b) = (open(at_a, a), open(at_b, b));
     lead("moves.test", &[at_a]);
     let builder = builder(format!("redis://moves.test:{}", at_a.port()));
     // With a short budget, a slow answer would have the connection replaced before the name is followed.
@@ -96,16 +96,32 @@ async fn waiters_move_with_their_node() {
     let testbed = Testbed::start(2).await.unwrap();
     let [a, b] = testbed.nodes() else { unreachable!() };
     let [at_a, at_b] = one_port(["127.0.0.2", "127.0.0.3"]).await;
-    let ((at_a, _door_a), (at_b, _door_b)) = (open(at_a, a), open(at_b, b));
+    let (at_a, at_b) = (open(at_a, a), open(at_b, b));
     let builder = || builder(format!("redis://waits.test:{}", at_a.port()));
     // This client's heartbeats are too rare to follow the name.
     lead("waits.test", &[at_b]);
     let on_b = builder().guard_window(HOUR).connect().await.unwrap();
-    let held = on_b.lock("job").acquire().await.unwrap();
+    // A watchdog would subscribe, too.
+    let held = on_b
+        .lock("job")
+        .ttl(HOUR)
+        .watchdog(false)
+        .acquire()
+        .await
+        .unwrap();
     let on_a = unguarded([a.url()]).connect().await.unwrap();
-    let _held = on_a.lock("job").acquire().await.unwrap();
+    let _held = on_a
+        .lock("job")
+        .ttl(HOUR)
+        .watchdog(false)
+        .acquire()
+        .await
+        .unwrap();
     lead("waits.test", &[at_a]);
-    let redlock = builder().connect().await.unwrap();
+    let patient = builder()
+        .ttl(Duration::from_secs(3))
+        .node_budget(Duration::from_secs(2));
+    let redlock = patient.connect().await.unwrap();
     let waiting = tokio::spawn(redlock.lock("job").forever().acquire());
     eventually("the waiter has subscribed", async || listeners(a).await == 1).await;
 
@@ -124,7 +140,7 @@ async fn name_resolving_to_no_node_is_harmless() {
     let testbed = Testbed::start(2).await.unwrap();
     let [a, b] = testbed.nodes() else { unreachable!() };
     let [at_a, at_b, closed] = one_port(["127.0.0.2", "127.0.0.3", "127.0.0.4"]).await;
-    let ((at_a, _door_a), (at_b, _door_b)) = (open(at_a, a), open(at_b, b));
+    let (at_a, at_b) = (open(at_a, a), open(at_b, b));
     let closed = closed.local_addr().unwrap();
     lead("nowhere.test", &[at_a]);
     let builder = builder(format!("redis://nowhere.test:{}", at_a.port()));

@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use quorlock::testbed::TestNode;
 use quorlock::{Redlock, RedlockBuilder};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::task::JoinSet;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use common::MOMENT;
+use common::forwarder::{Forwarder, unchanged};
 
 static NAMES: Mutex<BTreeMap<&str, Vec<IpAddr>>> = Mutex::new(BTreeMap::new());
 
@@ -53,23 +52,12 @@ pub(crate) async fn one_port<const N: usize>(addresses: [&str; N]) -> [TcpSocket
     }
 }
 
-/// Forwards connections to a node until the set is dropped.
-pub(crate) fn open(door: TcpSocket, node: &TestNode) -> (SocketAddr, JoinSet<()>) {
-    let (address, server) = (door.local_addr().unwrap(), node.direct_addr());
-    let listener: TcpListener = door.listen(64).unwrap();
-    let mut doors = JoinSet::new();
-    doors.spawn(async move {
-        let mut guests = JoinSet::new();
-        loop {
-            let (mut client, _) = listener.accept().await.unwrap();
-            guests.spawn(async move {
-                let mut server = TcpStream::connect(server).await.unwrap();
-                // Ends with either side.
-                let _ = copy_bidirectional(&mut client, &mut server).await;
-            });
-        }
-    });
-    (address, doors)
+/// Forwards connections to a node.
+pub(crate) fn open(door: TcpSocket, node: &TestNode) -> SocketAddr {
+    Forwarder::on(door.listen(64).unwrap(), node.direct_addr(), || {
+        (unchanged, unchanged)
+    })
+    .addr()
 }
 
 /// Makes an address lose all first packets, as behind a firewall that drops them.

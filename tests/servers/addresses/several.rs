@@ -22,7 +22,7 @@ async fn black_holed_address_does_not_exclude_node() {
     let testbed = Testbed::start(1).await.unwrap();
     let [near, far] = one_port(["127.0.0.2", "127.0.9.1"]).await;
     let (lost, _swallowing) = swallow(near).await;
-    let (served, _door) = open(far, &testbed.nodes()[0]);
+    let served = open(far, &testbed.nodes()[0]);
     lead("swallowed.test", &[lost, served]);
     let url = format!("swallowed.test:{}", lost.port());
     let first = url.to_socket_addrs().unwrap().next();
@@ -48,12 +48,12 @@ async fn hung_address_does_not_exclude_node() {
     let [near, far] = one_port(["127.0.0.2", "127.0.9.1"]).await;
     let hung = near.local_addr().unwrap();
     let _hangs = near.listen(64).unwrap();
-    let (served, _door) = open(far, &testbed.nodes()[0]);
+    let served = open(far, &testbed.nodes()[0]);
     lead("hung.test", &[hung, served]);
     let builder = builder(format!("redis://hung.test:{}", hung.port()));
     let others = testbed.nodes()[1..].iter().map(TestNode::url);
     let builder = builder.urls(others).connect_timeout(Duration::from_secs(1));
-    let redlock = builder.connect().await.unwrap();
+    let redlock = builder.connect_within(common::PATIENCE).connect().await.unwrap();
     eventually("the other address is tried", async || {
         matches!(redlock.nodes()[0].state, NodeState::Up { .. })
     })
@@ -65,8 +65,8 @@ async fn name_resolving_to_two_servers_is_detected() {
     let testbed = Testbed::start(3).await.unwrap();
     let several = async |server: &TestNode| {
         let [near, far] = one_port(["127.0.0.2", "127.0.9.1"]).await;
-        let (first, _door) = open(near, &testbed.nodes()[0]);
-        let (second, _other_door) = open(far, server);
+        let first = open(near, &testbed.nodes()[0]);
+        let second = open(far, server);
         lead("several.test", &[first, second]);
         let builder = builder(format!("redis://several.test:{}", first.port()));
         let others = testbed.nodes()[1..].iter().map(TestNode::url);

@@ -1,6 +1,6 @@
 //! Memory use: announced lengths allocate nothing, and what is sent is bounded by time. Each test runs in its own process.
 
-use std::process::{Command, Output};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
@@ -9,46 +9,40 @@ use quorlock::testbed::Testbed;
 
 use crate::bad_replies::targets::forgery::ForgedReply;
 use crate::bad_replies::targets::lying_proxy::{Forge, LyingProxy};
-use common::{assert_one_passed, unguarded};
+use common::unguarded;
 
 const CHILD: &str = "QUORLOCK_HOSTILE_CHILD";
 /// Far less than the announced lengths, and more than a test needs anyway.
 const MOST: u64 = 64 << 20;
 const DEEP: usize = 100_000;
 
-/// Runs `child`, which otherwise does nothing, in a process of its own.
-fn in_a_child(test: &str, kind: &str) -> Output {
-    let mut child = Command::new(env::current_exe().unwrap());
-    child.args(["--exact", test, "--nocapture"]).env(CHILD, kind);
-    child.output().unwrap()
-}
-
-#[test]
-fn announced_gigabyte_is_not_allocated() {
-    for announced in [
-        "$1000000000",
-        "*1000000000",
-        "%1000000000",
-        "~1000000000",
-        "=1000000000",
-        "|1000000000",
-    ] {
-        assert_one_passed(&in_a_child("bad_replies::memory::child", announced));
+/// Runs the current test again for each kind of lie, in a process that is then told that lie.
+async fn in_children(kinds: &[&str]) {
+    if let Ok(kind) = env::var(CHILD) {
+        return hear(&kind).await;
+    }
+    for kind in kinds {
+        crate::own_process::rerun(Command::new(env::current_exe().unwrap()).env(CHILD, kind));
     }
 }
 
-#[test]
-fn replies_nested_deeply_do_not_overflow_the_stack() {
-    assert_one_passed(&in_a_child("bad_replies::memory::child", "deep"));
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn announced_gigabyte_is_not_allocated() {
+    in_children(&["$", "*", "%", "~", "=", "|"]).await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn replies_nested_deeply_do_not_overflow_the_stack() {
+    in_children(&["deep"]).await;
 }
 
 /// One of three nodes lies to this process.
-#[tokio::test]
-async fn child() {
-    let Ok(kind) = env::var(CHILD) else { return };
-    let said: Arc<[u8]> = match &*kind {
+async fn hear(kind: &str) {
+    let said: Arc<[u8]> = match kind {
         "deep" => "*1\r\n".repeat(DEEP).into_bytes().into(),
-        announced => format!("{announced}\r\n").into_bytes().into(),
+        _ => format!("{kind}1000000000\r\n").into_bytes().into(),
     };
     let testbed = Testbed::start(3).await.unwrap();
     let mut urls = testbed.urls();

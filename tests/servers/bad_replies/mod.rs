@@ -1,7 +1,7 @@
 //! Hostile input: names, URLs, settings and replies. Nothing panics, not even in a background task, and nothing hangs.
 //!
-//! Each target runs over its corpus (`targets/corpus.rs`) and over mutations of it.
-//! `QUORLOCK_MUTATIONS` sets their number (`make test-all` has more for the slow targets), and `QUORLOCK_SEED` chooses them.
+//! Each target runs over its corpus (`targets/corpus.rs`), and in `make thorough` over mutations of it.
+//! `QUORLOCK_MUTATIONS` sets their number, and `QUORLOCK_SEED` chooses them.
 //! A failed case is printed as bytes, for `ONCE_FAILED` in `mutations.rs`.
 
 mod faults;
@@ -56,6 +56,9 @@ fn settings_are_rejected_or_honoured() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lies_neither_panic_nor_hang_nor_spoil_the_lock() {
+    if crate::own_process::has_passed_alone() {
+        return;
+    }
     let panic_collector = panic_collector::PanicCollector::set();
     let world = Arc::new(World::start().await);
     let Cases { seed, list } = mutations::seeded("replies", 100);
@@ -86,11 +89,20 @@ async fn lies_neither_panic_nor_hang_nor_spoil_the_lock() {
 /// Without hostile input: a node goes away for good.
 #[tokio::test]
 async fn cleanup_ends_when_client_and_node_are_gone() {
+    if crate::own_process::has_passed_alone() {
+        return;
+    }
     let panic_collector = panic_collector::PanicCollector::set();
-    let ttl = Duration::from_millis(300);
+    let ttl = Duration::from_secs(2);
     let testbed = quorlock::testbed::Testbed::start(1).await.unwrap();
     let redlock = common::connect(&testbed).await;
-    let lease = redlock.lock("r").ttl(ttl).acquire().await.unwrap();
+    let lease = redlock
+        .lock("r")
+        .ttl(ttl)
+        .node_budget(ttl / 2)
+        .acquire()
+        .await
+        .unwrap();
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     testbed.nodes()[0].kill().await.unwrap();
     drop((lease, redlock));

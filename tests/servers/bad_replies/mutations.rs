@@ -17,16 +17,19 @@ pub(crate) struct Cases {
     pub(crate) list: Vec<Vec<u8>>,
 }
 
-/// Returns the corpus of a target, and so many mutations of it.
+/// Returns the corpus of a target. A thorough run gets so many mutations instead, and `QUORLOCK_MUTATIONS` adds its own number.
 pub(crate) fn cases(target: &str, mutations: usize) -> Vec<Vec<u8>> {
     seeded(target, mutations).list
 }
 
 pub(crate) fn seeded(target: &str, mutations: usize) -> Cases {
-    let mutations = env::var("QUORLOCK_MUTATIONS").map_or(mutations, |text| text.parse().unwrap());
     let seed = env::var("QUORLOCK_SEED").map_or(1, |text| text.parse().unwrap());
-    let mut list = corpus(target);
-    let (mut rng, corpus) = (Rng::with_seed(seed), list.clone());
+    let (mut rng, corpus) = (Rng::with_seed(seed), corpus(target));
+    let (mut list, mutations) = match env::var("QUORLOCK_MUTATIONS") {
+        Ok(number) => (corpus.clone(), number.parse().unwrap()),
+        Err(_) if common::is_thorough() => (Vec::new(), mutations),
+        Err(_) => (corpus.clone(), 0),
+    };
     list.extend((0..mutations).map(|_| mutated(&corpus, &mut rng)));
     Cases { seed, list }
 }

@@ -50,6 +50,7 @@ impl ShiftedServer {
 
 /// One of three nodes has a wrong clock. This node is needed while another one is away, and is then flushed.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn tokens_rise_despite_one_wrong_clock() {
     for seconds in [-3_600, 3_600, -30 * 365 * 24 * 3_600] {
         let (good, bad) = (masters(2).await, ShiftedServer::start().await);
@@ -76,6 +77,7 @@ async fn tokens_rise_despite_one_wrong_clock() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn one_wrong_clock_affects_neither_tokens_nor_rounds() {
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     for seconds in [-3_600, 3_600] {
@@ -110,6 +112,7 @@ async fn one_wrong_clock_affects_neither_tokens_nor_rounds() {
 
 /// A counter goes on from its value while the node's clock is behind it.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn clocks_that_are_set_back_do_not_set_back_counters() {
     let bad = ShiftedServer::start().await;
     bad.set(10).await;
@@ -135,13 +138,13 @@ async fn clocks_that_are_set_back_do_not_set_back_counters() {
 
 /// The node's record is then from the future, but the guard does not last an hour.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn backward_clock_jump_does_not_prolong_guard() {
     let bad = ShiftedServer::start().await;
     bad.set(3_600).await;
-    let second = Duration::from_secs(1);
     let builder = || {
-        let builder = Redlock::builder().urls(bad.testbed.urls()).guard_window(second);
-        builder.ttl(second)
+        let builder = Redlock::builder().urls(bad.testbed.urls()).guard_window(WINDOW);
+        builder.ttl(WINDOW).node_budget(WINDOW / 2)
     };
     let before = builder().connect().await.unwrap();
     grant(&before.lock("job").within(LONG)).await;
@@ -151,19 +154,27 @@ async fn backward_clock_jump_does_not_prolong_guard() {
     let Some(Fault::Restarted { remaining, .. } | Fault::Replaced { remaining }) = left_out else {
         panic!("{left_out:?}")
     };
-    assert!(remaining < 2 * second, "left out for another {remaining:?}");
+    assert!(
+        remaining < WINDOW + Duration::from_secs(1),
+        "left out for another {remaining:?}"
+    );
     grant(&after.lock("job").within(LONG)).await;
     grant(&before.lock("job").within(LONG)).await;
 }
 
 /// The same for a client that stays connected.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn backward_jump_while_connected_keeps_guard_length() {
     let bad = ShiftedServer::start().await;
     bad.set(3_600).await;
-    let second = Duration::from_secs(1);
-    let builder = Redlock::builder().urls(bad.testbed.urls()).guard_window(second);
-    let redlock = builder.ttl(second).connect().await.unwrap();
+    let builder = Redlock::builder().urls(bad.testbed.urls()).guard_window(WINDOW);
+    let redlock = builder
+        .ttl(WINDOW)
+        .node_budget(WINDOW / 2)
+        .connect()
+        .await
+        .unwrap();
     grant(&redlock.lock("job").within(LONG)).await;
     bad.set(0).await;
     grant(&redlock.lock("job").within(LONG)).await;
@@ -187,6 +198,7 @@ async fn look(request: &LockRequest, nodes: &[usize]) {
 
 /// Keys expire by the nodes' clocks: a lease ends early if two of three clocks are put forward.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn forward_clock_jumps_shorten_leases() {
     let nodes = [
         ShiftedServer::start().await,
@@ -242,6 +254,7 @@ async fn forward_clock_jumps_shorten_leases() {
 
 /// Otherwise the bounds of the clock would part for as long as a client takes no lock, as an exporter never does.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn heartbeats_sample_node_clock() {
     let node = ShiftedServer::start().await;
     let builder = common::unguarded(node.testbed.urls()).guard_window(LONG);

@@ -6,13 +6,12 @@ use std::time::Duration;
 use quorlock::node::{Fault, NodeState, Unfit};
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{AcquireError, Lease, Redlock};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::data_loss::records::{configure, durable, id, restart};
-use crate::data_loss::{LONG, WINDOW, all_up, grant, masters, on};
+use crate::data_loss::{LONG, WINDOW, all_up, grant, on};
+use common::forwarder::{Forwarder, unchanged};
 use common::{PATIENCE, eventually};
 
 /// Makes an attempt that fails. Returns each node's fault; `None` without one.
@@ -186,7 +185,7 @@ async fn everysec_nodes_are_guarded_after_restart() {
 #[tokio::test]
 async fn emptied_node_votes_again_after_guard() {
     let testbed = durable(1).await;
-    for (ttl, window, look_millis) in [(1, 3, 500), (3, 1, 500)] {
+    for (ttl, window, look_millis) in [(3, 6, 1_000), (6, 3, 500)] {
         let builder = Redlock::builder()
             .urls(testbed.urls())
             .ttl(Duration::from_secs(ttl))
@@ -199,7 +198,7 @@ async fn emptied_node_votes_again_after_guard() {
         let Some(Fault::Restarted { ago, remaining }) = fault else {
             panic!("{fault:?}")
         };
-        assert_eq!(ago + remaining, Duration::from_millis(3_000 + look_millis));
+        assert_eq!(ago + remaining, Duration::from_millis(6_000 + look_millis));
         grant(&redlock.lock("job").within(LONG)).await;
     }
 }
@@ -294,29 +293,20 @@ async fn temporarily_disabled_aof_revokes_durability() {
 
 /// Returns the URL of a relay to `server`. Until `is_clear` is cancelled, requests take 100 ms, and replies no time.
 async fn congested(server: SocketAddr, is_clear: CancellationToken) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("redis://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let (mut from_client, mut to_client) = client.into_split();
-            let (mut from_server, mut to_server) = TcpStream::connect(server).await.unwrap().into_split();
-            tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
-            let (is_clear, mut bytes) = (is_clear.clone(), vec![0; 65_536]);
-            tokio::spawn(async move {
-                while let Ok(length @ 1..) = from_client.read(&mut bytes).await {
-                    let _ = timeout(Duration::from_millis(100), is_clear.cancelled()).await;
-                    let _ = to_server.write_all(&bytes[..length]).await;
-                }
-            });
-        }
-    });
-    url
+    let requests = move |arrived: &mut Vec<u8>| {
+        let due = timeout(Duration::from_millis(100), is_clear.clone().cancelled_owned());
+        Some(unchanged(arrived)?.after(due))
+    };
+    Forwarder::start(server, move || (requests.clone(), unchanged))
+        .await
+        .url()
 }
 
 /// The client's best guess of the node's clock is 50 ms ahead. A job with one attempt would be lost if it went by that.
 #[tokio::test]
 async fn guard_ends_only_by_node_clock() {
-    let (testbed, is_clear) = (masters(1).await, CancellationToken::new());
+    let guarded = Testbed::builder().nodes(1).arg("appendfsync", "no");
+    let (testbed, is_clear) = (guarded.start().await.unwrap(), CancellationToken::new());
     let url = congested(testbed.nodes()[0].addr(), is_clear.clone()).await;
     let builder = Redlock::builder().urls([url]).connect_timeout(PATIENCE);
     let redlock = builder.ttl(2 * WINDOW).guard_window(2 * WINDOW);

@@ -22,16 +22,17 @@ async fn counters(testbed: &Testbed) -> Vec<u64> {
 async fn lease_survives_rolling_restart_without_data() {
     // With so short a TTL, a busy disk would end the lease.
     let testbed = masters(5).await;
-    let ttl = Duration::from_secs(2);
+    let ttl = Duration::from_secs(4);
     let builder = Redlock::builder().urls(testbed.urls()).ttl(ttl).guard_window(ttl);
-    let redlock = builder.connect().await.unwrap();
+    let redlock = builder.node_budget(ttl / 3).connect().await.unwrap();
     let lease = acquire_on_all(&redlock, "job").await;
     eventually("all five nodes have the key", async || {
         holding(&testbed).await == 5
     })
     .await;
     let token = lease.fencing_token().unwrap().get();
-    for round in 0..2 {
+    let rounds = if common::is_thorough() { 2 } else { 1 };
+    for round in 0..rounds {
         for (number, node) in testbed.nodes().iter().enumerate() {
             node.restart(Data::Wipe).await.unwrap();
             eventually("all five nodes have the key", async || {
@@ -71,10 +72,14 @@ async fn lease_lost_by_quorum_is_not_revived() {
     all_up(&redlock, &testbed).await;
     let lease = redlock
         .lock("job")
-        .ttl(Duration::from_secs(3))
+        .ttl(Duration::from_secs(9))
         .acquire()
         .await
         .unwrap();
+    eventually("all five nodes have the key", async || {
+        holding(&testbed).await == 5
+    })
+    .await;
     for node in &testbed.nodes()[..3] {
         flush(node).await;
     }

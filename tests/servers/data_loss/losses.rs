@@ -30,8 +30,7 @@ async fn any_nodes_restarted_without_data() {
 #[tokio::test]
 async fn any_nodes_flushed() {
     let testbed = masters(5).await;
-    let redlock = unguarded(&testbed).await;
-    let other = unguarded(&testbed).await;
+    let (redlock, other) = (patient(&testbed).await, patient(&testbed).await);
     all_up(&redlock, &testbed).await;
     all_up(&other, &testbed).await;
     for losers in 1..1 << 5 {
@@ -68,8 +67,7 @@ async fn any_minority_flushed_under_a_lease() {
 #[tokio::test]
 async fn majority_flush_keeps_tokens_ordered() {
     let testbed = masters(5).await;
-    let redlock = unguarded(&testbed).await;
-    let other = unguarded(&testbed).await;
+    let (redlock, other) = (patient(&testbed).await, patient(&testbed).await);
     all_up(&redlock, &testbed).await;
     all_up(&other, &testbed).await;
     for losers in (1u32..1 << 5).filter(|losers| losers.count_ones() >= 3) {
@@ -88,13 +86,7 @@ async fn majority_flush_keeps_tokens_ordered() {
 /// A crashed server may come back with an older state. The time is ahead of its counters (F5).
 #[tokio::test]
 async fn nodes_restarted_with_old_data() {
-    let testbed = Testbed::builder()
-        .nodes(3)
-        .arg("appendonly", "no")
-        .arg("save", "")
-        .start()
-        .await
-        .unwrap();
+    let testbed = common::route::plain(Testbed::builder().nodes(3).arg("appendonly", "no")).await;
     let [a, b, c] = testbed.nodes() else { panic!() };
     let redlock = unguarded(&testbed).await;
     let request = redlock.lock("job").within(Duration::from_secs(30));

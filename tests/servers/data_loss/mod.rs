@@ -10,7 +10,7 @@ mod unseen;
 
 use std::time::Duration;
 
-use common::eventually;
+use common::{eventually, flush, route};
 use quorlock::node::NodeState;
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{FencingToken, Lease, LockRequest, Redlock, RedlockBuilder, ReleaseOutcome};
@@ -32,10 +32,9 @@ pub(crate) async fn unguarded(testbed: &Testbed) -> Redlock {
     builder.node_budget(WINDOW / 3).connect().await.unwrap()
 }
 
-/// Starts masters that do not wait for a disk.
+/// Starts masters that do not wait for a disk. They serve plain commands until they lose data.
 pub(crate) async fn masters(nodes: usize) -> Testbed {
-    let testbed = Testbed::builder().nodes(nodes).arg("appendfsync", "no");
-    testbed.start().await.unwrap()
+    route::plain(Testbed::builder().nodes(nodes).arg("appendfsync", "no")).await
 }
 
 pub(crate) async fn all_up(redlock: &Redlock, testbed: &Testbed) {
@@ -88,11 +87,6 @@ pub(crate) async fn holding(testbed: &Testbed) -> usize {
         holding += usize::try_from(exists.as_int().unwrap()).unwrap();
     }
     holding
-}
-
-pub(crate) async fn flush(node: &TestNode) {
-    let answer = node.command(&["FLUSHALL"]).await.unwrap();
-    assert_eq!(answer.as_str(), Some("OK"));
 }
 
 /// Returns the nodes whose bit is set.

@@ -222,9 +222,15 @@ async fn durable_restart_keeps_id_and_restarts_guard() {
 /// A full node cannot store registrations, but gives no locks to others, either.
 #[tokio::test]
 async fn leases_go_on_while_nodes_are_full() {
-    let ttl = Duration::from_secs(2);
+    let ttl = Duration::from_secs(4);
     let testbed = durable(3).await;
-    let redlock = on(&testbed).ttl(ttl).watchdog(true).connect().await.unwrap();
+    let redlock = on(&testbed)
+        .ttl(ttl)
+        .node_budget(ttl / 2)
+        .watchdog(true)
+        .connect()
+        .await
+        .unwrap();
     let lease = redlock.lock("job").acquire().await.unwrap();
     let limit = async |bytes| {
         for node in testbed.nodes() {

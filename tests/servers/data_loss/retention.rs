@@ -43,6 +43,7 @@ async fn expired_counter_restarts_higher() {
         let token = grant(&request).await;
         assert!(latest < token, "{latest}, then {token}");
         latest = token;
+        tokio::time::sleep(common::MOMENT).await;
     }
 }
 

@@ -51,7 +51,6 @@ async fn hidden_fail_over_keeps_tokens_ordered() {
     let testbed = masters(1).await;
     let node = &testbed.nodes()[0];
     let (one, other) = (connect(&testbed).await, connect(&testbed).await);
-    settled(&one, &testbed).await;
     grant(&one.lock("job")).await;
     tell(node, &["EVAL", REPLICATE, "0"]).await;
     let (first, before) = lease(&one.lock("job").watchdog(false)).await;

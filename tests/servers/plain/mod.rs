@@ -12,7 +12,7 @@ use quorlock::simulation::lock_script::cell_of;
 use quorlock::testbed::{TestNode, Testbed, Value};
 use quorlock::{Lease, Redlock, RedlockBuilder, ReleaseOutcome};
 
-/// No lease is renewed during a test, and a key that is left behind does not expire.
+/// No lease ends during a test, and a key that is left behind does not expire.
 const TTL: Duration = Duration::from_secs(600);
 /// The lock that [`warm_up`] acquires.
 const WARM_UP: &str = "warm-up";
@@ -21,7 +21,8 @@ const WARM_UP: &str = "warm-up";
 fn client(urls: Vec<String>) -> RedlockBuilder {
     let builder = Redlock::builder().urls(urls).ttl(TTL).guard_window(TTL);
     let builder = builder.node_budget(PATIENCE).connect_timeout(PATIENCE);
-    builder.connect_grace(PATIENCE)
+    // A watchdog renews early, and a renewal is a script call.
+    builder.connect_grace(PATIENCE).watchdog(false)
 }
 
 /// Declares the servers new, and connects a client whose acquires need no script.

@@ -57,6 +57,9 @@ async fn loss_on_a_stalled_runtime_names_its_cause() {
 
 #[test]
 fn client_with_its_own_thread_outlives_runtimes_and_their_stalls() {
+    if crate::own_process::has_passed_alone() {
+        return;
+    }
     let runtime = || {
         tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -91,7 +94,7 @@ fn client_with_its_own_thread_outlives_runtimes_and_their_stalls() {
 
 /// All watchdogs share one task there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "make service"]
+#[ignore = "make trial NAME=service"]
 async fn many_leases_are_renewed_beside_a_blocked_worker() {
     let testbed = Testbed::start(1).await.unwrap();
     let redlock = connect(&testbed).await;

@@ -66,7 +66,7 @@ impl Service {
 }
 
 #[tokio::test]
-#[ignore = "make service"]
+#[ignore = "make trial NAME=service"]
 async fn restarted_services_never_overlap_and_leave_no_lock() {
     fastrand::seed(1);
     let builder = Testbed::builder().nodes(3).arg("appendfsync", "no");

@@ -23,6 +23,7 @@ fn assert_gone(pids: &[u32], folder: &Path) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn drop_and_shutdown_leave_nothing() {
     for how in 0..3 {
         let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
@@ -44,6 +45,7 @@ async fn drop_and_shutdown_leave_nothing() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_restart_under_way_does_not_outlive_the_testbed() {
     let testbed = Testbed::start(1).await.unwrap();
     let folder = testbed.folder().to_owned();
@@ -54,8 +56,9 @@ async fn a_restart_under_way_does_not_outlive_the_testbed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_cancelled_start_leaves_nothing() {
-    let marker = unique("cancelled");
+    let marker = common::unique("cancelled");
     let testbed = Testbed::builder()
         .nodes(3)
         .arg("proc-title-template", marker.as_str())
@@ -76,6 +79,7 @@ async fn a_cancelled_start_leaves_nothing() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn cleanup_survives_ctrl_c_and_lost_reaper() {
     let testbed = Testbed::start(1).await.unwrap();
     let (pids, folder) = (pids(&testbed), testbed.folder().to_owned());
@@ -112,6 +116,7 @@ fn can_be_shared_between_threads() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn a_panic_leaves_nothing() {
     let (send, receive) = std::sync::mpsc::channel();
     let panicked = std::thread::spawn(move || {
@@ -131,6 +136,7 @@ fn a_panic_leaves_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn outlives_a_current_thread_runtime() {
     let runtime = || {
         tokio::runtime::Builder::new_current_thread()
@@ -155,11 +161,7 @@ fn outlives_a_current_thread_runtime() {
 const CHILD: &str = "QUORLOCK_TESTBED_TEST_CHILD";
 
 /// The process that `a_killed_parent_leaves_nothing` starts and kills.
-#[tokio::test]
 async fn child_that_waits_to_be_killed() {
-    if env::var_os(CHILD).is_none() {
-        return;
-    }
     let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
     testbed.nodes()[1].stop().unwrap();
     testbed.nodes()[2].restart(Data::Keep).await.unwrap();
@@ -169,12 +171,16 @@ async fn child_that_waits_to_be_killed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_killed_parent_leaves_nothing() {
+    if env::var_os(CHILD).is_some() {
+        return child_that_waits_to_be_killed().await;
+    }
     let mut child = Command::new(env::current_exe().unwrap())
         .args([
             "--exact",
             "--nocapture",
-            "testbed::ends::child_that_waits_to_be_killed",
+            "testbed::ends::a_killed_parent_leaves_nothing",
         ])
         .env(CHILD, "1")
         .stdout(Stdio::piped())
@@ -201,10 +207,6 @@ async fn a_killed_parent_leaves_nothing() {
         processes_naming(&folder).is_empty()
     })
     .await;
-}
-
-fn unique(what: &str) -> String {
-    format!("quorlock-test-{what}-{}", std::process::id())
 }
 
 /// Returns command lines that contain `what`.

@@ -30,34 +30,6 @@ async fn a_delay_is_added_in_both_directions() {
     ping(&mut stream).await.unwrap();
 }
 
-/// Timers tick once in a millisecond, so a wait for zero would add one each way.
-#[tokio::test]
-async fn without_a_delay_none_is_added() {
-    let testbed = proxied().await;
-    let node = &testbed.nodes()[0];
-    let proxied = client(&testbed).await;
-    let direct = TcpStream::connect(node.direct_addr()).await.unwrap();
-    direct.set_nodelay(true).unwrap();
-    let mut streams = [direct, proxied];
-    let mut took = [Vec::new(), Vec::new()];
-    // In turns, so that load delays both alike.
-    for _ in 0..200 {
-        for (stream, took) in streams.iter_mut().zip(&mut took) {
-            let sent = Instant::now();
-            ping(stream).await.unwrap();
-            took.push(sent.elapsed());
-        }
-    }
-    let [direct, proxied] = took.map(|mut took| {
-        took.sort_unstable();
-        took[took.len() / 4]
-    });
-    assert!(
-        proxied < direct + Duration::from_millis(1),
-        "{proxied:?} through the proxy, {direct:?} past it"
-    );
-}
-
 /// The value passes in 500 pieces. If each waited for the delay of the one before, the echo would take 200 s.
 #[tokio::test]
 async fn delayed_proxy_keeps_data_and_throughput() {

@@ -3,23 +3,13 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use quorlock::testbed::{Data, TestNode, Testbed, TestbedError, Value};
+use common::info;
+use quorlock::testbed::{Data, Testbed, TestbedError, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::testbed::{MOMENT, PATIENCE, eventually, exists, read_pong};
-
-async fn run_id(node: &TestNode) -> String {
-    let info = node.command(&["INFO", "server"]).await.unwrap();
-    let line = info
-        .as_str()
-        .unwrap()
-        .lines()
-        .find(|line| line.starts_with("run_id:"))
-        .unwrap();
-    line.to_owned()
-}
 
 #[tokio::test]
 async fn starts_independent_masters() {
@@ -41,17 +31,18 @@ async fn starts_independent_masters() {
             let answer = node.command(&["CONFIG", "GET", name]).await.unwrap();
             assert_eq!(answer.as_array().unwrap()[1].as_str(), Some(value), "{name}");
         }
-        run_ids.insert(run_id(node).await);
+        run_ids.insert(info(node, "run_id").await);
     }
     assert_eq!(run_ids.len(), 5);
     assert!(testbed.node(5).is_none());
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn restart_keeps_or_wipes_the_data() {
     let testbed = Testbed::start(1).await.unwrap();
     let node = &testbed.nodes()[0];
-    let (url, first_pid, first_run) = (node.url(), node.pid().unwrap(), run_id(node).await);
+    let (url, first_pid, first_run) = (node.url(), node.pid().unwrap(), info(node, "run_id").await);
     node.command(&["SET", "key", "7"]).await.unwrap();
 
     node.kill().await.unwrap();
@@ -67,12 +58,12 @@ async fn restart_keeps_or_wipes_the_data() {
     node.restart(Data::Keep).await.unwrap();
     assert_eq!(node.url(), url);
     assert_eq!(node.command(&["GET", "key"]).await.unwrap().as_int(), Some(7));
-    let second_run = run_id(node).await;
+    let second_run = info(node, "run_id").await;
     assert_ne!(second_run, first_run);
 
     node.restart(Data::Wipe).await.unwrap(); // from running
     assert!(node.command(&["GET", "key"]).await.unwrap().is_nil());
-    assert_ne!(run_id(node).await, second_run);
+    assert_ne!(info(node, "run_id").await, second_run);
 
     node.stop().unwrap();
     node.restart(Data::Keep).await.unwrap(); // from stopped

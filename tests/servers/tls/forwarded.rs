@@ -4,15 +4,13 @@
 //! them. The certificate has only the name in the URL.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use common::forwarder::{Forwarder, unchanged};
 use common::group::SENTINELS_TAKE;
 use common::{PATIENCE, eventually, info, tell, unique, within};
 use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed};
 use quorlock::{AddressMap, NodeConfig, Redlock, ReleaseOutcome, TlsOptions};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
 
 use super::{Encrypted, server};
 
@@ -25,33 +23,28 @@ pub(super) fn tls_port(node: &TestNode) -> u16 {
 struct Forwarded {
     servers: Encrypted,
     map: AddressMap,
-    /// The forwarded ports: first those of the nodes, then those of the sentinels.
-    ports: Vec<u16>,
-    /// The addresses from which the servers see forwarded connections.
-    sources: Arc<Mutex<BTreeSet<String>>>,
+    /// First those of the nodes, then those of the sentinels.
+    forwarders: Vec<Forwarder>,
 }
 
 impl Forwarded {
     async fn new(servers: Encrypted) -> Forwarded {
         let mut map = AddressMap::new();
-        let mut ports = Vec::new();
-        let sources = Arc::default();
+        let mut forwarders = Vec::new();
         for node in servers.testbed.nodes().iter().chain(servers.testbed.sentinels()) {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let reachable = listener.local_addr().unwrap();
+            let server = (node.direct_addr().ip(), tls_port(node)).into();
+            let forwarder = Forwarder::start(server, || (unchanged, unchanged)).await;
             // A cluster announces its plain ports before Redis 7.2, and its TLS ports from then on.
             for port in [node.direct_addr().port(), tls_port(node)] {
-                map.insert(&format!("127.0.0.1:{port}"), &reachable.to_string())
+                map.insert(&format!("127.0.0.1:{port}"), &forwarder.addr().to_string())
                     .unwrap();
             }
-            ports.push(reachable.port());
-            tokio::spawn(forward(listener, tls_port(node), Arc::clone(&sources)));
+            forwarders.push(forwarder);
         }
         Forwarded {
             servers,
             map,
-            ports,
-            sources,
+            forwarders,
         }
     }
 
@@ -100,7 +93,8 @@ impl Forwarded {
                     .split(' ')
                     .find_map(|field| field.strip_prefix("addr="))
                     .unwrap();
-                assert!(self.sources.lock().unwrap().contains(source), "{line}");
+                let is_source = |forwarder: &Forwarder| forwarder.has_connected_from(source.parse().unwrap());
+                assert!(self.forwarders.iter().any(is_source), "{line}");
             }
             assert_eq!(lease.release().await, ReleaseOutcome::Released);
         };
@@ -113,21 +107,6 @@ impl Forwarded {
         let redlock = connect(self.node(url).acknowledged_by(1, Duration::from_secs(2))).await;
         self.assert_hands_over(&redlock).await;
         redlock.shutdown().await;
-    }
-}
-
-async fn forward(listener: TcpListener, port: u16, sources: Arc<Mutex<BTreeSet<String>>>) {
-    while let Ok((mut client, _)) = listener.accept().await {
-        let Ok(mut server) = TcpStream::connect(("127.0.0.1", port)).await else {
-            continue;
-        };
-        client.set_nodelay(true).unwrap();
-        server.set_nodelay(true).unwrap();
-        sources
-            .lock()
-            .unwrap()
-            .insert(server.local_addr().unwrap().to_string());
-        tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
     }
 }
 
@@ -174,7 +153,10 @@ async fn cluster_locks_through_fail_over() {
         .arg("cluster-node-timeout", "600000");
     let forwarded = Forwarded::new(Encrypted::start_on(builder, &server("localhost"), false).await).await;
     // The seed is a replica, which stays.
-    let url = format!("rediss-cluster://:s3cret@localhost:{}", forwarded.ports[5]);
+    let url = format!(
+        "rediss-cluster://:s3cret@localhost:{}",
+        forwarded.forwarders[5].addr().port()
+    );
     forwarded.assert_replicas_acknowledge(&url).await;
     let redlock = connect(forwarded.node(&url)).await;
     forwarded.assert_hands_over(&redlock).await;
@@ -211,7 +193,7 @@ async fn group_locks_through_fail_over() {
     // The client learns of the other sentinels by their announced addresses.
     let url = format!(
         "rediss-sentinel://:s3cret@localhost:{}?sentinelServiceName={SERVICE_NAME}&sentinelPassword=s3cret",
-        forwarded.ports[2]
+        forwarded.forwarders[2].addr().port()
     );
     forwarded.assert_replicas_acknowledge(&url).await;
     let redlock = connect(forwarded.node(&url)).await;

@@ -242,6 +242,7 @@ async fn certificates_in_files_are_exchanged_live() {
     let lease = redlock
         .lock("job")
         .ttl(Duration::from_secs(6))
+        .node_budget(Duration::from_secs(3))
         .acquire()
         .await
         .unwrap();
@@ -439,6 +440,9 @@ async fn provider_that_the_application_has_installed_is_used() {
         }
     }
     static RANDOM: Watched = Watched(AtomicBool::new(false));
+    if crate::own_process::has_passed_alone() {
+        return;
+    }
     let provider = CryptoProvider {
         secure_random: &RANDOM,
         ..ring::default_provider()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::select_all;
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{Lease, Redlock, ReleaseOutcome};
 use tokio::task::JoinSet;
@@ -114,6 +114,10 @@ async fn notifications_survive_hung_and_dead_nodes() {
     }
 }
 
+fn turns() -> usize {
+    if common::is_thorough() { 50 } else { 15 }
+}
+
 /// Lets each manager take the lock this many times. Panics if two hold it at once, or one waits in vain.
 async fn contend(managers: Vec<Redlock>, times: usize) {
     let held = Arc::new(AtomicBool::new(false));
@@ -141,18 +145,18 @@ async fn contend(managers: Vec<Redlock>, times: usize) {
 async fn stopped_waiters_do_not_block_others() {
     let testbed = testbed(3, false).await;
     let holder = connect(&testbed).await;
-    // A lease that is renewed subscribes, too.
-    let lease = holder.lock("job").watchdog(false).acquire().await.unwrap();
+    let lease = hold(&testbed).await;
     let mut frozen = Vec::new();
     for _ in 0..20 {
         frozen.push(Box::pin(connect(&testbed).await.lock("job").forever().acquire()));
     }
-    let begin = frozen.iter_mut().map(|waiting| timeout(10 * MOMENT, waiting));
-    assert!(join_all(begin).await.iter().all(Result::is_err));
-    all_listen(&testbed, 20).await;
+    tokio::select! {
+        (outcome, ..) = select_all(&mut frozen) => panic!("a wait has ended: {outcome:?}"),
+        () = all_listen(&testbed, 20) => {}
+    }
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     let live = vec![holder, connect(&testbed).await, connect(&testbed).await];
-    contend(live, 50).await;
+    contend(live, turns()).await;
 }
 
 /// Cut connections are opened again, and waiters ask about missed releases.
@@ -173,7 +177,7 @@ async fn pubsub_connections_may_be_cut_at_any_time() {
     };
     // How many connections are cut during one grant depends on the machine.
     let granted = async {
-        contend(managers.clone(), 50).await;
+        contend(managers.clone(), turns()).await;
         eventually("waiters subscribe again and again", async || {
             contend(managers.clone(), 5).await;
             common::calls(&testbed.nodes()[0], "subscribe").await > 10

@@ -1,17 +1,15 @@
 //! Connections that hang, leak, or end.
 
-use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use quorlock::node::Fault;
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{Redlock, ReleaseOutcome};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::transport::{PATIENCE, connect, eventually, grants, is_up, keys, only_fault, testbed};
+use common::forwarder::{Forwarder, unchanged};
 use common::log::Log;
 use common::unguarded;
 
@@ -106,7 +104,7 @@ async fn outage_is_logged_once() {
     let mut leases = Vec::new();
     for number in 0..LEASES {
         let lock = redlock.lock(format!("job{number}")).ttl(Duration::from_secs(6));
-        leases.push(lock.acquire().await.unwrap());
+        leases.push(lock.node_budget(Duration::from_secs(2)).acquire().await.unwrap());
     }
     for node in &testbed.nodes()[1..] {
         node.kill().await.unwrap();
@@ -325,40 +323,23 @@ async fn connection_closed_in_handshake_is_retried() {
     let testbed = testbed(1, false).await;
     let server = testbed.nodes()[0].direct_addr();
     for round in 0..3 {
-        let between = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("redis://{}", between.local_addr().unwrap());
-        // The first connection ends after one answer, the next after two.
-        let ends = tokio::spawn(async move {
-            for answers in 1.. {
-                let (client, _) = between.accept().await.unwrap();
-                tokio::spawn(carry_answers(client, server, answers));
-            }
-        });
+        // The first connection ends after one answer, the next after two. The client waits for each, so bytes that arrive
+        // together are one answer.
+        let mut connections = 0;
+        let filters = move || {
+            connections += 1;
+            let mut left = connections;
+            (unchanged, move |arrived: &mut Vec<u8>| {
+                left -= 1;
+                Some(unchanged(arrived)?.last(left == 0))
+            })
+        };
+        let url = Forwarder::start(server, filters).await.url();
         let builder = unguarded([url]).connect_timeout(Duration::from_secs(60));
         let connected = timeout(PATIENCE, builder.connect()).await;
         connected
             .unwrap_or_else(|_| panic!("not connected, round {round}"))
             .unwrap();
-        ends.abort();
-    }
-}
-
-/// Forwards this many answers, and closes. The client waits for each, so bytes read together are one answer.
-async fn carry_answers(mut client: TcpStream, server: SocketAddr, answers: usize) {
-    let mut server = TcpStream::connect(server).await.unwrap();
-    let (mut asked, mut answered) = ([0; 65_536], [0; 65_536]);
-    let mut carried = 0;
-    while carried < answers {
-        tokio::select! {
-            read = client.read(&mut asked) => match read {
-                Ok(bytes @ 1..) => server.write_all(&asked[..bytes]).await.unwrap(),
-                _ => return,
-            },
-            read = server.read(&mut answered) => {
-                client.write_all(&answered[..read.unwrap()]).await.unwrap();
-                carried += 1;
-            }
-        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use common::set_up;
+use common::{route, set_up};
 use futures_util::future::{FutureExt, join_all};
 use quorlock::node::Fault;
 use quorlock::testbed::{TestNode, Testbed};
@@ -50,11 +50,8 @@ impl Path {
             .proxies(has_proxy)
             .arg("appendfsync", "no");
         let servers = Encrypted::start_on(builder, &server("127.0.0.1"), false).await;
+        route::skip_first_second(&servers.testbed.nodes()[0], "quorlock:").await;
         let redlock = self.connect(&servers).await;
-        if self.is_plain {
-            // The script serves a node's first second (F5).
-            sleep(Duration::from_millis(1_100)).await;
-        }
         (servers, redlock)
     }
 
@@ -76,7 +73,7 @@ impl Path {
         let config = NodeConfig::from_url(&url).unwrap().with_tls(&tls).unwrap();
         let mut builder = common::unguarded([""; 0]).node(config);
         if !self.is_plain {
-            builder = builder.counter_retention(Duration::MAX);
+            builder = route::scripted(builder);
         }
         builder.connect().await.unwrap()
     }
@@ -281,7 +278,6 @@ async fn hung_connection_is_replaced_without_late_effects(path: Path) {
 async fn many_leases_leave_no_key_on_a_node_that_stalls_for_long() {
     let testbed = Testbed::start(3).await.unwrap();
     let (node, redlock) = (&testbed.nodes()[0], common::connect(&testbed).await);
-    sleep(Duration::from_millis(1_100)).await;
     let lock = |number: usize| {
         redlock
             .lock(number.to_string())

@@ -19,8 +19,6 @@ async fn deletion_follows_plain_acquire_on_abandoned_connection() {
     let testbed = testbed(1, false).await;
     let node = &testbed.nodes()[0];
     let redlock = connect(&testbed).await;
-    // The script serves a node's first second (F5).
-    tokio::time::sleep(Duration::from_millis(1_100)).await;
     node.stop().unwrap();
     let lock = redlock.lock("late").ttl(Duration::from_secs(600));
     let error = lock.node_budget(PATIENCE).try_acquire().await.unwrap_err();
@@ -204,15 +202,11 @@ async fn requests_that_queue_up_go_out_in_one_call() {
 /// A server that has forgotten the script is sent its text, also in the second round (F3).
 #[tokio::test]
 async fn a_second_round_survives_scripts_being_flushed() {
-    let testbed = Testbed::builder()
-        .nodes(3)
-        .arg("appendfsync", "no")
-        .start()
-        .await
-        .unwrap();
+    let testbed = common::route::plain(Testbed::builder().nodes(3).arg("appendfsync", "no")).await;
     let redlock = connect(&testbed).await;
     let (mut latest, mut raised) = (None, 0);
-    for round in 0..200 {
+    let rounds = if common::is_thorough() { 200 } else { 40 };
+    for round in 0..rounds {
         let lease = redlock.lock("job").acquire().await.unwrap();
         assert!(latest < lease.fencing_token(), "{latest:?}, then {lease:?}");
         latest = lease.fencing_token();
@@ -227,7 +221,7 @@ async fn a_second_round_survives_scripts_being_flushed() {
             node.command(&["SCRIPT", "FLUSH"]).await.unwrap();
         }
     }
-    assert!(raised > 50, "{raised} raises: this shows little");
+    assert!(raised > rounds / 4, "{raised} raises: this shows little");
     redlock.shutdown().await;
     for node in testbed.nodes() {
         assert_eq!(keys(node).await, 0);

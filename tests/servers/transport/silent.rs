@@ -156,8 +156,8 @@ async fn stalled_pubsub_handshake_times_out_quickly() {
 }
 
 /// The kernel probes idle connections, so that a firewall does not forget them.
-#[cfg(target_os = "linux")]
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn both_kinds_of_connections_are_kept_alive() {
     const KEEP_ALIVE_TIMER: &str = "02:";
     let testbed = testbed(1, false).await;

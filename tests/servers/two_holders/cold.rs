@@ -8,7 +8,7 @@ use quorlock::{AcquireError, Lease, NodeStatus, Period, Redlock, RedlockBuilder}
 use tokio::time::sleep;
 
 use crate::two_holders::disks::{back_up, put_back};
-use crate::two_holders::{all_up, flush, short, wide};
+use crate::two_holders::{WINDOW, all_up, flush, short, wide};
 use common::{PATIENCE, eventually, tell};
 
 /// A window that the tests can wait out.
@@ -20,7 +20,7 @@ fn brief(urls: &[String]) -> RedlockBuilder {
 }
 
 async fn attempt(builder: RedlockBuilder) -> Result<Lease, AcquireError> {
-    let redlock = builder.connect_timeout(PATIENCE).connect().await.unwrap();
+    let redlock = builder.connect().await.unwrap();
     redlock.lock("job").try_acquire().await
 }
 
@@ -59,17 +59,24 @@ async fn address_moved_to_inspected_server_is_guarded() {
         unreachable!()
     };
     flush(new).await;
-    let checking = short(&[new.url()]).observe().connect().await.unwrap();
+    let checking = short(&[new.url()])
+        .guard_window(3 * WINDOW)
+        .observe()
+        .connect()
+        .await
+        .unwrap();
     let is_ready = |node: &NodeStatus| node.left_out.is_none();
     eventually("its own guard is over", async || {
         checking.nodes().iter().all(is_ready)
     })
     .await;
     drop(checking);
-    attempt(short(&[old.url()])).await.unwrap().detach().unwrap();
+    // With a shorter window, a heartbeat may be too old when the only attempt arrives.
+    let client = || short(&[old.url()]).guard_window(3 * WINDOW);
+    attempt(client()).await.unwrap().detach().unwrap();
     old.proxy().unwrap().lead_to(new.direct_addr());
-    assert_refused(attempt(short(&[old.url()])).await, 0, is_guard);
-    let later = short(&[old.url()]).connect().await.unwrap();
+    assert_refused(attempt(client()).await, 0, is_guard);
+    let later = client().connect().await.unwrap();
     drop(later.lock("job").within(PATIENCE).acquire().await.unwrap());
 }
 
@@ -80,9 +87,7 @@ async fn reused_node_does_not_vote_for_earlier_set() {
         unreachable!()
     };
     let change = async |from: &TestNode, to: &TestNode| {
-        let builder = brief(&[from.url()])
-            .follow_changes(true)
-            .connect_timeout(PATIENCE);
+        let builder = brief(&[from.url()]).follow_changes(true);
         let mut proposer = builder.proposer().unwrap();
         let plan = proposer.plan([to.addr().to_string()]).await.unwrap();
         proposer.carry_out(&plan).await.unwrap().version()
@@ -130,7 +135,7 @@ async fn one_node_becomes_three_while_nothing_is_held() {
     }
     let mut last = None;
     for nodes in [1, 3] {
-        let builder = brief(&testbed.urls()[..nodes]).connect_timeout(PATIENCE);
+        let builder = brief(&testbed.urls()[..nodes]);
         let redlock = builder.connect().await.unwrap();
         let lease = redlock.lock("job").acquire().await.unwrap();
         assert!(std::mem::replace(&mut last, lease.fencing_token()) < last);

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use quorlock::testbed::Testbed;
 use tokio::time::timeout;
 
-use crate::two_holders::{Client, Holders, flush, short};
+use crate::two_holders::{Client, Holders, WINDOW, flush, short};
 use common::{PATIENCE, eventually};
 
 /// Flushes this many of three nodes under a lease, while one client waits and another one tries again and again.
@@ -12,11 +12,14 @@ async fn flushed(losers: usize, watchdog: bool) {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();
     let holders = Holders::default();
-    let mut first = Client::connected("first", || short(&urls).watchdog(watchdog)).await;
-    let mut second = Client::connected("second", || short(&urls)).await;
+    // The lease must last until the waiter has subscribed.
+    let builder = || short(&urls).ttl(2 * WINDOW).guard_window(2 * WINDOW);
+    let mut first = Client::connected("first", || builder().watchdog(watchdog)).await;
+    let mut second = Client::connected("second", builder).await;
+    let waiter = builder().connect().await.unwrap();
     let lease = first.acquire("job", &holders).await;
     let waiting = {
-        let (waiter, holders) = (short(&urls).connect().await.unwrap(), holders.clone());
+        let holders = holders.clone();
         let request = waiter.lock("job").within(PATIENCE);
         tokio::spawn(async move {
             let lease = request.acquire().await.unwrap();

@@ -15,12 +15,11 @@ mod tokens;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorlock::node::NodeState;
-use quorlock::testbed::{Data, TestNode, Testbed};
+use quorlock::testbed::{Data, Testbed};
 use quorlock::{FencingToken, Lease, LeaseHandle, Redlock, RedlockBuilder};
 use tokio::time::sleep;
 
-use common::{PATIENCE, eventually, info};
+use common::{PATIENCE, all_up, flush, info};
 
 /// The TTL and the guard window. Short, so that a violation shows soon.
 pub(crate) const WINDOW: Duration = Duration::from_secs(3);
@@ -30,7 +29,7 @@ pub(crate) const WIDE: Duration = Duration::from_secs(30);
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Longer than the guard and two heartbeat periods.
 const LONG_ENOUGH: Duration = Duration::from_secs(6);
-const STEP: Duration = Duration::from_millis(20);
+const STEP: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Default)]
 pub(crate) struct Holders(Arc<Mutex<Vec<Grant>>>);
@@ -109,7 +108,7 @@ impl<'a> Client<'a> {
     /// Makes one attempt. The error is the message for the user.
     pub(crate) async fn try_acquire(&mut self, resource: &str, holders: &Holders) -> Result<Lease, String> {
         if self.redlock.is_none() {
-            let connected = (self.builder)().connect().await;
+            let connected = (self.builder)().connect_timeout(CONNECT_WITHIN).connect().await;
             self.redlock = Some(connected.map_err(|error| error.to_string())?);
         }
         let attempt = self.redlock().lock(resource).try_acquire().await;
@@ -168,24 +167,13 @@ impl<'a> Client<'a> {
 /// Short windows. Leases are renewed.
 pub(crate) fn short<U: AsRef<str>>(urls: &[U]) -> RedlockBuilder {
     let builder = Redlock::builder().urls(urls).ttl(WINDOW).guard_window(WINDOW);
-    builder.connect_timeout(CONNECT_WITHIN)
+    builder.node_budget(WINDOW / 3).connect_timeout(PATIENCE)
 }
 
 /// Wide windows. Without renewals, no node that lost its key is healed.
 pub(crate) fn wide<U: AsRef<str>>(urls: &[U]) -> RedlockBuilder {
     let builder = Redlock::builder().urls(urls).ttl(WIDE).guard_window(WIDE);
-    builder.watchdog(false).connect_timeout(CONNECT_WITHIN)
-}
-
-/// Waits until a client sees all of its nodes up.
-pub(crate) async fn all_up(redlock: &Redlock) {
-    eventually("all nodes are up", async || {
-        let states = redlock.nodes().into_iter().map(|node| node.state);
-        states
-            .into_iter()
-            .all(|state| matches!(state, NodeState::Up { .. }))
-    })
-    .await;
+    builder.watchdog(false).connect_timeout(PATIENCE)
 }
 
 /// Acquires the lock on two of three nodes. The third one is away meanwhile.
@@ -201,9 +189,4 @@ pub(crate) async fn acquire_on_two(
     third.restart(Data::Keep).await.unwrap();
     all_up(second.redlock()).await;
     lease
-}
-
-pub(crate) async fn flush(node: &TestNode) {
-    let answer = node.command(&["FLUSHALL"]).await.unwrap();
-    assert_eq!(answer.as_str(), Some("OK"));
 }

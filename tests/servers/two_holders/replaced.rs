@@ -21,7 +21,11 @@ async fn replaced(old_lives: bool) {
     let replacement = &testbed.nodes()[3];
     replacement.restart(Data::Wipe).await.unwrap();
     eventually("the replacement is 3 s old", async || {
-        info(replacement, "uptime_in_seconds").await == "3"
+        info(replacement, "uptime_in_seconds")
+            .await
+            .parse::<u32>()
+            .unwrap()
+            >= 3
     })
     .await;
     let lease = acquire_on_two(&testbed, &mut first, &second, &holders).await;

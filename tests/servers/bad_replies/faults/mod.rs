@@ -14,7 +14,7 @@ use quorlock::{AcquireError, Redlock};
 use crate::bad_replies::targets::forgery::{Afterwards, ForgedReply};
 use crate::bad_replies::targets::lying_proxy::LyingProxy;
 use crate::bad_replies::targets::resp::Value;
-use common::{connect, eventually, unguarded};
+use common::{connect, eventually, route, unguarded};
 
 const BUDGET: Duration = Duration::from_secs(2);
 /// If a node grants the lock but answers otherwise, it keeps the key for this long.
@@ -130,9 +130,10 @@ async fn malformed_replies_map_to_correct_faults() {
     let judged = table.iter().enumerate().map(async |(row, (said, then, fits))| {
         let resource = format!("r{row}");
         let (lying_proxy, lying) = lying_proxy(&testbed, said, *then).await;
-        // A client that counts in keys always acquires in the script (A10).
-        let scripted = unguarded([lying_proxy.url()]).counter_retention(Duration::from_secs(24 * 3_600));
-        let redlock = scripted.connect().await.unwrap();
+        let redlock = route::scripted(unguarded([lying_proxy.url()]))
+            .connect()
+            .await
+            .unwrap();
         // With so many clients on one thread, the first heartbeat may be stale when it ends.
         let counts = async || redlock.nodes()[0].left_out.is_none();
         eventually("the node's votes count", counts).await;
@@ -220,7 +221,7 @@ async fn clock_a_century_ahead_does_not_block_resource() {
     let mut urls = testbed.urls();
     urls[0] = lying_proxy.url();
     testbed.nodes()[2].kill().await.unwrap();
-    let redlock = unguarded(urls).connect().await.unwrap();
+    let redlock = route::scripted(unguarded(urls)).connect().await.unwrap();
     // Nothing that the two agree on.
     redlock.lock("r").try_acquire().await.unwrap_err();
     redlock.shutdown().await;

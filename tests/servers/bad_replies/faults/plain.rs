@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use common::{PATIENCE, cells, connect, eventually, set_up, tell, unguarded};
-use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt};
 use quorlock::node::Fault;
 use quorlock::testbed::Testbed;
 use quorlock::{AcquireError, Lease, Redlock, ReleaseOutcome};
@@ -125,7 +125,12 @@ impl Deceived {
         let shared = progress.clone();
         let forge_reply = move |truth: &Value| shared.lock().unwrap().forge(truth, command, &lie);
         let proxy = LyingProxy::start(testbed.nodes()[0].direct_addr(), Box::new(forge_reply)).await;
-        let redlock = unguarded([proxy.url()]).ttl(TTL).connect().await.unwrap();
+        let redlock = unguarded([proxy.url()])
+            .ttl(TTL)
+            .watchdog(false)
+            .connect()
+            .await
+            .unwrap();
         Deceived {
             redlock,
             progress,
@@ -223,7 +228,8 @@ async fn tell_each(command: u8, lies: impl IntoIterator<Item = (Lie, Expected)>)
         eventually(&format!("counts again after {lie:?}"), counts).await;
         wrong
     });
-    let wrong: Vec<String> = join_all(judged).await.into_iter().flatten().collect();
+    // More clients on one thread would delay each other until they replace their connections.
+    let wrong: Vec<String> = stream::iter(judged).buffer_unordered(3).concat().await;
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 

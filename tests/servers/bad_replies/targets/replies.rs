@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use common::route::skip_first_second;
 use quorlock::simulation::{Fault, NodeState};
 use quorlock::testbed::Testbed;
 use quorlock::{ConnectError, ExtendError, Redlock, ReleaseOutcome};
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 use super::bytes::Bytes;
 use super::forgery::{ForgedReply, forge};
 use super::lying_proxy::LyingProxy;
-use super::plain::{begins_acquire, skip_first_second};
+use super::plain::begins_acquire;
 use super::resp::Value;
 
 pub(crate) const NODES: usize = 3;
@@ -72,8 +73,7 @@ async fn connect(urls: Vec<String>, prefix: &str, timeout: Duration) -> Result<R
 struct Plan<'a> {
     /// One bit for each node that lies.
     lying_nodes: u8,
-    /// Whether all replies are true until the lock is acquired with plain commands. Otherwise the case's new incarnations are in their
-    /// first second, which the script serves.
+    /// Whether all replies are true until the lock is acquired with plain commands. Otherwise the script acquires it.
     is_plain: bool,
     /// Set once the client has connected.
     is_acquiring: Arc<AtomicBool>,
@@ -171,13 +171,13 @@ pub(crate) async fn case(world: &World, data: &[u8]) {
     let plan = Plan::read(data);
     let number = world.cases.fetch_add(1, Relaxed);
     let prefix = format!("case-{number}:");
-    // Makes the records before the lies begin.
-    let honest = connect(world.testbed.urls(), &prefix, TTL).await.unwrap();
     if plan.is_plain {
         for node in world.testbed.nodes() {
             skip_first_second(node, &prefix).await;
         }
     }
+    // Makes the records before the lies begin.
+    let honest = connect(world.testbed.urls(), &prefix, TTL).await.unwrap();
     let mut lying_proxies = Vec::new();
     let mut urls = world.testbed.urls();
     for (node, url) in urls.iter_mut().enumerate() {
@@ -236,7 +236,11 @@ async fn used(
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     plan.is_acquiring.store(true, Relaxed);
-    let lock = redlock.lock(LOCK).ttl(ttl).node_budget(budget);
+    let mut lock = redlock.lock(LOCK).ttl(ttl).node_budget(budget);
+    if !plan.is_plain {
+        // Not for the whole client, which would change the replies that `from` counts.
+        lock = lock.counter_retention(10 * TTL);
+    }
     let acquired = lock.within(ttl).acquire().await;
     let mut token = None;
     match acquired {

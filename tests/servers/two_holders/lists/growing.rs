@@ -4,7 +4,7 @@
 use quorlock::testbed::{Data, Testbed};
 
 use super::tells_both_lists;
-use crate::two_holders::{Client, Holders, all_up, short};
+use crate::two_holders::{Client, Holders, all_up, short, wide};
 use common::eventually;
 
 /// Changes from the first three of five servers to `list`.
@@ -27,15 +27,16 @@ async fn change_to(list: &[usize]) {
     }
     let mut changed = Client::new("the new list", || short(&new));
     while let Some(client) = clients.pop() {
-        // The new list is refused while an old client runs.
-        let attempt = changed.try_acquire("job", &holders).await;
+        // The new list is refused while an old client runs. A wide window gives the first heartbeat time to find that out.
+        let mut early = Client::new("the new list, too early", || wide(&new));
+        let attempt = early.try_acquire("job", &holders).await;
         let error = attempt.expect_err("the new list was accepted while a client of the old list runs");
         assert!(tells_both_lists(&error, [&old, &new]), "{error}");
         client.end(&holders).await;
     }
     changed.succeed("job", &holders).await;
     // From now on, the old list is refused.
-    let mut left_over = Client::new("the old list, once more", || short(&old));
+    let mut left_over = Client::new("the old list, once more", || wide(&old));
     let attempt = left_over.try_acquire("job", &holders).await;
     let error = attempt.expect_err("the old list was accepted while a client of the new list runs");
     assert!(tells_both_lists(&error, [&old, &new]), "{error}");

@@ -73,7 +73,9 @@ async fn second_is_refused(first: &[usize], away: &[usize], how: Absence, second
     join_all(away().map(|node| given_up(first.redlock(), node))).await;
     try_join_all(away().map(|node| how.end(node))).await.unwrap();
     all_up(first.redlock()).await;
-    let mut second = Client::new("the second list", || wide(&theirs).node_budget(budget));
+    let mut second = Client::new("the second list", || {
+        wide(&theirs).connect_grace(common::PATIENCE)
+    });
     let error = second.try_acquire("job", &holders).await.unwrap_err();
     assert!(tells_both_lists(&error, [&ours, &theirs]), "{error}");
     assert!(second.redlock.is_none(), "the second client connected: {error}");

@@ -3,7 +3,6 @@
 use quorlock::testbed::{Data, TestNode, Testbed};
 
 use crate::two_holders::{Client, Holders, all_up, flush, short};
-use common::PATIENCE;
 
 #[derive(Clone, Copy)]
 enum Event {
@@ -47,12 +46,11 @@ async fn in_turns(event: Event) {
         all_up(second.redlock()).await;
     }
     // Later clients get the lock once registrations with lost incarnations have expired: under other names, those are other lists.
-    let patient = |urls: &[String]| short(urls).connect_timeout(PATIENCE);
-    Client::connected("by address, later", || patient(&urls))
+    Client::connected("by address, later", || short(&urls))
         .await
         .succeed("job", &holders)
         .await;
-    Client::connected("by name, later", || patient(&renamed))
+    Client::connected("by name, later", || short(&renamed))
         .await
         .succeed("job", &holders)
         .await;
