@@ -64,7 +64,7 @@ struct Simulation {
     scenario: Scenario,
     /// The number of seeds in `make test`, and together with those that `make thorough` adds.
     seeds: (u64, u64),
-    /// The events that must occur in each of these two passes. Otherwise the runs prove nothing about these events.
+    /// The events that must occur in the seeds of `make test`. Otherwise the runs prove nothing about these events.
     events: &'static [&'static str],
     /// Further events that must occur in the thorough pass.
     rare_events: &'static [&'static str],
@@ -130,8 +130,9 @@ impl Simulation {
         let (mut tally, started) = (BTreeMap::new(), Instant::now());
         let mut figures = BTreeMap::new();
         let (few, all) = self.seeds;
+        let selected = seeds::selected(few, all);
         let failures = seeds::many(
-            seeds::selected(few, all),
+            selected.clone(),
             |seed| self.check(seed),
             |ledger| {
                 ledger.add_to(&mut tally);
@@ -159,8 +160,11 @@ impl Simulation {
             summary.join("\n")
         );
         let runs = tally.get("run").copied().unwrap_or(0);
-        let usual = self.events.iter().filter(|_| runs >= few);
-        let rare = self.rare_events.iter().filter(|_| runs >= all - few);
+        let usual = self.events.iter().filter(|_| selected.start == 0 && runs >= few);
+        let rare = self
+            .rare_events
+            .iter()
+            .filter(|_| selected.start <= few && selected.start + runs >= all);
         let missing = Vec::from_iter(usual.chain(rare).filter(|event| !tally.contains_key(**event)));
         assert!(missing.is_empty(), "never occurred: {missing:?}");
     }

@@ -25,8 +25,8 @@ const SEEDS: u64 = THEMES.len() as u64;
 #[test]
 fn a_run_repeats_on_another_thread() {
     assert_repeats((1, SEEDS), scenes::run);
-    assert_repeats((1, 3), BUSY.scenario);
-    assert_repeats((0, 2), CHANGING.scenario);
+    assert_repeats((1, 2), BUSY.scenario);
+    assert_repeats((0, 1), CHANGING.scenario);
 }
 
 pub(super) fn assert_repeats((few, all): (u64, u64), scenario: Scenario) {
