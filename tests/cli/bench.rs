@@ -2,16 +2,15 @@
 
 use std::path::Path;
 use std::process::Output;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use common::set_up;
-use quorlock::testbed::{Data, TestNode, Testbed, Value};
+use quorlock::testbed::{Testbed, Value};
 use rustix::process::Signal;
 use serde_json::Value as Json;
 
 use crate::support::terminal::Terminal;
 use crate::support::{Running, finish, free, text, with};
-use crate::testbed;
+use crate::{behind_proxies, testbed};
 
 fn lasting<'a>(duration: &'a str, options: &[&'a str]) -> Vec<&'a str> {
     let few = ["bench", "--tasks", "4", "--waiters", "3", "--duration", duration];
@@ -163,8 +162,9 @@ async fn bench_prints_plan_and_results() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn bench_shows_progress_on_terminal() {
-    let testbed = testbed().await;
+    let testbed = paced().await;
     let command = [&[env!("CARGO_BIN_EXE_quorlock")], &short(&[])[..]].concat();
     let mut terminal = Terminal::start(&command, |command| {
         command
@@ -180,29 +180,32 @@ async fn bench_shows_progress_on_terminal() {
 #[tokio::test]
 async fn bench_testbed_has_requested_node_count() {
     for (options, nodes) in [(&["--testbed"][..], 5), (&["--testbed", "1"], 1)] {
-        let (_, told) = measured(&[], &short(options)).await;
+        let (_, told) = measured(&[], &lasting("50ms", options)).await;
         assert_eq!(told["nodes"].as_array().unwrap().len(), nodes);
     }
 }
 
-/// Starts a measurement, and does something to a node after the round trips. Starts anew unless that is done in time: the three
-/// other parts then take at least a second more.
-async fn meanwhile(before: impl AsyncFn(&TestNode), during: impl AsyncFn(&TestNode)) -> (Testbed, Running) {
-    set_up("a second of the measurement is left", async || {
-        let testbed = testbed().await;
-        before(&testbed.nodes()[2]).await;
-        let began = Instant::now();
-        let mut running = Running::start(with(&testbed.urls(), &lasting("1s", &["--json", "--ttl", "6s"])));
-        while running.event("measuring").await["what"] != "one task" {}
-        during(&testbed.nodes()[2]).await;
-        (began.elapsed() < Duration::from_millis(2_500)).then_some((testbed, running))
-    })
-    .await
+/// Starts nodes a few milliseconds away, so that a measurement mostly waits, and leaves the processors to other tests.
+async fn paced() -> Testbed {
+    let testbed = behind_proxies(3).await;
+    for node in testbed.nodes() {
+        node.proxy().unwrap().delay(Duration::from_millis(5));
+    }
+    testbed
+}
+
+/// Starts a measurement, and returns after the round trips. Three parts of a second each are left.
+async fn under_way(testbed: &Testbed) -> Running {
+    let mut running = Running::start(with(&testbed.urls(), &lasting("1s", &["--json", "--ttl", "6s"])));
+    while running.event("measuring").await["what"] != "one task" {}
+    running
 }
 
 #[tokio::test]
 async fn bench_survives_node_hanging_mid_run() {
-    let (testbed, running) = meanwhile(async |_| {}, async |node| node.stop().unwrap()).await;
+    let testbed = paced().await;
+    let running = under_way(&testbed).await;
+    testbed.nodes()[2].stop().unwrap();
     let (code, told) = ended(running).await;
     assert_eq!(code, Some(0));
     assert!(count(&told["hand_over"]["acquire"]) > 0, "{told}");
@@ -213,8 +216,11 @@ async fn bench_survives_node_hanging_mid_run() {
 
 #[tokio::test]
 async fn node_joining_mid_run_is_reported_unmeasured() {
-    let restart = async |node: &TestNode| node.restart(Data::Keep).await.unwrap();
-    let (testbed, running) = meanwhile(async |node| node.kill().await.unwrap(), restart).await;
+    let testbed = paced().await;
+    let late = testbed.nodes()[2].proxy().unwrap();
+    late.cut();
+    let running = under_way(&testbed).await;
+    late.heal();
     let (_, told) = ended(running).await;
     let unmeasured = findings(&told, "node_unmeasured");
     assert!(
@@ -225,20 +231,22 @@ async fn node_joining_mid_run_is_reported_unmeasured() {
     assert_eq!(findings(&told, "spare_nodes"), none);
 }
 
-/// Starts five nodes. The first ones are so far away that no busy machine makes the others as slow.
-async fn with_far_nodes(far: usize) -> Testbed {
-    let testbed = Testbed::builder().nodes(5).proxies(true).start().await.unwrap();
-    for node in &testbed.nodes()[..far] {
+/// Starts five nodes, and returns their URLs. The first ones are so far away that no busy machine makes the others as slow.
+async fn with_far_nodes(far: usize) -> (Testbed, Vec<String>) {
+    let testbed = behind_proxies(5).await;
+    let mut urls = Vec::from_iter(testbed.nodes().iter().map(|node| node.direct_url()));
+    for (node, url) in testbed.nodes().iter().zip(&mut urls).take(far) {
         node.proxy().unwrap().delay(Duration::from_millis(120));
+        *url = node.url();
     }
-    testbed
+    (testbed, urls)
 }
 
 #[tokio::test]
 async fn distant_node_is_awaited_and_reported() {
-    let testbed = with_far_nodes(1).await;
+    let (testbed, urls) = with_far_nodes(1).await;
     let options = ["--json", "--ttl", "9s", "--connect-timeout", "30s"];
-    let mut running = Running::start(with(&testbed.urls(), &lasting("3s", &options)));
+    let mut running = Running::start(with(&urls, &lasting("3s", &options)));
     // The round trips tell all of this.
     while running.event("measuring").await["what"] != "one task" {}
     running.signal(Signal::INT);
@@ -266,14 +274,14 @@ async fn distant_node_is_awaited_and_reported() {
 
 #[tokio::test]
 async fn hung_node_makes_locks_wait_for_distant_nodes() {
-    let testbed = with_far_nodes(2).await;
+    let (testbed, urls) = with_far_nodes(2).await;
     let hung = &testbed.nodes()[2];
     hung.stop().unwrap();
-    let (code, told) = measured(&testbed.urls(), &lasting("3s", &["--connect-timeout", "6s"])).await;
+    let (code, told) = measured(&urls, &lasting("3s", &["--connect-timeout", "6s"])).await;
     assert_eq!(code, Some(0));
     let missing = findings(&told, "node_missing");
     assert!(
-        missing.starts_with(&format!("{} is missing", hung.addr())),
+        missing.starts_with(&format!("{} is missing", hung.direct_addr())),
         "{missing}"
     );
     let slow = findings(&told, "slow_node");
@@ -282,10 +290,10 @@ async fn hung_node_makes_locks_wait_for_distant_nodes() {
 
 #[tokio::test]
 async fn distant_nodes_leave_no_quorum_for_short_ttl() {
-    let testbed = with_far_nodes(3).await;
+    let (_testbed, urls) = with_far_nodes(3).await;
     let options = ["--ttl", "1500ms", "--connect-timeout", "30s"];
     // The far nodes use up three seconds. The near ones need the rest for more than one sample.
-    let (code, told) = measured(&testbed.urls(), &lasting("5s", &options)).await;
+    let (code, told) = measured(&urls, &lasting("5s", &options)).await;
     assert_eq!(code, Some(69), "{told}");
     let late = findings(&told, "node_late");
     assert_eq!(late.matches("Use a TTL of").count(), 3, "{told}");
@@ -300,13 +308,13 @@ async fn distant_nodes_leave_no_quorum_for_short_ttl() {
         .next()
         .unwrap();
     let options = ["--ttl", advised, "--connect-timeout", "30s"];
-    let (code, told) = measured(&testbed.urls(), &lasting("1s", &options)).await;
+    let (code, told) = measured(&urls, &lasting("1s", &options)).await;
     assert_eq!((code, &*findings(&told, "node_late")), (Some(0), ""), "{told}");
 }
 
 #[tokio::test]
 async fn interrupted_bench_reports_and_cleans_up() {
-    let testbed = testbed().await;
+    let testbed = paced().await;
     // The parts before the interrupted one take their full duration.
     for (during, duration, signal, code) in [
         ("round trips", "1m", Signal::TERM, 143),

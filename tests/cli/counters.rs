@@ -3,18 +3,10 @@
 use common::{cells, tell};
 use quorlock::testbed::{Testbed, Value};
 
-use crate::support::{finish, json, text, with};
+use crate::support::{ends, finish, json, on_all, text, with};
 use crate::testbed;
 
 const HOUR: u64 = 3_600_000_000;
-
-/// Runs the tool with these words, and checks its exit code. Returns standard output, followed by standard error.
-async fn ends(urls: &[String], words: &str, code: i32) -> String {
-    let output = finish(with(urls, &Vec::from_iter(words.split(' ')))).await;
-    let said = text(&output.stdout) + &text(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{words}: {said}");
-    said
-}
 
 async fn token(urls: &[String], name: &str) -> u64 {
     let printed = ends(
@@ -24,12 +16,6 @@ async fn token(urls: &[String], name: &str) -> u64 {
     )
     .await;
     printed.lines().next().unwrap().parse().unwrap()
-}
-
-async fn on_all(testbed: &Testbed, command: &[&str]) {
-    for node in testbed.nodes() {
-        tell(node, command).await;
-    }
 }
 
 async fn set_cells(testbed: &Testbed, name: &str, value: u64) {

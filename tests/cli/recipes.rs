@@ -2,18 +2,17 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::UNIX_EPOCH;
 
 use quorlock::testbed::{Data, Testbed};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
-use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::support::{Group, Running, eventually, finish, free, holder, json, program, text, with};
-use crate::testbed;
+use crate::one_node;
+use crate::support::ports::nowhere;
+use crate::support::{Group, Running, eventually, finish, free, holder, json, text, with, with_tool_on_path};
 
 /// Returns the document's block of this language that contains `text`.
 pub(crate) fn block(language: &str, text: &str) -> String {
@@ -30,13 +29,8 @@ pub(crate) fn block(language: &str, text: &str) -> String {
 
 /// Runs a script in a folder, with quorlock on its path.
 pub(crate) fn sh(urls: &[String], folder: &TempDir, script: &str) -> Command {
-    let tool = Path::new(env!("CARGO_BIN_EXE_quorlock")).parent().unwrap();
-    let path = std::env::var("PATH").unwrap();
-    let mut command = program("sh", urls);
-    command
-        .args(["-c", script])
-        .current_dir(folder)
-        .env("PATH", format!("{}:{path}", tool.display()));
+    let mut command = with_tool_on_path("sh", urls);
+    command.args(["-c", script]).current_dir(folder);
     command
 }
 
@@ -52,7 +46,7 @@ fn lines(folder: &TempDir, name: &str) -> usize {
 
 #[tokio::test]
 async fn of_three_hosts_one_runs_the_scheduled_job() {
-    let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
+    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
     let urls = testbed.urls();
     executable(&folder, "report.sh", "echo ran >> runs");
     let config = block("toml", "nodes");
@@ -85,7 +79,7 @@ async fn of_three_hosts_one_runs_the_scheduled_job() {
 
 #[tokio::test]
 async fn overlapping_job_skips_silently_but_outage_fails() {
-    let (testbed, folder) = (Testbed::start(1).await.unwrap(), tempfile::tempdir().unwrap());
+    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
     let urls = testbed.urls();
     executable(&folder, "sync.sh", "echo ran");
     let line = block("crontab", "sync.sh");
@@ -96,16 +90,29 @@ async fn overlapping_job_skips_silently_but_outage_fails() {
     let said = text(&skipped.stdout) + &text(&skipped.stderr);
     assert_eq!((skipped.status.code(), &*said), (Some(0), ""));
 
-    let mut in_outage = sh(&["redis://127.0.0.1:1".to_owned()], &folder, &command);
+    let mut in_outage = sh(&[nowhere()], &folder, &command);
     in_outage.env("QUORLOCK_CONNECT_TIMEOUT", "100ms");
     let failed = finish(in_outage).await;
     assert_eq!(failed.status.code(), Some(69));
     assert!(text(&failed.stderr).contains("no quorum"));
 }
 
+/// `free` would also wait for the record of the last term, which outlives the lock.
+async fn vacant(testbed: &Testbed) {
+    for node in testbed.nodes() {
+        eventually("the leader's key is gone", async || {
+            common::tell(node, &["EXISTS", "quorlock:scheduler"])
+                .await
+                .as_int()
+                == Some(0)
+        })
+        .await;
+    }
+}
+
 #[tokio::test]
 async fn the_second_host_leads_when_the_first_is_stopped() {
-    let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
+    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
     executable(&folder, "scheduler", "echo $HOST >> leaders; exec sleep 1000");
     let script = block("sh", "# leader");
     let host = |number: usize| {
@@ -130,12 +137,12 @@ async fn the_second_host_leads_when_the_first_is_stopped() {
         })
         .await;
     }
-    free(&testbed).await;
+    vacant(&testbed).await;
 }
 
 #[tokio::test]
 async fn service_releases_lock_on_sigterm() {
-    let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
+    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
     executable(
         &folder,
         "scheduler",
@@ -167,12 +174,12 @@ async fn service_releases_lock_on_sigterm() {
     running.signal(Signal::TERM);
     let (code, said) = running.end().await;
     assert_eq!(code, Some(143), "{said}");
-    free(&testbed).await;
+    vacant(&testbed).await;
 }
 
 #[tokio::test]
 async fn a_pipeline_holds_its_lock_from_step_to_step() {
-    let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
+    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
     let urls = testbed.urls();
     let is_held = "quorlock show --json deploy-production | grep -c '\"status\":\"held\"' >> held";
     let script = block("sh", "# deploy");
@@ -204,22 +211,23 @@ async fn nodes_are_restarted_one_at_a_time() {
     let folder = tempfile::tempdir().unwrap();
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();
-    let mut holder = holder(&urls, "job").await;
+    // Each restart costs a guard window.
+    let times = [("QUORLOCK_TTL", "7s"), ("QUORLOCK_GUARD_WINDOW", "7s")];
+    let start = |script: &str| {
+        let mut command = sh(&urls, &folder, script);
+        command.envs(times);
+        Running::start(command)
+    };
+    let mut holder = start("exec quorlock run job -- sh -c 'echo held; cat'");
+    assert_eq!(holder.line().await, "held");
     let restart = "restart() { echo \"$1\"; read answer; }\n";
     let script = format!("{restart}{}echo done", block("sh", "# rolling-restart"));
-    let mut rolling = Running::start(sh(&urls, &folder, &script));
+    let mut rolling = start(&script);
     for node in testbed.nodes() {
         assert_eq!(rolling.line().await, node.url());
         node.kill().await.unwrap();
         node.restart(Data::Keep).await.unwrap();
-        rolling
-            .child
-            .stdin
-            .as_mut()
-            .unwrap()
-            .write_all(b"done\n")
-            .await
-            .unwrap();
+        rolling.send_line("done").await;
     }
     assert_eq!(rolling.line().await, "done");
     holder.close_input();
@@ -229,10 +237,7 @@ async fn nodes_are_restarted_one_at_a_time() {
 
 /// Runs a recipe whose work prints its token, and lasts until the input ends.
 async fn a_service_holds_a_lock(interpreter: &str, file: &str, source: &str) {
-    if Command::new(interpreter).arg("--version").output().await.is_err() {
-        return common::not_run(&format!("{interpreter} is not installed"));
-    }
-    let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
+    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
     let urls = testbed.urls();
     fs::write(folder.path().join(file), source).unwrap();
     let service = || sh(&urls, &folder, &format!("exec {interpreter} {file}"));
@@ -274,7 +279,7 @@ async fn a_service_holds_a_lock(interpreter: &str, file: &str, source: &str) {
 }
 
 #[tokio::test]
-async fn a_python_service_holds_a_lock() {
+async fn a_python_service_holds_a_lock_needs_python() {
     let work = "import select
 def send_invoices(token, lost):
     print(token, flush=True)
@@ -287,7 +292,7 @@ def send_invoices(token, lost):
 }
 
 #[tokio::test]
-async fn a_node_service_holds_a_lock() {
+async fn a_node_service_holds_a_lock_needs_node() {
     let work = "function sendInvoices(token, lost) {
   console.log(String(token));
   return new Promise((done) => {
@@ -302,10 +307,7 @@ async fn a_node_service_holds_a_lock() {
 
 /// Runs a recipe whose work starts a worker process, prints "working", and lasts until it gets a line. The worker outlives the work.
 async fn workers_do_not_keep_the_lock(interpreter: &str, file: &str, source: &str) {
-    if Command::new(interpreter).arg("--version").output().await.is_err() {
-        return common::not_run(&format!("{interpreter} is not installed"));
-    }
-    let (testbed, folder) = (testbed().await, tempfile::tempdir().unwrap());
+    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
     fs::write(folder.path().join(file), source).unwrap();
     for is_killed in [true, false] {
         let mut service = sh(&testbed.urls(), &folder, &format!("exec {interpreter} {file}"));
@@ -316,8 +318,7 @@ async fn workers_do_not_keep_the_lock(interpreter: &str, file: &str, source: &st
         if is_killed {
             running.signal(Signal::KILL);
         } else {
-            let input = running.child.stdin.as_mut().unwrap();
-            input.write_all(b"done\n").await.unwrap();
+            running.send_line("done").await;
             assert_eq!(running.line().await, "released");
         }
         free(&testbed).await;
@@ -325,7 +326,7 @@ async fn workers_do_not_keep_the_lock(interpreter: &str, file: &str, source: &st
 }
 
 #[tokio::test]
-async fn a_python_pool_does_not_keep_the_lock() {
+async fn a_python_pool_does_not_keep_the_lock_needs_python() {
     let work = "import concurrent.futures, multiprocessing
 pool = concurrent.futures.ProcessPoolExecutor(2, multiprocessing.get_context('fork'))
 def send_invoices(token, lost):
@@ -339,7 +340,7 @@ def send_invoices(token, lost):
 }
 
 #[tokio::test]
-async fn a_node_worker_does_not_keep_the_lock() {
+async fn a_node_worker_does_not_keep_the_lock_needs_node() {
     let after = "function sendInvoices() {
   spawn('sleep', ['1000'], { stdio: 'inherit' });
   console.log('working');
@@ -354,7 +355,7 @@ console.log('released');
 /// Nodes may come from a file, which the script cannot read.
 #[tokio::test]
 async fn a_rolling_restart_without_the_variable_fails() {
-    let (folder, testbed) = (tempfile::tempdir().unwrap(), testbed().await);
+    let (folder, testbed) = (tempfile::tempdir().unwrap(), one_node().await);
     let file = folder.path().join("config.toml");
     fs::write(&file, format!("nodes = {:?}", testbed.urls())).unwrap();
     let mut rolling = sh(&[], &folder, &block("sh", "# rolling-restart"));

@@ -2,9 +2,10 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Running, eventually, finish, marked, program, quorlock, text, with};
+use crate::support::{Running, eventually, finish, marked, quorlock, text, unshare, with};
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_run_on_a_testbed_leaves_nothing() {
     let mark = format!("QUORLOCK_TEST_MARK=run-{}", std::process::id());
     let (name, value) = mark.split_once('=').unwrap();
@@ -48,6 +49,7 @@ async fn a_testbed_runs_a_command() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn testbed_runs_until_stopped() {
     for (name, signal) in [("term", Signal::TERM), ("kill", Signal::KILL)] {
         let mark = format!("QUORLOCK_TEST_MARK=testbed-{name}-{}", std::process::id());
@@ -81,20 +83,19 @@ async fn testbed_runs_until_stopped() {
 
 /// Servers cannot write to their log that their disk is full.
 #[tokio::test]
-async fn full_temp_dir_is_reported() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn full_temp_dir_is_reported_needs_namespaces() {
     let folder = tempfile::tempdir().unwrap();
     let script = "mount -t tmpfs -o size=64k none \"$TMPDIR\" || exit 99
         head -c 64k /dev/zero >\"$TMPDIR/full\"; \"$0\" testbed -n 1 -- true";
-    let mut command = program("unshare", &[]);
+    let mut command = unshare(&[]);
     command
         .args(["--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_quorlock")])
         .env("TMPDIR", folder.path());
     let output = finish(command).await;
     let said = text(&output.stderr);
     let code = output.status.code();
-    if code == Some(99) || !rustix::process::geteuid().is_root() {
-        return common::not_run("this user cannot mount anything");
-    }
+
     assert_eq!(code, Some(69), "{said}");
     let words = ["No space left", folder.path().to_str().unwrap()];
     assert!(words.iter().all(|word| said.contains(word)), "{said}");

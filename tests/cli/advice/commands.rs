@@ -5,9 +5,7 @@ mod holding;
 mod library;
 mod members;
 
-use quorlock::testbed::Testbed;
-
-use crate::support::{finish, text, with};
+use crate::support::outcome;
 
 /// Runs the tool, and checks its exit code and that it prints `part`. Returns standard output, then standard error.
 async fn says(urls: &[String], words: &str, code: i32, part: &str) -> String {
@@ -16,13 +14,8 @@ async fn says(urls: &[String], words: &str, code: i32, part: &str) -> String {
         word => word,
     });
     let words = Vec::from_iter(words);
-    let output = finish(with(urls, &words)).await;
-    let said = text(&output.stdout) + &text(&output.stderr);
-    assert!(
-        output.status.code() == Some(code) && said.contains(part),
-        "{words:?}: {}: {said}",
-        output.status
-    );
+    let (ended, said) = outcome(urls, &words).await;
+    assert!(ended == code && said.contains(part), "{words:?}: {ended}: {said}");
     said
 }
 
@@ -44,13 +37,4 @@ fn between<'a>(said: &'a str, before: &str, after: &str) -> &'a str {
 /// Returns the arguments of the first command that a message names.
 fn advised(said: &str) -> &str {
     between(said, "`quorlock ", "`")
-}
-
-async fn behind_proxies(nodes: usize) -> Testbed {
-    Testbed::builder()
-        .nodes(nodes)
-        .proxies(true)
-        .start()
-        .await
-        .unwrap()
 }

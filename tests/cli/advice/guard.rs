@@ -7,7 +7,8 @@ use common::{PATIENCE, tell};
 use quorlock::Redlock;
 use quorlock::testbed::Testbed;
 
-use crate::support::{Running, finish, text, with};
+use crate::support::{Running, ends, with};
+use crate::{behind_proxies, one_node};
 
 async fn empty_nodes() -> Testbed {
     let testbed = Testbed::start(3).await.unwrap();
@@ -15,14 +16,6 @@ async fn empty_nodes() -> Testbed {
         tell(node, &["FLUSHALL"]).await;
     }
     testbed
-}
-
-/// Runs the tool, checks its exit code, and returns all that it has printed.
-async fn tool(urls: &[String], line: &str, code: i32) -> String {
-    let output = finish(with(urls, &Vec::from_iter(line.split(' ')))).await;
-    let said = text(&output.stdout) + &text(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{line}: {said}");
-    said
 }
 
 /// The window is so long that only `init` can end the guard within the test.
@@ -44,19 +37,19 @@ async fn init_lets_waiting_clients_and_commands_go_on() {
     let mut command = Running::start(with(urls, &["run", "--guard-window", "5m", "b", "--", "true"]));
     assert!(command.said().await.contains("run `quorlock init`"));
 
-    assert!(tool(urls, "init", 2).await.contains("give --yes"));
-    tool(urls, "init --yes", 0).await;
+    assert!(ends(urls, "init", 2).await.contains("give --yes"));
+    ends(urls, "init --yes", 0).await;
     assert!(refusal.contains("Redlock::ready"));
     redlock.ready().await.unwrap();
     assert_eq!(command.end().await.0, Some(0));
     assert!(acquire.await.unwrap().unwrap().is_held());
-    tool(urls, "run -n c -- true", 0).await;
+    ends(urls, "run -n c -- true", 0).await;
 }
 
 #[tokio::test]
 async fn waiting_longer_or_a_disposable_url_gives_the_lock() {
     let testbed = empty_nodes().await;
-    let said = tool(
+    let said = ends(
         &testbed.urls(),
         "run --guard-window 6s --ttl 6s -n job -- true",
         69,
@@ -72,8 +65,8 @@ async fn waiting_longer_or_a_disposable_url_gives_the_lock() {
             .iter()
             .map(|url| format!("{url}?restart_guard=off")),
     );
-    tool(&disposable, "run -n job -- true", 0).await;
-    tool(
+    ends(&disposable, "run -n job -- true", 0).await;
+    ends(
         &testbed.urls(),
         "run --guard-window 6s --ttl 6s -n --guard-wait 1m job -- true",
         0,
@@ -83,7 +76,7 @@ async fn waiting_longer_or_a_disposable_url_gives_the_lock() {
 
 #[tokio::test]
 async fn long_ttl_on_a_young_set_does_not_advise_init() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let (node, urls) = (&testbed.nodes()[0], &testbed.urls());
     // The node began a minute ago.
     let began = (SystemTime::UNIX_EPOCH.elapsed().unwrap() - Duration::from_secs(60)).as_micros();
@@ -91,14 +84,14 @@ async fn long_ttl_on_a_young_set_does_not_advise_init() {
     let mut fields = Vec::from_iter(record.as_str().unwrap().split(' ').map(str::to_owned));
     fields[2..4].fill(began.to_string());
     tell(node, &["SET", "quorlock:#node", &fields.join(" ")]).await;
-    tool(urls, "run -n job -- true", 0).await;
-    let said = tool(urls, "run --ttl 10m --guard-window 10m -n job -- true", 69).await;
+    ends(urls, "run -n job -- true", 0).await;
+    let said = ends(urls, "run --ttl 10m --guard-window 10m -n job -- true", 69).await;
     assert!(said.contains("wait, because") && !said.contains("init"), "{said}");
 }
 
 #[tokio::test]
 async fn long_ttl_is_announced_until_a_window_is_stored() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
     let (log, _guard) = Log::start();
     let builder = Redlock::builder().urls(urls).connect_timeout(PATIENCE);
@@ -112,26 +105,26 @@ async fn long_ttl_is_announced_until_a_window_is_stored() {
     );
     let run = "run --ttl 5m job -- true";
     for line in [run, "window"] {
-        let said = tool(urls, line, 0).await;
+        let said = ends(urls, line, 0).await;
         assert!(said.contains("all clients may get no locks for 5m"), "{said}");
     }
-    assert!(tool(urls, run, 0).await.contains("`quorlock window 5m`"));
-    tool(urls, "window 5m", 0).await;
-    assert_eq!(tool(urls, run, 0).await, "");
+    assert!(ends(urls, run, 0).await.contains("`quorlock window 5m`"));
+    ends(urls, "window 5m", 0).await;
+    assert_eq!(ends(urls, run, 0).await, "");
     lease.extend().await.unwrap();
 
-    let said = tool(urls, "run --guard-window 1m job -- true", 0).await;
+    let said = ends(urls, "run --guard-window 1m job -- true", 0).await;
     assert!(said.contains("remove the client's setting"), "{said}");
-    assert_eq!(tool(urls, "run job -- true", 0).await, "");
+    assert_eq!(ends(urls, "run job -- true", 0).await, "");
     drop((lease, redlock));
     for (window, code) in [("30s", 75), ("2days", 2)] {
         assert!(
-            tool(urls, &format!("window {window}"), code)
+            ends(urls, &format!("window {window}"), code)
                 .await
                 .contains("add --force")
         );
         assert!(
-            tool(urls, &format!("window {window} --force"), 0)
+            ends(urls, &format!("window {window} --force"), 0)
                 .await
                 .contains(window)
         );
@@ -140,11 +133,11 @@ async fn long_ttl_is_announced_until_a_window_is_stored() {
 
 #[tokio::test]
 async fn window_that_is_shorter_than_the_ttl_can_be_raised() {
-    let testbed = Testbed::start(1).await.unwrap();
-    let said = tool(&testbed.urls(), "run --guard-window 10s --ttl 20s job -- true", 0).await;
+    let testbed = one_node().await;
+    let said = ends(&testbed.urls(), "run --guard-window 10s --ttl 20s job -- true", 0).await;
     assert!(said.contains("set it to the longest TTL"), "{said}");
     assert_eq!(
-        tool(&testbed.urls(), "run --guard-window 20s --ttl 20s job -- true", 0).await,
+        ends(&testbed.urls(), "run --guard-window 20s --ttl 20s job -- true", 0).await,
         ""
     );
 }
@@ -166,28 +159,28 @@ async fn conflicting_list_is_reported_at_once_to_a_single_attempt() {
 
 #[tokio::test]
 async fn window_and_init_succeed_when_all_nodes_answer() {
-    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let testbed = behind_proxies(3).await;
     let (urls, proxy) = (&testbed.urls(), testbed.nodes()[2].proxy().unwrap());
     for (line, advice) in [
         ("init --yes", "all nodes must answer"),
         ("window 40s", "when all nodes answer"),
     ] {
         proxy.cut();
-        let said = tool(urls, &format!("{line} --connect-timeout 2s"), 69).await;
+        let said = ends(urls, &format!("{line} --connect-timeout 2s"), 69).await;
         assert!(said.contains(advice), "{said}");
         proxy.heal();
-        tool(urls, line, 0).await;
+        ends(urls, line, 0).await;
     }
-    assert_eq!(tool(urls, "run -n --ttl 40s job -- true", 0).await, "");
+    assert_eq!(ends(urls, "run -n --ttl 40s job -- true", 0).await, "");
 }
 
 #[tokio::test]
 async fn window_is_shortened_after_the_advised_wait() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
     let mut holder = Running::start(with(urls, &["hold", "--ttl=5s", "--guard-window=5s", "job"]));
     holder.line().await;
-    let said = tool(urls, "window 2s", 75).await;
+    let said = ends(urls, "window 2s", 75).await;
     assert!(said.contains("stop the clients, wait that long"), "{said}");
     holder.close_input();
     assert_eq!(holder.end().await.0, Some(0));
@@ -198,31 +191,31 @@ async fn window_is_shortened_after_the_advised_wait() {
         .split_once(',')
         .unwrap();
     tokio::time::sleep(humantime::parse_duration(wait).unwrap()).await;
-    tool(urls, "window 2s", 0).await;
-    tool(urls, "run --ttl 2s job -- true", 0).await;
+    ends(urls, "window 2s", 0).await;
+    ends(urls, "run --ttl 2s job -- true", 0).await;
 }
 
 #[tokio::test]
 async fn window_is_forced_on_a_list_that_replaces_another() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = &testbed.urls();
-    tool(&urls[..1], "run job -- true", 0).await;
-    let said = tool(urls, "window 40s", 78).await;
+    ends(&urls[..1], "run job -- true", 0).await;
+    let said = ends(urls, "window 40s", 78).await;
     assert!(said.contains("replaces that one, add --force"), "{said}");
-    tool(urls, "window 40s --force", 0).await;
-    assert!(tool(&urls[1..], "window", 0).await.contains("is 40s"));
+    ends(urls, "window 40s --force", 0).await;
+    assert!(ends(&urls[1..], "window", 0).await.contains("is 40s"));
 }
 
 #[tokio::test]
 async fn different_windows_are_stored_again() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = &testbed.urls();
-    tool(&urls[..1], "window 40s", 0).await;
-    tool(&urls[1..], "window 50s", 0).await;
-    let said = tool(urls, "run job -- true", 0).await;
+    ends(&urls[..1], "window 40s", 0).await;
+    ends(&urls[1..], "window 50s", 0).await;
+    let said = ends(urls, "run job -- true", 0).await;
     assert!(said.contains("run `quorlock window` again"), "{said}");
-    tool(urls, "window 50s", 0).await;
-    assert_eq!(tool(urls, "run job -- true", 0).await, "");
+    ends(urls, "window 50s", 0).await;
+    assert_eq!(ends(urls, "run job -- true", 0).await, "");
 }
 
 #[tokio::test]
@@ -230,21 +223,21 @@ async fn used_nodes_refuse_init_and_grant_locks_after_the_guard() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = &testbed.urls();
     let run = "run --ttl 3s --guard-window 3s job -- true";
-    tool(urls, run, 0).await;
+    ends(urls, run, 0).await;
     tell(&testbed.nodes()[0], &["FLUSHALL"]).await;
-    let said = tool(urls, "init --yes", 75).await;
+    let said = ends(urls, "init --yes", 75).await;
     assert!(said.contains("wait for the restart guard instead"), "{said}");
-    tool(urls, run, 0).await;
+    ends(urls, run, 0).await;
 }
 
 #[tokio::test]
 async fn key_without_expiry_blocks_until_it_is_deleted() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let (node, urls) = (&testbed.nodes()[0], &testbed.urls());
     tell(node, &["SET", "quorlock:job", "theirs"]).await;
     let inspection = common::connect(&testbed).await.inspect("job").await.unwrap();
     let said = String::from_iter(inspection.leaks(false).iter().map(ToString::to_string));
     assert!(said.contains("until the key is deleted"), "{said}");
     tell(node, &["DEL", "quorlock:job"]).await;
-    tool(urls, "run -n job -- true", 0).await;
+    ends(urls, "run -n job -- true", 0).await;
 }

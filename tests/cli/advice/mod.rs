@@ -5,3 +5,9 @@ mod discovery;
 mod guard;
 mod input;
 mod servers;
+
+#[track_caller]
+fn advises<T>(outcome: Result<T, impl std::fmt::Display>, advice: &str) {
+    let said = outcome.err().expect(advice).to_string();
+    assert!(said.contains(advice), "{advice}: {said}");
+}

@@ -9,16 +9,8 @@ mod unfit;
 use quorlock::testbed::{TestNode, Testbed};
 use serde_json::Value;
 
-use crate::support::{finish, text, with};
-
-/// Returns the tool's exit code and all its output.
-async fn tool(urls: &[String], line: &str) -> (i32, String) {
-    let output = finish(with(urls, &Vec::from_iter(line.split_whitespace()))).await;
-    (
-        output.status.code().unwrap(),
-        text(&output.stdout) + &text(&output.stderr),
-    )
-}
+use crate::one_node;
+use crate::support::{finish, tool, with};
 
 async fn run(urls: &[String], options: &str) -> (i32, String) {
     tool(urls, &format!("run --no-wait {options} job -- echo WORK")).await
@@ -72,6 +64,25 @@ async fn assert_healthy(urls: &[String], options: &str) {
     assert_locks(urls, options).await;
 }
 
+/// As `assert_locks`, for a TTL so short that a request may time out on a busy machine. A restart guard is not waited for.
+async fn assert_locks_briefly(urls: &[String], times: &str) {
+    let line = format!("run --quiet --guard-wait 0s {times} job -- echo WORK");
+    assert_eq!(tool(urls, &line).await, (0, "WORK\n".into()));
+}
+
+/// As `assert_healthy`, after a short restart guard. The guard is judged by the short times, and the speed by the default ones.
+async fn assert_healthy_after_guard(urls: &[String], times: &str) {
+    assert_locks_briefly(urls, times).await;
+    for (options, not_judged) in [
+        (times, &["slow_answers", "slow_write"][..]),
+        ("", &["restart_guard"]),
+    ] {
+        let mut found = findings(urls, options).await;
+        found.retain(|(code, _)| !not_judged.contains(&&**code));
+        assert_eq!(found, [], "{options}");
+    }
+}
+
 async fn send(server: &TestNode, line: &str) {
     common::tell(server, &Vec::from_iter(line.split_whitespace())).await;
 }
@@ -84,7 +95,7 @@ fn between<'a>(message: &'a str, before: &str, after: &str) -> &'a str {
 }
 
 async fn one_server() -> (Testbed, Vec<String>) {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = testbed.urls();
     (testbed, urls)
 }

@@ -31,6 +31,8 @@ fn builder(urls: &[String]) -> RedlockBuilder {
     Redlock::builder()
         .urls(urls)
         .guard_window(WINDOW)
+        // The test's thread blocks while it starts processes and compiles schemas. Renewals must go on.
+        .own_thread(true)
         .connect_timeout(PATIENCE)
         .within(PATIENCE)
 }
@@ -52,6 +54,7 @@ async fn hold(urls: &[String]) -> (Redlock, Lease) {
 async fn hand_over(lease: Lease, urls: &[String]) {
     let next = builder(urls).connect().await.unwrap();
     eventually("the lock is found held", async || {
+        assert!(lease.is_held(), "{lease:?}");
         matches!(
             next.lock("r").try_acquire().await.unwrap_err(),
             AcquireError::Held { .. }
@@ -104,7 +107,8 @@ async fn change_takes_floor_from_cells() {
     let testbed = Testbed::start(2).await.unwrap();
     let urls = testbed.urls();
     let (old, new) = urls.split_at(1);
-    let client = builder(old).connect().await.unwrap();
+    // No lease is held during the change, so the window can be short.
+    let client = builder(old).guard_window(WINDOW / 2).connect().await.unwrap();
     let job = client.lock("job").acquire().await.unwrap();
     let now = job.fencing_token().unwrap().get();
     let _ = job.release().await;
@@ -319,6 +323,7 @@ async fn second_change_waits_for_lease_copy() {
     let urls = testbed.urls();
     let redlock = builder(&urls[..1])
         .guard_window(3 * WINDOW)
+        .own_thread(false)
         .follow_changes(true)
         .connect()
         .await

@@ -1,4 +1,4 @@
-//! The commands of `docs/operating/changing.md`. The nodes a to f are six servers; the set begins as a, b and c.
+//! The commands of `docs/operating/changing.md`. The nodes a to f are servers; the set begins as a, b and c.
 
 use quorlock::testbed::{Data, Testbed};
 
@@ -23,7 +23,11 @@ fn recipe(title: &str, urls: &[String]) -> String {
 
 /// Kills some servers, and carries the recipes out. Each must leave these members.
 async fn check(dead: &[usize], recipes: &[(&str, &[usize])]) {
-    let (testbed, folder) = (Testbed::start(6).await.unwrap(), tempfile::tempdir().unwrap());
+    let last = recipes.iter().flat_map(|(_, members)| *members).max().unwrap();
+    let (testbed, folder) = (
+        Testbed::start(last + 1).await.unwrap(),
+        tempfile::tempdir().unwrap(),
+    );
     let urls = testbed.urls();
     let (redlock, mut lease) = hold(&urls[..3]).await;
     for server in dead {

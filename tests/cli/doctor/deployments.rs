@@ -6,6 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::{ON_ONE_HOST, examine, finds};
+use crate::one_node;
 use crate::support::{eventually, finish, json, text, with};
 
 /// The sentinels of a test's group wait for an hour before a fail-over.
@@ -89,7 +90,7 @@ async fn single_and_multiple_masters_are_distinguished() {
 /// Some managed services block the command. Waiters subscribe all the same.
 #[tokio::test]
 async fn missing_client_command_only_affects_names() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let node = &testbed.nodes()[0];
     common::tell(node, &["ACL", "SETUSER", "default", "-client"]).await;
     finds(
@@ -197,12 +198,12 @@ async fn sentinels_below_quorum_confirm_no_master() {
         "redis-sentinel://{}?sentinelServiceName={SERVICE_NAME}",
         near[0].addr()
     )];
-    let output = finish(with(&urls, &["run", "--no-wait", "job", "--", "true"])).await;
+    let run = with(&urls, &["run", "--no-wait", "job", "--", "true"]);
+    let (output, (code, _, told)) = tokio::join!(finish(run), examine(&urls, &[]));
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(69), "{said}");
     let words = "quorum setting is 3, but its group is known to have only 2";
     assert!(said.contains(words), "{said}");
-    let (code, _, told) = examine(&urls, &[]).await;
     assert!(code == Some(69) && told.to_string().contains(words), "{told:#}");
 }
 

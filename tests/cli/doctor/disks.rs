@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
-use quorlock::testbed::TestNode;
+use quorlock::testbed::{TestNode, Testbed};
 
-use super::{ON_ONE_HOST, field, finds, recommended, set, tell};
+use super::{ON_ONE_HOST, finds, recommended, set, tell};
 use crate::support::eventually;
-use common::server::{fail_writes, slow_disk};
+use common::server::{fail_writes, slow_disk, tampered};
 
 async fn becomes(node: &TestNode, status: &str, value: &str) {
-    eventually(status, async || field(node, status).await == value).await;
+    eventually(status, async || common::info(node, status).await == value).await;
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn disks_that_fail_are_found() {
-    let testbed = recommended().await;
+    let testbed = recommended(3).await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
 
     // With appendfsync always, the server would end.
@@ -40,34 +41,31 @@ async fn disks_that_fail_are_found() {
     finds("after all", &urls, &[], 0, &[ON_ONE_HOST]).await;
 }
 
+/// One node, because on a busy machine the writes of others could be slow for the short TTL, too.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn slow_disks_are_found() {
-    let testbed = recommended().await;
+    const ALONE: &str = "all too_few_nodes";
+    let testbed = Testbed::builder()
+        .nodes(1)
+        .server(tampered())
+        .start()
+        .await
+        .unwrap();
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
-    // A node may take a second for a lock. The server remembers delays above its threshold.
-    let ttl = ["--ttl", "10s"];
-    // Two syncs in a row must take less than the second after which a silent node is down (T4).
-    slow_disk(node, Duration::from_millis(400));
-    finds("slow writes", &urls, &ttl, 0, &["0 slow_write", ON_ONE_HOST]).await;
+    finds("a fast disk", &urls, &[], 0, &[ALONE]).await;
+    // More than a thirtieth of the TTL. Two syncs in a row must take less than the second after which a node is down (T4).
+    slow_disk(node, Duration::from_millis(280));
+    finds("slow writes", &urls, &["--ttl=8s"], 0, &["0 slow_write", ALONE]).await;
+
+    // The server remembers delays above its threshold.
     set(node, &[("latency-monitor-threshold", "100")]).await;
+    slow_disk(node, Duration::from_millis(1_200));
     tell(node, &["SET", "written", "x", "PX", "600000"]).await;
     slow_disk(node, Duration::ZERO);
-    finds(
-        "a slow write before",
-        &urls,
-        &ttl,
-        0,
-        &["0 slow_disk", ON_ONE_HOST],
-    )
-    .await;
-    finds(
-        "slow only for others",
-        &urls,
-        &["--ttl", "60s", "--guard-window", "60s"],
-        0,
-        &[ON_ONE_HOST],
-    )
-    .await;
+    finds("a slow write before", &urls, &[], 0, &["0 slow_disk", ALONE]).await;
+    let long = ["--ttl=5m", "--guard-window=5m"];
+    finds("slow only for others", &urls, &long, 0, &[ALONE]).await;
     tell(node, &["LATENCY", "RESET"]).await;
-    finds("after all", &urls, &ttl, 0, &[ON_ONE_HOST]).await;
+    finds("after all", &urls, &[], 0, &[ALONE]).await;
 }

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use quorlock::testbed::{TestNode, Testbed};
 use serde_json::Value as Json;
 
+use crate::one_node;
 use crate::support::{finish, text, with};
 use common::server::tampered;
 
@@ -60,18 +61,10 @@ async fn set(node: &TestNode, settings: &[(&str, &str)]) {
     }
 }
 
-async fn field(node: &TestNode, name: &str) -> String {
-    let info = tell(node, &["INFO"]).await;
-    let line = info
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    line.unwrap().trim_end().to_owned()
-}
-
-/// Five durable masters without limits and replicas. The clock of each can be set.
-async fn recommended() -> Testbed {
+/// Durable masters without limits and replicas. The clock of each can be set.
+async fn recommended(nodes: usize) -> Testbed {
     let testbed = Testbed::builder()
-        .nodes(5)
+        .nodes(nodes)
         .server(tampered())
         .start()
         .await
@@ -82,7 +75,7 @@ async fn recommended() -> Testbed {
 
 #[tokio::test]
 async fn report_is_grouped_by_node_and_ends_in_verdict() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let node = &testbed.nodes()[0];
     set(node, &[("maxmemory", "1")]).await;
     let output = finish(with(&testbed.urls(), &["doctor"])).await;

@@ -18,7 +18,7 @@ async fn user(testbed: &Testbed, rights: &[&str], lacks: &[&str]) -> Vec<String>
 
 #[tokio::test]
 async fn missing_rights_are_named() {
-    let testbed = recommended().await;
+    let testbed = crate::testbed().await;
     for (lacks, code, named, findings) in [
         (&["-set"][..], 1, "+set", &["0 missing_rights"][..]),
         (&["-del"], 1, "+del", &["0 missing_rights"]),
@@ -69,8 +69,9 @@ async fn missing_rights_are_named() {
 
 /// The rights of `docs/operating/README.md` are enough for locks. What they are not enough for is said not to have been checked.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn recommended_rights_pass() {
-    let testbed = recommended().await;
+    let testbed = recommended(5).await;
     let rights = common::recommended_rights();
     let urls = user(&testbed, &rights, &[]).await;
     let unchecked: Vec<String> = (0..5).map(|node| format!("{node} not_checked")).collect();

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use quorlock::testbed::Testbed;
 
-use super::{ON_ONE_HOST, examine, field, finds, recommended, set, tell};
+use super::{ON_ONE_HOST, examine, finds, recommended, set, tell};
 use crate::support::eventually;
+use crate::{behind_proxies, one_node};
 use common::open;
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn replicas_and_cluster_members_are_reported() {
-    let testbed = recommended().await;
+    let testbed = recommended(5).await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     let other = Testbed::builder()
         .nodes(1)
@@ -29,11 +31,11 @@ async fn replicas_and_cluster_members_are_reported() {
     .await;
 
     let master = node.direct_addr();
-    let follower = Testbed::start(1).await.unwrap();
+    let follower = one_node().await;
     let follow = ["REPLICAOF", &master.ip().to_string(), &master.port().to_string()];
     tell(&follower.nodes()[0], &follow).await;
     eventually("the replica has connected", async || {
-        field(node, "connected_slaves").await == "1"
+        common::info(node, "connected_slaves").await == "1"
     })
     .await;
     finds("a replica", &urls, &[], 0, &["0 replicas_connected", ON_ONE_HOST]).await;
@@ -48,7 +50,7 @@ async fn replicas_and_cluster_members_are_reported() {
     .await;
     drop(follower);
     eventually("the replica has gone", async || {
-        field(node, "connected_slaves").await == "0"
+        common::info(node, "connected_slaves").await == "0"
     })
     .await;
 
@@ -76,24 +78,19 @@ async fn replicas_and_cluster_members_are_reported() {
 
 #[tokio::test]
 async fn distant_node_is_reported() {
-    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let testbed = behind_proxies(3).await;
     // This also loads the heartbeat's script, which would take a second round trip.
     finds("near nodes", &testbed.urls(), &[], 0, &[ON_ONE_HOST]).await;
     testbed.nodes()[0]
         .proxy()
         .unwrap()
-        .delay(Duration::from_millis(300));
-    let slow = ["--ttl", "20s", "--connect-timeout", "60s"];
-    finds(
-        "a slow node",
-        &testbed.urls(),
-        &slow,
-        0,
-        &["0 slow_answers", ON_ONE_HOST],
-    )
-    .await;
-    let slower = ["--ttl", "5s", "--connect-timeout", "60s"];
-    let (code, found, told) = examine(&testbed.urls(), &slower).await;
+        .delay(Duration::from_millis(160));
+    let (urls, patient) = (testbed.urls(), "--connect-timeout=60s");
+    let (slow, slower) = (["--ttl=30s", patient], ["--ttl=3s", patient]);
+    let (_, (code, found, told)) = tokio::join!(
+        finds("a slow node", &urls, &slow, 0, &["0 slow_answers", ON_ONE_HOST]),
+        examine(&urls, &slower)
+    );
     assert!(code == Some(1) && found.contains("0 slow_answers"), "{told:#}");
 }
 

@@ -3,9 +3,8 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
-use quorlock::testbed::Testbed;
-
 use super::{examine, set, tell};
+use crate::one_node;
 use crate::support::{finish, text, with};
 
 async fn succeeds(urls: &[String], arguments: &[&str]) {
@@ -21,7 +20,7 @@ fn words(line: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn scripts_declare_their_keys_and_call_no_info() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     set(node, &[("maxmemory-policy", "volatile-lru")]).await;
     let mut monitor = BufReader::new(TcpStream::connect(node.addr()).unwrap());
@@ -61,7 +60,7 @@ async fn scripts_declare_their_keys_and_call_no_info() {
 /// The user may run every command, but may not touch counter keys. Only a real lock shows that.
 #[tokio::test]
 async fn failing_lock_is_an_error() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let node = &testbed.nodes()[0];
     let keys = ["~*#node", "~*#views", "~*#client", "~*#probe"];
     let user = ["ACL", "SETUSER", "app", "on", ">pw", "&*", "+@all"];

@@ -7,8 +7,9 @@ use crate::support::{finish, holder, text, with};
 use common::open;
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn misconfigured_node_sets_are_reported() {
-    let testbed = recommended().await;
+    let testbed = recommended(5).await;
     let urls = testbed.urls();
     finds("one node", &urls[..1], &[], 0, &["all too_few_nodes"]).await;
     finds(
@@ -57,7 +58,7 @@ async fn misconfigured_node_sets_are_reported() {
 
     // The nodes that are left are examined, also without a quorum.
     testbed.nodes()[4].kill().await.unwrap();
-    let short = ["--connect-timeout", "2s"];
+    let short = ["--connect-timeout", "3s"];
     finds(
         "a dead node",
         &right,
@@ -80,8 +81,8 @@ async fn misconfigured_node_sets_are_reported() {
         "4 not_connected",
         ON_ONE_HOST,
     ];
-    finds("no quorum", &right, &short, 69, &expected).await;
-    let output = finish(with(&right, &[&["doctor"], &short[..]].concat())).await;
+    let as_text = with(&right, &[&["doctor"], &short[..]].concat());
+    let (_, output) = tokio::join!(finds("no quorum", &right, &short, 69, &expected), finish(as_text));
     let shown = text(&output.stdout);
     assert!(
         shown.ends_with("3 errors, 2 warnings on 5 nodes; NO QUORUM IS REACHABLE\n"),

@@ -4,14 +4,15 @@ use std::fs;
 
 use quorlock::testbed::Value;
 
-use super::{ON_ONE_HOST, field, finds, recommended, set, tell};
+use super::{ON_ONE_HOST, finds, recommended, set, tell};
 use crate::support::eventually;
 use common::open;
 use common::server::shift;
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn bad_server_settings_are_reported() {
-    let testbed = recommended().await;
+    let testbed = recommended(3).await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     for (wrong, right, code, finding) in [
         (
@@ -64,13 +65,14 @@ async fn bad_server_settings_are_reported() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn bad_server_states_are_reported() {
-    let testbed = recommended().await;
+    let testbed = recommended(3).await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
 
     // Nearly full: room is left for connections.
     tell(node, &["SETRANGE", "filling", "30000000", "x"]).await;
-    let used: u64 = field(node, "used_memory").await.parse().unwrap();
+    let used: u64 = common::info(node, "used_memory").await.parse().unwrap();
     set(node, &[("maxmemory", &(used * 100 / 94).to_string())]).await;
     finds(
         "little memory",
@@ -100,7 +102,7 @@ async fn bad_server_states_are_reported() {
     fs::create_dir_all(obstacle.join("in-the-way")).unwrap();
     tell(node, &["BGSAVE"]).await;
     eventually("the snapshot has failed", async || {
-        field(node, "rdb_last_bgsave_status").await == "err"
+        common::info(node, "rdb_last_bgsave_status").await == "err"
     })
     .await;
     finds(
@@ -124,7 +126,7 @@ async fn bad_server_states_are_reported() {
     fs::remove_dir_all(&obstacle).unwrap();
     tell(node, &["BGSAVE"]).await;
     eventually("a snapshot was taken", async || {
-        field(node, "rdb_last_bgsave_status").await == "ok"
+        common::info(node, "rdb_last_bgsave_status").await == "ok"
     })
     .await;
 

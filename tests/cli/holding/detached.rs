@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::support::{PATIENCE, eventually, finish, free, json, program, text, with};
-use crate::testbed;
+use crate::{one_node, testbed};
 
 #[tokio::test]
 async fn three_processes_acquire_extend_and_release() {
@@ -88,6 +88,7 @@ async fn invalid_handles_are_rejected() {
 
 /// Nobody could release such a lock.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn lock_is_released_if_handle_cannot_be_printed() {
     let testbed = testbed().await;
     let (reader, closed) = std::io::pipe().unwrap();
@@ -257,7 +258,7 @@ async fn release_during_change_needs_both_lists() {
 
 #[tokio::test]
 async fn handle_has_no_control_characters() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = testbed.urls();
     for (option, name, written) in [
         ("-n", "a\x1b[31m\n%41", "a%1B[31m%0A%2541"),
@@ -279,7 +280,7 @@ async fn handle_has_no_control_characters() {
 
 #[tokio::test]
 async fn holder_name_lasts_as_long_as_extended_lock() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     let handle = ends(&urls, "acquire --ttl 5m --name deploy-42 job", 0).await;
     let client = handle.parse::<DetachedLease>().unwrap().owner().client().unwrap();

@@ -7,7 +7,8 @@ use quorlock::testbed::{Data, Testbed};
 use quorlock::{NotReady, Redlock};
 
 use crate::input::settings::config;
-use crate::support::{Running, finish, text, with};
+use crate::one_node;
+use crate::support::{Running, finish, outcome, text, with};
 
 const SHORT: [&str; 4] = ["--ttl", "4s", "--guard-window", "4s"];
 
@@ -21,11 +22,7 @@ async fn new_nodes() -> Testbed {
 }
 
 async fn said(testbed: &Testbed, words: &[&[&str]]) -> (i32, String) {
-    let output = finish(with(&testbed.urls(), &words.concat())).await;
-    (
-        output.status.code().unwrap(),
-        text(&output.stdout) + &text(&output.stderr),
-    )
+    outcome(&testbed.urls(), &words.concat()).await
 }
 
 async fn run(testbed: &Testbed, options: &[&[&str]]) -> (i32, String) {
@@ -193,7 +190,7 @@ async fn the_library_waits_until_the_nodes_are_ready() {
 
 #[tokio::test]
 async fn waiter_reports_holder_or_restart_guard() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let node = &testbed.nodes()[0];
     tell(
         node,
@@ -216,7 +213,7 @@ async fn waiter_reports_holder_or_restart_guard() {
 #[tokio::test]
 async fn disabling_restart_guard_warns_once() {
     const OFF: &str = "the restart guard is off";
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let url = &testbed.urls()[0];
     let file = config(testbed.folder(), "no-restart-guard = true\nguard-window = '1h'");
     for (url, option, variable) in [
@@ -251,7 +248,7 @@ async fn disabling_restart_guard_warns_once() {
 
 #[tokio::test]
 async fn redacted_url_shows_disabled_restart_guard() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let node = &testbed.nodes()[0];
     tell(
         node,
@@ -273,7 +270,7 @@ async fn redacted_url_shows_disabled_restart_guard() {
 
 #[tokio::test]
 async fn config_file_disables_guard_only_for_its_nodes() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let settings = "nodes = ['redis://127.0.0.1:1']\nno-restart-guard = true";
     let file = config(testbed.folder(), settings);
     let words = ["run", "--config", &file, "job", "--", "true"];

@@ -68,6 +68,7 @@ async fn a_candidate_stands_by_until_the_leader_has_ended() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn command_stops_with_term_and_restarts_in_next() {
     let testbed = testbed().await;
     let urls = testbed.urls();

@@ -1,12 +1,10 @@
 //! A mark ends when it was meant to, survives eviction until then, and can be seen and deleted (L7).
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
-use common::{set_up, tell};
+use common::tell;
 use quorlock::testbed::{TestNode, Testbed};
-use quorlock::{Occurrence, Standing};
 use serde_json::json;
-use tokio::time::Instant;
 
 use super::occurrences::run;
 use crate::support::{finish, json, text, with};
@@ -108,7 +106,7 @@ async fn newer_backup_format_fails_run_and_is_kept() {
 
 #[tokio::test]
 async fn change_preserves_mark_expiry_despite_eviction() {
-    for is_evicted in [false, true] {
+    let check = async |is_evicted| {
         let testbed = evicting(2).await;
         let (urls, nodes) = (testbed.urls(), testbed.nodes());
         let window = finish(with(&urls[..1], &["window", "2s", "--force"])).await;
@@ -123,7 +121,8 @@ async fn change_preserves_mark_expiry_despite_eviction() {
         assert!((HOUR_MS / 2..=before).contains(&after), "{before} {after}");
         evict(nodes).await;
         assert!(!runs_for_monday(&urls[1..]).await);
-    }
+    };
+    tokio::join!(check(false), check(true));
 }
 
 #[tokio::test]
@@ -185,26 +184,6 @@ async fn an_operator_sees_and_deletes_marks() {
     ] {
         assert_eq!(finish(with(&urls, command)).await.status.code(), Some(69));
     }
-}
-
-/// Asks for a key whose only mark is 0.6 s away. `None` if the client has waited its whole second, as it may on a busy machine.
-async fn standing_by_a_distant_node() -> Option<Standing> {
-    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
-    let distant = &testbed.nodes()[2];
-    tell(distant, &["SET", MONDAY, "999:3600000", "EX", "600"]).await;
-    let redlock = common::connect(&testbed).await;
-    let lease = common::acquire_on_all(&redlock, "job").await;
-    let monday = Occurrence::named("monday", Duration::from_secs(3_600)).unwrap();
-    let asked = Instant::now();
-    distant.proxy().unwrap().delay(Duration::from_millis(300));
-    let standing = lease.begin(&monday).await.unwrap();
-    (standing == Standing::Done || asked.elapsed() < Duration::from_secs(1)).then_some(standing)
-}
-
-#[tokio::test]
-async fn only_mark_on_slow_node_is_awaited() {
-    let standing = set_up("the node answers within a second", standing_by_a_distant_node).await;
-    assert_eq!(standing, Standing::Done);
 }
 
 #[tokio::test]

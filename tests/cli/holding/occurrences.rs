@@ -8,8 +8,8 @@ use quorlock::testbed::Testbed;
 use quorlock::{Period, PeriodError, RunError};
 use tokio::time::sleep;
 
-use crate::support::{Running, finish, holder, text, with};
-use crate::testbed;
+use crate::support::{Running, finish, holder, on_all, text, with};
+use crate::{one_node, testbed};
 
 /// Returns the exit code, what the command printed, and what quorlock said.
 pub(super) async fn run(urls: &[String], options: &[&str], script: &str) -> (i32, String, String) {
@@ -70,7 +70,7 @@ async fn each_key_has_one_run_in_any_order() {
 
 #[tokio::test]
 async fn calendar_and_fixed_periods_are_independent() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let urls = testbed.urls();
     let (year, length) = (
         &["--once-per=Yearly", "--tz=Pacific/Fiji"][..],
@@ -104,19 +104,23 @@ async fn attempt_limit_is_enforced_and_reported() {
         }
     }
     // An attempt counts before its command begins.
-    let at_most_once = ["--once-for=8", "--attempts=1", "--ttl=2s", "--wait=30s"];
+    let at_most_once = ["--once-for=8", "--attempts=1"];
     assert_eq!(run(&urls, &at_most_once, "echo x").await.1, "x\n");
-    let at_most_once = ["--once-for=9", "--attempts=1", "--ttl=2s", "--wait=30s"];
+    let at_most_once = ["--once-for=9", "--attempts=1"];
     let script = ["job", "--", "sh", "-c", "echo up; read line"];
     let mut first = Running::start(with(&urls, &[&["run"], &at_most_once[..], &script].concat()));
     assert_eq!(first.line().await, "up");
     first.signal(rustix::process::Signal::KILL);
-    assert_eq!(run(&urls, &at_most_once, "echo x").await.0, 75);
+    first.end().await;
+    // As if the TTL were over.
+    on_all(&testbed, &["DEL", "quorlock:job"]).await;
+    let (code, _, said) = run(&urls, &at_most_once, "echo x").await;
+    assert!(code == 75 && said.contains("all its attempts"), "{said}");
 }
 
 #[tokio::test]
 async fn run_counts_for_its_starting_period() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "job").await;
     let command = [
@@ -141,7 +145,7 @@ async fn run_counts_for_its_starting_period() {
 
 #[tokio::test]
 async fn risky_schedule_options_warn_despite_quiet() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let urls = testbed.urls();
     for (options, code, told) in [
         (&["--once-per=1month"][..], 0, "use --once-per month"),
@@ -164,7 +168,7 @@ async fn risky_schedule_options_warn_despite_quiet() {
 
 #[tokio::test]
 async fn zone_mismatch_warns_despite_quiet() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let urls = testbed.urls();
     for (zone, is_told) in [
         ("UTC", false),
@@ -190,6 +194,7 @@ async fn node_behind(lead: Duration) -> Testbed {
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn clock_a_period_ahead_uses_up_neither_period_nor_attempt() {
     let testbed = node_behind(366 * DAY).await;
     let urls = testbed.urls();
@@ -244,6 +249,7 @@ async fn clock_a_period_ahead_uses_up_neither_period_nor_attempt() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn run_skipped_due_to_slightly_fast_clock_warns() {
     // A period that began less than 20 days ago, so that a lead of 20 days crosses its start, and is less than half its length.
     let now = SystemTime::now();

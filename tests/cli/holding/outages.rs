@@ -5,20 +5,28 @@ use std::time::Duration;
 use common::group::Group;
 use common::tell;
 use quorlock::{AcquireError, ConnectError, NotReady, Redlock};
-use tokio::net::TcpSocket;
-use tokio::time::Instant;
+use tokio::time::{Instant, advance, sleep};
 
+use crate::support::ports::reserve;
 use crate::support::{Running, with};
 
 const TTL: Duration = Duration::from_secs(30);
 const FAIL_OVER: Duration = Duration::from_secs(600);
 
+/// Lets the clock jump, because a client reconnects twice a second. Between the jumps, clients have time to give up too early.
+async fn skip_to_near(end: Instant) {
+    sleep(Duration::from_secs(12)).await;
+    while !common::is_thorough() && Instant::now() + TTL + Duration::from_secs(5) < end {
+        advance(TTL).await;
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// Checks that connecting and acquiring give up after `limit`, and `ready` after `ready_limit`. `url` has `ADDRESS` in place of
 /// a server, which refuses connections.
 async fn gives_up_after(url: &str, limit: Duration, ready_limit: Duration) {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let url = url.replace("ADDRESS", &socket.local_addr().unwrap().to_string());
+    let closed = reserve();
+    let url = url.replace("ADDRESS", &closed.addr.to_string());
     let builder = || Redlock::builder().urls([&url]);
     let redlock = builder().connect_lazy().unwrap();
     let started = Instant::now();
@@ -30,6 +38,7 @@ async fn gives_up_after(url: &str, limit: Duration, ready_limit: Duration) {
         );
     };
     tokio::join!(
+        skip_to_near(started + limit),
         async {
             let outcome = builder()
                 .connect_within(builder().outage_limit(TTL))

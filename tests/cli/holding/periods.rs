@@ -78,7 +78,7 @@ async fn without_a_quorum_the_period_stays_open() {
     let urls = testbed.urls();
     let script = "echo started; read line; exit 0";
     let options = [
-        "run", "--json", "--ttl=3s", PERIOD, "nightly", "--", "sh", "-c", script,
+        "run", "--json", "--ttl=9s", PERIOD, "nightly", "--", "sh", "-c", script,
     ];
     let mut running = Running::start(with(&urls, &options));
     assert_eq!(running.line().await, "started");
@@ -203,10 +203,11 @@ async fn a_minimum_hold_outlasts_a_short_command() {
     assert!(text(&refused.stderr).contains("use --ttl 31s"), "{refused:?}");
 }
 
-/// Five hosts want each of twenty periods, nodes hang and die meanwhile.
+/// Five hosts want each period. Nodes hang and die meanwhile.
 #[tokio::test]
 async fn exactly_one_process_runs_per_period() {
-    const PERIODS: usize = 20;
+    // Five are enough for each node to fail once.
+    let periods = if common::is_thorough() { 20 } else { 5 };
     let testbed = Testbed::start(5).await.unwrap();
     let urls = testbed.urls();
     let folder = tempfile::tempdir().unwrap();
@@ -217,7 +218,7 @@ async fn exactly_one_process_runs_per_period() {
         text.lines().map(str::to_owned).collect()
     };
     let give_up = Instant::now() + Duration::from_secs(200);
-    let is_over = || ran().len() > PERIODS || Instant::now() > give_up;
+    let is_over = || ran().len() > periods || Instant::now() > give_up;
 
     let host = async |number: u64| {
         let mut done = BTreeSet::new();
@@ -227,7 +228,7 @@ async fn exactly_one_process_runs_per_period() {
                 "--json",
                 "--once-per=1s",
                 "--no-restart-guard",
-                "--ttl=2s",
+                "--ttl=6s",
                 "--wait=30s",
             ];
             let output = run(&urls, &options, &script).await;
@@ -275,7 +276,7 @@ async fn exactly_one_process_runs_per_period() {
     for period in ran() {
         *times.entry(period).or_default() += 1;
     }
-    assert!(times.len() > PERIODS, "too slow: {times:?}");
+    assert!(times.len() > periods, "too few periods were run: {times:?}");
     assert!(
         times.values().all(|runs| *runs == 1),
         "run more than once: {times:?}"

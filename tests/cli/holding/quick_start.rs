@@ -6,6 +6,7 @@ use common::{calls, info};
 use quorlock::testbed::{TestNode, Testbed};
 use tokio::process::Command;
 
+use crate::behind_proxies;
 use crate::support::{Running, eventually, finish, text, with};
 
 /// The shortest time between two heartbeats, with the default guard window.
@@ -22,12 +23,7 @@ fn run(testbed: &Testbed, arguments: &[&str]) -> Command {
 
 /// Uses the list of nodes once. Its first client waits for all nodes.
 async fn used_testbed(nodes: usize) -> Testbed {
-    let testbed = Testbed::builder()
-        .nodes(nodes)
-        .proxies(true)
-        .start()
-        .await
-        .unwrap();
+    let testbed = behind_proxies(nodes).await;
     let output = finish(with(&testbed.urls(), &["run", "job", "--", "true"])).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     testbed

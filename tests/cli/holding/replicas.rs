@@ -3,7 +3,7 @@
 use common::{info, tell};
 use quorlock::testbed::{TestNode, Testbed};
 
-use crate::support::{eventually, finish, text, with};
+use crate::support::{eventually, outcome};
 use crate::testbed;
 
 async fn follow(replica: &TestNode, master: &TestNode) {
@@ -20,9 +20,8 @@ async fn follow(replica: &TestNode, master: &TestNode) {
 }
 
 async fn ends(urls: &[String], arguments: &[&str], code: i32) -> String {
-    let output = finish(with(urls, arguments)).await;
-    let said = text(&output.stdout) + &text(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
+    let (ended, said) = outcome(urls, arguments).await;
+    assert_eq!(ended, code, "{arguments:?}: {said}");
     said
 }
 

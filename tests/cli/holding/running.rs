@@ -6,12 +6,12 @@ use std::path::Path;
 use tokio::process::Command;
 
 use crate::support::{Running, finish, free, holder, text, with};
-use crate::testbed;
+use crate::{one_node, testbed};
 
 /// A tool within a trial must not reach the nodes of variables and files.
 #[tokio::test]
 async fn testbed_command_ignores_configured_nodes() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let inner = format!(
         "{} status; printenv QUORLOCK_NODES",
         env!("CARGO_BIN_EXE_quorlock")
@@ -63,7 +63,7 @@ fn executable(file: &Path, text: &[u8]) -> String {
 
 #[tokio::test]
 async fn script_without_shebang_runs_in_sh() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let script = executable(&testbed.folder().join("script"), b"echo \"$0|$1|$2\"; exit 4\n");
     let arguments = ["a b", "*"];
     let env = Command::new("env")
@@ -92,8 +92,9 @@ async fn script_without_shebang_runs_in_sh() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_missing_program_or_interpreter_is_named() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let script = executable(
         &testbed.folder().join("script"),
         b"#!/no/such/shell -e\necho ran\n",
@@ -128,7 +129,7 @@ async fn a_missing_program_or_interpreter_is_named() {
 
 #[tokio::test]
 async fn the_command_gets_input_and_the_name_of_the_lock() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let mut running = Running::start(with(
         &testbed.urls(),
         &[
@@ -192,7 +193,7 @@ async fn each_run_gives_its_command_a_larger_fencing_token() {
 
 #[tokio::test]
 async fn nested_run_does_not_inherit_outer_variables() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let own = env!("CARGO_BIN_EXE_quorlock");
     let outer = ["run", "outer", "--", own, "run"];
     let inner = ["inner", "--", "sh", "-c", SHOW];
@@ -325,7 +326,7 @@ async fn concurrent_runs_never_overlap() {
 
 #[tokio::test]
 async fn lock_name_is_escaped_for_terminal() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let name = "a\x1b]0;owned\x07\nquorlock: released b\u{9b}31m";
     let output = finish(with(&testbed.urls(), &["-v", "run", name, "--", "true"])).await;
     let said = text(&output.stderr);

@@ -3,7 +3,8 @@
 use quorlock::testbed::Testbed;
 use serde_json::{Value, json};
 
-use crate::support::{Running, eventually, finish, json, text, with};
+use crate::one_node;
+use crate::support::{Running, eventually, finish, json, text, tool, with};
 
 /// Runs `cat` under the lock, until its input is closed. Returns the event "acquired", and the command's variables.
 async fn hold(urls: &[String], options: &str) -> (Running, Value, String) {
@@ -12,12 +13,6 @@ async fn hold(urls: &[String], options: &str) -> (Running, Value, String) {
     let mut running = Running::start(with(urls, &[&words[..], &["--", "sh", "-c", script]].concat()));
     let (acquired, variables) = (running.event("acquired").await, running.line().await);
     (running, acquired, variables)
-}
-
-/// Returns the exit code, and what the tool has said.
-async fn ends(urls: &[String], words: &str) -> (Option<i32>, String) {
-    let output = finish(with(urls, &Vec::from_iter(words.split(' ')))).await;
-    (output.status.code(), text(&output.stdout) + &text(&output.stderr))
 }
 
 async fn sharers(urls: &[String], name: &str) -> Vec<Value> {
@@ -31,15 +26,14 @@ async fn sharers(urls: &[String], name: &str) -> Vec<Value> {
 async fn readers_share_lock_and_can_be_listed_and_broken() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = &testbed.urls();
-    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
     let (mut first, acquired, variables) = hold(urls, "-s --name one catalog").await;
     let (second, ..) = hold(urls, "--shared --name other catalog").await;
     assert_eq!(
         (&acquired["fencing_token"], variables),
         (&Value::Null, format!("|{}|", acquired["read_token"]))
     );
-    let (code, said) = ends(urls, "run --no-wait catalog -- true").await;
-    assert!(code == Some(75) && said.contains("readers have it"), "{said}");
+    let (code, said) = tool(urls, "run --no-wait catalog -- true").await;
+    assert!(code == 75 && said.contains("readers have it"), "{said}");
     let mut writer = Running::start(with(
         urls,
         &["run", "--wait", "forever", "catalog", "--", "echo", "written"],
@@ -57,17 +51,14 @@ async fn readers_share_lock_and_can_be_listed_and_broken() {
         ["reader", "reader", "waiting_writer"]
     );
     for command in ["show catalog", "locks", "top"] {
-        let (code, said) = ends(urls, command).await;
+        let (code, said) = tool(urls, command).await;
         assert!(
-            code == Some(0) && said.contains("held by 2 readers"),
+            code == 0 && said.contains("held by 2 readers"),
             "{command}: {said}"
         );
     }
-    let (code, said) = ends(urls, "break catalog").await;
-    assert!(
-        code == Some(2) && said.contains("one at a time with --owner"),
-        "{said}"
-    );
+    let (code, said) = tool(urls, "break catalog").await;
+    assert!(code == 2 && said.contains("one at a time with --owner"), "{said}");
     let other = shares
         .iter()
         .find(|sharer| sharer["holder"]["name"] == "other")
@@ -88,7 +79,6 @@ async fn readers_share_lock_and_can_be_listed_and_broken() {
 async fn each_run_has_a_permit_of_its_own() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = &testbed.urls();
-    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
     let (mut first, acquired, variables) = hold(urls, "--permits 2 exports").await;
     assert_eq!(
         variables,
@@ -117,11 +107,8 @@ async fn each_run_has_a_permit_of_its_own() {
         ),
         ("locks", 0, "held by 2 holders of 2 permits"),
     ] {
-        let (ended, said) = ends(urls, words).await;
-        assert!(
-            ended == Some(code) && said.contains(part),
-            "{words}: {ended:?}, {said}"
-        );
+        let (ended, said) = tool(urls, words).await;
+        assert!(ended == code && said.contains(part), "{words}: {ended:?}, {said}");
     }
     let handle = detached["handle"].as_str().unwrap();
     assert_eq!(
@@ -141,7 +128,6 @@ async fn each_run_has_a_permit_of_its_own() {
 async fn jobs_that_each_wait_for_a_second_permit_are_told() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = &testbed.urls();
-    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
     let tool = env!("CARGO_BIN_EXE_quorlock");
     let script = "echo held; cat; \"$0\" run --permits 2 --wait forever --max-hold 2s x -- echo nested 2>&1";
     let job = ["run", "--permits", "2", "x", "--", "sh", "-c", script, tool];
@@ -173,7 +159,6 @@ async fn jobs_that_each_wait_for_a_second_permit_are_told() {
 async fn a_nested_run_never_waits_for_its_caller() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = &testbed.urls();
-    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
     let tool = env!("CARGO_BIN_EXE_quorlock");
     let nested = |outer: &str, inner: &str| {
         let inner = [tool, "run", "--wait", "forever", inner, "x", "--", "true"];
@@ -219,16 +204,15 @@ async fn wrong_options_are_refused_before_connecting() {
         ("--shared --once-per day", "need an exclusive lock"),
         ("--permits 2 --once-for today", "need an exclusive lock"),
     ] {
-        let (code, said) = ends(&[], &format!("run {options} x -- true")).await;
-        assert!(code == Some(2) && said.contains(part), "{options}: {said}");
+        let (code, said) = tool(&[], &format!("run {options} x -- true")).await;
+        assert!(code == 2 && said.contains(part), "{options}: {said}");
     }
 }
 
 #[tokio::test]
 async fn waiter_reports_blocker_and_cannot_be_broken() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
-    assert_eq!(ends(urls, "init --yes").await.0, Some(0));
     let mut owners = Vec::new();
     for words in [
         &["-s", "catalog"][..],
@@ -239,24 +223,21 @@ async fn waiter_reports_blocker_and_cannot_be_broken() {
         owners.push(handle.as_str().unwrap().split(':').nth(1).unwrap().to_owned());
     }
     let says = async |words: &str, code, part: &str| {
-        let (ended, said) = ends(urls, words).await;
-        assert!(
-            ended == Some(code) && said.contains(part),
-            "{words}: {ended:?}, {said}"
-        );
+        let (ended, said) = tool(urls, words).await;
+        assert!(ended == code && said.contains(part), "{words}: {ended:?}, {said}");
     };
-    says(
-        "run --wait 1s catalog -- true",
-        75,
-        "waiting: catalog: readers have it",
-    )
-    .await;
-    says(
-        "run --permits 1 --wait 1s exports -- true",
-        75,
-        "waiting: exports: no permit is free",
-    )
-    .await;
+    tokio::join!(
+        says(
+            "run --wait 3s catalog -- true",
+            75,
+            "waiting: catalog: readers have it"
+        ),
+        says(
+            "run --permits 1 --wait 3s exports -- true",
+            75,
+            "waiting: exports: no permit is free"
+        ),
+    );
     // A reservation that lasts as long as a reader, however slow the machine is.
     let group = common::tell(&testbed.nodes()[0], &["GET", "quorlock:catalog"]).await;
     let expires = &group.as_str().unwrap().split(":r:").nth(1).unwrap()[..13];
@@ -264,7 +245,7 @@ async fn waiter_reports_blocker_and_cannot_be_broken() {
     let entry = format!(" {writer}:w:{expires}");
     common::tell(&testbed.nodes()[0], &["APPEND", "quorlock:catalog", &entry]).await;
     says(
-        "run -s --wait 1s catalog -- true",
+        "run -s --wait 3s catalog -- true",
         75,
         "waiting: catalog: a writer waits",
     )
@@ -280,20 +261,20 @@ async fn waiter_reports_blocker_and_cannot_be_broken() {
 
 #[tokio::test]
 async fn shared_handle_extends_and_exports_variables() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
     let long = "--no-restart-guard --ttl 10m --export";
     for (kind, variable) in [
         ("-s a", "QUORLOCK_PERMIT= "),
         ("--permits 1 b", "QUORLOCK_PERMIT=0 "),
     ] {
-        let (_, said) = ends(urls, &format!("acquire {long} {kind}")).await;
+        let (_, said) = tool(urls, &format!("acquire {long} {kind}")).await;
         assert!(
             said.contains(variable) && said.contains("QUORLOCK_READ_TOKEN=1"),
             "{said}"
         );
         let handle = said.split('\'').nth(1).unwrap();
-        let (code, said) = ends(urls, &format!("extend --no-restart-guard {handle}")).await;
-        assert_eq!(code, Some(0), "{said}");
+        let (code, said) = tool(urls, &format!("extend --no-restart-guard {handle}")).await;
+        assert_eq!(code, 0, "{said}");
     }
 }

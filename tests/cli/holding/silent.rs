@@ -8,6 +8,7 @@ use quorlock::Redlock;
 use quorlock::testbed::{Proxy, Testbed};
 use tokio::time::{Instant, sleep};
 
+use crate::behind_proxies;
 use crate::support::{PATIENCE, Running, eventually, free, with};
 use common::{keys, unguarded};
 
@@ -67,7 +68,7 @@ async fn start_and_strand(testbed: &Testbed, other: &Redlock, ttl: Duration, mom
 
 /// The connections die at `moment`, and again just before the release. Another client, whose connections live, waits for the lock.
 async fn run_over_dying_connections(ttl: Duration, moment: Moment) {
-    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let testbed = behind_proxies(3).await;
     let direct = testbed.nodes().iter().map(|node| node.direct_url());
     let other = unguarded(direct).connect().await.unwrap();
     let mut running = start_and_strand(&testbed, &other, ttl, moment).await;

@@ -4,9 +4,10 @@ use std::fs;
 
 use common::tell;
 use quorlock::testbed::{SERVICE_NAME, Testbed};
-use tokio::net::TcpSocket;
 
-use super::settings::{config, ends, one_node, set};
+use super::settings::{config, ends, set};
+use crate::one_node;
+use crate::support::ports::reserve;
 use crate::support::{finish, text, with};
 
 #[tokio::test]
@@ -15,9 +16,8 @@ async fn map_and_sentinel_password_come_from_each_source() {
     let testbed = builder.start().await.unwrap();
     let sentinel = &testbed.sentinels()[0];
     // The sentinel announces a port on which nothing listens.
-    let closed = TcpSocket::new_v4().unwrap();
-    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let announced = closed.local_addr().unwrap();
+    let closed = reserve();
+    let announced = closed.addr;
     let port = announced.port().to_string();
     tell(sentinel, &["SENTINEL", "REMOVE", SERVICE_NAME]).await;
     tell(

@@ -4,9 +4,10 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use super::settings::{NOWHERE, config, ends, one_node, set, ttl};
-use crate::secured;
+use super::settings::{config, ends, set, ttl};
+use crate::support::ports::nowhere;
 use crate::support::{finish, text, with};
+use crate::{one_node, secured};
 
 #[tokio::test]
 async fn config_file_sets_nodes_and_lock_options() {
@@ -64,7 +65,7 @@ async fn config_file_sets_nodes_and_lock_options() {
                 "--config",
                 &file,
                 "--node",
-                NOWHERE,
+                &nowhere(),
                 "--connect-timeout",
                 "100ms",
             ],

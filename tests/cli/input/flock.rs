@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use quorlock::testbed::Testbed;
+use futures_util::future::join_all;
 
+use crate::one_node;
+use crate::support::ports::nowhere;
 use crate::support::{finish, holder, text, with};
 
 async fn ends(urls: &[String], arguments: &[&str], code: i32) -> String {
@@ -15,7 +17,7 @@ async fn ends(urls: &[String], arguments: &[&str], code: i32) -> String {
 
 #[tokio::test]
 async fn the_options_of_flock_limit_the_wait() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = testbed.urls();
     let _holder = holder(&urls, "job").await;
     for option in [
@@ -77,7 +79,7 @@ async fn missing_separator_suggests_corrected_command() {
 /// The message tells how long the tool has waited, which is not the connect timeout of 5 s.
 #[tokio::test]
 async fn single_attempt_fails_fast_on_refused_port() {
-    let nowhere = ["redis://127.0.0.1:1".to_owned()];
+    let nowhere = [nowhere()];
     let said = ends(&nowhere, &["run", "-n", "job", "--", "true"], 69).await;
     assert!(
         said.contains("Connection refused") && !said.contains(" 5s") && !said.contains(" 5."),
@@ -100,9 +102,9 @@ async fn an_unknown_option_is_not_advised_as_the_command() {
 /// As the help of `--wait` says.
 #[tokio::test]
 async fn connecting_may_take_the_longer_of_wait_and_connect_timeout() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     testbed.nodes()[0].stop().unwrap();
-    for (wait, timeout) in [("-w0.1", "1s"), ("-n", "1s"), ("-w1", "100ms")] {
+    let checks = [("-w0.1", "1s"), ("-n", "1s"), ("-w1", "100ms")].map(async |(wait, timeout)| {
         let began = Instant::now();
         ends(
             &testbed.urls(),
@@ -111,5 +113,6 @@ async fn connecting_may_take_the_longer_of_wait_and_connect_timeout() {
         )
         .await;
         assert!(began.elapsed() >= Duration::from_secs(1), "{wait}");
-    }
+    });
+    join_all(checks).await;
 }

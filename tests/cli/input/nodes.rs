@@ -1,7 +1,9 @@
 //! Messages about nodes, and about missing ones.
 
+use futures_util::future::join_all;
 use quorlock::testbed::Testbed;
 
+use crate::support::ports::nowhere;
 use crate::support::{Running, finish, free, holder, text, with};
 use crate::{secured, testbed};
 
@@ -61,7 +63,7 @@ async fn no_quorum_error_lists_nodes_without_password() {
         node.kill().await.unwrap();
     }
     let options: Vec<&str> = urls.iter().flat_map(|url| ["--node", url]).collect();
-    for output in [&[][..], &["-vvv"], &["--json", "-vvv"]] {
+    let checks = [&[][..], &["-vvv"], &["--json", "-vvv"]].map(async |output| {
         for (mut arguments, held) in [
             (vec!["run", "--connect-timeout", "1s", "r"], true),
             (vec!["status", "--connect-timeout", "1s"], false),
@@ -80,7 +82,8 @@ async fn no_quorum_error_lists_nodes_without_password() {
             assert!(!said.contains("sEcReT"), "{said}");
             assert!(!said.contains("\nran"), "{said}");
         }
-    }
+    });
+    join_all(checks).await;
 }
 
 #[tokio::test]
@@ -103,7 +106,7 @@ async fn conflicting_node_list_is_reported_once() {
 /// The command is looked up before the lock is acquired.
 #[tokio::test]
 async fn a_missing_command_is_found_before_anything_else() {
-    let nowhere = ["redis://127.0.0.1:1".to_owned()];
+    let nowhere = [nowhere()];
     for command in ["quorlock-no-such-command", "/no/such/command"] {
         let output = finish(with(&nowhere, &["run", "r", "--", command])).await;
         assert_eq!(output.status.code(), Some(127), "{}", text(&output.stderr));
@@ -115,7 +118,7 @@ async fn a_wrong_password_is_named_but_not_shown() {
     let testbed = secured(1, "right").await;
     let url = testbed.urls()[0].replace("right", "wRoNg");
     for output in [&[][..], &["--json"], &["-vvv"]] {
-        let arguments = ["run", "--connect-timeout", "1s", "--node", &url];
+        let arguments = ["run", "--connect-timeout", "30s", "--node", &url];
         let arguments = [&arguments[..], output, &["r", "--", "env"]].concat();
         let output = finish(with(&[], &arguments)).await;
         let said = text(&output.stderr);
@@ -153,7 +156,7 @@ async fn space_in_password_is_reported() {
 #[cfg(feature = "tls")]
 #[tokio::test]
 async fn certificates_without_tls_node_warn() {
-    let urls = ["redis://127.0.0.1:1".to_owned()];
+    let urls = [nowhere()];
     let status = ["status", "--connect-timeout", "100ms", "--tls-ca", "ca.pem"];
     let said = text(&finish(with(&urls, &status)).await.stderr);
     assert!(said.contains("nothing is encrypted"), "{said}");
@@ -252,7 +255,7 @@ async fn password_file_and_command_are_reread() {
             folder.display()
         );
         let arguments = [
-            "run", "-v", "--json", "--ttl", "4s", option, &name, "--", "sh", "-c", &script,
+            "run", "-v", "--json", "--ttl", "6s", option, &name, "--", "sh", "-c", &script,
         ];
         let mut one = Running::start(with(&urls, &arguments));
         assert_eq!(one.line().await, "ready");

@@ -6,11 +6,9 @@ use std::os::unix::ffi::OsStrExt;
 use quorlock::testbed::{Testbed, Value};
 use serde_json::Value as Json;
 
+use crate::support::ports::nowhere;
 use crate::support::{finish, text, with};
-
-async fn testbed() -> Testbed {
-    Testbed::start(3).await.unwrap()
-}
+use crate::{one_node, testbed};
 
 #[tokio::test]
 async fn one_option_takes_several_nodes() {
@@ -86,7 +84,7 @@ async fn non_utf8_node_list_is_rejected() {
 async fn invalid_lock_name_is_rejected_at_once() {
     let long = "x".repeat(quorlock::MAX_RESOURCE_BYTES + 1);
     for (name, words) in [("", "empty"), ("job#fence", "#fence"), (&*long, "bytes")] {
-        let mut run = with(&["redis://127.0.0.1:1".to_owned()], &["run", name, "--", "true"]);
+        let mut run = with(&[nowhere()], &["run", name, "--", "true"]);
         let output = run.output().await.unwrap();
         let told = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{told}");
@@ -222,7 +220,7 @@ async fn commands_warn_if_ttl_exceeds_guard_window() {
 
 #[tokio::test]
 async fn counter_retention_option_is_applied() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let left = |resource: &'static str| {
         let node = &testbed.nodes()[0];
         async move {

@@ -3,17 +3,11 @@
 use std::fs;
 use std::path::Path;
 
-use quorlock::testbed::Testbed;
 use tokio::process::Command;
 
-use crate::secured;
+use crate::support::ports::nowhere;
 use crate::support::{finish, holder, text, with};
-
-pub(crate) const NOWHERE: &str = "redis://127.0.0.1:1";
-
-pub(crate) async fn one_node() -> Testbed {
-    Testbed::start(1).await.unwrap()
-}
+use crate::{one_node, secured};
 
 /// Returns the tool with these variables.
 pub(crate) fn set(urls: &[String], variables: &[(&str, &str)], arguments: &[&str]) -> Command {
@@ -194,7 +188,7 @@ async fn option_disables_conflicting_variables_and_keys() {
 
     // The nodes of a testbed have neither these URLs nor a password.
     let variables = [("QUORLOCK_PASSWORD_FILE", "/no/such/file")];
-    let nowhere = [NOWHERE.to_owned()];
+    let nowhere = [nowhere()];
     ends(
         set(&nowhere, &variables, &["run", "--testbed", "r", "--", "true"]),
         0,
@@ -231,7 +225,7 @@ async fn variable_disables_conflicting_key() {
 
 #[tokio::test]
 async fn a_wrong_variable_is_named() {
-    let nowhere = [NOWHERE.to_owned()];
+    let nowhere = [nowhere()];
     for (variable, value, expected) in [
         ("QUORLOCK_TTL", "soon", "--ttl <DURATION>"),
         ("QUORLOCK_WAIT", "5", "time unit needed"),

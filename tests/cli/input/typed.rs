@@ -3,11 +3,10 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
-use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
-
-use super::settings::{NOWHERE, config, ends, one_node, set, ttl};
-use crate::secured;
+use super::settings::{config, ends, set, ttl};
+use crate::support::ports::nowhere;
 use crate::support::{finish, json, text, with};
+use crate::{one_node, secured};
 
 /// Returns all that the tool prints.
 async fn printed(command: tokio::process::Command) -> String {
@@ -81,7 +80,7 @@ async fn env_file_quirks_in_variables_are_handled() {
     let first = [("\u{feff}QUORLOCK_KEY_PREFIX", "app:")];
     let said = ends(set(&testbed.urls(), &first, &["show", "r"]), 0).await;
     assert!(said.contains("no effect: \\u{feff}QUORLOCK_KEY_PREFIX"), "{said}");
-    let said = ends(with(&[format!("{NOWHERE},127.0.0.1:2")], &["status"]), 2).await;
+    let said = ends(with(&[format!("{},127.0.0.1:2", nowhere())], &["status"]), 2).await;
     assert!(said.contains("redis:// in front of every node"), "{said}");
 }
 
@@ -151,8 +150,12 @@ async fn system_cas_are_needed_only_without_custom_ca() {
 #[tokio::test]
 async fn unreadable_home_is_skipped_but_not_config_dir() {
     // For the programs that this thread starts: root may enter any folder. Other users cannot do this, and need not.
-    for capability in [CapabilitySet::DAC_OVERRIDE, CapabilitySet::DAC_READ_SEARCH] {
-        let _ = remove_capability_from_bounding_set(capability);
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
+        for capability in [CapabilitySet::DAC_OVERRIDE, CapabilitySet::DAC_READ_SEARCH] {
+            let _ = remove_capability_from_bounding_set(capability);
+        }
     }
     let testbed = one_node().await;
     let home = testbed.folder().join("home");

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use super::settings::{ends, one_node, set};
+use super::settings::{ends, set};
+use crate::one_node;
 
 /// Returns a file of the zone database for UTC: no transitions, and one type of time (RFC 8536).
 fn utc() -> Vec<u8> {

@@ -3,8 +3,8 @@
 use quorlock::testbed::{SERVICE_NAME, Testbed};
 use tokio::process::Command;
 
-use super::{PASSWORD, in_pod, succeed};
-use crate::support::{eventually, finish, text, with};
+use super::{PASSWORD, succeed};
+use crate::support::{eventually, finish, text, with, with_tool_on_path};
 use common::cluster::Cluster;
 use common::{info, tell};
 
@@ -61,7 +61,7 @@ pub(super) fn hook(testbed: &Testbed, pod: usize) -> Command {
         ),
         None => ("cluster-prestop.sh", vec![port]),
     };
-    let mut hook = in_pod(
+    let mut hook = with_tool_on_path(
         common::root().join("deploy/kubernetes/hooks").join(script),
         &testbed.urls(),
     );
@@ -83,7 +83,7 @@ async fn assert_hands_over(testbed: &Testbed) {
 
     // One of these pings would come after the promotion.
     tell(master, &["CONFIG", "SET", "repl-ping-replica-period", "1"]).await;
-    let handle = succeed(with(&urls, &["acquire", "steps"])).await;
+    let handle = succeed(with(&urls, &["acquire", "--ttl=5m", "steps"])).await;
     succeed(hook(testbed, 0)).await;
     assert_eq!(info(master, "role").await, "slave");
     let period = tell(master, &["CONFIG", "GET", "repl-ping-replica-period"]).await;
@@ -94,12 +94,12 @@ async fn assert_hands_over(testbed: &Testbed) {
 }
 
 #[tokio::test]
-async fn a_shard_is_handed_over_without_a_guard() {
+async fn a_shard_is_handed_over_without_a_guard_needs_redis_cli() {
     assert_hands_over(&cluster().await).await;
 }
 
 #[tokio::test]
-async fn a_group_is_handed_over_without_a_guard() {
+async fn a_group_is_handed_over_without_a_guard_needs_redis_cli() {
     let group = group(2).await;
     assert_hands_over(&group).await;
     let alone = finish(hook(&group, 1)).await;

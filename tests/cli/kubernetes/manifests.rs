@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpListener;
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -10,8 +9,9 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::{PASSWORD, in_pod};
-use crate::support::{eventually, finish};
+use super::PASSWORD;
+use crate::support::ports::{Reserved, reserve};
+use crate::support::{eventually, finish, with_tool_on_path};
 
 /// Returns the first resource of this kind in a file.
 pub(super) fn resource(file: &str, kind: &str) -> Yaml {
@@ -43,29 +43,26 @@ pub(super) struct Namespace {
     /// Added to the ConfigMap.
     settings: &'static [(&'static str, &'static str)],
     folder: TempDir,
+    /// Keeps the ports from other tests while no server listens.
+    _reserved: (Vec<Reserved>, Reserved),
 }
 
 impl Namespace {
     /// Starts all masters on empty volumes, and waits until they are ready. The probes are the only clients.
     pub(super) async fn start(settings: &'static [(&'static str, &'static str)]) -> Namespace {
         let set = resource("masters.yaml", "StatefulSet");
-        let free = || TcpListener::bind("127.0.0.1:0").unwrap();
-        let reserved = Vec::from_iter((0..set["spec"]["replicas"].as_i64().unwrap()).map(|_| free()));
-        // Kept until the masters are ready, so that no other test takes the port meanwhile.
-        let exporter = free();
+        let reserved = Vec::from_iter((0..set["spec"]["replicas"].as_i64().unwrap()).map(|_| reserve()));
+        let exporter = reserve();
         let mut namespace = Namespace {
             set,
             servers: BTreeMap::new(),
-            ports: reserved
-                .iter()
-                .map(|socket| socket.local_addr().unwrap().port())
-                .collect(),
-            exporter: exporter.local_addr().unwrap().to_string(),
+            ports: reserved.iter().map(|socket| socket.addr.port()).collect(),
+            exporter: exporter.addr.to_string(),
             settings,
             folder: TempDir::new().unwrap(),
+            _reserved: (reserved, exporter),
         };
-        for (pod, socket) in reserved.into_iter().enumerate() {
-            drop(socket);
+        for pod in 0..namespace.ports.len() {
             namespace.start_server(pod);
         }
         for pod in 0..namespace.ports.len() {
@@ -128,7 +125,7 @@ impl Namespace {
             }
         };
         let mut words = words.map(|word| local(string(word)));
-        let mut command = in_pod(words.next().unwrap(), &[]);
+        let mut command = with_tool_on_path(words.next().unwrap(), &[]);
         command.args(words).envs(self.settings.iter().copied());
         command.envs(variables.iter().map(|(name, value)| (name, local(value))));
         command

@@ -4,31 +4,18 @@ mod hooks;
 mod manifests;
 mod rolling;
 
-use std::env;
-use std::ffi::OsStr;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use tokio::process::Command;
 
-use crate::support::{Running, eventually, finish, program, text};
+use crate::support::{Running, eventually, finish, text};
 use manifests::{Namespace, container, resource, string};
 
 const PASSWORD: &str = "s3cret";
 
-/// Returns a program that finds the tool on its `PATH`.
-fn in_pod(name: impl AsRef<OsStr>, urls: &[String]) -> Command {
-    let folder = Path::new(env!("CARGO_BIN_EXE_quorlock")).parent().unwrap();
-    let mut command = program(name, urls);
-    command.env(
-        "PATH",
-        format!("{}:{}", folder.display(), env::var("PATH").unwrap()),
-    );
-    command
-}
-
 /// Returns what a successful command prints.
-async fn succeed(command: Command) -> String {
+async fn succeed(mut command: Command) -> String {
+    command.env("QUORLOCK_CONNECT_TIMEOUT", "30s");
     let output = finish(command).await;
     assert!(output.status.success(), "{output:?}");
     text(&output.stdout).trim().to_owned()

@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::support::{PATIENCE, Running, eventually, finish, holder, json, program, text, with};
+use crate::{behind_proxies, one_node};
 use common::http::{ask, ask_as};
 
 fn address(url: &str) -> &str {
@@ -181,7 +182,7 @@ async fn guarded_nodes_do_not_export_zero_locks() {
 /// Each answer takes so long that five seconds do not suffice.
 #[tokio::test]
 async fn incomplete_scan_does_not_export_zero_locks() {
-    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let testbed = behind_proxies(3).await;
     let urls = testbed.urls();
     let mut held = holder(&urls, "nightly").await;
     let (_exporter, url) = exporter(&urls, "127.0.0.1:0").await;
@@ -209,7 +210,7 @@ async fn incomplete_scan_does_not_export_zero_locks() {
 /// As many clients as are served at a time send half a request, and wait.
 #[tokio::test]
 async fn idle_http_clients_do_not_block_others() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let (_exporter, url) = exporter(&testbed.urls(), "127.0.0.1:0").await;
     let mut silent = Vec::new();
     for _ in 0..64 {
@@ -231,7 +232,7 @@ async fn idle_http_clients_do_not_block_others() {
 /// More clients than the process may have open files.
 #[tokio::test]
 async fn fd_exhaustion_and_recovery_are_logged_once() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let script = "ulimit -n 40; exec \"$0\" exporter --listen 127.0.0.1:0";
     let mut command = program("sh", &testbed.urls());
     command.args(["-c", script, env!("CARGO_BIN_EXE_quorlock")]);
@@ -259,7 +260,7 @@ fn is_accepting(line: &str) -> Option<bool> {
 /// As if a page's name had been made to point to this host.
 #[tokio::test]
 async fn cross_site_requests_are_rejected() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let (_exporter, url) = exporter(&testbed.urls(), "localhost:0").await;
     let (_, port) = address(&url).rsplit_once(':').unwrap();
     for (host, status) in [
@@ -294,7 +295,7 @@ async fn invalid_listen_address_is_rejected_with_example() {
 
 #[tokio::test]
 async fn an_address_in_use_is_named() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = testbed.urls();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
@@ -306,7 +307,7 @@ async fn an_address_in_use_is_named() {
 
 #[tokio::test]
 async fn programs_read_the_address_as_json() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let mut exporter = Running::start(with(
         &testbed.urls(),
         &["exporter", "--json", "--listen", "127.0.0.1:0"],

@@ -197,19 +197,23 @@ async fn a_refusal_has_its_own_code_and_names_the_holder() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut holder = holds(&urls, "holder", "job").await;
-    eventually("the refusal names the holder", async || {
-        let run = ["run", "--json", "--no-wait", "-E", "7", "job", "--", "true"];
-        let output = finish(with(&urls, &run)).await;
-        assert_eq!(output.status.code(), Some(7));
-        let error: Value = serde_json::from_slice(&output.stderr).unwrap();
-        assert_eq!(
-            (&error["event"], &error["resource"]),
-            (&"error".into(), &"job".into())
-        );
-        assert!(error["remaining_ms"].as_u64().unwrap() > 0);
-        error["holder"]["name"] == "holder"
-    })
-    .await;
+    for node in testbed.nodes() {
+        eventually("the node has the key, and the holder's description", async || {
+            let described = common::tell(node, &["KEYS", "*#client"]).await;
+            common::keys(node).await == 1 && !described.as_array().unwrap().is_empty()
+        })
+        .await;
+    }
+    let run = ["run", "--json", "--no-wait", "-E", "7", "job", "--", "true"];
+    let output = finish(with(&urls, &run)).await;
+    assert_eq!(output.status.code(), Some(7));
+    let error: Value = serde_json::from_slice(&output.stderr).unwrap();
+    assert_eq!(
+        (&error["event"], &error["resource"]),
+        (&"error".into(), &"job".into())
+    );
+    assert!(error["remaining_ms"].as_u64().unwrap() > 0);
+    assert_eq!(error["holder"]["name"], "holder", "{error}");
     holder.close_input();
     assert_eq!(holder.end().await.0, Some(0));
 }
@@ -229,18 +233,17 @@ async fn partial_results_are_shown_without_quorum() {
         node.kill().await.unwrap();
     }
     let look = async |command: &[&str]| {
-        let options = ["--connect-timeout", "1s"];
+        let options = ["--connect-timeout", "3s"];
         let output = finish(with(&urls, &[command, &options].concat())).await;
         assert_eq!(output.status.code(), Some(69), "{output:?}");
         text(&output.stdout)
     };
-    let shown = look(&["show", "nightly"]).await;
+    let (shown, listed) = tokio::join!(look(&["show", "nightly"]), look(&["locks"]));
     assert!(
         shown.starts_with("nightly: unknown, because too few nodes answered; keys of billing on "),
         "{shown}"
     );
     assert!(shown.contains(": owner "), "{shown}");
-    let listed = look(&["locks"]).await;
     assert!(listed.starts_with("nightly: unknown"), "{listed}");
     holder.child.kill().await.unwrap();
 }

@@ -1,33 +1,29 @@
 //! The commands on a cluster with partitions.
 
 use common::cluster::{Cluster, name_in};
+use futures_util::future::join_all;
 
-use crate::support::{finish, holder, json, text, with};
-
-async fn run(urls: &[String], arguments: &[&str]) -> (Option<i32>, String) {
-    let output = finish(with(urls, arguments)).await;
-    (output.status.code(), text(&output.stdout) + &text(&output.stderr))
-}
+use crate::support::{holder, json, outcome};
 
 #[tokio::test]
 async fn operators_see_all_partitions() {
     let cluster = Cluster::start(6, 0).await;
     let urls = [format!("{}&partitions=2", cluster.url())];
-    let (code, said) = run(&urls, &["status"]).await;
+    let (code, said) = outcome(&urls, &["status"]).await;
     assert!(
-        code == Some(69) && said.contains("NO QUORUM YET in 2 of 2 partitions"),
+        code == 69 && said.contains("NO QUORUM YET in 2 of 2 partitions"),
         "{said}"
     );
     assert_eq!(json(&urls, &["init", "--yes"]).await["outcome"], "declared");
-    let (code, said) = run(&[cluster.url()], &["run", "job", "--", "true"]).await;
-    assert!(code == Some(78) && said.contains("write partitions=2"), "{said}");
-    assert_eq!(run(&[cluster.url()], &["members"]).await.0, Some(78));
+    let (code, said) = outcome(&[cluster.url()], &["run", "job", "--", "true"]).await;
+    assert!(code == 78 && said.contains("write partitions=2"), "{said}");
+    assert_eq!(outcome(&[cluster.url()], &["members"]).await.0, 78);
 
     let names = [0, 1].map(|partition| name_in(partition, 2));
     let _holders = [holder(&urls, &names[0]).await, holder(&urls, &names[1]).await];
-    let (code, listed) = run(&urls, &["locks"]).await;
+    let (code, listed) = outcome(&urls, &["locks"]).await;
     assert!(
-        code == Some(0) && names.iter().all(|name| listed.contains(name)),
+        code == 0 && names.iter().all(|name| listed.contains(name)),
         "{listed}"
     );
     assert_eq!(json(&urls, &["show", &names[1]]).await["status"], "held");
@@ -56,18 +52,19 @@ async fn operators_see_all_partitions() {
     for shard in [0, 4] {
         cluster.0.nodes()[shard].kill().await.unwrap();
     }
-    let (code, said) = run(&urls, &["status"]).await;
+    // Each command waits for its connect timeout.
+    let ((code, said), locks, doctor) = tokio::join!(
+        outcome(&urls, &["status"]),
+        outcome(&urls, &["locks"]),
+        outcome(&urls, &["doctor"])
+    );
     assert!(
-        code == Some(69) && said.contains("NO QUORUM in 1 of 2 partitions"),
+        code == 69 && said.contains("NO QUORUM in 1 of 2 partitions"),
         "{said}"
     );
-    assert_eq!(run(&urls, &["locks"]).await.0, Some(69));
-    assert_eq!(run(&urls, &["doctor"]).await.0, Some(69));
-    assert_eq!(run(&urls, &["show", &names[1]]).await.0, Some(0));
-    assert_eq!(
-        run(&urls, &["run", &name_in(1, 2), "--", "true"]).await.0,
-        Some(0)
-    );
+    assert_eq!((locks.0, doctor.0), (69, 69));
+    assert_eq!(outcome(&urls, &["show", &names[1]]).await.0, 0);
+    assert_eq!(outcome(&urls, &["run", &name_in(1, 2), "--", "true"]).await.0, 0);
 }
 
 #[tokio::test]
@@ -102,26 +99,26 @@ async fn doctor_reports_unevenly_spread_slots() {
 
 #[tokio::test]
 async fn status_and_doctor_report_lost_metadata_slots() {
-    for is_hung in [false, true] {
-        let cluster = Cluster::start(6, 0).await;
-        let urls = [format!("{}&partitions=2", cluster.url())];
-        assert_eq!(json(&urls, &["init", "--yes"]).await["outcome"], "declared");
-        assert_eq!(
-            run(&urls, &["window", "40s"]).await,
-            (Some(0), "the set's guard window is 40s\n".to_owned())
-        );
-        // Each partition keeps two of its slots.
-        cluster.move_slot(2_730, 1, 0, std::time::Duration::ZERO).await;
+    let cluster = Cluster::start(6, 0).await;
+    let urls = [format!("{}&partitions=2", cluster.url())];
+    assert_eq!(json(&urls, &["init", "--yes"]).await["outcome"], "declared");
+    assert_eq!(
+        outcome(&urls, &["window", "40s"]).await,
+        (0, "the set's guard window is 40s\n".to_owned())
+    );
+    // Each partition keeps two of its slots.
+    cluster.move_slot(2_730, 1, 0, std::time::Duration::ZERO).await;
+    for is_hung in [true, false] {
         for server in [&cluster.0.nodes()[0], &cluster.0.nodes()[3]] {
             match is_hung {
                 true => server.stop().unwrap(),
                 false => server.kill().await.unwrap(),
             }
         }
-        for command in ["status", "doctor"] {
-            let (code, said) = run(&urls, &[command]).await;
+        for (code, said) in join_all([&["status"], &["doctor"]].map(|command| outcome(&urls, command))).await
+        {
             assert!(
-                code != Some(0) && said.contains("two of the three metadata slots"),
+                code != 0 && said.contains("two of the three metadata slots"),
                 "{said}"
             );
         }
@@ -137,8 +134,8 @@ async fn empty_prefix_on_cluster_warns_despite_quiet() {
         (masters.urls(), "", 0),
     ] {
         let options = ["run", "-q", "--no-restart-guard", "--key-prefix", prefix];
-        let (code, said) = run(&urls, &[&options[..], &["job", "--", "true"]].concat()).await;
-        assert_eq!((code, said.lines().count()), (Some(0), warnings), "{said}");
+        let (code, said) = outcome(&urls, &[&options[..], &["job", "--", "true"]].concat()).await;
+        assert_eq!((code, said.lines().count()), (0, warnings), "{said}");
         assert_eq!(
             said.matches("shares no lock with other libraries").count(),
             warnings,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use common::cluster::{Cluster, name_in, slot_numbers};
+use common::cluster::{Cluster, id, name_in, slot_numbers};
 use common::tell;
 use quorlock::testbed::TestNode;
 use tokio::process::Command;
@@ -10,14 +10,6 @@ use tokio::process::Command;
 use super::exporter::{exporter, get};
 use crate::recipes::{block, sh};
 use crate::support::{Running, eventually, holder, json, text, with};
-
-async fn has_redis_cli() -> bool {
-    let is_installed = Command::new("redis-cli").arg("--version").output().await.is_ok();
-    if !is_installed {
-        common::not_run("redis-cli is not installed");
-    }
-    is_installed
-}
 
 /// Returns the advice of each finding with this code.
 async fn advice(urls: &[String], code: &str) -> Vec<String> {
@@ -36,11 +28,54 @@ async fn succeeds(mut command: Command) {
     assert!(output.status.success(), "{last_lines:#?}{}", text(&output.stderr));
 }
 
-#[tokio::test]
-async fn growing_to_four_shards_keeps_slots_apart() {
-    if !has_redis_cli().await {
-        return;
+/// redis-cli moves one slot at a time, and the servers save their state after each. So the test first moves the unused slots at
+/// once, and tells redis-cli how many are left.
+const SHORTCUT: &str = r#"shortened() {
+    [ "$2" = reshard ] || { command redis-cli "$@"; return; }
+    echo reshard "$5" "$8" "${10}"
+    read -r left
+    until command redis-cli --cluster check "$3" >/dev/null; do sleep 0.2; done
+    command redis-cli "$1" "$2" "$3" "$4" "$left" "$6" "$7" "$8" "$9" "${10}"
+}
+alias redis-cli=shortened"#;
+
+/// Of a master's lowest `count` slots, moves those that four partitions do not use. Returns the number of the others.
+async fn move_unused_slots(servers: &[&TestNode], count: usize, from: &str, to: &str) -> usize {
+    let nodes = tell(servers[0], &["CLUSTER", "NODES"]).await;
+    let source = nodes
+        .as_str()
+        .unwrap()
+        .lines()
+        .find(|line| line.starts_with(from));
+    let slots = source.unwrap().split(' ').skip(8).flat_map(|range| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        first.parse::<i64>().unwrap()..=last.parse().unwrap()
+    });
+    let mut used = Vec::from(slot_numbers(0, 1));
+    used.extend((0..4).flat_map(|partition| slot_numbers(partition, 4)));
+    let mut moves = redis::pipe();
+    for slot in slots.take(count).filter(|slot| !used.contains(slot)) {
+        moves.cmd("CLUSTER").arg(("SETSLOT", slot, "NODE", to));
     }
+    // The target comes first, with the highest epoch, so that gossip cannot undo the moves.
+    let mut in_order = Vec::new();
+    for server in servers {
+        if id(server).await == to {
+            tell(server, &["CLUSTER", "BUMPEPOCH"]).await;
+            in_order.insert(0, server);
+        } else {
+            in_order.push(server);
+        }
+    }
+    for server in in_order {
+        let mut connection = common::open(&server.direct_url()).await.unwrap();
+        moves.exec_async(&mut connection).await.unwrap();
+    }
+    count - moves.len()
+}
+
+#[tokio::test]
+async fn growing_to_four_shards_keeps_slots_apart_needs_redis_cli() {
     let (cluster, spare) = tokio::join!(Cluster::start(3, 0), Cluster::start(1, 0));
     let new = &spare.0.nodes()[0];
     tell(new, &["FLUSHALL"]).await;
@@ -50,14 +85,30 @@ async fn growing_to_four_shards_keeps_slots_apart() {
     let mut held = holder(&urls, &name_in(0, 4)).await;
 
     let folder = tempfile::tempdir().unwrap();
-    let mut recipe = sh(&urls, &folder, &block("sh", "# grow-cluster"));
-    for (name, server) in ["A", "B", "C", "NEW"]
-        .into_iter()
-        .zip(cluster.0.nodes().iter().chain([new]))
-    {
+    let servers = Vec::from_iter(cluster.0.nodes().iter().chain([new]));
+    let shortcut = if common::is_thorough() { "" } else { SHORTCUT };
+    let script = format!("{shortcut}\n{}echo grown", block("sh", "# grow-cluster"));
+    let mut recipe = sh(&urls, &folder, &script);
+    recipe.env("QUORLOCK_CONNECT_TIMEOUT", "1m");
+    // Otherwise, the colour codes of redis-cli would run into the lines that the test reads.
+    recipe.env("TERM", "dumb");
+    for (name, server) in ["A", "B", "C", "NEW"].into_iter().zip(&servers) {
         recipe.env(name, server.addr().to_string());
     }
-    succeeds(recipe).await;
+    let mut recipe = Running::start(recipe);
+    loop {
+        let line = recipe.line().await;
+        println!("{line}");
+        match Vec::from_iter(line.split(' '))[..] {
+            ["reshard", count, from, to] => {
+                let left = move_unused_slots(&servers, count.parse().unwrap(), from, to).await;
+                recipe.send_line(&left.to_string()).await;
+            }
+            ["grown"] => break,
+            _ => {}
+        }
+    }
+    assert_eq!(recipe.end().await.0, Some(0));
 
     for code in ["shared_shard", "uneven_shards"] {
         assert_eq!(advice(&urls, code).await, [""; 0], "{code}");
@@ -79,10 +130,7 @@ async fn growing_to_four_shards_keeps_slots_apart() {
 }
 
 #[tokio::test]
-async fn doctors_commands_part_gathered_slots() {
-    if !has_redis_cli().await {
-        return;
-    }
+async fn doctors_commands_part_gathered_slots_needs_redis_cli() {
     let cluster = Cluster::start(3, 0).await;
     let urls = [cluster.url()];
     cluster.move_slot(8_192, 1, 0, Duration::ZERO).await;
@@ -117,12 +165,10 @@ async fn subscriptions(master: &TestNode) -> Vec<i64> {
 }
 
 #[tokio::test]
-async fn waiters_listen_again_after_their_slot_has_left_and_returned() {
+async fn waiters_listen_again_after_their_slot_has_left_and_returned_needs_sharded_channels() {
     let cluster = Cluster::start(3, 0).await;
     let master = &cluster.0.nodes()[0];
-    if common::info(master, "redis_version").await.starts_with("6.") {
-        return common::not_run("this server has no sharded channels");
-    }
+
     let urls = [cluster.url()];
     let _holder = holder(&urls, "job").await;
     let _waiter = Running::start(with(&urls, &["run", "--wait", "forever", "job", "--", "true"]));

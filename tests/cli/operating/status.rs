@@ -6,7 +6,7 @@ use quorlock::testbed::Testbed;
 use serde_json::Value as Json;
 
 use crate::support::{eventually, finish, text, with};
-use crate::testbed;
+use crate::{behind_proxies, one_node, testbed};
 
 /// Runs `status`. Returns its exit code and its document.
 async fn status(urls: &[String], options: &[&str]) -> (Option<i32>, Json) {
@@ -85,7 +85,7 @@ async fn nodes_that_cannot_persist_are_no_quorum() {
 /// The write of `status` leaves nothing, and a user without the right to write is told.
 #[tokio::test]
 async fn write_probe_cleans_up_and_needs_rights() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let node = &testbed.nodes()[0];
     let user = [
         "ACL", "SETUSER", "reader", "on", ">pw", "~*", "&*", "+@all", "-set",
@@ -148,7 +148,7 @@ async fn status_shows_warnings_and_guard_when_degraded() {
 /// Connecting takes several round trips, so a node in another region is up much later than the quorum.
 #[tokio::test]
 async fn a_distant_node_is_reported_like_the_others() {
-    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let testbed = behind_proxies(3).await;
     let urls = testbed.urls();
     let distant = &testbed.nodes()[2];
     distant.proxy().unwrap().delay(Duration::from_millis(50));
@@ -166,7 +166,7 @@ async fn a_distant_node_is_reported_like_the_others() {
 
 #[tokio::test]
 async fn a_distant_node_is_written_to_like_the_others() {
-    let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
+    let testbed = behind_proxies(3).await;
     testbed.nodes()[2]
         .proxy()
         .unwrap()

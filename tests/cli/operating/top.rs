@@ -10,9 +10,10 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::waiters::{on_all, queue};
+use super::waiters::queue;
+use crate::one_node;
 use crate::support::terminal::Terminal;
-use crate::support::{PATIENCE, eventually, finish, holder, json, program, text, with};
+use crate::support::{PATIENCE, eventually, finish, holder, json, on_all, program, text, with};
 
 const ROWS: NonZeroU16 = NonZeroU16::new(24).unwrap();
 const COLUMNS: NonZeroU16 = NonZeroU16::new(80).unwrap();
@@ -33,6 +34,7 @@ fn on_a_terminal(urls: &[String]) -> Terminal {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_lock_is_found_and_broken() {
     let testbed = Testbed::start(3).await.unwrap();
     let urls = testbed.urls();
@@ -84,8 +86,9 @@ async fn a_lock_is_found_and_broken() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn selected_lock_shows_its_waiters() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     on_all(
         &testbed,
         &[
@@ -111,8 +114,9 @@ async fn selected_lock_shows_its_waiters() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn top_restores_terminal_on_exit() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let nodes = testbed.urls().join(",");
     let script = "stty rows 24 cols 80; before=$(stty -g); \"$QUORLOCK\" top; [ \"$before\" = \"$(stty -g)\" ] && echo as before";
     let mut terminal = Terminal::start(&["sh", "-c", script], |command| {
@@ -127,8 +131,9 @@ async fn top_restores_terminal_on_exit() {
 
 /// A name of 100 letters, on 80 columns.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn long_name_keeps_holder_and_prompt_visible() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = testbed.urls();
     let name = format!("begin:{}:end", "0123456789".repeat(9));
     let mut held = holder(&urls, &name).await;
@@ -165,8 +170,9 @@ async fn long_name_keeps_holder_and_prompt_visible() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn key_press_quits_top_while_connecting() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = testbed.urls();
     testbed.nodes()[0].kill().await.unwrap();
     let mut terminal = on_a_terminal(&urls);
@@ -197,7 +203,7 @@ async fn top_prints_once_without_terminal() {
 
 #[tokio::test]
 async fn long_list_indicates_truncation() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = testbed.urls();
     // Prepares the node.
     assert!(
@@ -219,8 +225,9 @@ async fn long_list_indicates_truncation() {
 
 /// As if the connection to the host had broken. `script` has the terminal, and is killed; the tool ignores that it is hung up on.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn top_fails_when_terminal_closes() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let file = testbed.folder().join("status");
     let words = r#"trap "" HUP; stty rows 24 cols 80; "$QUORLOCK" top; echo $? >"$FILE""#;
     let mut script = program("script", &testbed.urls());
@@ -253,8 +260,9 @@ async fn top_fails_when_terminal_closes() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn one_of_several_readers_is_broken_by_its_owner() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = testbed.urls();
     let printed = async |words: &[&str]| {
         let output = finish(with(&urls, words)).await;

@@ -1,9 +1,8 @@
 //! Who waits for a lock.
 
-use quorlock::testbed::Testbed;
 use serde_json::{Value, json};
 
-use crate::support::{Running, eventually, finish, holder, json, text, with};
+use crate::support::{Running, eventually, finish, holder, json, on_all, text, with};
 use crate::testbed;
 
 const QUEUE: &str = "quorlock:job#queue#views";
@@ -17,12 +16,6 @@ fn entry(client: u64, second: u64, kind: &str) -> String {
 pub(super) fn queue(length: u64) -> String {
     let entries: String = (1..=length).map(|client| entry(client, client, "w00")).collect();
     format!("1;{entries}")
-}
-
-pub(super) async fn on_all(testbed: &Testbed, command: &[&str]) {
-    for node in testbed.nodes() {
-        node.command(command).await.unwrap();
-    }
 }
 
 /// Returns the value at this JSON pointer for each waiter.

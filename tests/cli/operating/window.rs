@@ -3,23 +3,15 @@
 use std::time::Duration;
 
 use common::{eventually, tell};
+use futures_util::future::join_all;
 use quorlock::testbed::Data;
 use quorlock::{AcquireError, ConfigError, Redlock};
 use serde_json::json;
 
-use crate::support::{PATIENCE, finish, json, text, with};
+use crate::support::{PATIENCE, finish, json, outcome, text, with};
 use crate::testbed;
 
 const MINUTES: Duration = Duration::from_secs(300);
-
-/// Returns the exit code, and all that was printed.
-async fn said(urls: &[String], arguments: &[&str]) -> (i32, String) {
-    let output = finish(with(urls, arguments)).await;
-    (
-        output.status.code().unwrap(),
-        text(&output.stdout) + &text(&output.stderr),
-    )
-}
 
 #[tokio::test]
 async fn stored_window_is_adopted_and_survives_on_one_node() {
@@ -42,10 +34,10 @@ async fn stored_window_is_adopted_and_survives_on_one_node() {
     ));
     drop(running);
     assert_eq!(
-        said(&urls, &["run", "--ttl", "5m", "job", "--", "true"]).await,
+        outcome(&urls, &["run", "--ttl", "5m", "job", "--", "true"]).await,
         (0, String::new())
     );
-    let (code, error) = said(&urls, &["run", "--ttl", "5M", "job", "--", "true"]).await;
+    let (code, error) = outcome(&urls, &["run", "--ttl", "5M", "job", "--", "true"]).await;
     assert!(
         code == 2 && error.contains("the set's guard window"),
         "{code}: {error}"
@@ -85,7 +77,7 @@ async fn window_needs_all_nodes_and_respects_live_clients() {
         stored.as_str().is_some_and(|record| record.contains("\n0 1"))
     })
     .await;
-    let (code, error) = said(&urls, &["window", "1m"]).await;
+    let (code, error) = outcome(&urls, &["window", "1m"]).await;
     assert!(
         code == 75 && error.contains("billing") && error.contains("--force"),
         "{code}: {error}"
@@ -93,16 +85,16 @@ async fn window_needs_all_nodes_and_respects_live_clients() {
     let stored = json(&urls, &["window", "--json", "10m"]).await;
     assert_eq!(stored["disagreeing"][0]["window_ms"], 300_000, "{stored}");
     drop(client);
-    assert_eq!(said(&urls[..1], &["window", "20m"]).await.0, 78);
-    assert_eq!(said(&urls, &["window", "5M"]).await.0, 2);
-    assert_eq!(said(&urls, &["window", "--force", "1m"]).await.0, 0);
+    assert_eq!(outcome(&urls[..1], &["window", "20m"]).await.0, 78);
+    assert_eq!(outcome(&urls, &["window", "5M"]).await.0, 2);
+    assert_eq!(outcome(&urls, &["window", "--force", "1m"]).await.0, 0);
     let members = json(&urls, &["members", "--json"]).await;
     assert!(
         members["lists"][0]["remaining_ms"].as_u64().unwrap() <= 65_000,
         "{members}"
     );
     testbed.nodes()[2].kill().await.unwrap();
-    let (code, error) = said(&urls, &["window", "2m"]).await;
+    let (code, error) = outcome(&urls, &["window", "2m"]).await;
     assert!(
         code == 69 && error.contains(&testbed.nodes()[2].addr().to_string()),
         "{code}: {error}"
@@ -124,7 +116,7 @@ async fn no_lock_is_shown_free_within_clients_window() {
         (&["locks"], 0),
         (&["leader", "job"], 1),
     ] {
-        assert_eq!(said(&testbed.urls(), command).await.0, usual, "{command:?}");
+        assert_eq!(outcome(&testbed.urls(), command).await.0, usual, "{command:?}");
         let mut wide = with(&testbed.urls(), command);
         wide.env("QUORLOCK_GUARD_WINDOW", "5m");
         assert_eq!(finish(wide).await.status.code(), Some(69), "{command:?}");
@@ -149,7 +141,7 @@ async fn a_change_waits_for_the_stored_window() {
 async fn a_change_takes_the_window_to_the_new_nodes() {
     let testbed = testbed().await;
     let (old, new) = (&testbed.urls()[..1], &testbed.urls()[1..2]);
-    assert_eq!(said(old, &["window", "1500ms"]).await.0, 0);
+    assert_eq!(outcome(old, &["window", "1500ms"]).await.0, 0);
     let changed = json(old, &["members", "change", "--to", &new[0], "--yes"]).await;
     assert_eq!(changed["plan"]["lease_wait_ms"], 2_000, "{changed}");
     assert_eq!(json(new, &["window"]).await["window_ms"], 1_500);
@@ -159,11 +151,11 @@ async fn a_change_takes_the_window_to_the_new_nodes() {
 async fn partly_stored_window_allows_no_longer_ttl() {
     let testbed = testbed().await;
     let urls = testbed.urls();
-    assert_eq!(said(&urls, &["window", "1m"]).await.0, 0);
+    assert_eq!(outcome(&urls, &["window", "1m"]).await.0, 0);
     tell(&testbed.nodes()[2], &["CONFIG", "SET", "maxmemory", "1"]).await;
-    assert_eq!(said(&urls, &["window", "5m"]).await.0, 69);
+    assert_eq!(outcome(&urls, &["window", "5m"]).await.0, 69);
     testbed.nodes()[2].kill().await.unwrap();
-    assert_eq!(said(&urls, &["acquire", "--ttl", "5m", "job"]).await.0, 2);
+    assert_eq!(outcome(&urls, &["acquire", "--ttl", "5m", "job"]).await.0, 2);
 }
 
 #[tokio::test]
@@ -177,7 +169,7 @@ async fn forced_window_does_not_look_like_data_loss() {
         .connect()
         .await
         .unwrap();
-    assert_eq!(said(&urls, &["window", "--force", "10ms"]).await.0, 0);
+    assert_eq!(outcome(&urls, &["window", "--force", "10ms"]).await.0, 0);
     eventually("it is adopted", async || client.guard_window().is_some()).await;
     assert_eq!(tell(node, &["GET", "quorlock:#node"]).await, record);
 }
@@ -186,20 +178,23 @@ async fn forced_window_does_not_look_like_data_loss() {
 async fn short_window_caps_default_ttl() {
     let testbed = testbed().await;
     let urls = testbed.urls();
-    assert_eq!(said(&urls, &["window", "8s"]).await.0, 0);
+    assert_eq!(outcome(&urls, &["window", "8s"]).await.0, 0);
     assert!(json(&urls, &["acquire", "step"]).await["valid_ms"].as_u64() <= Some(8_000));
     // With the times of a longer TTL, the command would be stopped before the first renewal.
-    for command in ["run", "lead"] {
-        let (code, output) = said(&urls, &[command, command, "--", "sleep", "3"]).await;
+    let runs =
+        ["run", "lead"].map(async |command| outcome(&urls, &[command, command, "--", "sleep", "3"]).await);
+    for (code, output) in join_all(runs).await {
         assert_eq!(code, 0, "{output}");
     }
     let mut given = with(&urls, &["run", "job", "--", "true"]);
     given.env("QUORLOCK_TTL", "30s");
     assert_eq!(finish(given).await.status.code(), Some(2));
     assert_eq!(
-        said(&urls, &["run", "--ttl", "30s", "job", "--", "true"]).await.0,
+        outcome(&urls, &["run", "--ttl", "30s", "job", "--", "true"])
+            .await
+            .0,
         2
     );
-    let (code, output) = said(&urls, &["bench", "--duration", "200ms", "--tasks", "1"]).await;
+    let (code, output) = outcome(&urls, &["bench", "--duration", "200ms", "--tasks", "1"]).await;
     assert_eq!(code, 0, "{output}");
 }

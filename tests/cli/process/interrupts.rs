@@ -7,9 +7,9 @@ use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
+use crate::one_node;
 use crate::support::terminal::Terminal;
 use crate::support::{Group, Running, WAIT_FOR_A_LINE, eventually, free, holder, program, with};
-use crate::testbed;
 
 const INTERRUPT: &str = "\x03";
 const QUIT: &str = "\x1c";
@@ -81,8 +81,9 @@ fn words(shown: &str) -> String {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn on_a_terminal_shells_end_as_with_flock() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let [flock, quorlock] = locks(&testbed);
     for (name, script) in scripts(LOCKED) {
         for &key in keys(name) {
@@ -102,8 +103,9 @@ async fn on_a_terminal_shells_end_as_with_flock() {
 
 /// Make dies of the signal or exits with 2, as with `flock`.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn make_stops_after_interrupt() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let recipe = LOCKED.replace('$', "$$");
     let text = format!("all: one two\none two:\n\t@{recipe}\n.PHONY: all one two\n");
     std::fs::write(testbed.folder().join("Makefile"), text).unwrap();
@@ -116,8 +118,9 @@ async fn make_stops_after_interrupt() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn without_a_terminal_shells_end_as_with_flock() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let scripts = scripts(LOCKED)
         .into_iter()
         .filter(|(_, script)| script[1] == "-c");
@@ -147,8 +150,9 @@ async fn without_a_terminal_shells_end_as_with_flock() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn interrupt_while_waiting_kills_by_signal() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "r").await;
     let [_, quorlock] = locks(&testbed);
@@ -173,8 +177,9 @@ async fn interrupt_while_waiting_kills_by_signal() {
 
 /// A shell judges the interrupt by the command's exit, and so does the tool.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn exit_code_of_handled_interrupt_is_passed_on() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let script = format!("$LOCK bash -c 'trap \"exit 5\" INT; echo ready; {WAIT_FOR_A_LINE}'; echo $?");
     let script = ["bash", "-c", &script].map(str::to_owned);
     let [_, quorlock] = locks(&testbed);
@@ -184,8 +189,9 @@ async fn exit_code_of_handled_interrupt_is_passed_on() {
 
 /// dash ends on Ctrl-C whatever the command does. A command's exit code alone is no Ctrl-C.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn dash_script_stops_on_caught_interrupt() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let [_, quorlock] = locks(&testbed);
     for (code, key, goes_on) in [(130, INTERRUPT, false), (0, INTERRUPT, false), (130, "\n", true)] {
         let script = format!(
@@ -209,8 +215,9 @@ async fn dash_script_stops_on_caught_interrupt() {
 
 /// The process that notices Ctrl-C joins the command's group while the command runs. A signal must not end it, or stop its start.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn interrupt_is_seen_after_early_group_signal() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let [_, quorlock] = locks(&testbed);
     let signals = "i=0; while [ $((i += 1)) -lt 20000 ]; do kill -USR1 0; kill -TTIN 0; done";
     let traps = r#"trap "" USR1 TTIN; trap "exit 0" INT"#;
@@ -226,7 +233,7 @@ async fn interrupt_is_seen_after_early_group_signal() {
 
 #[tokio::test]
 async fn interrupted_bench_reports_and_dies_by_signal() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let bench = ["bench", "--duration", "1h", "--tasks", "1"];
     let mut running = Running::start(with(&testbed.urls(), &[&["--json"], &bench[..]].concat()));
     running.event("measuring").await;

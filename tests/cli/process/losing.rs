@@ -9,7 +9,7 @@ use crate::support::{
     Group, PATIENCE, Running, WAIT_FOR_A_LINE, alive, at_least, eventually, finish, free, nanos, numbers,
     program, text, with,
 };
-use crate::testbed;
+use crate::{behind_proxies, testbed};
 
 /// Returns a script that writes its pid and its grandchild's to `pids`. The grandchild resists TERM, and writes the time to
 /// `beats` again and again.
@@ -34,8 +34,9 @@ fn seen_alive(pids: &[u32]) -> String {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn command_with_lost_lease_ends_before_next_holder() {
-    let testbed = Testbed::builder().nodes(5).proxies(true).start().await.unwrap();
+    let testbed = behind_proxies(5).await;
     let folder = testbed.folder().to_owned();
     let script = stubborn(&folder);
     let mut running = Running::start(with(
@@ -87,7 +88,17 @@ async fn deleted_lock_stops_command_gracefully() {
     let script = "exec 2>&-; trap 'echo tidying; exit 0' TERM; echo ready; while :; do sleep 0.02; done";
     let mut running = Running::start(with(
         &testbed.urls(),
-        &["run", "--json", "--ttl", "3s", "r", "--", "sh", "-c", script],
+        &[
+            "run",
+            "--json",
+            "--ttl=12s",
+            "--kill-after=5s",
+            "r",
+            "--",
+            "sh",
+            "-c",
+            script,
+        ],
     ));
     assert_eq!(running.line().await, "ready");
     for node in testbed.nodes() {
@@ -127,10 +138,8 @@ async fn max_hold_ends_the_command() {
 
 /// The reverse of `sudo`: a user without the right to signal others runs a command as another user.
 #[tokio::test]
-async fn unkillable_command_of_other_user_is_reported() {
-    if !rustix::process::geteuid().is_root() {
-        return common::not_run("only root can become another user");
-    }
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn unkillable_command_of_other_user_is_reported_needs_root() {
     let testbed = testbed().await;
     let mut command = program("setpriv", &testbed.urls());
     command
@@ -157,6 +166,7 @@ async fn unkillable_command_of_other_user_is_reported() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn command_does_not_outlive_lock_if_cli_is_killed() {
     let testbed = testbed().await;
     let folder = testbed.folder().to_owned();
@@ -182,6 +192,7 @@ async fn command_does_not_outlive_lock_if_cli_is_killed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn command_does_not_outlive_lock_if_cli_is_stopped() {
     let testbed = testbed().await;
     let folder = testbed.folder().to_owned();

@@ -3,8 +3,8 @@
 use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::one_node;
 use crate::support::{Running, alive, eventually, finish, free, holder, json, text, with};
-use crate::testbed;
 
 const TOOL: &str = env!("CARGO_BIN_EXE_quorlock");
 
@@ -33,8 +33,9 @@ fn kill(pid: u64) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn lock_is_held_after_signal_until_workers_exit() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     for (tool, before, signal, code) in [
         (&["run"][..], "", Some(Signal::TERM), 143),
         (&["lead"], "", Some(Signal::TERM), 143),
@@ -60,8 +61,9 @@ async fn lock_is_held_after_signal_until_workers_exit() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn orphaned_worker_receives_signal() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let inner = r#"sh -c 'trap "sleep 0.5; exit" TERM; setsid sh -c "echo \$\$; exec sleep 600" & wait'"#;
     let (running, worker) = start(&testbed, &["run"], inner).await;
     running.signal(Signal::TERM);
@@ -71,7 +73,7 @@ async fn orphaned_worker_receives_signal() {
 
 #[tokio::test]
 async fn background_process_may_queue_for_parent_lock() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let script = format!("{TOOL} run --wait 1m r -- echo next & read -r _; true");
     let mut running = Running::start(with(&testbed.urls(), &["run", "r", "--", "sh", "-c", &script]));
     while !running
@@ -84,8 +86,9 @@ async fn background_process_may_queue_for_parent_lock() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_command_that_ends_by_itself_may_leave_a_daemon() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let (running, daemon) = start(&testbed, &["run"], "setsid sleep 600 >&- & echo $!").await;
     assert_eq!(running.end().await.0, Some(0));
     assert!(alive(daemon));
@@ -102,9 +105,10 @@ fn escapes() -> [String; 3] {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_loss_ends_descendants_in_other_groups() {
     for script in escapes() {
-        let testbed = testbed().await;
+        let testbed = one_node().await;
         let (mut running, worker) = start(&testbed, &["run", "--kill-after", "100ms"], &script).await;
         let owner = owner(&testbed).await;
         json(&testbed.urls(), &["break", "--now", "--owner", &owner, "r"]).await;
@@ -115,10 +119,11 @@ async fn a_loss_ends_descendants_in_other_groups() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn the_reaper_ends_descendants_in_other_groups() {
     let [timeout, _, daemon] = escapes();
     for (script, signal) in [(timeout, Signal::KILL), (daemon, Signal::STOP)] {
-        let testbed = testbed().await;
+        let testbed = one_node().await;
         let options = ["run", "--ttl", "6s", "--kill-after", "100ms"];
         let (mut running, worker) = start(&testbed, &options, &script).await;
         running.event("started").await;
@@ -128,9 +133,10 @@ async fn the_reaper_ends_descendants_in_other_groups() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn break_lets_responsive_holder_stop_first() {
     for tool in [&["run"][..], &["run", "--min-hold", "30s"], &["lead"]] {
-        let testbed = testbed().await;
+        let testbed = one_node().await;
         let options = [tool, &["--kill-after", "14s"]].concat();
         let (mut running, worker) = start(&testbed, &options, SLOW).await;
         let first = owner(&testbed).await;
@@ -152,7 +158,7 @@ async fn break_lets_responsive_holder_stop_first() {
 
 #[tokio::test]
 async fn command_requesting_its_own_lock_is_reported() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let urls = testbed.urls();
     for inner in [
         &["run", "--wait", "forever", "r", "--", "true"][..],
@@ -197,7 +203,7 @@ async fn told(hold: &mut Running) -> serde_json::Value {
 
 #[tokio::test]
 async fn hold_keeps_the_lock_while_its_input_is_open() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let mut first = hold(&testbed).await;
     let token = told(&mut first).await["fencing_token"].as_u64().unwrap();
     let (mut second, mut leaves) = (hold(&testbed).await, hold(&testbed).await);
@@ -219,7 +225,7 @@ async fn hold_keeps_the_lock_while_its_input_is_open() {
 
 #[tokio::test]
 async fn hold_reports_break_and_waits_for_program() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let mut hold = hold(&testbed).await;
     told(&mut hold).await;
     let first = owner(&testbed).await;
@@ -235,7 +241,7 @@ async fn hold_reports_break_and_waits_for_program() {
 
 #[tokio::test]
 async fn hold_reports_an_outage_and_ends_with_its_lease() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let mut hold = Running::start(with(&testbed.urls(), &["hold", "--json", "--ttl", "6s", "r"]));
     told(&mut hold).await;
     for node in testbed.nodes() {

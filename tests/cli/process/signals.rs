@@ -2,15 +2,16 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::one_node;
 use crate::support::terminal::Terminal;
 use crate::support::{
-    Running, WAIT_FOR_A_LINE, at_least, eventually, finish, free, holder, numbers, program, text, with,
+    Running, WAIT_FOR_A_LINE, at_least, eventually, finish, free, holder, numbers, program, text, unshare,
+    with,
 };
-use crate::testbed;
 
 #[tokio::test]
 async fn signal_reaches_process_group_and_releases_lock() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let file = testbed.folder().join("signals");
     let script = format!(
         "exec 2>&-; sh -c 'trap \"echo 2 >> {0}; exit\" TERM; echo 1 >> {0}; while :; do sleep 0.02; done' &
@@ -32,7 +33,7 @@ const PREFORK: &str = "exec 2>&- 3<&0; trap 'echo ending' TERM
 
 #[tokio::test]
 async fn workers_finish_if_only_the_command_gets_the_signal() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     for (option, ends) in [
         (&[][..], &["worker: 143"][..]),
         (&["--signal", "group"], &["worker: 143"]),
@@ -53,8 +54,9 @@ async fn workers_finish_if_only_the_command_gets_the_signal() {
 
 /// A service manager sends TERM to all processes of a service at once.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn signal_to_all_processes_reaches_command() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let script = format!("trap 'echo ending; exit 3' TERM; echo ready; {WAIT_FOR_A_LINE}");
     let run = [
         "run", "--json", "--signal", "command", "r", "--", "bash", "-c", &script,
@@ -78,9 +80,10 @@ async fn signal_to_all_processes_reaches_command() {
     assert_eq!(running.end().await, (Some(3), String::new()));
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn each_signal_is_passed_on() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let signals = [
         Signal::HUP,
         Signal::INT,
@@ -114,8 +117,9 @@ async fn each_signal_is_passed_on() {
 
 /// A child inherits the mask of blocked signals.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn signals_that_the_parent_blocked_are_unblocked() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let own = env!("CARGO_BIN_EXE_quorlock");
     let script = "echo ready; read -r _; exit 5";
     let blocked = |arguments: &[&str]| {
@@ -141,8 +145,9 @@ async fn signals_that_the_parent_blocked_are_unblocked() {
 
 /// The tool itself blocks TSTP, and ignores PIPE.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn command_inherits_no_signal_settings() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let run = ["run", "r", "--", "cat", "/proc/self/status"];
     let status = text(&finish(with(&testbed.urls(), &run)).await.stdout);
     let set = |name| {
@@ -155,8 +160,9 @@ async fn command_inherits_no_signal_settings() {
 
 /// The terminal signals only its foreground group, which a command with piped input has left.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn terminal_resize_reaches_piped_command() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let own = env!("CARGO_BIN_EXE_quorlock");
     let script = format!(
         "mkfifo {0}/input; {own} run r -- bash -c 'trap \"echo resized; exit 6\" WINCH; echo ready; {WAIT_FOR_A_LINE}' <{0}/input",
@@ -180,21 +186,16 @@ async fn terminal_resize_reaches_piped_command() {
 
 /// The tool is the first process of a container.
 #[tokio::test]
-async fn as_pid_1_reaps_orphans_and_exits_on_signals() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn as_pid_1_reaps_orphans_and_exits_on_signals_needs_namespaces() {
     let container = ["--pid", "--fork", "--mount-proc", "--kill-child"];
-    let possible = tokio::process::Command::new("unshare")
-        .args(container)
-        .arg("true")
-        .status();
-    if !possible.await.is_ok_and(|status| status.success()) {
-        return common::not_run("this user cannot have a PID namespace of its own");
-    }
-    let testbed = testbed().await;
+
+    let testbed = one_node().await;
     let script = "
         orphan=$( (sh -c 'echo $$; exec >&-; read -r _' <&3 &) )
         echo here; while [ -e /proc/$orphan ]; do sleep 0.02; done
         echo gone; kill -INT 1; exec sleep 60"; // exec: a shell that waits for a child may survive INT
-    let mut command = program("unshare", &testbed.urls());
+    let mut command = unshare(&testbed.urls());
     command
         .args(container)
         .args([env!("CARGO_BIN_EXE_quorlock"), "run", "r", "--"])
@@ -209,7 +210,7 @@ async fn as_pid_1_reaps_orphans_and_exits_on_signals() {
 
 #[tokio::test]
 async fn signals_that_the_parent_ignored_stay_ignored() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let mut command = program("sh", &testbed.urls());
     command
         .args([
@@ -236,7 +237,7 @@ async fn signals_that_the_parent_ignored_stay_ignored() {
 
 #[tokio::test]
 async fn interrupt_while_waiting_leaves_no_keys() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let urls = testbed.urls();
     let mut holder = holder(&urls, "r").await;
     for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {

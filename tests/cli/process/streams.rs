@@ -12,9 +12,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use crate::one_node;
 use crate::support::terminal::Terminal;
 use crate::support::{PATIENCE, finish, free, holder, json, text, with};
-use crate::testbed;
 
 /// Starts `hold` with this input.
 fn hold(testbed: &Testbed, input: impl Into<OwnedFd>) -> Child {
@@ -47,7 +47,7 @@ async fn assert_held(testbed: &Testbed, acquired: &Value) {
 
 #[tokio::test]
 async fn hold_keeps_lock_on_non_blocking_input() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let (mut program, input) = UnixStream::pair().unwrap();
     input.set_nonblocking(true).unwrap();
     let mut hold = hold(&testbed, input);
@@ -60,8 +60,9 @@ async fn hold_keeps_lock_on_non_blocking_input() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn hold_treats_connection_reset_as_eof() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let (program, mut input) = UnixStream::pair().unwrap();
     // A socket that is closed with unread data resets the connection.
     input.write_all(b"unread").unwrap();
@@ -74,8 +75,9 @@ async fn hold_treats_connection_reset_as_eof() {
 
 /// The program may still be working, and needs time to notice that the output has ended.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn hold_leaves_the_lock_to_expire_if_its_input_fails() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let [input, peer] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
     input.connect(peer.local_addr().unwrap()).unwrap();
     // The peer accepts only its own datagrams. It refuses one from the input, whose next read then fails.
@@ -91,7 +93,7 @@ async fn hold_leaves_the_lock_to_expire_if_its_input_fails() {
 
 #[tokio::test]
 async fn hold_stops_waiting_if_its_input_cannot_be_read() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let _holder = holder(&testbed.urls(), "job").await;
     let folder = std::fs::File::open(testbed.folder()).unwrap();
     let (code, said) = end(hold(&testbed, folder)).await;
@@ -143,7 +145,7 @@ async fn a_result_waits_for_a_full_non_blocking_output() {
 
 #[tokio::test]
 async fn events_wait_for_a_full_non_blocking_output() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let (reader, output) = full_output();
     let arguments = ["run", "--json", "job", "--", "sh", "-c", "echo held; cat"];
     let mut command = with(&testbed.urls(), &arguments);
@@ -169,8 +171,9 @@ async fn events_wait_for_a_full_non_blocking_output() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn prompt_waits_on_non_blocking_terminal() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let mut terminal = Terminal::start_non_blocking(&[env!("CARGO_BIN_EXE_quorlock"), "init"], |command| {
         command.env("QUORLOCK_NODES", testbed.urls().join(","));
         command.env("QUORLOCK_KEY_PREFIX", "new:");

@@ -6,9 +6,9 @@ use std::path::Path;
 use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::one_node;
 use crate::support::terminal::Terminal;
 use crate::support::{Running, eventually, finish, free, holder, marked, numbers, with};
-use crate::testbed;
 
 const SUSPEND: &str = "\x1a";
 /// What `-v` says once the tool is ready for Ctrl-Z. The command may run earlier.
@@ -56,8 +56,9 @@ async fn end(mut terminal: Terminal) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_command_is_suspended_and_resumed() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let folder = testbed.folder();
     // For a pipeline, bash always shows 128.
     for (pipe, status) in [("", "148"), (": | ", "128")] {
@@ -80,8 +81,9 @@ async fn a_command_is_suspended_and_resumed() {
 
 /// Otherwise the command would run on without renewals, and before the reaper knows of it.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_command_that_is_being_started_is_suspended() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let folder = testbed.folder();
     // The search through this PATH makes the start take a few tenths of a second.
     std::os::unix::fs::symlink("./".repeat(2_000), folder.join("s")).unwrap();
@@ -113,8 +115,9 @@ async fn a_command_that_is_being_started_is_suspended() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_run_that_waits_is_suspended_and_resumed() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let mut holder = holder(&testbed.urls(), "r").await;
     let mut terminal = shell(&testbed, "--wait forever").await;
     terminal.press("$Q echo hel\"\"d\n");
@@ -131,8 +134,9 @@ async fn a_run_that_waits_is_suspended_and_resumed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn overlong_suspension_is_reported() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let folder = testbed.folder();
     let mut terminal = shell(&testbed, "--ttl 3s -v").await;
     terminal.press(&format!("$Q {}\n", job(folder, "exec sleep 600")));
@@ -153,7 +157,7 @@ async fn overlong_suspension_is_reported() {
 
 #[tokio::test]
 async fn stop_by_another_process_is_reported() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let script = "echo $$; read -r _; exit 7";
     for signal in [Signal::STOP, Signal::TSTP] {
         let mut running = Running::start(with(&testbed.urls(), &["run", "r", "--", "sh", "-c", script]));
@@ -170,8 +174,9 @@ async fn stop_by_another_process_is_reported() {
 
 /// The lease outlives the suspension. Then no node answers any more.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn loss_is_not_blamed_on_earlier_suspension() {
-    let testbed = testbed().await;
+    let testbed = one_node().await;
     let folder = testbed.folder();
     // A loop that runs 1.5 s late counts as paused.
     let mut terminal = shell(&testbed, "--ttl 12s --kill-after 1s -vv").await;

@@ -7,7 +7,7 @@ use quorlock::testbed::{TestNode, Testbed};
 
 use super::{ends, tell, value};
 use crate::support::{Running, eventually, json, with};
-use crate::testbed;
+use crate::{one_node, testbed};
 
 const LATER: &str = "v2 1829088000000 31536000000";
 
@@ -35,12 +35,13 @@ async fn refused(testbed: &Testbed, words: &str, key: &str) {
 #[tokio::test]
 async fn newer_mark_on_any_node_blocks_work() {
     let key = "quorlock:job#done";
-    for (nodes, mark) in [
+    let cases = [
         (3, LATER),
         (1, LATER),
         (1, "2:1829088000000:31536000000"),
         (1, "1829088000000000:1000"),
-    ] {
+    ];
+    let tried = cases.map(async |(nodes, mark)| {
         let testbed = testbed().await;
         let nodes = &testbed.nodes()[..nodes];
         set(nodes, key, mark).await;
@@ -50,7 +51,8 @@ async fn newer_mark_on_any_node_blocks_work() {
         refused(&testbed, "show job", key).await;
         assert_kept(&nodes[..1], key, mark).await;
         ends(&testbed.urls(), "run job -- true", 0).await;
-    }
+    });
+    futures_util::future::join_all(tried).await;
 }
 
 #[tokio::test]
@@ -128,7 +130,7 @@ async fn newer_lock_counts_as_held() {
 #[tokio::test]
 async fn non_string_data_is_reported() {
     for key in ["quorlock:#node", "quorlock:#views"] {
-        let testbed = Testbed::start(1).await.unwrap();
+        let testbed = one_node().await;
         let node = &testbed.nodes()[0];
         tell(node, &["DEL", key]).await;
         tell(node, &["HSET", key, "format", "2"]).await;
@@ -159,7 +161,7 @@ async fn newer_registration_excludes_node() {
 
 #[tokio::test]
 async fn running_client_reports_newer_data_and_recovers() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();
     set(testbed.nodes(), "quorlock:#views", LATER).await;
     eventually("the node is left out", async || {
@@ -179,7 +181,7 @@ async fn running_client_reports_newer_data_and_recovers() {
 #[tokio::test]
 async fn newer_record_excludes_node() {
     let key = "quorlock:#node";
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let record = value(&testbed.nodes()[0], key).await;
     let with_later_view = format!("{record}\n{LATER}");
     set(testbed.nodes(), key, &with_later_view).await;
@@ -236,7 +238,7 @@ async fn set_change_preserves_newer_data() {
 
 #[tokio::test]
 async fn newer_handle_error_names_its_format() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     for command in ["extend", "release"] {
         let words = format!("{command} v5:01a2b0ad-4eb6-7b36-8f77-383c002b56a5:1:30000:deploy");
         let said = ends(&testbed.urls(), &words, 2).await;

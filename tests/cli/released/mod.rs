@@ -16,7 +16,7 @@ use std::{env, fs};
 use common::tell;
 use quorlock::testbed::TestNode;
 
-use crate::support::{finish, text, with};
+use crate::support::ends;
 
 fn records() -> PathBuf {
     common::root().join("tests/released")
@@ -33,14 +33,6 @@ fn assert_kept(file: &str, today: &BTreeSet<String>) {
         let lines: String = today.iter().map(|fact| format!("{fact}\n")).collect();
         fs::write(path, lines).unwrap();
     }
-}
-
-/// Runs the tool with these words, and checks its exit code. Returns standard output, followed by standard error.
-async fn ends(urls: &[String], words: &str, code: i32) -> String {
-    let output = finish(with(urls, &Vec::from_iter(words.split(' ')))).await;
-    let said = text(&output.stdout) + &text(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{words}: {said}");
-    said
 }
 
 /// Returns a key's value; empty if there is none.

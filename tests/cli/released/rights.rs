@@ -1,9 +1,10 @@
 //! A user with the rights of an earlier release.
 
 use common::group::Group;
-use quorlock::testbed::{SERVICE_NAME, Testbed, Value};
+use quorlock::testbed::{SERVICE_NAME, Value};
 
 use super::{ends, tell};
+use crate::one_node;
 use crate::support::json;
 
 const RIGHTS: &str = "~quorlock:* &quorlock:* +evalsha +eval +script|load +info +config|get +time +set +get +mget +del +incr \
@@ -11,7 +12,7 @@ const RIGHTS: &str = "~quorlock:* &quorlock:* +evalsha +eval +script|load +info 
 
 #[tokio::test]
 async fn the_rights_of_0_1_are_enough() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let node = &testbed.nodes()[0];
     let user = format!("ACL SETUSER locker on >pw resetchannels {RIGHTS}");
     tell(node, &Vec::from_iter(user.split(' '))).await;
@@ -38,7 +39,7 @@ async fn the_rights_of_0_1_are_enough() {
 
 #[tokio::test]
 async fn the_rights_of_0_2_1_count_in_keys() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let node = &testbed.nodes()[0];
     // Redis 6.2 cannot take a subcommand away.
     let rights = RIGHTS.replace("+pubsub|numsub", "+client|setname");

@@ -1,8 +1,10 @@
 //! Runs the tool and examines its effects.
 
+pub(crate) mod ports;
 pub(crate) mod schema;
 pub(crate) mod terminal;
 
+use std::ffi::OsStr;
 use std::future::Future;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -12,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::time::timeout;
 
@@ -37,6 +39,24 @@ pub(crate) fn with(urls: &[String], arguments: &[&str]) -> Command {
     command
 }
 
+/// Returns a program that finds the tool on its `PATH`.
+pub(crate) fn with_tool_on_path(name: impl AsRef<OsStr>, urls: &[String]) -> Command {
+    let folder = Path::new(env!("CARGO_BIN_EXE_quorlock")).parent().unwrap();
+    let path = std::env::var("PATH").unwrap();
+    let mut command = program(name, urls);
+    command.env("PATH", format!("{}:{path}", folder.display()));
+    command
+}
+
+/// Returns `unshare`, which needs a user namespace unless root runs it.
+pub(crate) fn unshare(urls: &[String]) -> Command {
+    let mut command = program("unshare", urls);
+    if !rustix::process::geteuid().is_root() {
+        command.arg("--map-root-user");
+    }
+    command
+}
+
 pub(crate) async fn finish(mut command: Command) -> Output {
     command.stdin(Stdio::null());
     let output = timeout(PATIENCE, command.output())
@@ -52,6 +72,28 @@ pub(crate) async fn finish(mut command: Command) -> Output {
             .for_each(|line| printed.check_stderr(line));
     }
     output
+}
+
+/// Runs the tool. Returns its exit code, and standard output followed by standard error.
+pub(crate) async fn outcome(urls: &[String], arguments: &[&str]) -> (i32, String) {
+    let output = finish(with(urls, arguments)).await;
+    (
+        output.status.code().unwrap(),
+        text(&output.stdout) + &text(&output.stderr),
+    )
+}
+
+/// As [`outcome`], for arguments that blanks separate.
+pub(crate) async fn tool(urls: &[String], line: &str) -> (i32, String) {
+    let words = line.split(' ').filter(|word| !word.is_empty());
+    outcome(urls, &Vec::from_iter(words)).await
+}
+
+/// As [`tool`], and checks the exit code.
+pub(crate) async fn ends(urls: &[String], line: &str, code: i32) -> String {
+    let (ended, said) = tool(urls, line).await;
+    assert_eq!(ended, code, "{line}: {said}");
+    said
 }
 
 /// Returns the document that a successful command prints.
@@ -138,6 +180,11 @@ impl Running {
         kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
     }
 
+    pub(crate) async fn send_line(&mut self, line: &str) {
+        let input = self.child.stdin.as_mut().unwrap();
+        input.write_all(format!("{line}\n").as_bytes()).await.unwrap();
+    }
+
     pub(crate) fn close_input(&mut self) {
         drop(self.child.stdin.take());
     }
@@ -176,7 +223,9 @@ async fn next<R: AsyncRead + Unpin>(lines: &mut Lines<BufReader<R>>) -> Option<S
 
 /// Holds `resource` until the input is closed.
 pub(crate) async fn holder(urls: &[String], resource: &str) -> Running {
-    let mut holder = Running::start(with(urls, &["run", resource, "--", "sh", "-c", "echo held; cat"]));
+    let mut run = with(urls, &["run", resource, "--", "sh", "-c", "echo held; cat"]);
+    run.env("QUORLOCK_CONNECT_TIMEOUT", "1m");
+    let mut holder = Running::start(run);
     assert_eq!(holder.line().await, "held");
     holder
 }
@@ -192,6 +241,12 @@ impl Drop for Group {
 
 pub(crate) async fn eventually<F: Future<Output = bool>>(what: &str, is: impl FnMut() -> F) {
     common::within(PATIENCE, what, is).await;
+}
+
+pub(crate) async fn on_all(testbed: &Testbed, command: &[&str]) {
+    for node in testbed.nodes() {
+        common::tell(node, command).await;
+    }
 }
 
 /// Waits until no node has a lock: deletions may be late.

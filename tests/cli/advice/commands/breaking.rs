@@ -1,11 +1,11 @@
 //! Advice of `break`, and of other commands that cannot tell who holds a lock.
 
 use common::tell;
-use quorlock::testbed::Testbed;
 
-use super::{acquire, advised, behind_proxies, between, says};
+use super::{acquire, advised, between, says};
 use crate::operating::exporter::{exporter, get};
 use crate::support::{Running, eventually, finish, text, with};
+use crate::{behind_proxies, one_node};
 
 async fn shown_owner(urls: &[String], name: &str) -> String {
     let shown = says(urls, &format!("show {name}"), 0, "held").await;
@@ -14,9 +14,9 @@ async fn shown_owner(urls: &[String], name: &str) -> String {
 
 #[tokio::test]
 async fn show_names_what_break_needs() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let (urls, node) = (&testbed.urls(), &testbed.nodes()[0]);
-    let bystander = acquire(urls, "other").await;
+    let bystander = acquire(urls, "--ttl 10m other").await;
     let wrong_owner = format!("--now --owner {}", &bystander[..36]);
     for (holders, options, code, advice) in [
         (&["x"][..], "", 2, "`quorlock show x`, and give its owner"),
@@ -56,7 +56,7 @@ async fn show_names_what_break_needs() {
 
 #[tokio::test]
 async fn readers_enter_once_the_waiting_writer_has_ended() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let (urls, node) = (&testbed.urls(), &testbed.nodes()[0]);
     let reader = acquire(urls, "-s x").await;
     let writer = Running::start(with(urls, &["run", "--wait=forever", "x", "--", "true"]));
@@ -127,7 +127,7 @@ async fn status_names_missing_nodes_and_a_second_try_succeeds() {
 
 #[tokio::test]
 async fn locks_lists_what_top_leaves_out() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
     let fill = "for i = 1, 250 do redis.call('SET', 'quorlock:job-' .. i, 'rival', 'EX', 600) end";
     tell(&testbed.nodes()[0], &["EVAL", fill, "0"]).await;

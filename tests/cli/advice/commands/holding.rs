@@ -5,11 +5,12 @@ use common::tell;
 use quorlock::testbed::{Data, Testbed};
 
 use super::{acquire, advised, between, says};
+use crate::one_node;
 use crate::support::{Running, eventually, finish, text, with};
 
 #[tokio::test]
 async fn corrected_options_run_the_command() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
     let cases = [
         ("--once-per day --once-for 1", 2, "use either", "--once-for 1"),
@@ -77,7 +78,7 @@ async fn corrected_options_run_the_command() {
 
 #[tokio::test]
 async fn advised_ttl_and_window_allow_a_long_minimum_hold() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
     says(urls, "window 30s", 0, "30s").await;
     let said = says(urls, "run --min-hold 90s x -- true", 2, "longer than --ttl").await;
@@ -100,14 +101,18 @@ async fn advised_ttl_and_window_allow_a_long_minimum_hold() {
 
 #[tokio::test]
 async fn nested_run_gets_its_lock() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
     let nested = |[outer, inner]: [&str; 2]| format!("run {outer} -- quorlock run {inner} -- echo ran");
     for (wrong, advice, right) in [
-        (["a", "a"], "another lock name", ["a", "b"]),
-        (["-s c", "c"], "inner one with --shared", ["-s c", "--shared c"]),
+        (["a", "--wait 1s a"], "another lock name", ["a", "b"]),
         (
-            ["--permits 1 d"; 2],
+            ["-s c", "--wait 1s c"],
+            "inner one with --shared",
+            ["-s c", "--shared c"],
+        ),
+        (
+            ["--permits 1 d", "--permits 1 --wait 1s d"],
             "raise --permits for both",
             ["--permits 2 d"; 2],
         ),
@@ -124,7 +129,7 @@ async fn nested_run_gets_its_lock() {
 
 #[tokio::test]
 async fn longer_wait_with_open_input_gets_a_held_lock() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
     let handle = acquire(urls, "x").await;
     says(urls, "run --wait 200ms x -- true", 75, "a longer --wait").await;
@@ -139,7 +144,7 @@ async fn longer_wait_with_open_input_gets_a_held_lock() {
 
 #[tokio::test]
 async fn handle_works_as_it_was_printed() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let urls = &testbed.urls();
     let handle = acquire(urls, "--ttl 90s x").await;
     let extend = format!("extend {handle}");
@@ -161,12 +166,7 @@ async fn handle_works_as_it_was_printed() {
 
 #[tokio::test]
 async fn extend_advises_a_retry_if_the_lock_outlasts_the_guard() {
-    let testbed = Testbed::builder()
-        .nodes(1)
-        .arg("appendonly", "no")
-        .start()
-        .await
-        .unwrap();
+    let testbed = common::route::plain(Testbed::builder().nodes(1).arg("appendonly", "no")).await;
     let (urls, node) = (&testbed.urls(), &testbed.nodes()[0]);
     let handle = acquire(urls, "x").await;
     let extend = format!("extend {handle}");
@@ -219,7 +219,7 @@ async fn advised_right_lets_replicas_acknowledge() {
 
 #[tokio::test]
 async fn testbed_finds_its_server_by_the_advised_variable() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let server = common::info(&testbed.nodes()[0], "executable").await;
     let mut lacking = with(&[], &["testbed", "--", "true"]);
     lacking.env("QUORLOCK_REDIS_SERVER", testbed.folder().join("missing"));

@@ -1,6 +1,5 @@
 //! Advice in the library's errors and log lines.
 
-use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
 use common::log::Log;
@@ -11,18 +10,13 @@ use quorlock::{FenceGate, MAX_READERS, Occurrence, Period, ReleaseOutcome};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 
-use super::behind_proxies;
+use crate::advice::advises;
 use crate::support::{PATIENCE, eventually, finish, program};
-
-#[track_caller]
-fn advises<T>(result: Result<T, impl Display>, advice: &str) {
-    let said = result.err().expect("the call fails").to_string();
-    assert!(said.contains(advice), "{said}");
-}
+use crate::{behind_proxies, one_node};
 
 #[tokio::test]
 async fn new_lease_or_client_replaces_an_ended_one() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let redlock = connect(&testbed).await;
     redlock.shutdown().await;
     advises(redlock.lock("x").await, "connect a new one");
@@ -59,15 +53,6 @@ async fn new_lease_or_client_replaces_an_ended_one() {
 async fn repeated_calls_succeed() {
     let testbed = behind_proxies(1).await;
     let (redlock, proxy) = (connect(&testbed).await, testbed.nodes()[0].proxy().unwrap());
-    let mut readers = Vec::new();
-    let reader = || redlock.lock("read").ttl(PATIENCE).shared();
-    for _ in 0..MAX_READERS {
-        readers.push(reader().await.unwrap());
-    }
-    advises(reader().await, "after a reader has released it");
-    assert_eq!(readers.pop().unwrap().release().await, ReleaseOutcome::Released);
-    assert!(reader().await.unwrap().is_held());
-
     let lease = redlock.lock("x").ttl(PATIENCE).await.unwrap();
     proxy.cut();
     advises(lease.extend().await, "retry before then");
@@ -80,6 +65,16 @@ async fn repeated_calls_succeed() {
     let (next, _) = tokio::join!(waiting().acquire(), lease.release());
     assert!(next.unwrap().is_held());
     assert_eq!(log.lines("WARN", "to wait, call acquire"), 1);
+
+    // Last, because the renewals of so many leases would delay other requests.
+    let mut readers = Vec::new();
+    let reader = || redlock.lock("read").ttl(PATIENCE).shared();
+    for _ in 0..MAX_READERS {
+        readers.push(reader().await.unwrap());
+    }
+    advises(reader().await, "after a reader has released it");
+    assert_eq!(readers.pop().unwrap().release().await, ReleaseOutcome::Released);
+    assert!(reader().await.unwrap().is_held());
 }
 
 #[tokio::test]
@@ -105,7 +100,7 @@ async fn longer_max_hold_covers_a_slow_grant() {
 
 #[tokio::test]
 async fn corrected_list_connects() {
-    let testbed = Testbed::start(1).await.unwrap();
+    let testbed = one_node().await;
     let url = testbed.nodes()[0].url();
     let twice = [url.replace("127.0.0.1", "localhost"), url];
     let connect = |urls: &[String]| unguarded(urls).guard_window(Duration::from_secs(2)).connect();
@@ -170,7 +165,7 @@ fn earlier_start_or_named_run_is_not_near_the_end() {
 async fn raised_limit_lets_the_thread_start() {
     // A limit applies to a whole process, so the test starts itself again.
     let Ok(url) = std::env::var("LIMITED_CLIENT_OF") else {
-        let testbed = Testbed::start(1).await.unwrap();
+        let testbed = one_node().await;
         let mut child = program(std::env::current_exe().unwrap(), &[]);
         child
             .args(["--exact", std::thread::current().name().unwrap()])

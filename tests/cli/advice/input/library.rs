@@ -1,23 +1,18 @@
 //! The advice of `ConfigError`.
 
-use std::fmt::Display;
 use std::time::Duration;
 
 use quorlock::testbed::Testbed;
 use quorlock::{Drift, LockRequest, NodeConfig, Redlock, ReleaseOutcome};
 
-use crate::input::settings::{ends, one_node};
+use crate::advice::advises;
+use crate::input::settings::ends;
+use crate::one_node;
 use crate::support::with;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
-
-#[track_caller]
-fn advises<T>(outcome: Result<T, impl Display>, advice: &str) {
-    let said = outcome.err().expect(advice).to_string();
-    assert!(said.contains(advice), "{advice}: {said}");
-}
 
 async fn works(request: LockRequest) {
     assert_eq!(request.await.unwrap().release().await, ReleaseOutcome::Released);

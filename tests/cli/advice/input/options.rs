@@ -5,7 +5,7 @@ use std::fs;
 
 use quorlock::testbed::Testbed;
 
-use crate::input::settings::one_node;
+use crate::one_node;
 use crate::support::{Running, finish, program, text, with};
 
 /// Runs a line in the testbed's folder. Returns whether it succeeds, and its standard error.
@@ -63,7 +63,10 @@ async fn settings() {
         run --address-map a:1=$URL | without a scheme | run --address-map a:1=$ADDR
         run --address-map ::1:1=$ADDR | needs brackets | run --address-map "[::1]:1=$ADDR"
         run --address-map a:1=$ADDR,a:1=b:1 | remove one of the entries | run --address-map a:1=$ADDR"#;
-    follow(&one_node().await, table).await;
+    let testbed = one_node().await;
+    // A new prefix would wait for the restart guard.
+    common::route::skip_first_second(&testbed.nodes()[0], "app:").await;
+    follow(&testbed, table).await;
 }
 
 #[tokio::test]

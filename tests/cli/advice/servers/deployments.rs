@@ -149,7 +149,7 @@ async fn cluster_is_repaired() {
 }
 
 #[tokio::test]
-async fn uncovered_slot_is_fixed() {
+async fn uncovered_slot_is_fixed_needs_redis_cli() {
     let cluster = Cluster::start(1, 0).await;
     let (server, urls) = (&cluster.0.nodes()[0], [cluster.url()]);
     send(server, "CLUSTER DELSLOTS 2730 8192").await;
@@ -168,7 +168,7 @@ async fn fix(server: &TestNode) {
 }
 
 #[tokio::test]
-async fn interrupted_move_of_a_slot_is_fixed() {
+async fn interrupted_move_of_a_slot_is_fixed_needs_redis_cli() {
     let cluster = Cluster::start(3, 0).await;
     let (servers, urls) = (cluster.0.nodes(), [cluster.url()]);
     let (from, to) = (id(&servers[0]).await, id(&servers[1]).await);

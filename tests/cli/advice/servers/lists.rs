@@ -3,13 +3,16 @@
 use common::eventually;
 use quorlock::testbed::Testbed;
 
-use super::{advice, assert_advises, assert_healthy, assert_locks, between, one_server, refusal, send, tool};
+use super::{
+    advice, assert_advises, assert_healthy_after_guard, assert_locks, assert_locks_briefly, between,
+    one_server, refusal, send, tool,
+};
+use crate::support::ends;
 
 const SHORT: &str = "--ttl 2s --guard-window 2s";
 
 async fn succeeds(urls: &[String], line: &str) {
-    let (code, said) = tool(urls, line).await;
-    assert_eq!(code, 0, "{line}: {said}");
+    ends(urls, line, 0).await;
 }
 
 #[tokio::test]
@@ -36,7 +39,7 @@ async fn other_name_and_list_end_with_their_clients() {
     drop(clients);
     super::wait_until_registrations_expire(&testbed).await;
     succeeds(&urls, &format!("run {SHORT} job -- true")).await;
-    assert_healthy(&urls, SHORT).await;
+    assert_healthy_after_guard(&urls, SHORT).await;
 }
 
 #[tokio::test]
@@ -53,7 +56,7 @@ async fn outdated_client_follows_or_gets_the_new_list() {
     proposer.carry_out(&plan).await.unwrap();
     refusal(&urls[..1], "--connect-timeout 2s", "--follow-changes").await;
     succeeds(&urls[..1], &format!("run {SHORT} --follow-changes job -- true")).await;
-    assert_locks(&urls[1..], SHORT).await;
+    assert_locks_briefly(&urls[1..], SHORT).await;
 }
 
 #[tokio::test]
@@ -61,7 +64,7 @@ async fn ttl_beyond_the_window_is_shortened_or_allowed() {
     let (_testbed, urls) = one_server().await;
     succeeds(&urls, "window 2s").await;
     refusal(&urls, "--ttl 3s", "quorlock window").await;
-    assert_locks(&urls, "--ttl 2s").await;
+    assert_locks_briefly(&urls, "--ttl 2s").await;
     succeeds(&urls, "window 3s").await;
     succeeds(&urls, "run --ttl 3s job -- true").await;
 }
@@ -102,7 +105,7 @@ async fn unfinished_change_is_finished_or_undone() {
         succeeds(old, &format!("{action} {options} --follow-changes")).await;
         let urls = &urls[remaining..=remaining];
         succeeds(urls, &format!("run {SHORT} job -- true")).await;
-        assert_healthy(urls, SHORT).await;
+        assert_healthy_after_guard(urls, SHORT).await;
     };
     tokio::join!(follow("members undo", 0), follow("members finish", 1));
 }
@@ -120,10 +123,13 @@ async fn clients_of_two_lists_agree_on_one() {
     let (_first, second) = (client(&urls[..1]).await, client(&urls[1..]).await);
     assert!(shows("Let all clients use the same list").await);
     drop(second);
+    // Saves asking the tool again and again before the registration can have expired.
+    let expiry = tokio::time::sleep(window);
     let _second = client(&urls[..1]).await;
+    expiry.await;
     eventually("one list remains", async || {
         shows("one list of nodes is in use").await
     })
     .await;
-    assert_healthy(&urls[..1], SHORT).await;
+    assert_healthy_after_guard(&urls[..1], SHORT).await;
 }

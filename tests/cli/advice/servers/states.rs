@@ -1,15 +1,20 @@
 //! Settings and states of a server that can work.
 
 use std::fs;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use common::forwarder::{Forwarder, unchanged};
 use common::server::{shift, slow_disk, tampered};
 use common::{eventually, info};
 use quorlock::testbed::{Data, Testbed};
 
 use super::{
-    advice, assert_advises, assert_healthy, assert_locks, between, findings, one_server, refusal, send, tool,
+    advice, assert_advises, assert_healthy, assert_healthy_after_guard, assert_locks, assert_locks_briefly,
+    between, findings, one_server, refusal, send, tool,
 };
+use crate::behind_proxies;
 use crate::support::{Running, with};
 
 async fn tampered_server() -> Testbed {
@@ -110,15 +115,15 @@ async fn stopped_server_is_started() {
     testbed.nodes()[0].restart(Data::Keep).await.unwrap();
     let short = "--ttl 3s --guard-window 3s";
     assert_eq!(tool(&urls, &format!("run {short} job -- true")).await.0, 0);
-    assert_healthy(&urls, short).await;
+    assert_healthy_after_guard(&urls, short).await;
 }
 
 #[tokio::test]
 async fn advised_ttl_suits_a_distant_node() {
-    let testbed = Testbed::builder().nodes(1).proxies(true).start().await.unwrap();
+    let testbed = behind_proxies(1).await;
     let (proxy, urls) = (testbed.nodes()[0].proxy().unwrap(), testbed.urls());
-    proxy.delay(Duration::from_millis(60));
-    let advised = advice(&urls, "--ttl 5s", "slow_answers").await;
+    proxy.delay(Duration::from_millis(100));
+    let advised = advice(&urls, "--ttl 5s --connect-timeout 1m", "slow_answers").await;
     // The next measurement must not be slower by chance. The first TTL would still be too short.
     proxy.delay(Duration::from_millis(30));
     assert_healthy(
@@ -150,7 +155,7 @@ async fn long_ttl_is_reported_before_a_restart() {
     assert_eq!(holder.end().await.0, Some(0));
     let options = format!("--ttl {0} --guard-window {0}", between(&advised, "at most ", ","));
     super::wait_until_registrations_expire(&testbed).await;
-    assert_locks(&urls, &options).await;
+    assert_locks_briefly(&urls, &options).await;
     assert!(
         findings(&urls, &options)
             .await
@@ -227,6 +232,7 @@ async fn shared_warning_is_given_once() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn corrected_clock_catches_up_with_the_counter() {
     let testbed = tampered_server().await;
     let (server, urls) = (&testbed.nodes()[0], testbed.urls());
@@ -242,7 +248,9 @@ async fn corrected_clock_catches_up_with_the_counter() {
 async fn locks_checks_what_is_too_much_for_the_doctor() {
     let (testbed, urls) = one_server().await;
     let fill = "for i = 1, 10500 do redis.call('SET', 'quorlock:job-' .. i, 'rival', 'EX', 600) end";
-    common::tell(&testbed.nodes()[0], &["EVAL", fill, "0"]).await;
+    common::ask::<()>(&urls[0], &[b"EVAL", fill.as_bytes(), b"0"])
+        .await
+        .unwrap();
     let advised = advice(&urls, "", "not_checked").await;
     send(&testbed.nodes()[0], "SET quorlock:leaked rival").await;
     let (_, listed) = tool(&urls, between(&advised, "`quorlock ", "`")).await;
@@ -250,6 +258,7 @@ async fn locks_checks_what_is_too_much_for_the_doctor() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn delayed_syncs_are_forgotten_on_request() {
     let testbed = tampered_server().await;
     let (server, urls) = (&testbed.nodes()[0], testbed.urls());
@@ -268,15 +277,32 @@ async fn delayed_syncs_are_forgotten_on_request() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn clock_is_checked_from_nearby() {
-    let builder = Testbed::builder().nodes(3).server(tampered()).proxies(true);
-    let testbed = builder.start().await.unwrap();
-    let (server, urls) = (&testbed.nodes()[0], testbed.urls());
+    static IS_FAR: AtomicBool = AtomicBool::new(true);
+    let testbed = Testbed::builder()
+        .nodes(3)
+        .server(tampered())
+        .start()
+        .await
+        .unwrap();
+    let (server, mut urls) = (&testbed.nodes()[0], testbed.urls());
     // Only the offset and the delay together exceed the limit of a second.
-    shift(server, 800_000);
-    server.proxy().unwrap().delay(Duration::from_millis(250));
-    let advised = advice(&urls, "", "not_checked").await;
+    shift(server, 400_000);
+    // Only readings of the clock are late. If all requests were, the node would be close to counting as down.
+    let delay_readings = |arrived: &mut Vec<u8>| {
+        let is_late = IS_FAR.load(Relaxed) && *arrived == redis::cmd("TIME").get_packed_command();
+        let chunk = unchanged(arrived)?;
+        Some(match is_late {
+            true => chunk.after(tokio::time::sleep(Duration::from_millis(700))),
+            false => chunk,
+        })
+    };
+    urls[0] = Forwarder::start(server.addr(), move || (delay_readings, unchanged))
+        .await
+        .url();
+    let advised = advice(&urls, "--connect-timeout 1m", "not_checked").await;
     assert!(advised.contains("nearer to the node"), "{advised}");
-    server.proxy().unwrap().delay(Duration::ZERO);
+    IS_FAR.store(false, Relaxed);
     assert_healthy(&urls, "").await;
 }

@@ -1,14 +1,13 @@
 //! Servers that cannot work are refused before the work starts.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use common::forwarder::Forwarder;
+use common::route::skip_first_second;
 use quorlock::testbed::{Data, Testbed};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
 
 use super::{
     assert_advises, assert_healthy, assert_locks, between, findings, one_server, refusal, send, tool,
@@ -19,47 +18,13 @@ async fn service(
     server: SocketAddr,
     rule: impl Fn(&[String]) -> Option<String> + Copy + Send + 'static,
 ) -> [String; 1] {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("redis://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(forward(client, server, rule));
-        }
-    });
-    [url]
-}
-
-async fn forward(
-    client: TcpStream,
-    server: SocketAddr,
-    rule: impl Fn(&[String]) -> Option<String>,
-) -> io::Result<()> {
-    let (requests, mut to_client) = client.into_split();
-    let (mut replies, mut to_server) = TcpStream::connect(server).await?.into_split();
-    tokio::spawn(async move { tokio::io::copy(&mut replies, &mut to_client).await });
-    let mut requests = BufReader::new(requests).lines();
-    let length = |line: &str| line[1..].parse::<usize>().unwrap();
-    while let Some(header) = requests.next_line().await? {
-        let (mut command, mut words) = (redis::Cmd::new(), Vec::new());
-        for _ in 0..length(&header) {
-            let header = requests.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-            let mut word = vec![0; length(&header)];
-            requests.get_mut().read_exact(&mut word).await?;
-            requests.next_line().await?;
-            words.push(String::from_utf8_lossy(&word).into_owned());
-            command.arg(word);
-        }
-        if let Some(script) = rule(&words) {
-            command = redis::cmd("EVAL").arg(script).arg(0).to_owned();
-        }
-        to_server.write_all(&command.get_packed_command()).await?;
-    }
-    Ok(())
+    let rewrite = move |words: &[String]| Some(vec!["EVAL".into(), rule(words)?, "0".into()]);
+    [Forwarder::rewriting(server, rewrite).await.url()]
 }
 
 #[tokio::test]
 async fn hash_tag_cures_cross_slot() {
-    for code in ["CROSSSLOT", "ERR CROSSSLOT"] {
+    let check = async |code: &'static str| {
         let (testbed, _) = one_server().await;
         let urls = service(testbed.nodes()[0].addr(), move |words| {
             let keys = match &*words[0] {
@@ -75,7 +40,8 @@ async fn hash_tag_cures_cross_slot() {
         let option = format!("--key-prefix {}", between(&said, "--key-prefix '", "'"));
         assert_eq!(tool(&urls, &format!("init --yes {option}")).await.0, 0);
         assert_healthy(&urls, &option).await;
-    }
+    };
+    tokio::join!(check("CROSSSLOT"), check("ERR CROSSSLOT"));
 }
 
 #[tokio::test]
@@ -172,7 +138,7 @@ async fn missing_command_is_named() {
 async fn foreign_keys_need_another_prefix() {
     let (testbed, urls) = one_server().await;
     let server = &testbed.nodes()[0];
-    assert_eq!(tool(&urls, "init --yes --key-prefix other:").await.0, 0);
+    skip_first_second(server, "other:").await;
     for (command, key, words) in [
         ("RPUSH", "quorlock:job", "(WRONGTYPE)"),
         ("SET", "quorlock:job#fence", "unknown format"),
