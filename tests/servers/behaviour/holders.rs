@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::process;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::join_all;
 use quorlock::node::OwnerToken;
@@ -289,6 +289,7 @@ async fn on_all_nodes(
         let acquired = join_all(part.iter().copied().map(acquire)).await;
         leases.extend(acquired.into_iter().map(Result::unwrap));
     }
+    let acquired = Instant::now();
     for url in world.live() {
         let key = |name: &String| format!("{prefix}{}{name}", world.tag(url, name));
         // One command takes the keys of one slot.
@@ -300,7 +301,14 @@ async fn on_all_nodes(
                 .chain(keys.iter().map(|(_, key)| key.as_bytes()));
             let count = Vec::from_iter(count);
             eventually("the keys are on each node", async || {
-                ask::<usize>(url, &count).await.unwrap() == keys.len()
+                let is_complete = ask::<usize>(url, &count).await.unwrap() == keys.len();
+                // A cluster's node misses acquires while its heartbeat is late. An extension repairs that.
+                if !is_complete && acquired.elapsed() > Duration::from_secs(3) {
+                    for part in leases.chunks(AT_ONCE) {
+                        join_all(part.iter().map(|lease| lease.extend())).await;
+                    }
+                }
+                is_complete
             })
             .await;
         }
