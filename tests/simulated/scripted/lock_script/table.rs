@@ -197,6 +197,11 @@ fn counter_ten_years_ahead_is_not_copied() {
     assert_eq!(script.run(in_table(KEY, grant_at(NOW))), granted(far));
     assert_eq!(counter(&mut script), (5, Some((far, 777))));
 
+    // A cell that is nearly as far ahead does not keep the key out by its distance (F8).
+    let mut script = node_with((far - 2, Some((far - 1, 777))));
+    assert_eq!(script.run(in_table(KEY, grant_at(NOW))), granted(far));
+    assert_eq!(counter(&mut script), (far - 2, Some((far, 777))));
+
     let mut script = node_with((far - 1, None));
     assert_eq!(script.ask(grant_at(NOW)), granted(far));
     assert_eq!(counter(&mut script), (far - 1, None));
