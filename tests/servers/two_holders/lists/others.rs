@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorlock::node::Fault;
 use quorlock::testbed::{Data, Testbed};
 use quorlock::{NodeStatus, Redlock};
 
@@ -47,25 +46,17 @@ async fn client_with_wrong_list_does_not_register() {
     let lists = async || short(&urls).registrations().await.unwrap().lists;
     eventually("the registration has ended", async || lists().await.is_empty()).await;
     let unrelated = Testbed::start(1).await.unwrap();
-    // The unrelated server connects last. A first heartbeat that reached only that server would find no reason to hold back.
-    let last = &unrelated.nodes()[0];
-    let before = common::heartbeats(last).await;
-    last.stop().unwrap();
+    // The first heartbeat must reach all three nodes, but waits only 100 ms for their connections. So the client's clock stands
+    // still meanwhile: a blocking task keeps a paused clock from moving by itself.
+    let (connecting, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv_timeout(PATIENCE));
+    tokio::time::pause();
     let wrong = wide(&[&urls[..2], &unrelated.urls()].concat())
         .connect()
         .await
         .unwrap();
-    eventually("the shared nodes are guarded", async || {
-        let is_guarded = |node: &NodeStatus| matches!(node.left_out, Some(Fault::Restarted { .. }));
-        wrong.nodes()[..2].iter().all(is_guarded)
-    })
-    .await;
-    last.resume().unwrap();
-    all_up(&wrong).await;
-    eventually("a heartbeat follows the probe", async || {
-        common::heartbeats(last).await >= before + 2
-    })
-    .await;
+    tokio::time::resume();
+    drop(connecting);
     let error = wrong.lock("job").try_acquire().await.unwrap_err();
     assert!(error.to_string().contains("restart guard"), "{error}");
     assert_eq!(lists().await, []);
