@@ -20,7 +20,14 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 fn pages() -> Vec<PathBuf> {
-    let others = ["README.md", "CHANGELOG.md", "tests/README.md"].map(|page| root().join(page));
+    let others = [
+        "README.md",
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        "SECURITY.md",
+        "tests/README.md",
+    ]
+    .map(|page| root().join(page));
     [files(&root().join("docs"), "md"), others.to_vec()].concat()
 }
 

@@ -80,7 +80,7 @@ async fn assert_order(kind: &[&str], holders: usize, has_dead_node: bool, has_lo
 }
 
 #[tokio::test]
-#[ignore = "make fairness"]
+#[ignore = "make trial NAME=fairness"]
 async fn no_process_is_passed_by_a_later_one() {
     for (kind, holders) in [(&[][..], 1), (&["--permits", "3"], 3)] {
         for (has_dead_node, has_losses) in [(false, false), (true, false), (false, true), (true, true)] {

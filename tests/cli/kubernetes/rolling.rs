@@ -1,4 +1,4 @@
-//! `make rolling-restarts`: replaces every pod of each deployment under load, with the default TTL and guard window.
+//! `make trial NAME=rolling-restarts`: replaces every pod of each deployment under load, with the default TTL and guard window.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -120,7 +120,7 @@ async fn replace_pods(testbed: &Testbed) {
 }
 
 #[tokio::test]
-#[ignore = "make rolling-restarts"]
+#[ignore = "make trial NAME=rolling-restarts"]
 async fn masters() {
     let mut namespace = Namespace::start(&[]).await;
     measure("masters", &namespace.urls(), async {
@@ -135,14 +135,14 @@ async fn masters() {
 }
 
 #[tokio::test]
-#[ignore = "make rolling-restarts"]
+#[ignore = "make trial NAME=rolling-restarts"]
 async fn cluster() {
     let cluster = hooks::cluster().await;
     measure("cluster", &cluster.urls(), replace_pods(&cluster)).await;
 }
 
 #[tokio::test]
-#[ignore = "make rolling-restarts"]
+#[ignore = "make trial NAME=rolling-restarts"]
 async fn sentinel() {
     let group = hooks::group(3).await;
     measure("Sentinel group", &group.urls(), replace_pods(&group)).await;

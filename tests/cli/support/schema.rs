@@ -54,7 +54,9 @@ fn difference(name: &str, document: &Value) -> Option<String> {
     let schema = compile(location);
     COMPILED.with_borrow(|(_, schemas)| {
         let error = schemas.validate(document, schema).err()?;
-        Some(format!("{document}\ndiffers from docs/schema ({name}):\n{error:#}"))
+        Some(format!(
+            "{document}\ndiffers from docs/schema ({name}):\n{error:#}"
+        ))
     })
 }
 

@@ -129,7 +129,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         test("chaos::changes_of_the_set_end_no_lease", changes::trial),
         test("chaos::short_lived_clients_keep_the_promises", cold::trial),
         test("chaos::commands_never_overlap", commands::trial),
-        // Fail-overs take minutes: `make fail-overs`.
+        // Fail-overs take minutes: `make trial NAME=fail-overs`.
         test(
             "chaos::fail_overs::of_a_sentinel_group",
             fail_overs::trial::<common::group::Group>,

@@ -1,5 +1,5 @@
 //! A real Prometheus scrapes three services and `quorlock exporter`, with the configuration and the alert rules of `deploy/`: each
-//! panel of the dashboard gets data, and alerts fire and end. Needs `prometheus` and `promtool` on the PATH; `make test-all` installs
+//! panel of the dashboard gets data, and alerts fire and end. Needs `prometheus` and `promtool` on the PATH; `make trial NAME=long` installs
 //! them.
 //!
 //! Starts itself as the services. `QUORLOCK_PICTURE` names an SVG file that the run is drawn into.

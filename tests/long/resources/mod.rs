@@ -4,7 +4,7 @@
 //!
 //! `QUORLOCK_LEASES` sets the number of leases; waiters are a tenth of it, listed locks ten times
 //! as many. The documented figures come from 100,000
-//! (`make resources`).
+//! (`make trial NAME=resources`).
 
 mod away;
 mod leases;

@@ -63,6 +63,7 @@ async fn counter_raised_by_an_hour_lives_an_hour_longer() {
 }
 
 #[tokio::test]
+#[ignore = "a test of memory: make trial NAME=long"]
 async fn many_resources_locked_once_leave_no_key_and_no_memory() {
     let resources = std::env::var("QUORLOCK_RESOURCES").map_or(RESOURCES, |text| text.parse().unwrap());
     let testbed = masters(3).await;
