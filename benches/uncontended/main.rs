@@ -25,11 +25,12 @@ use std::{env, fs, io, thread};
 use quorlock::testbed::Testbed;
 use tokio::runtime::{Builder, Runtime};
 
-use all_contenders::{AllContenders, FLOOR, RSLOCK};
+use all_contenders::{AllContenders, FLOOR};
 use common::report::{self, RSLOCK_VERSION, Report};
 use distance::ONE_WAY;
 use plan::{Arguments, Plan};
 use servers::{addresses, in_memory};
+use tables::RSLOCK;
 
 /// The contenders with which latencies are compared.
 const BASES: &[&str] = &[FLOOR, RSLOCK];
