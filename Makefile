@@ -8,6 +8,11 @@ WITHOUT_SERVERS := --lib --bins --test simulated --test source
 SHARING := ::n1 ::n3 ::n4 ::n5 stores::
 ONE_PROCESS := QUORLOCK_ONE_PROCESS=1 scripts/test
 
+# An incremental build is slower the first time, so these targets use one only after `make quick` or scripts/test has begun it.
+ifeq ($(wildcard $(or $(CARGO_TARGET_DIR),target)/debug/incremental/quorlock_common-*),)
+test thorough: export CARGO_INCREMENTAL := 0
+endif
+
 .PHONY: help demo demo-fencing quick test thorough stress trial lint docs options compat matrix portability library advisories binary \
 	bench release-check
 
@@ -34,13 +39,13 @@ quick: ## the tests that need no server
 	scripts/test $(WITHOUT_SERVERS) -- --skip thorough::
 
 test: ## those, and every behaviour on real servers
-	@scripts/setup postgresql
+	@scripts/setup tests
 	scripts/test $(WITHOUT_SERVERS) --test servers --test cli -- --skip thorough:: $(addprefix --skip ,$(SHARING))
 	$(ONE_PROCESS) --test servers -- --skip thorough:: $(SHARING)
 	$(ONE_PROCESS) --doc
 
 thorough: ## what CI adds to `make test`: more seeds and worlds, the models, and a short pass of chaos
-	@scripts/setup postgresql
+	@scripts/setup tests
 	@scripts/tools cargo-nextest
 	QUORLOCK_THOROUGH=1 scripts/test --profile thorough --test simulated --test servers --test cli --test models
 	QUORLOCK_THOROUGH=1 $(ONE_PROCESS) --test servers -- ::thorough::n
@@ -56,9 +61,7 @@ stress: ## `make test`, ROUNDS=5 times beside four busy loops
 trial: ## one long trial, such as NAME=chaos; without a name, their list
 	@scripts/trial $(if $(filter command line,$(origin NAME)),$(NAME) $(ARGS))
 
-# Older scripts are not linted.
-SCRIPTS := .ci/run tests/released/script.sh $(wildcard deploy/kubernetes/hooks/*) \
-	$(filter-out %.py $(addprefix scripts/,bench compose-test demo docker-engine __pycache__),$(wildcard scripts/*))
+SCRIPTS := .ci/run tests/released/script.sh $(wildcard deploy/kubernetes/hooks/*) $(filter-out %.py,$(wildcard scripts/*))
 
 # The program of the releases compiles without features in the first clippy line, and with all in the second.
 lint: ## formats, linters, licences, and that released programs compile
@@ -85,7 +88,7 @@ compat: ## the tool of each release beside today's, on the same nodes
 	scripts/compat
 
 matrix: ## the tests that depend on the server, on each Redis and Valkey, or on SERVERS='oldest newest'
-	@scripts/setup postgresql
+	@scripts/setup tests
 	@scripts/tools cargo-nextest
 	scripts/matrix $(SERVERS)
 

@@ -111,6 +111,8 @@ async fn attempt_limit_is_enforced_and_reported() {
     let mut first = Running::start(with(&urls, &[&["run"], &at_most_once[..], &script].concat()));
     assert_eq!(first.line().await, "up");
     first.signal(rustix::process::Signal::KILL);
+    // The reaper may not know the command yet.
+    first.close_input();
     first.end().await;
     // As if the TTL were over.
     on_all(&testbed, &["DEL", "quorlock:job"]).await;
