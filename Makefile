@@ -10,7 +10,7 @@ ONE_PROCESS := QUORLOCK_ONE_PROCESS=1 scripts/test
 
 # An incremental build is slower the first time, so these targets use one only after `make quick` or scripts/test has begun it.
 ifeq ($(wildcard $(or $(CARGO_TARGET_DIR),target)/debug/incremental/quorlock_common-*),)
-test thorough: export CARGO_INCREMENTAL := 0
+test thorough lint compat: export CARGO_INCREMENTAL := 0
 endif
 
 .PHONY: help demo demo-fencing quick test thorough stress trial lint docs options compat matrix portability library advisories binary \

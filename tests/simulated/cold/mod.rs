@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! make trial NAME=simulation                                                    optimised, and longer
-//! QUORLOCK_SIM_SEED=7 scripts/test --test simulated --no-capture cold::without  one run, with its log
+//! QUORLOCK_SIM_SEED=7 scripts/test --test simulated -- --nocapture cold::without  one run, with its log
 //! ```
 //!
 //! With `QUORLOCK_SIM_TRAFFIC=1`, the log includes every request and reply.

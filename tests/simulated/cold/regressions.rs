@@ -110,6 +110,48 @@ fn late_acquire_is_deleted_from_a_node_whose_clock_is_hardly_known() {
     assert!(ledgers.iter().any(|it| it.has("late key deleted")));
 }
 
+/// A plain `SET` has no deadline, and the deletion behind it is lost with its connection (A12).
+#[test]
+fn shutdown_deletes_a_plain_set_that_arrives_after_its_deletion() {
+    const DELAY: u64 = 600;
+    const CONNECTED: u64 = 3_000;
+    let scenario = |seed, ledger| {
+        let mut world = World::with_three_nodes(seed, ledger);
+        let ttl = if seed < 4 { 800 } else { 5_000 };
+        let asks_at = world.now + CONNECTED;
+        let client = world.start(&NODES, async move |host, builder| {
+            let redlock = builder.connect().await.unwrap();
+            sleep(ms(asks_at - host.now())).await;
+            let request = redlock.lock("job").ttl(ms(ttl)).node_budget(ms(50));
+            let lease = request.try_acquire().await.unwrap();
+            sleep(ms(20)).await;
+            drop(lease);
+            redlock.shutdown().await;
+            host.note("done", "");
+            pending().await
+        });
+        client.routes.latencies = vec![Latency::Constant(1); 3];
+        let number = client.host.number;
+        world.pass(CONNECTED - 1);
+        world.processes[0].routes.latencies[2] = Latency::Constant(DELAY);
+        world.pass(2);
+        world.processes[0].routes.latencies[2] = Latency::Constant(1);
+        world.reset_connections(number, 2);
+        world.pass(2 * DELAY + 100);
+        let node = &mut world.nodes[2];
+        assert_eq!(node.server.lock_owners(node.clock.read(world.now)), []);
+    };
+    // The seed decides whether the reset loses the acquire.
+    let ledgers = Vec::from_iter((0..8).map(|seed| run_once(seed, &["done", "plain SET"], scenario)));
+    for same_ttl in ledgers.chunks(4) {
+        assert!(
+            same_ttl
+                .iter()
+                .any(|it| it.has("request after its connection was closed"))
+        );
+    }
+}
+
 mod thorough {
     use crate::cold::SHORT_LIVED;
     use crate::cold::busy::{BUSY, CHANGING};

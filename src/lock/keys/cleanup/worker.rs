@@ -188,6 +188,8 @@ impl CleanupWorker {
                     return;
                 }
                 job.pending.horizon.from = (Instant::now() + PLAIN_SET_DELAY).min(job.pending.expired_at);
+                // A late key's TTL begins on its arrival, so this deletion is sent even if a timely key has expired.
+                job.was_sent = false;
             }
             let from = job.pending.horizon.from;
             let index = self

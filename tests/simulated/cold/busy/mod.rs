@@ -2,7 +2,7 @@
 //! flushed, the network delays, partitions and resets connections, clocks drift and jump, clients pause, and the node set changes.
 //!
 //! ```text
-//! QUORLOCK_SIM_SEED=7 scripts/test --test simulated --no-capture for_busy_clients   one run, with its log
+//! QUORLOCK_SIM_SEED=7 scripts/test --test simulated -- --nocapture for_busy_clients   one run, with its log
 //! ```
 //!
 //! `plan.rs` draws the faults, `run.rs` injects them, `workload/` has the clients, and `check.rs` lists the invariants.

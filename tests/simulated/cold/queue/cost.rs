@@ -4,14 +4,15 @@ use super::room::{DEFAULT_TTL, Kind, NAME, NODES, PATIENCE, Room, Waiter};
 use super::run;
 use crate::cold::SharedLedger;
 
-const FEW: usize = 8;
+/// In a shorter queue, the youngest waiter may get the lock before it asks as a backup (W5), which saves one call on each node.
+const FEW: usize = 16;
 
 #[test]
 fn messages_for_a_grant_do_not_grow_with_the_waiters() {
     run((1, 2), |seed, ledger| {
-        // The second pass repeats the first world with a longer queue.
-        let most = if seed == 0 { 32 } else { 128 };
-        let [few, many] = [FEW, most].map(|waiters| messages_for_a_grant(0, ledger.clone(), waiters, most));
+        let most = if seed == 0 { 48 } else { 128 };
+        let [few, many] =
+            [FEW, most].map(|waiters| messages_for_a_grant(seed, ledger.clone(), waiters, most));
         // The count begins and ends within a hand-over, and is rounded.
         assert!(
             many <= few + few / 10,

@@ -60,7 +60,7 @@ fn with_two_dead_nodes() {
         dead_nodes: 2,
         ..NONE
     };
-    run((1, 6), |seed, ledger| check(seed, ledger, FAULTS));
+    run((3, 6), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn with_two_emptied_nodes() {
         emptied_nodes: 2,
         ..NONE
     };
-    run((1, 6), |seed, ledger| check(seed, ledger, FAULTS));
+    run((3, 6), |seed, ledger| check(seed, ledger, FAULTS));
 }
 
 #[test]

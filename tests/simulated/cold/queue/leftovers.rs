@@ -10,7 +10,7 @@ const MOMENT: u64 = 200;
 
 #[test]
 fn after_all_were_served() {
-    run((1, 3), |seed, ledger| {
+    run((3, 6), |seed, ledger| {
         let (mut room, clients) = with_queue(seed, ledger, Waiter::Once);
         // All permits, so that several hand-overs run at once.
         for _ in 0..room.kind.capacity() {

@@ -1,7 +1,7 @@
 //! Tests of the queue that the nodes keep for a contended lock, through the public API. Each waiter is a process with its own client.
 //!
 //! ```text
-//! QUORLOCK_SIM_SEEDS=300 scripts/test --test simulated --no-capture cold::queue   more seeds, with the measured figures
+//! QUORLOCK_SIM_SEEDS=300 scripts/test --test simulated -- --nocapture cold::queue   more seeds, with the measured figures
 //! ```
 //!
 //! | file | |

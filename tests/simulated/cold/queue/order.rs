@@ -17,7 +17,7 @@ fn waiters_are_served_in_order() {
 #[test]
 fn waiters_keep_their_order_when_others_give_up() {
     const LONGEST_LIMIT: u64 = 800;
-    run((1, 6), |seed, ledger| {
+    run((3, 6), |seed, ledger| {
         let mut room = Room::new(seed, ledger, Kind::of(seed), DEFAULT_TTL);
         let rng = &mut room.world.rng;
         let mut waiters = [Waiter::Once; WAITERS];
