@@ -59,7 +59,7 @@ stress: ## `make test`, ROUNDS=5 times beside four busy loops
 
 # WSL puts the computer's name into the environment's NAME.
 trial: ## one long trial, such as NAME=chaos; without a name, their list
-	@scripts/trial $(if $(filter command line,$(origin NAME)),$(NAME) $(ARGS))
+	@scripts/trial $(if $(filter command line,$(origin NAME)),"$$NAME" $(ARGS))
 
 SCRIPTS := .ci/run tests/released/script.sh $(wildcard deploy/kubernetes/hooks/*) $(filter-out %.py,$(wildcard scripts/*))
 
@@ -84,7 +84,6 @@ options: ## rewrites docs/tool/options.md from the tool's definitions
 
 compat: ## the tool of each release beside today's, on the same nodes
 	@scripts/setup
-	@scripts/tools cargo-nextest
 	scripts/compat
 
 matrix: ## the tests that depend on the server, on each Redis and Valkey, or on SERVERS='oldest newest'
