@@ -10,6 +10,8 @@ pub(crate) struct Plan {
     pub(crate) rounds: usize,
     pub(crate) pairs: usize,
     pub(crate) window: Duration,
+    /// The rounds on a Sentinel group and on a cluster.
+    pub(crate) deployment_rounds: usize,
     pub(crate) fsync_rounds: usize,
     pub(crate) fsync_pairs: usize,
     /// Pairs with distant nodes, which take longer.
@@ -28,6 +30,7 @@ impl Plan {
         rounds: 7,
         pairs: 700,
         window: Duration::from_millis(300),
+        deployment_rounds: 3,
         fsync_rounds: 3,
         fsync_pairs: 200,
         far_pairs: 50,
@@ -42,6 +45,7 @@ impl Plan {
         rounds: 1,
         pairs: 100,
         window: Duration::from_millis(200),
+        deployment_rounds: 1,
         fsync_rounds: 1,
         fsync_pairs: 30,
         far_pairs: 5,

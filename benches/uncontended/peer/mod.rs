@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `mod.rs` | the columns, and the rows of one process |
 //! | `processes.rs` | the rows of eight processes on one node set |
+//! | `deployments.rs` | the rows of a Sentinel group and of a cluster |
 //! | `table.rs` | collects the rounds, and reports their medians |
 //! | `keys.rs` | the keys that released locks leave behind |
 
+mod deployments;
 mod keys;
 pub(crate) mod processes;
 mod table;
@@ -25,6 +27,7 @@ use crate::distance::{Distances, ONE_WAY};
 use crate::measure::{Sample, pause, side_by_side};
 use crate::plan::{Arguments, Plan};
 use crate::{Outcome, runtime, servers};
+use deployments::Deployments;
 use table::Column;
 
 /// The number of tasks with which CPU times are measured.
@@ -55,9 +58,13 @@ struct Clients {
 impl Clients {
     async fn connect(addresses: &[SocketAddr]) -> Outcome<Clients> {
         let urls = servers::urls(addresses);
+        Clients::connect_each(&urls, &urls).await
+    }
+
+    async fn connect_each(quorlock_urls: &[String], rslock_urls: &[String]) -> Outcome<Clients> {
         Ok(Clients {
-            quorlock: Quorlock::connect(Quorlock::defaults(&urls)).await?,
-            rslock: Rslock::new(&urls),
+            quorlock: Quorlock::connect(Quorlock::defaults(quorlock_urls)).await?,
+            rslock: Rslock::new(rslock_urls),
         })
     }
 
@@ -74,11 +81,12 @@ impl Clients {
 pub(crate) fn run(arguments: &Arguments, plan: &Plan, report: &mut Report) -> Outcome<()> {
     let method = format!(
         "5 masters and the clients on one machine with {} cores; quorlock {}, rslock {RSLOCK_VERSION}; every name is new; TTL {TTL:?}. \
-         They take turns in {} rounds of {:?} each.{}",
+         They take turns in {} rounds of {:?} each, and in {} on a Sentinel group and a cluster.{}",
         thread::available_parallelism()?,
         env!("CARGO_PKG_VERSION"),
         plan.rounds,
         plan.window,
+        plan.deployment_rounds,
         report::caveat(arguments.quick),
     );
     report.note("method", &method);
@@ -104,20 +112,27 @@ fn masters(server: &Path) -> TestbedBuilder {
 
 async fn column(builder: TestbedBuilder, multi_thread: bool, plan: &Plan) -> Outcome<Column> {
     // At the same time, because each waits five seconds.
-    let (testbed, (distant, distances)) =
-        tokio::try_join!(servers::start(builder.clone()), servers::start_distant(builder))?;
+    let (testbed, (distant, distances), deployments) = tokio::try_join!(
+        servers::start(builder.clone()),
+        servers::start_distant(builder.clone()),
+        Deployments::start(builder)
+    )?;
     let name = format!(
         "{}, {}",
         servers::version(&testbed).await?,
         report::runtime(multi_thread)
     );
     eprintln!("peer: {name}");
+    // Measured first, so that the traffic among sentinels and shards does not disturb the other rows.
+    let mut last_rows = Column::new(name.clone());
+    deployments.measure(plan, &mut last_rows).await?;
     let mut column = Column::new(name);
     on_loopback(&testbed, plan, &mut column).await?;
     over_a_network(&distances, plan, &mut column).await?;
     distant.shutdown().await;
     processes::measure(&testbed, multi_thread, plan, &mut column).await?;
     testbed.shutdown().await;
+    column.append(last_rows);
     Ok(column)
 }
 

@@ -47,6 +47,11 @@ impl Column {
         }
     }
 
+    pub(super) fn append(&mut self, below: Column) {
+        self.figures.extend(below.figures);
+        self.failed.extend(below.failed);
+    }
+
     pub(super) fn add_failures(&mut self, peer: Peer, failures: &Failures) {
         if let Some(first) = &failures.first {
             let (name, count) = (&self.name, failures.count);
