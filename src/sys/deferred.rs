@@ -7,13 +7,13 @@ use std::mem;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use slab::Slab;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
 use super::mutex::lock;
 use super::runtime::Runtime;
-use super::slots::Slots;
 
 /// A deferred task starts at most this much later.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
@@ -37,7 +37,7 @@ struct Shared {
 #[derive(Default)]
 struct Batch {
     number: u64,
-    tasks: Slots<Weak<dyn DeferredTask>>,
+    tasks: Slab<Weak<dyn DeferredTask>>,
     /// The count of clock jumps that the batch's timer knows. `None` until the first task is deferred.
     jumps: Option<u64>,
 }
@@ -94,7 +94,7 @@ impl DeferredTasks {
             batch.jumps = None;
             mem::take(&mut batch.tasks)
         };
-        for task in tasks.into_values().filter_map(|task| task.upgrade()) {
+        for task in tasks.into_iter().filter_map(|(_, task)| task.upgrade()) {
             task.start();
         }
     }
@@ -104,7 +104,7 @@ impl Drop for Deferral {
     fn drop(&mut self) {
         let mut batch = lock(&self.tasks.0.batch);
         if batch.number == self.batch {
-            batch.tasks.remove(self.index);
+            batch.tasks.try_remove(self.index);
         }
     }
 }

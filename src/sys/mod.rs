@@ -9,7 +9,7 @@
 //! * `mutex.rs`: locking that ignores poisoning.
 //! * `running_calls.rs`: futures that a shutdown can cancel from outside.
 //! * `runtime.rs`: a handle to the client's tokio runtime.
-//! * `slots.rs`: a collection with removal by index.
+//! * `slabs.rs`: frees a slab's memory after a burst.
 //! * `supervisor.rs`: keeps the client's tasks running beside blocked workers.
 //! * `timer.rs`: timers that also work outside that runtime.
 
@@ -22,7 +22,7 @@ pub(crate) mod metrics;
 pub(crate) mod mutex;
 pub(crate) mod running_calls;
 pub(crate) mod runtime;
-pub(crate) mod slots;
+pub(crate) mod slabs;
 pub(crate) mod spans;
 pub(crate) mod supervisor;
 pub(crate) mod timer;

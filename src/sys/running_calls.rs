@@ -8,16 +8,17 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use futures_util::future::{BoxFuture, FutureExt};
+use slab::Slab;
 
 use crate::sys::mutex::lock;
-use crate::sys::slots::Slots;
+use crate::sys::slabs::remove_and_shrink;
 
 /// The running futures with output `T`, which [`end`](Self::end) cancels all at once.
 pub(crate) struct RunningCalls<T>(Mutex<Calls<T>>);
 
 struct Calls<T> {
     /// Each call with its number, by which calls are cancelled in the order in which they began.
-    running: Slots<(u64, Arc<Call<T>>)>,
+    running: Slab<(u64, Arc<Call<T>>)>,
     next: u64,
     ended: Option<End>,
 }
@@ -47,7 +48,7 @@ struct Entry<'a, T> {
 impl<T> RunningCalls<T> {
     pub(crate) fn new() -> Self {
         RunningCalls(Mutex::new(Calls {
-            running: Slots::default(),
+            running: Slab::new(),
             next: 0,
             ended: None,
         }))
@@ -64,7 +65,7 @@ impl<T> RunningCalls<T> {
         let mut running: Vec<_> = {
             let mut calls = lock(&self.0);
             calls.ended.get_or_insert(end);
-            std::mem::take(&mut calls.running).into_values().collect()
+            std::mem::take(&mut calls.running).drain().collect()
         };
         running.sort_unstable_by_key(|(number, _)| *number);
         for (_, call) in running {
@@ -111,7 +112,7 @@ impl<T> Call<T> {
 
 impl<T> Drop for Entry<'_, T> {
     fn drop(&mut self) {
-        let call = lock(&self.calls.0).running.remove(self.index);
+        let call = remove_and_shrink(&mut lock(&self.calls.0).running, self.index);
         // Drop outside the registry's lock: this may run the future's destructor.
         drop(call);
     }

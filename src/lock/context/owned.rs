@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use slab::Slab;
 use tokio_util::sync::CancellationToken;
 
 use crate::sys::changes::ChangeCount;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
-use crate::sys::slots::Slots;
+use crate::sys::slabs::remove_and_shrink;
 use crate::sys::supervisor::Supervision;
 
 #[derive(Default)]
 pub(crate) struct OwnedLeases {
-    resources: Mutex<Slots<Arc<str>>>,
+    resources: Mutex<Slab<Arc<str>>>,
     emptied: ChangeCount,
     /// Cancelled to ask all holders to stop.
     pub(crate) stop: CancellationToken,
@@ -37,7 +38,10 @@ impl OwnedLeases {
 
     /// Returns the leases' resources, in order and without duplicates.
     pub(crate) fn resources(&self) -> Vec<Arc<str>> {
-        let resources: BTreeSet<_> = lock(&self.resources).values().cloned().collect();
+        let resources: BTreeSet<_> = lock(&self.resources)
+            .iter()
+            .map(|(_, name)| name.clone())
+            .collect();
         resources.into_iter().collect()
     }
 
@@ -53,7 +57,7 @@ impl OwnedLeases {
 impl Drop for Ownership {
     fn drop(&mut self) {
         let mut resources = lock(&self.leases.resources);
-        resources.remove(self.index);
+        remove_and_shrink(&mut resources, self.index);
         if resources.is_empty() {
             drop(resources);
             self.leases.emptied.add();

@@ -6,6 +6,7 @@ use std::panic::Location;
 use std::sync::{Arc, LazyLock, Mutex, Weak};
 use std::time::Duration;
 
+use slab::Slab;
 use tokio::time::Instant;
 
 use super::driver::{Client, SharedQueue};
@@ -17,7 +18,7 @@ use crate::lock::keys::cleanup::Cleanup;
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;
-use crate::sys::slots::Slots;
+use crate::sys::slabs::remove_and_shrink;
 
 /// The queues of one manager. Clones share them.
 #[derive(Clone)]
@@ -32,7 +33,7 @@ struct Registry {
 struct Index {
     by_id: HashMap<QueueId, Weak<SharedQueue>, BuildHasherDefault<Prehashed>>,
     /// By the number of the queue's entry. Numbers are reused, so a late wake-up may cause another queue a needless attempt.
-    by_number: Slots<Weak<SharedQueue>>,
+    by_number: Slab<Weak<SharedQueue>>,
 }
 
 /// Has a random seed, because the names of locks may come from untrusted input.
@@ -173,8 +174,8 @@ impl Registry {
             Event::Changed => {
                 let all: Vec<_> = lock(&self.index)
                     .by_number
-                    .values()
-                    .filter_map(Weak::upgrade)
+                    .iter()
+                    .filter_map(|(_, shared)| shared.upgrade())
                     .collect();
                 for shared in all {
                     shared.update(|state, now| state.queue.inbox_changed(self.client.inbox.state(), now));
@@ -195,7 +196,7 @@ struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let Index { by_id, by_number } = &mut *lock(&self.registry.index);
-        by_number.remove(self.number);
+        remove_and_shrink(by_number, self.number);
         // Another thread may have made a new queue with this ID in the meantime.
         if let Some((id, newer)) = by_id.remove_entry(&self.id)
             && newer.strong_count() > 0
