@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use super::counters;
 use super::inspection::parse_mark;
+use super::registrations::parse_lists;
 use crate::node::{Agreement, Export, Fault, StoredMark, Swap};
 use crate::options::{DONE_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::acceptor::Acceptor;
@@ -96,18 +97,14 @@ impl ChangeScript {
     /// Returns the node lists that running clients have announced on this node. Leaves out lists that were agreed in a
     /// change of the node set, so that only lists from a client's own configuration remain.
     async fn own_lists(&self) -> Result<Vec<Vec<Arc<str>>>, Fault> {
-        let command = resp::eval(LISTS, &[self.key(VIEWS_SUFFIX)], &[]);
+        let key = self.key(VIEWS_SUFFIX);
+        let command = resp::command(&["EVAL", LISTS, "1", &key]);
         let Value::List(entries) = self.pipeline.ask_one(command).await? else {
             return Err(malformed_reply());
         };
-        let views: Option<Vec<View>> = entries
-            .iter()
-            .step_by(2)
-            .map(|entry| entry.as_str()?.parse().ok())
-            .collect();
-        let views = views.ok_or_else(|| fault::unknown_format(&self.key(VIEWS_SUFFIX)))?;
-        let own = views.into_iter().filter(|view| !view.is_agreed);
-        Ok(own.map(|view| view.addresses()).collect())
+        let lists = parse_lists(&key, &entries)?;
+        let own = lists.iter().filter(|(view, _)| !view.is_agreed);
+        Ok(own.map(|(view, _)| view.addresses()).collect())
     }
 
     /// Returns one page of fencing counters and of the keys that record finished jobs (completion marks), starting at the

@@ -85,19 +85,21 @@ pub(crate) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Resul
     pipeline.check_readable()?;
     let from = from.to_string();
     let command = resp::command(&["SCAN", &from, "MATCH", pattern, "COUNT", SCAN_COUNT]);
-    let Value::List(answer) = pipeline.ask_one(command).await.map_err(fault::of_scan)? else {
-        return Err(malformed_reply());
-    };
-    let [cursor, Value::List(keys)] = &answer[..] else {
-        return Err(malformed_reply());
-    };
-    let next: u64 = cursor
-        .as_str()
-        .and_then(|text| text.parse().ok())
-        .ok_or_else(malformed_reply)?;
+    let answer = pipeline.ask_one(command).await.map_err(fault::of_scan)?;
+    let (keys, next) = parse_page(&answer).ok_or_else(malformed_reply)?;
     // Skip keys that are not UTF-8: they cannot be locks.
     let keys = keys.iter().filter_map(Value::as_str).map(Arc::from).collect();
-    Ok(KeyPage::new(keys, Some(next).filter(|next| *next != 0)))
+    Ok(KeyPage::new(keys, next))
+}
+
+/// Splits a reply in the form of `SCAN` into its entries, and the cursor of the next page if there is one.
+pub(super) fn parse_page(answer: &Value) -> Option<(&[Value], Option<u64>)> {
+    let Value::List(parts) = answer else { return None };
+    let [cursor, Value::List(entries)] = &parts[..] else {
+        return None;
+    };
+    let next = cursor.as_str()?.parse().ok()?;
+    Some((entries, (next != 0).then_some(next)))
 }
 
 /// Decodes the entries of `inspect.lua` for one key. `None` if they are malformed.

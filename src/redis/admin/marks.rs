@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::inspection::parse_mark;
+use super::inspection::{parse_mark, parse_page};
 use crate::node::{Fault, MarkPage, MarkState};
 use crate::options::{DONE_SUFFIX, literal};
 use crate::redis::connection::pipeline::Pipeline;
@@ -31,22 +31,13 @@ pub(crate) fn list_arguments(prefix: &str, from: u64) -> [String; 2] {
 
 /// Decodes the answer of `list_marks.lua` for the lock with this key.
 pub(crate) fn page(key: &str, answer: Value) -> Result<MarkPage, Fault> {
-    let Value::List(answer) = answer else {
-        return Err(malformed_reply());
-    };
-    let [cursor, Value::List(found)] = &answer[..] else {
-        return Err(malformed_reply());
-    };
-    let next: u64 = cursor
-        .as_str()
-        .and_then(|text| text.parse().ok())
-        .ok_or_else(malformed_reply)?;
+    let (found, next) = parse_page(&answer).ok_or_else(malformed_reply)?;
     let marks = found
         .chunks_exact(3)
         .filter_map(|entries| parse_state(key, entries));
     Ok(MarkPage {
         marks: marks.collect(),
-        next: (next != 0).then_some(next),
+        next,
     })
 }
 

@@ -8,18 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fred::clients::Client;
-use fred::interfaces::ClientLike;
-use fred::types::Value;
-use futures_util::future::{FutureExt, TryFutureExt, join_all, try_join_all};
+use futures_util::future::{FutureExt, join_all};
 use tokio::time::{Instant, timeout};
 
+use super::inspection::parse_page;
 use crate::node::Fault;
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::view::{Difference, View};
 use crate::redis::config::address_book::AddressBook;
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::connection::pubsub::fred_client::{self, command};
 use crate::redis::discovery::peer_connections::PeerConnections;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
@@ -27,10 +24,12 @@ use crate::redis::scripts::LISTS;
 use crate::redis::scripts::client_info::{readable, window};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
+use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::socket::Connection;
 
-/// The name of the connections to sentinels and cluster masters, as `CLIENT LIST` shows it.
+/// The name of the connections, as `CLIENT LIST` shows it.
 const CLIENT_NAME: &str = "quorlock/members";
-const SCAN_COUNT: i64 = 1_000;
+const SCAN_COUNT: &str = "1000";
 /// The scan for clients may take this multiple of the request timeout in total. `SCAN` visits all keys, including those
 /// of other programs.
 const SCAN_TIMEOUT_FACTOR: u32 = 12;
@@ -192,15 +191,18 @@ async fn query_node(
     let open = async {
         let peers = DiscoveryPeers::of(config, CLIENT_NAME, cluster);
         let route = Route::find(config, &Addresses::new(config.config()), peers.as_ref()).await?;
-        let client = fred_client::client(route.for_fred(), request_timeout);
-        Ok((fred_client::start(&client).await?, client))
+        route.dial(CLIENT_NAME).await
     };
-    let (mut task, client) = with_timeout(request_timeout, open).await?;
-    tokio::select! {
-        biased;
-        known = read(&client, prefix, request_timeout) => known,
-        fault = task.ended() => Err(fault),
-    }
+    let mut connection = with_timeout(request_timeout, open).await?;
+    let key = format!("{prefix}{VIEWS_SUFFIX}");
+    let read = connection.ask(resp::command(&["EVAL", LISTS, "1", &key]));
+    let Value::List(entries) = with_timeout(request_timeout, read).await? else {
+        return Err(malformed_reply());
+    };
+    Ok(NodeRegistrations {
+        lists: parse_lists(&key, &entries)?,
+        clients: clients(&mut connection, prefix, request_timeout).await,
+    })
 }
 
 async fn with_timeout<T>(
@@ -212,28 +214,19 @@ async fn with_timeout<T>(
         .unwrap_or_else(|_| Err(Fault::disconnected("no answer in time")))
 }
 
-async fn read(client: &Client, prefix: &str, request_timeout: Duration) -> Result<NodeRegistrations, Fault> {
-    let key = format!("{prefix}{VIEWS_SUFFIX}");
-    let answer = with_timeout(request_timeout, fred_client::run(client, LISTS, key.clone())).await?;
-    let entries = answer
-        .convert::<Vec<String>>()
-        .map_err(|error| fred_client::refusal(&error))?;
-    let lists: Option<_> = entries
-        .chunks_exact(2)
-        .map(|entry| {
-            let remaining = entry[1].parse().map(Duration::from_millis).ok()?;
-            Some((entry[0].parse().ok()?, remaining))
-        })
-        .collect();
-    Ok(NodeRegistrations {
-        lists: lists.ok_or_else(|| fault::unknown_format(&key))?,
-        clients: clients(client, prefix, request_timeout).await,
-    })
+/// Decodes the reply of `lists.lua` for `key`: each node list, and the time until its registration expires.
+pub(super) fn parse_lists(key: &str, entries: &[Value]) -> Result<Vec<(View, Duration)>, Fault> {
+    let parse = |entry: &[Value]| {
+        let remaining = Duration::from_millis(entry.get(1)?.as_str()?.parse().ok()?);
+        Some((entry[0].as_str()?.parse().ok()?, remaining))
+    };
+    let lists: Option<_> = entries.chunks(2).map(parse).collect();
+    lists.ok_or_else(|| fault::unknown_format(key))
 }
 
 /// Scans the node for the keys in which clients describe themselves, and returns the clients.
 async fn clients(
-    client: &Client,
+    connection: &mut Connection,
     prefix: &str,
     request_timeout: Duration,
 ) -> Result<Vec<ClientEntry>, Fault> {
@@ -243,36 +236,18 @@ async fn clients(
     let started = Instant::now();
     let scan_timeout = request_timeout.saturating_mul(SCAN_TIMEOUT_FACTOR);
     while started.elapsed() < scan_timeout {
-        let args = vec![
-            Value::from(cursor),
-            Value::from_static_str("MATCH"),
-            Value::from(&*pattern),
-            Value::from_static_str("COUNT"),
-            Value::Integer(SCAN_COUNT),
-        ];
-        let scan = client
-            .custom(command("SCAN"), args)
-            .map_err(|error| fred_client::refusal(&error));
-        let answer: Value = with_timeout(request_timeout, scan)
+        let scan = resp::command(&["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT]);
+        let answer = with_timeout(request_timeout, connection.ask(scan))
             .await
             .map_err(fault::of_scan)?;
-        let (next, keys): (String, Vec<String>) =
-            answer.convert().map_err(|error| fred_client::refusal(&error))?;
-        let gets = keys
-            .into_iter()
-            .map(|key| client.custom(command("GET"), vec![Value::from(key)]));
-        let all = try_join_all(gets).map_err(|error| fred_client::refusal(&error));
-        let descriptions: Vec<Option<String>> = with_timeout(request_timeout, all).await?;
-        found.extend(
-            descriptions
-                .iter()
-                .flatten()
-                .filter_map(|description| parse_client(description)),
-        );
-        if next == "0" {
-            return Ok(found);
+        let (keys, next) = parse_page(&answer).ok_or_else(malformed_reply)?;
+        let keys = keys.iter().filter_map(Value::as_str);
+        let gets = keys.map(|key| resp::command(&["GET", key])).collect();
+        for description in with_timeout(request_timeout, connection.ask_all(gets)).await? {
+            found.extend(description?.as_str().and_then(parse_client));
         }
-        cursor = next;
+        let Some(next) = next else { return Ok(found) };
+        cursor = next.to_string();
     }
     let scan_timeout = humantime::format_duration(scan_timeout);
     let message = format!("too many keys to scan within {scan_timeout}: allow a longer connect timeout");
@@ -287,6 +262,12 @@ fn parse_client(description: &str) -> Option<ClientEntry> {
     let (_, rest) = description.split_once(' ')?;
     let (client, view) = rest.split_once(' ')?;
     Some((view.parse().ok()?, readable(client), window(client)))
+}
+
+fn malformed_reply() -> Fault {
+    Fault::Protocol {
+        detail: "a malformed reply about the running clients".into(),
+    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::node::Fault;
 use crate::protocol::set::poll::Master;
 use crate::redis::config::credentials::{Credentials, CredentialsProvider};
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::wire::address::{Addresses, pinned};
+use crate::redis::wire::address::Addresses;
 use crate::redis::wire::pool::Server;
 use crate::redis::wire::socket::Connection;
 use crate::sys::mutex::lock;
@@ -120,14 +120,5 @@ impl Route {
     /// Names the entry of the address map in a failure to connect, because the entry may be the mistake.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
         advice::at_mapping(self.mapping.as_deref(), fault)
-    }
-
-    /// Returns the configuration for a connection that the client library, fred, opens. fred then uses the chosen
-    /// address instead of resolving the host name, and does not retry.
-    pub(crate) fn for_fred(&self) -> Config {
-        Config {
-            fail_fast: true,
-            ..pinned(&self.config, self.peer)
-        }
     }
 }

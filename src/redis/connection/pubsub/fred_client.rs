@@ -1,71 +1,133 @@
-//! Configures the Redis client library fred, which serves pub/sub and `quorlock members`. Its automatic reconnects are turned off.
+//! A [`Transport`] by the Redis client library fred. Its automatic reconnects are turned off.
 
+use std::fmt::Write as _;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fred::clients::Client;
 use fred::error::{Error, ErrorKind};
-use fred::interfaces::ClientLike;
+use fred::interfaces::{ClientLike, EventInterface, PubsubInterface};
 use fred::socket2::TcpKeepalive;
-use fred::types::config::{Config, ConnectionConfig, TcpConfig};
-use fred::types::{ConnectHandle, CustomCommand, Value};
+use fred::types::config::{Config, ConnectionConfig, PerformanceConfig, TcpConfig};
+use fred::types::{CustomCommand, Message, RespVersion, Value};
+use futures_util::future::{BoxFuture, try_join_all};
+use tokio::sync::broadcast::Receiver;
+use tokio_util::task::AbortOnDropHandle;
 
+use super::transport::{MAX_UNREAD_MESSAGES, Running, Transport};
 use crate::node::Fault;
 use crate::protocol::timeouts::TCP_KEEPALIVE;
+use crate::redis::discovery::route::Route;
+use crate::redis::wire::address::pinned;
 use crate::redis::wire::fault;
 
-/// fred's background task, which owns the socket. Dropping only the fred client would leak that task and the socket.
-pub(crate) struct Task(ConnectHandle);
+/// Connects to the address that `route` has chosen, and gives the connection this `name`.
+pub(super) async fn connect(
+    route: &Route,
+    name: String,
+    timeout: Duration,
+) -> Result<(Arc<dyn Transport>, Running), Fault> {
+    let config = Config {
+        fail_fast: true,
+        // RESP3 allows ordinary commands on a subscribed connection.
+        version: RespVersion::RESP3,
+        username: route.config.username.as_deref().map(inline),
+        password: route.config.password.as_deref().map(inline),
+        ..pinned(&route.config, route.peer)
+    };
+    let performance = PerformanceConfig {
+        default_command_timeout: timeout,
+        broadcast_channel_capacity: MAX_UNREAD_MESSAGES,
+        ..Default::default()
+    };
+    let client = Client::new(config, Some(performance), Some(settings(timeout)), None);
+    let running = start(&client).await?;
+    // The error is ignored, because the Redis user may lack the permission for `CLIENT SETNAME`.
+    let name = vec![Value::from_static_str("SETNAME"), Value::from(name)];
+    let _ = client.custom::<Value, Value>(command("CLIENT"), name).await;
+    Ok((Arc::new(client), running))
+}
 
-impl Task {
-    /// Waits until the connection ends. Returns why it ended.
-    pub(crate) async fn ended(&mut self) -> Fault {
-        Fault::disconnected(match (&mut self.0).await {
+/// Connects. Avoids fred's `init`, which leaves the background task running if its future is dropped.
+async fn start(client: &Client) -> Result<Running, Fault> {
+    let mut connected = pin!(client.wait_for_connect());
+    // Poll once before the task starts, because only the first poll subscribes to the result of connecting.
+    let _ = futures_util::poll!(connected.as_mut());
+    // The task owns the socket. Dropping only the client would leak both.
+    let task = AbortOnDropHandle::new(client.connect());
+    connected.await.map_err(|error| refusal(&error))?;
+    Ok(Box::pin(async {
+        Fault::disconnected(match task.await {
             Ok(Ok(())) => "connection closed".into(),
             Ok(Err(error)) => reason(&error),
             Err(_) => "connection task ended".into(),
         })
+    }))
+}
+
+impl Transport for Client {
+    fn messages(&self) -> Receiver<Message> {
+        self.message_rx()
+    }
+
+    fn add_channels(&self, channels: Vec<String>, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let sent = if is_sharded {
+                // One pipelined `SSUBSCRIBE` for each channel. The server replies once for each channel, but fred expects one reply
+                // for each command, and would give the others to later commands.
+                let commands: Vec<_> = channels.into_iter().map(|name| self.ssubscribe(name)).collect();
+                try_join_all(commands).await.map(drop)
+            } else {
+                self.subscribe(channels).await
+            };
+            sent.map_err(|error| refusal(&error))
+        })
+    }
+
+    fn remove_channel(&self, channel: String, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let sent = if is_sharded {
+                self.sunsubscribe(channel).await
+            } else {
+                self.unsubscribe(channel).await
+            };
+            sent.map_err(|error| refusal(&error))
+        })
+    }
+
+    fn ping(&self) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let question = vec![Value::from_static_str("subscribed")];
+            match self.custom::<Value, Value>(command("PING"), question).await {
+                Ok(answer) if answer.as_str().as_deref() == Some("subscribed") => Ok(()),
+                Ok(_) => Err(Fault::disconnected(
+                    "the reply to PING belongs to another command",
+                )),
+                Err(error) => Err(refusal(&error)),
+            }
+        })
     }
 }
 
-impl Drop for Task {
-    /// Closes the socket with a reset (linger is zero), so that the kernel sends no buffered data later.
-    fn drop(&mut self) {
-        self.0.abort();
+/// Quotes a user name or password where necessary. fred sends `HELLO` as an inline command, and does no quoting itself.
+fn inline(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        return word.to_owned();
     }
+    let mut quoted = String::from('"');
+    for byte in word.bytes() {
+        let _ = write!(quoted, "\\x{byte:02x}");
+    }
+    quoted + "\""
 }
 
-/// Connects. Avoids fred's `init`, which leaves the background task running if its future is dropped.
-pub(crate) async fn start(client: &Client) -> Result<Task, Fault> {
-    let mut connected = pin!(client.wait_for_connect());
-    // Poll once before the task starts, because only the first poll subscribes to the result of connecting.
-    let _ = futures_util::poll!(connected.as_mut());
-    let task = Task(client.connect());
-    connected.await.map_err(|error| refusal(&error))?;
-    Ok(task)
-}
-
-pub(crate) fn client(config: Config, timeout: Duration) -> Client {
-    Client::new(config, None, Some(settings(timeout)), None)
-}
-
-/// Runs a script with `EVAL` and a single key.
-pub(crate) async fn run(client: &Client, script: &'static str, key: String) -> Result<Value, Fault> {
-    let all = vec![
-        Value::from_static_str(script),
-        Value::Integer(1),
-        Value::from(key),
-    ];
-    let answer = client.custom::<Value, Value>(command("EVAL"), all).await;
-    answer.map_err(|error| refusal(&error))
-}
-
-pub(crate) fn command(name: &'static str) -> CustomCommand {
+fn command(name: &'static str) -> CustomCommand {
     CustomCommand::new_static(name, None::<u16>, false)
 }
 
-pub(crate) fn settings(timeout: Duration) -> ConnectionConfig {
+fn settings(timeout: Duration) -> ConnectionConfig {
     ConnectionConfig {
         connection_timeout: timeout,
         internal_command_timeout: timeout,
@@ -91,7 +153,7 @@ pub(crate) fn settings(timeout: Duration) -> ConnectionConfig {
 
 /// Converts fred's error into a fault. A lost connection becomes `Disconnected`, which means that no lock key can have been
 /// set. That holds because lock requests never go through fred.
-pub(crate) fn refusal(error: &Error) -> Fault {
+fn refusal(error: &Error) -> Fault {
     match error.kind() {
         ErrorKind::Timeout => Fault::disconnected("no answer for too long"),
         ErrorKind::IO | ErrorKind::Canceled => Fault::disconnected(reason(error)),

@@ -1,17 +1,12 @@
 //! Opens the pub/sub connection to a server. On a cluster, all slots on that server share one such connection (G9).
 
-use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
 
-use fred::clients::Client;
-use fred::interfaces::ClientLike;
-use fred::types::config::{Config, PerformanceConfig};
-use fred::types::{RespVersion, Value};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::fred_client::{self, command};
-use super::transport::{MAX_UNREAD_MESSAGES, Running, Transport};
+use super::fred_client;
+use super::transport::{Running, Transport};
 use crate::node::Fault;
 use crate::redis::config::credentials::renewed_after;
 use crate::redis::connection::link::endpoint::Endpoint;
@@ -99,37 +94,5 @@ async fn connect(endpoint: &Endpoint, route: &Route) -> Result<(Arc<dyn Transpor
     if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
         return route.dial(&name).await.map(super::simulated::start);
     }
-    let config = route.for_fred();
-    let config = Config {
-        // RESP3 allows ordinary commands on a subscribed connection.
-        version: RespVersion::RESP3,
-        username: config.username.as_deref().map(inline),
-        password: config.password.as_deref().map(inline),
-        ..config
-    };
-    let performance = PerformanceConfig {
-        default_command_timeout: endpoint.timeout,
-        broadcast_channel_capacity: MAX_UNREAD_MESSAGES,
-        ..Default::default()
-    };
-    let connection = fred_client::settings(endpoint.timeout);
-    let client = Client::new(config, Some(performance), Some(connection), None);
-    let mut task = fred_client::start(&client).await?;
-    // The error is ignored, because the Redis user may lack the permission for `CLIENT SETNAME`.
-    let name = vec![Value::from_static_str("SETNAME"), Value::from(name)];
-    let _ = client.custom::<Value, Value>(command("CLIENT"), name).await;
-    Ok((Arc::new(client), Box::pin(async move { task.ended().await })))
-}
-
-/// Quotes a user name or password where necessary. fred sends `HELLO` as an inline command, and does no quoting itself.
-fn inline(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word.to_owned();
-    }
-    let mut quoted = String::from('"');
-    for byte in word.bytes() {
-        let _ = write!(quoted, "\\x{byte:02x}");
-    }
-    quoted + "\""
+    fred_client::connect(route, name, endpoint.timeout).await
 }

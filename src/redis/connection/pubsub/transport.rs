@@ -1,12 +1,9 @@
-//! What the task in `announcements.rs` needs from a pub/sub connection, and how fred provides it.
+//! What the task in `announcements.rs` needs from a pub/sub connection.
 
-use fred::clients::Client;
-use fred::interfaces::{ClientLike, EventInterface, PubsubInterface};
-use fred::types::{Message, Value};
-use futures_util::future::{BoxFuture, try_join_all};
+use fred::types::Message;
+use futures_util::future::BoxFuture;
 use tokio::sync::broadcast::Receiver;
 
-use super::fred_client::{command, refusal};
 use crate::node::Fault;
 
 /// The buffer for unread announcements holds as many as one script call can publish. On overflow, listeners are told that they have
@@ -28,48 +25,4 @@ pub(super) trait Transport: Send + Sync {
 
     /// Succeeds when the server has executed all earlier commands.
     fn ping(&self) -> BoxFuture<'_, Result<(), Fault>>;
-}
-
-impl Transport for Client {
-    fn messages(&self) -> Receiver<Message> {
-        self.message_rx()
-    }
-
-    fn add_channels(&self, channels: Vec<String>, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {
-        Box::pin(async move {
-            let sent = if is_sharded {
-                // One pipelined `SSUBSCRIBE` for each channel. The server replies once for each channel, but fred expects one reply
-                // for each command, and would give the others to later commands.
-                let commands: Vec<_> = channels.into_iter().map(|name| self.ssubscribe(name)).collect();
-                try_join_all(commands).await.map(drop)
-            } else {
-                self.subscribe(channels).await
-            };
-            sent.map_err(|error| refusal(&error))
-        })
-    }
-
-    fn remove_channel(&self, channel: String, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {
-        Box::pin(async move {
-            let sent = if is_sharded {
-                self.sunsubscribe(channel).await
-            } else {
-                self.unsubscribe(channel).await
-            };
-            sent.map_err(|error| refusal(&error))
-        })
-    }
-
-    fn ping(&self) -> BoxFuture<'_, Result<(), Fault>> {
-        Box::pin(async move {
-            let question = vec![Value::from_static_str("subscribed")];
-            match self.custom::<Value, Value>(command("PING"), question).await {
-                Ok(answer) if answer.as_str().as_deref() == Some("subscribed") => Ok(()),
-                Ok(_) => Err(Fault::disconnected(
-                    "the reply to PING belongs to another command",
-                )),
-                Err(error) => Err(refusal(&error)),
-            }
-        })
-    }
 }
