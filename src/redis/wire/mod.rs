@@ -7,8 +7,7 @@
 //! | `socket.rs` | opens a connection, authenticates, writes commands and reads replies |
 //! | `unix.rs` | Unix socket addresses, on the systems that have them |
 //! | `tls.rs` | TLS options, and the handshake |
-//! | `pinning.rs` | accepts pinned server certificates |
-//! | `other_names.rs` | accepts the URL's name in the certificate of an announced server |
+//! | `verifier.rs` | accepts pinned certificates, and the URL's name in the certificate of an announced server |
 //! | `connect_timeout.rs` | an adaptive timeout for opening a connection |
 //! | `shared_connection.rs` | multiplexes the hash slots on one cluster server over one connection |
 //! | `pool.rs` | finds the shared connection to a server |
@@ -26,10 +25,6 @@ pub(crate) mod fault;
 pub(crate) mod long_lists;
 mod long_values;
 pub(crate) mod node_url;
-#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-mod other_names;
-#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-mod pinning;
 pub(crate) mod pool;
 pub(crate) mod resp;
 pub(crate) mod reusable;
@@ -38,3 +33,5 @@ pub(crate) mod socket;
 #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub(crate) mod tls;
 pub(crate) mod unix;
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+mod verifier;

@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use fred::types::config::TlsConnector;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -23,8 +22,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::blocking::read_file;
 use super::fault;
-use super::other_names::OtherNames;
-use super::pinning::Pinning;
+use super::verifier::Verifier;
 use crate::node::Fault;
 use crate::protocol::timeouts::PLAIN_TEXT_CHECK_DELAY;
 
@@ -144,7 +142,7 @@ impl TlsOptions {
         let provider = provider();
         let config =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-        let mut verifier: Option<Arc<dyn ServerCertVerifier>> = None;
+        let mut verifier = None;
         // rustls builds no verifier without an authority.
         let config = if roots.is_empty() {
             config.with_root_certificates(roots)
@@ -152,10 +150,14 @@ impl TlsOptions {
             let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider)
                 .build()
                 .map_err(|error| TlsError::Rustls(error.to_string()))?;
-            let pinning = verifier.insert(Arc::new(Pinning { standard, pinned }));
+            let verifier = verifier.insert(Arc::new(Verifier {
+                standard,
+                pinned: pinned.into(),
+                other_names: Vec::new(),
+            }));
             config
                 .dangerous()
-                .with_custom_certificate_verifier(pinning.clone())
+                .with_custom_certificate_verifier(verifier.clone())
         };
         let config = match &self.identity {
             Some((certificate, key)) => {
@@ -180,7 +182,7 @@ impl TlsOptions {
 pub(crate) struct TlsClient {
     config: Arc<ClientConfig>,
     /// The verifier in `config`, which rustls does not hand out. `None` if no authority is trusted.
-    verifier: Option<Arc<dyn ServerCertVerifier>>,
+    verifier: Option<Arc<Verifier>>,
 }
 
 impl TlsClient {
@@ -190,16 +192,14 @@ impl TlsClient {
 
     /// Returns a connector that also accepts a certificate for one of `hosts`.
     pub(crate) fn also_accepting(&self, hosts: impl Iterator<Item = Arc<str>>) -> TlsConnector {
-        let Some(inner) = self.verifier.clone() else {
+        let Some(mut verifier) = self.verifier.as_deref().cloned() else {
             return self.connector();
         };
-        let names = hosts
+        verifier.other_names = hosts
             .filter_map(|host| ServerName::try_from(host.to_string()).ok())
             .collect();
         let mut config = ClientConfig::clone(&self.config);
-        config
-            .dangerous()
-            .set_certificate_verifier(Arc::new(OtherNames { inner, names }));
+        config.dangerous().set_certificate_verifier(Arc::new(verifier));
         config.into()
     }
 }

@@ -1,0 +1,81 @@
+//! Verifies a server's certificate as rustls does, and also accepts pinned certificates and other names.
+
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+
+#[derive(Clone, Debug)]
+pub(super) struct Verifier {
+    pub(super) standard: Arc<WebPkiServerVerifier>,
+    /// Trusted whatever their name and issuer, because some hosted services use certificates that name no host and have no public
+    /// issuer. The handshake still proves that the server has the private key.
+    pub(super) pinned: Arc<[CertificateDer<'static>]>,
+    /// Accepted beside the connection's name. Sentinels and clusters usually announce IP addresses, while their certificates have the
+    /// name in the URL.
+    pub(super) other_names: Vec<ServerName<'static>>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        use CertificateError::{
+            Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet, NotValidYetContext,
+        };
+
+        let verify = |issuers, name| {
+            self.standard
+                .verify_server_cert(certificate, issuers, name, ocsp, now)
+        };
+        if self.pinned.contains(certificate) {
+            // Leave the issuers out, so that an error about dates is about the pinned certificate itself.
+            return match verify(&[], name) {
+                // A pinned certificate must still be within its validity period. The standard verifier checks the dates
+                // before the issuer and the name, so no other error hides an expiry.
+                outdated @ Err(Error::InvalidCertificate(
+                    Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
+                )) => outdated,
+                _ => Ok(ServerCertVerified::assertion()),
+            };
+        }
+        match verify(intermediates, name) {
+            Err(error @ Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
+                let mut others = self.other_names.iter();
+                others
+                    .find_map(|other| verify(intermediates, other).ok())
+                    .ok_or(error)
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.standard.supported_verify_schemes()
+    }
+}
