@@ -9,7 +9,7 @@ use super::judge::{CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RI
 use crate::node::Fault;
 use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::scripts::table::table_key;
-use crate::redis::wire::fault;
+use crate::redis::wire::fault::{self, ErrKind};
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
 
@@ -80,7 +80,7 @@ fn encode_trial(trial: &[&str], existing: &ProbeKey, missing: &ProbeKey, table: 
 fn right_denied_by(reply: &Value, right: &str, prefix: &str) -> Option<String> {
     let Value::Error(message) = reply else { return None };
     // A command that the server has renamed or removed is just as unusable as a forbidden one.
-    if fault::is_unknown_command(message) {
+    if ErrKind::of_message(message) == Some(ErrKind::UnknownCommand) {
         return Some(right.trim_start_matches('+').replace('|', " ").to_uppercase());
     }
     let rule = fault::missing_rule(&fault::named(message)?, prefix)?;

@@ -484,7 +484,8 @@ impl NodeMachine {
         match &mut self.phase {
             // A migrating slot is the more helpful explanation, so a later event does not replace it.
             Phase::Connected(connection)
-                if connection.probed.id == id && connection.stale != Some(Fault::slot_moving()) =>
+                if connection.probed.id == id
+                    && !connection.stale.as_ref().is_some_and(Fault::is_slot_moving) =>
             {
                 connection.stale = Some(fault);
             }

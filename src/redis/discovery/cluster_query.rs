@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use super::answer::Answer;
 use super::peer::Peer;
-use super::question::malformed;
+use super::question::{Answer, malformed};
 use super::slot_map::{Masters, SlotMap, own_id};
 use crate::node::{Fault, Unfit};
 use crate::redis::wire::address::{HostAndPort, shown};
+use crate::redis::wire::fault::ErrKind;
 use crate::redis::wire::resp;
 use crate::redis::wire::reusable::Replies;
 
@@ -125,8 +125,10 @@ fn parse(replies: Replies, queried: &HostAndPort) -> Result<(Option<Arc<str>>, S
 /// Tells a cluster server without `CLUSTER SLOTS` from a server that is in no cluster. The advice for the latter is
 /// `redis://`, which the former would answer with the advice to use `redis-cluster://`.
 async fn explain_refusal(server: &mut Peer, fault: Fault) -> Fault {
-    let is_refusal = matches!(&fault, Fault::Server { message }
-        if message.starts_with("ERR unknown") || message.contains("not allowed"));
+    let is_refusal = matches!(
+        ErrKind::of(&fault),
+        Some(ErrKind::UnknownCommand | ErrKind::UnknownArgument | ErrKind::NotAllowed)
+    );
     if is_refusal
         && let Ok(Ok(info)) = server.last_reply(vec![resp::command(&["INFO", "cluster"])]).await
         && info

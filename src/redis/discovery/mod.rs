@@ -14,10 +14,9 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `poll.rs` | runs a poll |
-//! | `outcome.rs` | a poll's answers, and why they confirm no master |
+//! | `poll.rs` | runs a poll, and explains why its answers confirm no master |
 //! | `advice.rs` | the advice in errors, and the naming of the server at fault |
-//! | `question.rs`, `answer.rs` | what a poll asks each peer, and what it learns |
+//! | `question.rs` | what a poll asks each peer, and what it learns |
 //! | `sentinel_query.rs`, `cluster_query.rs` | the commands for a sentinel, and for a cluster server |
 //! | `slot_map.rs` | parses `CLUSTER SLOTS` and `CLUSTER NODES` |
 //! | `peer.rs` | the connection to one peer |
@@ -27,10 +26,8 @@
 //! | `partition_count.rs` | checks that all clients of a cluster use the same number of partitions |
 
 pub(crate) mod advice;
-mod answer;
 pub(crate) mod cluster;
 mod cluster_query;
-mod outcome;
 mod partition_count;
 mod peer;
 pub(crate) mod peer_connections;

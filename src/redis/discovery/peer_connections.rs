@@ -11,10 +11,9 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::answer::Answer;
 use super::cluster_query::ClusterQuery;
 use super::peer::Peer;
-use super::question::Question;
+use super::question::{Answer, Question};
 use super::sentinel_query;
 use crate::node::Fault;
 use crate::protocol::timeouts::DISCOVERY_QUERY_TIMEOUT;

@@ -1,8 +1,13 @@
-//! What a poll asks for, and what a server's refusal of that question means.
+//! What a poll asks a sentinel or a cluster server, and what the server's answer or refusal means.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::node::{Fault, Unfit};
+use crate::protocol::set::poll::{Master, PeerReport};
+use crate::redis::wire::address::HostAndPort;
+use crate::redis::wire::fault::ErrKind;
 
 const SENTINEL_RIGHTS: &str =
     "+sentinel|master +sentinel|myid +sentinel|sentinels +sentinel|get-master-addr-by-name on the sentinels";
@@ -31,24 +36,62 @@ impl Question {
             (Question::Slot(_), Fault::NoPermission { .. }) => Fault::NoPermission {
                 needs: CLUSTER_RIGHTS,
             },
-            (Question::Service(name), Fault::Server { message })
-                if message.starts_with("ERR No such master") =>
-            {
-                Fault::Unfit(Unfit::UnknownService { name: name.clone() })
-            }
-            (Question::Service(_), Fault::Server { message })
-                if message.starts_with("ERR unknown command") =>
-            {
-                Fault::Unfit(Unfit::NoSentinel)
-            }
-            (Question::Slot(_), Fault::Server { message })
-                if message.starts_with("ERR unknown command")
-                    || message.contains("cluster support disabled") =>
-            {
-                Fault::Unfit(Unfit::NoCluster)
-            }
-            (_, fault) => fault,
+            (_, fault) => Fault::Unfit(match (self, ErrKind::of(&fault)) {
+                (Question::Service(name), Some(ErrKind::NoSuchMaster)) => {
+                    Unfit::UnknownService { name: name.clone() }
+                }
+                (Question::Service(_), Some(ErrKind::UnknownCommand)) => Unfit::NoSentinel,
+                (Question::Slot(_), Some(ErrKind::UnknownCommand | ErrKind::ClusterDisabled)) => {
+                    Unfit::NoCluster
+                }
+                _ => return fault,
+            }),
         }
+    }
+}
+
+/// One server's parsed replies to a [`Question`].
+pub(super) struct Answer {
+    /// The ID of the server that answered. `None` if the server does not tell it, and so cannot be counted.
+    pub(super) id: Option<Arc<str>>,
+    /// The masters, each with a range of hash slots. A sentinel names a single master, with a dummy range.
+    pub(super) masters: Vec<(RangeInclusive<i64>, Arc<Master>)>,
+    /// The sentinels or cluster masters that the server lists, by ID, with their addresses if known. Includes the
+    /// server itself, unless it is a cluster's replica or has no slots.
+    pub(super) peers: BTreeMap<Arc<str>, Option<HostAndPort>>,
+    /// A sentinel's `quorum` setting. 0 for a cluster.
+    pub(super) quorum: usize,
+}
+
+impl Answer {
+    /// Returns whether the answering server counts towards the majority that must name a master: it is a sentinel, or a
+    /// cluster master with slots.
+    pub(super) fn is_peer(&self) -> bool {
+        self.id.as_ref().is_some_and(|id| self.peers.contains_key(id))
+    }
+
+    /// Returns the master that this answer names. `None` if no master serves the slot.
+    pub(super) fn master(&self, question: &Question) -> Option<&Master> {
+        let mut masters = self.masters.iter();
+        let found = masters.find(|(slots, _)| match question {
+            Question::Service(_) => true,
+            Question::Slot(slot) => slots.contains(&i64::from(*slot)),
+        });
+        found.map(|(_, master)| &**master)
+    }
+
+    /// Returns this answer as a vote on which server is the master. `None` if it names no master, or comes from a server
+    /// that does not count, such as a cluster's replica.
+    pub(super) fn report(&self, question: &Question) -> Option<PeerReport> {
+        if !self.is_peer() {
+            return None;
+        }
+        Some(PeerReport {
+            id: self.id.clone()?,
+            master: self.master(question)?.clone(),
+            quorum: self.quorum,
+            others: self.peers.keys().cloned().collect(),
+        })
     }
 }
 

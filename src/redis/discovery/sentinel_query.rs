@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use super::answer::Answer;
 use super::peer::Peer;
-use super::question::malformed;
+use super::question::{Answer, malformed};
 use crate::node::Fault;
 use crate::protocol::set::poll::Master;
 use crate::redis::wire::address::{HostAndPort, shown};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::answer::Answer;
+use super::question::Answer;
 use crate::protocol::set::poll::Master;
 use crate::redis::wire::address::{HostAndPort, shown};
 use crate::redis::wire::long_lists::LongLists;

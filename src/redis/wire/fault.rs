@@ -63,9 +63,38 @@ fn of_denial(message: &str) -> Fault {
     Fault::NoPermission { needs }
 }
 
-/// Returns whether the server has no such command, because it was renamed, removed or never implemented.
-pub(crate) fn is_unknown_command(message: &str) -> bool {
-    message.starts_with("ERR unknown command")
+/// The kinds of `ERR` replies that the client acts on. They share one code, and users see them all as `Fault::Server`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrKind {
+    /// The command was renamed, removed or never implemented.
+    UnknownCommand,
+    /// The server knows the command, but not its subcommand or an option.
+    UnknownArgument,
+    /// A hosted service blocks the command.
+    NotAllowed,
+    /// A sentinel monitors no master of that name.
+    NoSuchMaster,
+    ClusterDisabled,
+}
+
+impl ErrKind {
+    pub(crate) fn of(fault: &Fault) -> Option<ErrKind> {
+        match fault {
+            Fault::Server { message } => ErrKind::of_message(message),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn of_message(message: &str) -> Option<ErrKind> {
+        Some(match message {
+            _ if message.starts_with("ERR unknown command") => ErrKind::UnknownCommand,
+            _ if message.starts_with("ERR unknown") => ErrKind::UnknownArgument,
+            _ if message.starts_with("ERR No such master") => ErrKind::NoSuchMaster,
+            _ if message.contains("cluster support disabled") => ErrKind::ClusterDisabled,
+            _ if message.contains("not allowed") => ErrKind::NotAllowed,
+            _ => return None,
+        })
+    }
 }
 
 /// Adapts the fault of a failed `SCAN`: a permission error asks for `+scan`, even if it comes from a script.
@@ -115,12 +144,12 @@ fn explain_tls(error: &io::Error) -> Option<String> {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "the server's certificate is for another name than the URL's: write that name in the URL, or give it to TlsOptions::server_name (--tls-server-name)".into()
             }
-            // rustls has no variants for the next two errors, so match their `Debug` text. Both are common: `openssl
-            // req -x509` and `openssl x509 -req` produce such certificates.
-            CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
+            // rustls has no variants for the next two errors, and passes on those of webpki. Both are common:
+            // `openssl req -x509` and `openssl x509 -req` produce such certificates.
+            CertificateError::Other(other) if other.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity) => {
                 "the server shows the certificate of an authority (CA:TRUE): give exactly that certificate to TlsOptions::ca_pem (--tls-ca), or give the server one of its own".into()
             }
-            CertificateError::Other(other) if format!("{other:?}").contains("UnsupportedCertVersion") => {
+            CertificateError::Other(other) if other.0.downcast_ref() == Some(&webpki::Error::UnsupportedCertVersion) => {
                 "the server's certificate is of X.509 version 1: issue one of version 3, with a subjectAltName".into()
             }
             other => format!("the server's certificate is refused: {other}"),
@@ -152,7 +181,7 @@ pub(crate) fn unknown_format(key: &str) -> Fault {
 /// Adapts the fault of the first script on a new connection: a server without scripting is unfit to be a node.
 pub(crate) fn of_first_script(fault: Fault) -> Fault {
     match fault {
-        Fault::Server { message } if is_unknown_command(&message) => {
+        Fault::Server { message } if ErrKind::of(&fault) == Some(ErrKind::UnknownCommand) => {
             Fault::Unfit(Unfit::NoScripts { reply: message })
         }
         other => as_disconnected(other),
@@ -183,7 +212,9 @@ pub(crate) fn named(message: &str) -> Option<Fault> {
         return Some(Fault::Unfit(Unfit::CrossSlot));
     }
     // The probe begins with `INFO`, and finds the other missing commands later.
-    if is_unknown_command(error) && error.split(['\'', '`']).nth(1) == Some("INFO") {
+    if ErrKind::of_message(error) == Some(ErrKind::UnknownCommand)
+        && error.split(['\'', '`']).nth(1) == Some("INFO")
+    {
         return Some(Fault::Unfit(Unfit::MissingCommand { command: "INFO" }));
     }
     let code = error.split(' ').next().unwrap_or_default();
@@ -244,8 +275,7 @@ pub(crate) fn short(message: &str) -> Arc<str> {
 mod tests {
     use super::*;
 
-    /// An X.509 version 1 certificate is detected by the `Debug` text of a rustls error, which may change with an
-    /// upgrade. No other test would notice.
+    /// An X.509 version 1 certificate is detected only while rustls uses the same version of webpki as this crate.
     #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     #[test]
     fn explains_x509_version_1() {
@@ -343,6 +373,23 @@ CA==
             panic!()
         };
         assert_eq!(message.chars().count(), MAX_MESSAGE_CHARS + 3);
+    }
+
+    #[test]
+    fn err_replies_have_kinds() {
+        for (message, kind) in [
+            ("ERR unknown command 'not allowed'", ErrKind::UnknownCommand),
+            ("ERR unknown subcommand 'SETNAME'", ErrKind::UnknownArgument),
+            ("ERR command is not allowed", ErrKind::NotAllowed),
+            ("ERR No such master with that name", ErrKind::NoSuchMaster),
+            (
+                "ERR This instance has cluster support disabled",
+                ErrKind::ClusterDisabled,
+            ),
+        ] {
+            assert_eq!(ErrKind::of(&from_message(message)), Some(kind), "{message}");
+        }
+        assert_eq!(ErrKind::of(&from_message("OOM command not allowed")), None);
     }
 
     #[test]

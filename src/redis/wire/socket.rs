@@ -22,7 +22,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_util::bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, FramedRead};
 
-use super::fault;
+use super::fault::{self, ErrKind};
 use super::long_lists::LongLists;
 use super::long_values::LongValues;
 use super::resp::{self, SpareStrings, Value};
@@ -288,9 +288,10 @@ impl Connection {
         match setname_reply.into_iter().next() {
             // A server that rejects the connection, for example at its client limit, sends the reason in place of the
             // first reply.
-            Some(Err(Fault::Server { message })) if !message.starts_with("ERR unknown") => {
-                Err(Fault::Server { message })
-            }
+            Some(Err(fault @ Fault::Server { .. })) => match ErrKind::of(&fault) {
+                Some(ErrKind::UnknownCommand | ErrKind::UnknownArgument) => Ok(()),
+                _ => Err(fault),
+            },
             // The name is optional: the ACL user may lack the permission for `CLIENT SETNAME`.
             _ => Ok(()),
         }

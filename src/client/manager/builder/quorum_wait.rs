@@ -209,9 +209,9 @@ fn is_ready(node: &NodeHealth) -> bool {
     node.is_up() && !matches!(node.left_out, Some(Fault::Unsettled { .. }))
 }
 
-/// Returns whether nothing listens at the node's address. The fault keeps only the system's text for `ECONNREFUSED`.
+/// Returns whether nothing listens at the node's address.
 fn has_refused(node: &NodeHealth) -> bool {
-    matches!(&node.state, NodeState::Down(Fault::Disconnected { reason }) if reason.ends_with("Connection refused"))
+    matches!(&node.state, NodeState::Down(fault) if fault.is_connection_refused())
 }
 
 /// Returns whether the node is down for a reason that waiting does not fix, such as a wrong password or certificate.

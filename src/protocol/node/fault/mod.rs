@@ -28,6 +28,12 @@ const ADVICE_IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on n
 /// with `quorlock init` would be unsafe, because the locks of those clients may still be held.
 const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held";
 
+// The reasons of `Disconnected` that the client acts on. Programs match that variant in full, so it can have no field for a kind.
+const SLOT_MOVING: &str =
+    "the slot is moving to another master; if that lasts, let redis-cli --cluster fix finish the move";
+/// The system's text for `ECONNREFUSED`. Discovery puts the server's address before it.
+const CONNECTION_REFUSED: &str = "Connection refused";
+
 /// Why a node gave no vote on a request. A held lock or a missing key is a regular "no" vote, and not a fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -268,9 +274,16 @@ impl Fault {
     }
 
     pub(crate) fn slot_moving() -> Fault {
-        Fault::disconnected(
-            "the slot is moving to another master; if that lasts, let redis-cli --cluster fix finish the move",
-        )
+        Fault::disconnected(SLOT_MOVING)
+    }
+
+    pub(crate) fn is_slot_moving(&self) -> bool {
+        matches!(self, Fault::Disconnected { reason } if &**reason == SLOT_MOVING)
+    }
+
+    /// Returns whether nothing listens at the node's address.
+    pub(crate) fn is_connection_refused(&self) -> bool {
+        matches!(self, Fault::Disconnected { reason } if reason.ends_with(CONNECTION_REFUSED))
     }
 
     /// Returns whether the server's role, permissions or data have changed since they were checked on connecting (R1,

@@ -5,7 +5,7 @@
 
 use crate::node::{Fault, Unfit};
 use crate::options::{PROBE_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
-use crate::redis::wire::fault;
+use crate::redis::wire::fault::{self, ErrKind};
 
 /// A command's name and arguments.
 pub(crate) type Trial = (&'static str, Vec<String>);
@@ -42,7 +42,7 @@ pub(crate) fn missing_rules(
     for (command, failure) in failures {
         match failure {
             Fault::Unfit(Unfit::CrossSlot) => return Err(Unfit::CrossSlot),
-            Fault::Server { message } if fault::is_unknown_command(&message) => {
+            Fault::Server { message } if ErrKind::of(&failure) == Some(ErrKind::UnknownCommand) => {
                 return Err(match command {
                     "EVAL" => Unfit::NoScripts { reply: message },
                     _ => Unfit::MissingCommand { command },
