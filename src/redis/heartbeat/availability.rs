@@ -1,12 +1,12 @@
-//! Logs when a node set stops and starts granting locks, and when a node's restart guard ends.
+//! Logs when a node set stops and starts granting locks, and when a node's restart guard begins and ends.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::handle::NodeHandle;
-use crate::node::NodeState;
 use crate::node::votes::causes;
+use crate::node::{Fault, NodeState, guard_advice};
 use crate::protocol::quorum::quorum;
 
 const LOG_TARGET: &str = "quorlock::quorum";
@@ -54,5 +54,68 @@ impl Availability {
             let causes = causes(faults.iter().map(|(node, fault)| (&***node, fault)));
             tracing::warn!(target: LOG_TARGET, "{causes}no locks are granted until {needed} of {count} nodes vote");
         }
+    }
+}
+
+/// A node that may have lost locks, and grants none until those have expired (restart guard).
+pub(super) struct Guarded {
+    pub(super) node: Arc<str>,
+    pub(super) fault: Fault,
+}
+
+/// Logs that the restart guard has begun. Nodes with the same cause share one line.
+pub(super) fn log_guarded(guarded: &[Guarded], was_used: bool) {
+    for (nodes, text) in lines(guarded, was_used) {
+        tracing::warn!(target: "quorlock::guard", node = &*nodes, "{text}");
+    }
+}
+
+/// Returns the nodes' names and the text of each log line. The text describes the node that will refuse locks the longest.
+fn lines(guarded: &[Guarded], was_used: bool) -> Vec<(String, String)> {
+    let (restarted, evicted): (Vec<_>, Vec<_>) =
+        guarded.iter().partition(|node| node.fault.is_restart_guard());
+    let mut lines = Vec::new();
+    for nodes in [restarted, evicted] {
+        let Some(last) = nodes.iter().max_by_key(|node| node.fault.gives_locks_in()) else {
+            continue;
+        };
+        let mut text = last.fault.to_string();
+        // The message about an eviction has its own advice.
+        if let Some(advice) = guard_advice([&last.fault], was_used) {
+            text = format!("{text}; {advice}");
+        }
+        let names: Vec<_> = nodes.iter().map(|node| &*node.node).collect();
+        lines.push((names.join(", "), text));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_line_with_advice_per_cause() {
+        let remaining = Duration::from_secs(35);
+        let restarted = |node: &str| Guarded {
+            node: node.into(),
+            fault: Fault::Restarted {
+                ago: Duration::ZERO,
+                remaining,
+            },
+        };
+        let evicted = Guarded {
+            fault: Fault::Evicted { remaining },
+            ..restarted("c")
+        };
+        let new = lines(&[restarted("a"), evicted, restarted("b")], false);
+        assert_eq!(
+            Vec::from_iter(new.iter().map(|(nodes, _)| nodes.as_str())),
+            ["a, b", "c"]
+        );
+        assert!(new[0].1.contains("quorlock init") && new[0].1.contains("?restart_guard=off"));
+        assert!(new[1].1.contains("noeviction") && !new[1].1.contains("init"));
+        let promoted = lines(&[restarted("a"), restarted("b")], true);
+        assert!(promoted[0].1.contains("wait") && !promoted[0].1.contains("init"));
     }
 }

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout};
 
-use super::guard_log::{Guarded, log_guarded};
+use super::availability::{Guarded, log_guarded};
 use super::membership::{Decision, HeartbeatAnswer, HeartbeatStart};
 use super::register::{Mode, Registered, Registration};
 use super::{Heartbeat, MAX_ATTEMPTS, NodeHandle, Roster, succession};

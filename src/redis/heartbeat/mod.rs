@@ -6,27 +6,23 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod.rs` | schedules the heartbeats |
+//! | `mod.rs` | the state of the heartbeats, their schedule, and operators' changes to what they store |
 //! | `beat.rs` | one heartbeat on all nodes |
 //! | `membership/` | decides from the replies, without I/O |
 //! | `register.rs` | the commands that a heartbeat sends to one node |
 //! | `succession.rs` | stores what the proof of a planned fail-over needs |
-//! | `operator.rs` | operators' changes to what heartbeats store |
 //! | `handle.rs` | what the heartbeat has of each node |
-//! | `availability.rs` | logs when locks stop and return |
-//! | `guard_log.rs` | logs nodes that refuse locks for a while, for example after a restart |
+//! | `availability.rs` | logs when locks stop and return, on one node or on the whole set |
 
 mod availability;
 mod beat;
-mod guard_log;
 mod handle;
 mod membership;
-mod operator;
 pub(crate) mod register;
 mod succession;
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -35,10 +31,11 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{ListConflict, NodeSet};
+use crate::node::{Fault, ListConflict, NodeSet};
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::AgreedView;
-use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
+use crate::protocol::set::record::MembershipRecord;
+use crate::protocol::set::restart_guard::{MAX_HEARTBEAT_PERIOD, Window};
 use crate::protocol::set::view::View;
 use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MIN_HEARTBEAT_TIMEOUT};
 use crate::redis::config::rules::{Participation, Rules};
@@ -49,7 +46,7 @@ use crate::sys::mutex::lock;
 use availability::Availability;
 pub(super) use handle::NodeHandle;
 use membership::Membership;
-use register::{Mode, Registrar, Registration};
+use register::{Mode, Registrar, Registration, date_back};
 
 /// The limit for attempts of a step that another client's concurrent write can invalidate.
 const MAX_ATTEMPTS: u32 = 4;
@@ -189,6 +186,67 @@ impl Heartbeat {
             withdrawals.push(timeout(self.reply_timeout(), self.registrar.leave(node)));
         }
         join_all(withdrawals).await;
+    }
+
+    /// Stores the longest TTL that clients may use (guard window) on one node.
+    pub(crate) async fn store_window(self: Arc<Self>, node: NodeHandle, window: Window) -> Result<(), Fault> {
+        node.endpoint.store_partition_count().await?;
+        self.has_stored_window.store(true, Relaxed);
+        self.edit_record(&node, |record| record.window = Some(window))
+            .await
+    }
+
+    /// Lets a new node grant locks at once, without the usual wait after a start (restart guard). Backdates the times
+    /// stored on the node, as if it had always been in this client's list.
+    pub(crate) async fn declare_new(self: Arc<Self>, node: NodeHandle) -> Result<(), Fault> {
+        node.endpoint.store_partition_count().await?;
+        let view = self.own_view();
+        self.edit_record(&node, |record| record.reset_to_founder(view.clone()))
+            .await?;
+        date_back(&node).await
+    }
+
+    /// Reads whether clients used a node before it last restarted or otherwise began to refuse locks (restart guard). Such
+    /// a node is not new, and may have lost locks.
+    pub(crate) async fn was_used_before_guard(self: Arc<Self>, node: NodeHandle) -> Result<bool, Fault> {
+        let link = node.pipeline.connected()?;
+        let view = self.own_view();
+        let read = self.registration(Mode::Read, &view);
+        let seen = self.registrar.register(&node.pipeline, &link, &read).await?.node;
+        Ok(seen.updated_record().was_used_before_guard(&seen.record, &view))
+    }
+
+    /// Returns the client's node list, with the ID of the server data (incarnation) that it last saw at each address.
+    fn own_view(&self) -> View {
+        let roster = self.roster();
+        let nodes = roster.nodes.iter();
+        View::new(nodes.map(|node| (node.pipeline.incarnation(), node.address().clone())))
+    }
+
+    /// Changes a node's membership record for an operator (M8). Heartbeats write the same record, so this is a compare-and-set.
+    async fn edit_record(
+        &self,
+        node: &NodeHandle,
+        edit: impl Fn(&mut MembershipRecord),
+    ) -> Result<(), Fault> {
+        let link = node.pipeline.connected()?;
+        let read = self.registration(Mode::Read, &View::new([]));
+        for _ in 0..MAX_ATTEMPTS {
+            let seen = self.registrar.register(&node.pipeline, &link, &read).await?.node;
+            let mut new = seen.updated_record();
+            edit(&mut new);
+            if self
+                .registrar
+                .swap(&node.pipeline, &link, seen.set_record.as_ref(), &new)
+                .await?
+            {
+                self.trigger();
+                return Ok(());
+            }
+        }
+        Err(Fault::Server {
+            message: "other clients keep changing the node's membership record; try again".into(),
+        })
     }
 
     fn roster(&self) -> Arc<Roster> {
