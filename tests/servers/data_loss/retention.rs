@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use futures_util::stream::{self, StreamExt};
-use quorlock::ReleaseOutcome;
 use quorlock::testbed::{TestNode, Testbed};
+use quorlock::{Redlock, ReleaseOutcome};
 
 use crate::data_loss::{all_up, grant, masters, unguarded};
 use common::{self, eventually};
@@ -48,13 +48,23 @@ async fn expired_counter_restarts_higher() {
 }
 
 #[tokio::test]
-async fn counter_raised_by_an_hour_lives_an_hour_longer() {
-    const HOUR_MS: i64 = 3_600_000;
+async fn cell_raised_by_an_hour_gets_a_key_that_lives_an_hour_longer() {
     let testbed = masters(2).await;
-    let redlock = unguarded(&testbed).await;
-    grant(&redlock.lock("job")).await;
+    check_raise_by_an_hour(&testbed, unguarded(&testbed).await).await;
+}
+
+#[tokio::test]
+async fn key_raised_by_an_hour_lives_an_hour_longer() {
+    let testbed = masters(2).await;
+    let builder = common::route::scripted(common::unguarded(testbed.urls()));
+    check_raise_by_an_hour(&testbed, builder.connect().await.unwrap()).await;
+}
+
+async fn check_raise_by_an_hour(testbed: &Testbed, redlock: Redlock) {
+    const HOUR_MS: i64 = 3_600_000;
+    let token = grant(&redlock.lock("job")).await;
     let first = &testbed.nodes()[0];
-    let ahead = common::cells::get(first, "job").await + 1_000 * HOUR_MS as u64;
+    let ahead = token.get() + 1_000 * HOUR_MS as u64;
     common::cells::set(first, "job", ahead).await;
     grant(&redlock.lock("job")).await;
     let left = testbed.nodes()[1].command(&["PTTL", "quorlock:job#fence"]).await;

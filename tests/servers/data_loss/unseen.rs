@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorlock::LockRequest;
 use quorlock::testbed::Testbed;
 use tokio::time::sleep;
 
@@ -12,9 +13,18 @@ use common::{connect, tell};
 /// each, which is milliseconds on a busy machine.
 const APART: Duration = Duration::from_millis(500);
 
-/// A virtual machine that is reverted with its RAM: the server's process is the same.
 #[tokio::test]
-async fn tokens_rise_after_live_snapshot_rollback() {
+async fn plain_tokens_rise_after_live_snapshot_rollback() {
+    check_live_snapshot_rollback(|request| request).await;
+}
+
+#[tokio::test]
+async fn scripted_tokens_rise_after_live_snapshot_rollback() {
+    check_live_snapshot_rollback(|request| request.counter_retention(Duration::from_secs(3_600))).await;
+}
+
+/// A virtual machine that is reverted with its RAM: the server's process is the same.
+async fn check_live_snapshot_rollback(choose_route: fn(LockRequest) -> LockRequest) {
     let builder = || Testbed::builder().nodes(3).arg("appendonly", "no");
     let testbed = match builder().arg("enable-debug-command", "local").start().await {
         Ok(testbed) => testbed,
@@ -23,7 +33,7 @@ async fn tokens_rise_after_live_snapshot_rollback() {
     };
     let redlock = connect(&testbed).await;
     settled(&redlock, &testbed).await;
-    let request = redlock.lock("job");
+    let request = choose_route(redlock.lock("job"));
     let mut tokens = vec![grant(&request).await];
     for node in testbed.nodes() {
         assert_eq!(tell(node, &["SAVE"]).await.as_str(), Some("OK"));
