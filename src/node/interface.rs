@@ -49,16 +49,6 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Learns of a deletion that is given up unsent, because its key should have expired during an outage.
-    #[doc(hidden)]
-    fn expect_deletion(&self, _deletion: &Request) {}
-
-    /// Returns whether an acquire without a deadline may still be waiting on an abandoned connection (A12).
-    #[doc(hidden)]
-    fn has_abandoned_acquires(&self) -> bool {
-        false
-    }
-
     /// Subscribes `listener` to the releases of `key` on this node, and to the announcements of other waiting processes, until the
     /// returned value is dropped. `None` if the node does not support subscriptions: waiters then poll.
     ///

@@ -62,17 +62,10 @@ impl Operation {
             // server's data (incarnation) is unchanged. No client uses owner token 0, and nothing is set.
             Operation::CheckIncarnation => Request::new(key, OwnerToken::from(0), Action::Mark { set: None }),
             // Like a release, this needs no vote. For a node that keeps no queue, it deletes a key that nobody has.
-            Operation::ChangeQueue(change) => {
-                let action = Action::Release {
-                    counter: None,
-                    notice: None,
-                    keep_until: None,
-                };
-                Request {
-                    queue: Some(change),
-                    ..Request::new(key, OwnerToken::from(0), action)
-                }
-            }
+            Operation::ChangeQueue(change) => Request {
+                queue: Some(change),
+                ..Request::silent_deletion(key, OwnerToken::from(0), None)
+            },
         }
     }
 }

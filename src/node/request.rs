@@ -12,6 +12,7 @@ use super::owner::OwnerToken;
 use super::queue::{QueueChange, QueuePlace};
 use crate::protocol::group::{Barrier, Share};
 use crate::protocol::node::fault::Fault;
+use crate::protocol::quorum::Vote;
 use crate::protocol::set::agreed_view::ViewId;
 use crate::protocol::token::FencingToken;
 use crate::schedule::occurrence::MarkKey;
@@ -82,13 +83,18 @@ impl Request {
     }
 
     /// Returns the deletion of this owner's key, without an announcement.
-    pub(crate) fn silent_deletion(&self, keep_until: Option<Instant>) -> Request {
+    pub(crate) fn silent_deletion(key: Arc<str>, owner: OwnerToken, keep_until: Option<Instant>) -> Request {
         let action = Action::Release {
             counter: None,
             notice: None,
             keep_until,
         };
-        Request::new(self.key.clone(), self.owner, action)
+        Request::new(key, owner, action)
+    }
+
+    /// Returns whether the request may create the key.
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(self.action, Action::Acquire { .. } | Action::Heal { .. })
     }
 
     /// Returns whether this is a deletion, which a node executes even if the node set has changed or the node has lost data.
@@ -272,6 +278,9 @@ pub enum Reply {
         notified: bool,
         check_after: Option<Duration>,
     },
+    /// Extend: the node has the key, but the client could not check the request that set it. That counts like `Missing`, and the
+    /// lease repairs the key.
+    Unchecked,
 }
 
 /// What a reply says about a lock's group (B1) or its queue (W2).
@@ -286,6 +295,10 @@ pub(crate) enum Detail {
 }
 
 impl Reply {
+    pub(crate) fn is_grant(&self) -> bool {
+        matches!(self, Reply::Granted { .. } | Reply::Joined { .. })
+    }
+
     /// Splits a reply into that of a plain lock without waiters, and the detail. The result is none of the hidden variants.
     ///
     /// Those variants only carry the detail through [`Node::call`](super::Node::call). Its return type is public, and users construct
@@ -316,5 +329,26 @@ impl Reply {
             reply => return (reply, None),
         };
         (reply, Some(detail))
+    }
+}
+
+/// Returns how an answer counts towards a quorum: "yes" if the node did what was asked.
+pub(crate) fn vote(answer: &Result<Reply, Fault>) -> Vote {
+    match answer {
+        Ok(Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended) => {
+            Vote::Yes
+        }
+        Ok(Reply::Released { .. } | Reply::PassedOn { .. } | Reply::Mark { .. } | Reply::Announced) => {
+            Vote::Yes
+        }
+        Ok(
+            Reply::Held { .. }
+            | Reply::Barred { .. }
+            | Reply::Queued { .. }
+            | Reply::Missing
+            | Reply::Unchecked
+            | Reply::Foreign,
+        ) => Vote::No,
+        Err(_) => Vote::Fault,
     }
 }

@@ -1,5 +1,6 @@
 //! [`Votes`]: a snapshot of every node's answer to one request. Errors include it, so that a user can see what each node replied.
 
+use super::request::vote;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,26 +45,6 @@ impl NodeVote {
 
     pub(crate) fn fault(&self) -> Option<&Fault> {
         self.answer.as_ref()?.as_ref().err()
-    }
-}
-
-/// Returns how an answer counts towards a quorum: "yes" if the node did what was asked.
-pub(crate) fn vote(answer: &Result<Reply, Fault>) -> Vote {
-    match answer {
-        Ok(Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended) => {
-            Vote::Yes
-        }
-        Ok(Reply::Released { .. } | Reply::PassedOn { .. } | Reply::Mark { .. } | Reply::Announced) => {
-            Vote::Yes
-        }
-        Ok(
-            Reply::Held { .. }
-            | Reply::Barred { .. }
-            | Reply::Queued { .. }
-            | Reply::Missing
-            | Reply::Foreign,
-        ) => Vote::No,
-        Err(_) => Vote::Fault,
     }
 }
 
@@ -321,7 +302,10 @@ impl fmt::Display for Counts<'_> {
                 votes.count_replies(|reply| matches!(reply, Reply::Held { .. })),
                 "held",
             ),
-            (votes.count_replies(|reply| reply == Reply::Missing), "missing"),
+            (
+                votes.count_replies(|reply| matches!(reply, Reply::Missing | Reply::Unchecked)),
+                "missing",
+            ),
             (votes.count_replies(|reply| reply == Reply::Foreign), "taken over"),
             (guarded, "in the restart guard"),
             (votes.faults() - guarded, "faulty"),

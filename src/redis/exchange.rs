@@ -227,7 +227,7 @@ pub fn try_plain(
     let replies: Vec<Value> = commands(&bytes).into_iter().map(execute).collect();
     let judgement = plain::judge(&replies, target, [item].into_iter())?;
     let undo = Exchange {
-        request: exchange.request.silent_deletion(None),
+        request: Request::silent_deletion(exchange.request.key.clone(), exchange.request.owner, None),
         latest: 0,
     };
     Ok(match judgement.outcomes[..] {

@@ -138,7 +138,6 @@ impl Attach<'_> {
             token,
             started: round.t0,
             expiries,
-            late_grants: None,
             attempts: 1,
             waited: began.elapsed(),
         };

@@ -168,7 +168,7 @@ impl Acquire {
             settings.location,
             round_trip,
         );
-        let (mut claim, late_grants) = claim.win(token, observer);
+        let mut claim = claim.win(token, observer);
         if !settings.min_hold.is_zero() {
             claim.keep_for(settings.min_hold);
         }
@@ -184,7 +184,6 @@ impl Acquire {
             token,
             started,
             expiries,
-            late_grants,
             attempts: self.retry.attempts() + 1,
             waited: self.retry.waited(),
         };
@@ -201,7 +200,7 @@ impl Acquire {
         let round = &claim.round;
         let mut votes = round.votes();
         let is_blocked_by_own_keys = votes.mark_own_leftovers(|node, owner| {
-            self.cleanup.delete_again(round.nodes(), node, &self.key, owner)
+            self.cleanup.delete_again(&round.nodes()[node], &self.key, owner)
         });
         let barrier = claim.barrier();
         let is_held_by_readers = barrier == Some(Barrier::Readers);

@@ -69,15 +69,14 @@ async fn raise_lagging(
                     target = Some(token);
                     timer.set(claim.round.sleep_until(until.min(Instant::now() + timeout)));
                 }
-                let is_unfit = |node: &usize| settings.counts_in_table && claim.round.was_sent_twice(*node);
+                let is_unfit = |node: &usize| settings.counts_in_table && claim.was_sent_twice(*node);
                 let unfit = certification.behind(token).find(is_unfit);
                 if let Some(node) = unfit {
                     // The first copy of the acquire may set the key again after another attempt has certified this token there. A cell
                     // that is at least the token would then prove nothing (F3).
                     certification.exclude(node);
-                    let reason =
-                        "the acquire was resent, so this node cannot confirm a higher fencing token".into();
-                    raised.push((node, Err(Fault::ConnectionLost { reason })));
+                    let reason = "the acquire was resent, so this node cannot confirm a higher fencing token";
+                    raised.push((node, Err(Fault::VoidVote { reason })));
                     continue;
                 }
                 for node in certification.behind(token) {

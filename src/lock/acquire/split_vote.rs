@@ -30,11 +30,10 @@ pub(super) async fn verdict(claim: &mut PendingClaim) -> Verdict {
         if verdict == Verdict::Won || tie_breaks == MAX_TIE_BREAKS || !is_tie_break_winner(claim) {
             return verdict;
         }
-        let request = claim.acquire_request();
         let attempt = &mut claim.round;
         // The losers get their replies at about the same time as this client, and their deletions take half a round trip to reach the
         // nodes. Asking any later than that would let a new contender in.
-        if !attempt.ask_again_after(attempt.round_trip() / 2, &request).await {
+        if !attempt.ask_again_after(attempt.round_trip() / 2).await {
             return verdict;
         }
     }

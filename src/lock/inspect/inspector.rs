@@ -174,7 +174,7 @@ impl Inspector {
     pub(super) async fn check_incarnation(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
         let request = Operation::CheckIncarnation.into_request(key);
         let asked = ask(&self.nodes, node, request, REQUEST_TIMEOUT, &self.context);
-        let answer = self.with_timeout(Box::pin(asked.into_call())).await;
+        let answer = self.with_timeout(Box::pin(async { asked.await.1 })).await;
         if let Err(Fault::OtherView(view)) = &answer {
             self.context.set.learn(view);
         }

@@ -1,4 +1,4 @@
-//! Tracks the keys that this client may have set on the nodes, and makes sure that they are deleted (A6).
+//! Makes sure that the keys in the table (`src/node/keys/`) are deleted (A6).
 //!
 //! A request that timed out may still set a key, so every attempt and every lease owns a *claim*: a guard that deletes the keys
 //! when it is dropped. This folder does not depend on leases or on waiting.
@@ -7,14 +7,10 @@
 //! |---|---|
 //! | `claim/` | the claim of an attempt and of a lease, and the first deletion of their keys |
 //! | `cleanup/` | retries a deletion in the background until the node confirms it or the key expires |
-//! | `pending_delete.rs` | one key to delete, and when a reply to its deletion is final |
 //! | `observer.rs` | notifies the waiters in this process of a release |
-//! | `late_grants.rs` | collects grants that arrive after a quorum has granted the lock |
 //! | `reservation.rs` | a waiting writer's entry, which keeps new readers out |
 
 pub(crate) mod claim;
 pub(crate) mod cleanup;
-pub(crate) mod late_grants;
 pub(crate) mod observer;
-mod pending_delete;
 pub(crate) mod reservation;

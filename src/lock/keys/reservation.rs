@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::claim::{Claim, Keys};
 use super::cleanup::Cleanup;
 use crate::lock::context::Context;
-use crate::lock::round::Outstanding;
+use crate::node::{Operation, Outstanding};
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
 
@@ -26,7 +26,7 @@ pub(crate) const RENEWED_WITHIN: Duration = Duration::from_millis(600);
 pub(crate) struct Reservation {
     /// The latest requests. Their replies are ignored, but dropping a request that is still queued cancels it. Declared before
     /// `claim`, so that they are cancelled before the deletion is sent.
-    requests: Vec<Outstanding>,
+    requests: Option<Outstanding>,
     claim: Box<Claim>,
 }
 
@@ -47,7 +47,7 @@ impl Reservation {
         };
         let keys = Keys::new(context, cleanup, key, context.owner(), &settings, Instant::now());
         Reservation {
-            requests: Vec::new(),
+            requests: None,
             claim: Claim::on_all_nodes(keys, None),
         }
     }
@@ -55,9 +55,12 @@ impl Reservation {
     /// Sets or extends the entry on all nodes, except those that are still joining the node set.
     pub(crate) fn renew(&mut self) {
         self.claim.move_to_latest_view();
-        let members = self.claim.keys().nodes().lists().members();
-        self.requests = members
-            .map(|node| self.claim.reserve(node, TTL, REQUEST_TIMEOUT))
-            .collect();
+        let keys = self.claim.keys();
+        let request = Operation::Reserve {
+            owner: keys.owner(),
+            ttl: TTL,
+        }
+        .into_request(keys.key().clone());
+        self.requests = Some(keys.write(keys.nodes().lists().members(), request, REQUEST_TIMEOUT));
     }
 }

@@ -17,7 +17,7 @@ use super::{DetachedLease, LOG_TARGET, Lease, LeaseHandle, Left};
 use crate::error::ReleaseOutcome;
 use crate::lock::keys::claim::{Claim, ReleaseResult};
 use crate::lock::round::Round;
-use crate::node::{Action, Request};
+use crate::node::Request;
 use crate::options::LockSettings;
 use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 use crate::sys::metrics::{self, OutcomeGuard};
@@ -134,12 +134,7 @@ pub(crate) async fn release_claim(
         return claim.release().await;
     }
     let context = keys.context().clone();
-    let action = Action::Release {
-        counter: None,
-        notice: None,
-        keep_until: Some(keep_until),
-    };
-    let request = Request::new(keys.key().clone(), keys.owner(), action);
+    let request = Request::silent_deletion(keys.key().clone(), keys.owner(), Some(keep_until));
     let result = claim.release().await;
     if result.outcome != ReleaseOutcome::Released {
         return result;

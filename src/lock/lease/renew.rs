@@ -12,9 +12,9 @@ use tracing::{Instrument, Span};
 use super::shared::SharedLease;
 use super::state::Extension;
 use crate::error::{ExtendError, LossReason};
-use crate::lock::round::{Outstanding, Round, may_retry};
+use crate::lock::round::{Round, may_retry};
 use crate::node::votes::Votes;
-use crate::node::{Answer, Fault, Nodes, Reply};
+use crate::node::{Answer, Fault, Nodes, Outstanding, Reply};
 use crate::options::LockSettings;
 use crate::protocol::quorum::HoldVerdict;
 use crate::sys::clock::Moment;
@@ -175,7 +175,7 @@ fn send_repair(lease: &SharedLease, nodes: &Nodes, node: usize) -> Option<Outsta
     if claim.keys().nodes().version() != nodes.version() {
         return None;
     }
-    Some(claim.repair(node, &settings))
+    Some(claim.keys().repair(node, &settings))
 }
 
 /// Goes through all replies to a confirmed extension, including those still to come. Calls `repair` for each node that lacks the key
@@ -197,7 +197,7 @@ pub(crate) async fn repair_missing(
         for node in answered.drain(..) {
             match round.reply(node) {
                 Some(Reply::Extended) if !round.is_stale(node) => on_confirmed(round, node),
-                Some(Reply::Missing) => {
+                Some(Reply::Missing | Reply::Unchecked) => {
                     if let Some(request) = repair(round, node) {
                         repairs.push(timeout(&context.runtime, request_timeout, request));
                     }
@@ -247,7 +247,7 @@ fn log_renewal(lease: &SharedLease, outcome: &Result<Moment, ExtendError>) {
 }
 
 fn log_repair(resource: &str, node: &str, answer: &Answer) {
-    if matches!(answer, Ok(Reply::Granted { .. })) {
+    if answer.as_ref().is_ok_and(Reply::is_grant) {
         metrics::heal("healed");
         tracing::info!(target: LOG_TARGET, resource, node, "key set again on a node that had lost it");
     } else {

@@ -18,7 +18,6 @@ use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::lock::context::Context;
 use crate::lock::keys::claim::Claim;
-use crate::lock::keys::late_grants::LateGrants;
 use crate::lock::round::Round;
 use crate::node::votes::Votes;
 use crate::node::{Nodes, OwnerToken, Request};
@@ -49,7 +48,6 @@ pub(crate) struct Grant {
     pub(crate) started: Moment,
     /// Until when each node that granted the lock keeps the key.
     pub(crate) expiries: Expiries,
-    pub(crate) late_grants: Option<LateGrants>,
     pub(crate) attempts: u32,
     pub(crate) waited: Duration,
 }
@@ -73,7 +71,6 @@ pub(crate) struct SharedLease {
     pub(super) waited: Duration,
     pub(super) acquired_at: SystemTime,
     pub(super) context: Context,
-    late_grants: Option<LateGrants>,
     state: Mutex<State>,
     /// Increases when the deadline moves or the lease ends. Read it before the state, so that no change is missed.
     pub(super) changes: ChangeCount,
@@ -134,7 +131,6 @@ impl SharedLease {
             attempts: grant.attempts,
             waited: grant.waited,
             acquired_at: context.clock.wall_time(),
-            late_grants: grant.late_grants,
             state: Mutex::new(LeaseState::new(
                 grant.claim,
                 counters,
@@ -163,11 +159,7 @@ impl SharedLease {
     pub(super) fn lock_current(&self) -> MutexGuard<'_, State> {
         let jumps = self.clock_jumps().count();
         let mut state = self.lock();
-        let has_moved = state.apply_clock_jumps(jumps, || {
-            self.late_grants
-                .as_ref()
-                .map_or_else(Vec::new, LateGrants::received)
-        });
+        let has_moved = state.apply_clock_jumps(jumps, |claim, nodes| claim.keys().late_grants(nodes));
         if !has_moved {
             return state;
         }

@@ -2,13 +2,8 @@
 //!
 //! [`Round::start`] sends the request. [`Round::verdict`] and [`Round::settle`] wait until enough nodes have replied, or until the
 //! request times out. This folder does not depend on claims, leases or waiting.
-//!
-//! | file | job |
-//! |---|---|
-//! | `outstanding.rs` | the request to one node: resends it after a reconnect, and validates the reply |
-//! | `overdue.rs` | after a failed round, waits for nodes that will be available again in a moment |
+//! `overdue.rs` decides whether a failed round is worth repeating.
 
-mod outstanding;
 mod overdue;
 
 use std::future::poll_fn;
@@ -18,20 +13,19 @@ use std::sync::Arc;
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 
-use futures_util::future::FutureExt;
 use tokio::time::Instant;
 
 use crate::lock::context::Context;
-use crate::node::votes::{NodeVote, Votes, vote};
-use crate::node::{Answer, Detail, Fault, Node, Nodes, QueuePlace, Reply, Request};
+use crate::node::keys::{KeyRow, PerNode};
+use crate::node::request::vote;
+use crate::node::votes::{NodeVote, Votes};
+use crate::node::{Answer, Detail, Fault, Node, Nodes, Outstanding, QueuePlace, Reply, Request};
 use crate::protocol::group::{self, AttemptResponse, Barrier, Share};
-use crate::protocol::quorum::{Tallies, Verdict, Vote};
+use crate::protocol::quorum::{Tallies, Verdict, Vote, quorum};
 use crate::sys::clock::Moment;
 use crate::sys::metrics;
 use crate::sys::timer::sleep_until;
 
-pub(crate) use outstanding::{Outstanding, ask, common_broadcast};
-use outstanding::{SharedRequest, take_next};
 pub(crate) use overdue::{may_retry, wait_for_emptied};
 
 /// One request to all nodes, with the answers so far.
@@ -44,24 +38,21 @@ pub(crate) struct Round {
     /// The same time as `t0`, for use with timers.
     pub(crate) started: Instant,
     /// Each node's state at that time.
-    pub(crate) baselines: Vec<NodeBaseline>,
+    pub(crate) baselines: PerNode<NodeBaseline>,
     /// The request timeout, which counts from `started` for all nodes.
     pub(crate) timeout: Duration,
     context: Context,
     answers: Vec<Option<Answer>>,
-    /// The nodes to which the request was resent because its connection broke (A8).
-    resent_to: Vec<usize>,
     /// What the replies say about a group or a queue, with each node's number.
     details: Vec<(usize, Detail)>,
     tally: Tallies,
-    /// The request for nodes that are joining the node set. It is held back until a quorum of the members has granted it (N9).
-    deferred: Option<Box<Request>>,
+    /// Whether nodes that are joining the node set have yet to get the request (N9).
+    is_deferred: bool,
     /// When the request was last sent.
     sent_at: Instant,
     /// How long the latest reply took.
     round_trip: Duration,
-    /// The unanswered requests. There are only a few, so every wake-up polls all of them.
-    outstanding: Vec<Outstanding>,
+    pub(crate) outstanding: Outstanding,
 }
 
 /// A node's state just before a request is sent to it.
@@ -69,10 +60,6 @@ pub(crate) struct Round {
 pub(crate) struct NodeBaseline {
     /// How far the node's clock was known to have jumped forward.
     pub(crate) clock_advanced: Duration,
-    /// The number of the connection in use. The request goes over this one or a later one.
-    pub(crate) connection: Option<u64>,
-    /// How long after its timeout the request may still be executed.
-    pub(crate) late_by: Option<Duration>,
     /// Increases when the node is flushed or replaced, which invalidates its earlier replies.
     epoch: u64,
 }
@@ -81,23 +68,46 @@ impl NodeBaseline {
     pub(crate) fn of(node: &Arc<dyn Node>) -> NodeBaseline {
         NodeBaseline {
             clock_advanced: node.clock_advanced(),
-            connection: node.connection(),
-            late_by: node.late_by(),
             epoch: node.epoch(),
         }
     }
 }
 
+/// Sends a request to one node. The caller enforces the timeout.
+pub(crate) fn ask(
+    nodes: &Nodes,
+    number: usize,
+    request: Request,
+    timeout: Duration,
+    context: &Context,
+) -> Outstanding {
+    let mut outstanding = Outstanding::new(nodes, request, None);
+    outstanding.send(
+        nodes,
+        number..number + 1,
+        Instant::now(),
+        timeout,
+        &context.runtime,
+    );
+    outstanding
+}
+
 impl Round {
     /// Sends a request to all nodes (A2). When this returns, the request is queued on every node's connection.
     pub(crate) fn start(nodes: &Nodes, request: &Request, timeout: Duration, context: &Context) -> Round {
-        let mut round = Round::new(nodes, timeout, context);
-        round.send_to(0..nodes.len(), request.clone());
+        let mut round = Round::new(nodes, request.clone(), None, timeout, context);
+        round.send_to(0..nodes.len());
         round
     }
 
-    /// Returns a round that has not sent anything yet. Its timeout starts now.
-    pub(crate) fn new(nodes: &Nodes, timeout: Duration, context: &Context) -> Round {
+    /// Returns a round that has not sent anything yet. Its timeout starts now. `row` has the keys that the request sets or extends.
+    pub(crate) fn new(
+        nodes: &Nodes,
+        request: Request,
+        row: Option<Arc<KeyRow>>,
+        timeout: Duration,
+        context: &Context,
+    ) -> Round {
         let (t0, started) = (context.clock.now(), Instant::now());
         Round {
             nodes: nodes.clone(),
@@ -107,57 +117,47 @@ impl Round {
             timeout,
             context: context.clone(),
             answers: vec![None; nodes.len()],
-            resent_to: Vec::new(),
             details: Vec::new(),
             tally: Tallies::new(nodes.lists()),
-            deferred: None,
+            is_deferred: false,
             sent_at: started,
             round_trip: Duration::ZERO,
-            outstanding: Vec::with_capacity(nodes.len()),
+            outstanding: Outstanding::new(nodes, request, row),
         }
     }
 
     /// Sends the request to these nodes, with the rest of the round's timeout.
-    fn send_to(&mut self, numbers: impl Iterator<Item = usize>, request: Request) {
+    pub(crate) fn send_to(&mut self, numbers: Range<usize>) {
         let timeout = self.timeout.saturating_sub(self.sent_at - self.started);
-        let request = SharedRequest::new(&self.nodes, request, self.sent_at, timeout, &self.context);
-        for number in numbers {
-            self.outstanding.push(request.ask(number));
-        }
+        self.outstanding
+            .send(&self.nodes, numbers, self.sent_at, timeout, &self.context.runtime);
     }
 
     /// Sends the request to the members of the node set. Nodes that are joining get it only once a quorum of the members has granted
     /// it. Otherwise a contender could set keys on new nodes before the current holder has copied its own key there (N9).
-    pub(crate) fn send_to_members_first(&mut self, request: Request) {
-        debug_assert!(self.outstanding.is_empty(), "a round is sent once");
+    pub(crate) fn send_to_members_first(&mut self) {
         let members = self.nodes.lists().members();
-        if members.end < self.nodes.len() {
-            self.deferred = Some(Box::new(request.clone()));
-        }
-        self.send_to(members, request);
+        self.is_deferred = members.end < self.nodes.len();
+        self.send_to(members);
     }
 
     /// Returns the numbers of the nodes that were asked.
     pub(crate) fn asked(&self) -> Range<usize> {
-        match self.deferred {
-            Some(_) => self.nodes.lists().members(),
-            None => 0..self.nodes.len(),
+        if self.is_deferred {
+            self.nodes.lists().members()
+        } else {
+            0..self.nodes.len()
         }
     }
 
     /// Asks the refusing nodes again after `pause`. Returns `false`, and keeps their replies, if new ones would come too late.
-    pub(crate) async fn ask_again_after(&mut self, pause: Duration, request: &Request) -> bool {
-        self.repeat_after(pause, request, |answer| matches!(answer, Ok(Reply::Held { .. })))
+    pub(crate) async fn ask_again_after(&mut self, pause: Duration) -> bool {
+        self.repeat_after(pause, |answer| matches!(answer, Ok(Reply::Held { .. })))
             .await
     }
 
     /// Does the same for the nodes whose answer `is_repeated`.
-    pub(crate) async fn repeat_after(
-        &mut self,
-        pause: Duration,
-        request: &Request,
-        is_repeated: fn(&Answer) -> bool,
-    ) -> bool {
+    pub(crate) async fn repeat_after(&mut self, pause: Duration, is_repeated: fn(&Answer) -> bool) -> bool {
         let (end, round_trip) = (self.started + self.timeout, self.round_trip);
         let next = Instant::now() + pause;
         if !pause.is_zero() && next + round_trip < end {
@@ -166,92 +166,109 @@ impl Round {
         // The task may have woken late.
         let is_in_time = next.max(Instant::now()) + round_trip < end;
         if is_in_time {
-            self.ask_again(request, is_repeated);
+            self.ask_again(is_repeated);
         }
         is_in_time
     }
 
     /// Resends the request to the nodes whose answer `is_repeated`, and forgets those answers. The round's timeout does not restart.
-    fn ask_again(&mut self, request: &Request, is_repeated: fn(&Answer) -> bool) {
+    fn ask_again(&mut self, is_repeated: fn(&Answer) -> bool) {
         self.sent_at = Instant::now();
-        let numbers: Vec<usize> = (0..self.nodes.len())
-            .filter(|number| self.answer(*number).is_some_and(is_repeated))
-            .collect();
-        for number in &numbers {
-            self.answers[*number] = None;
-            self.details.retain(|(node, _)| node != number);
+        for number in 0..self.nodes.len() {
+            if self.answer(number).is_some_and(is_repeated) {
+                self.answers[number] = None;
+                self.details.retain(|(node, _)| *node != number);
+                self.send_to(number..number + 1);
+            }
         }
-        self.send_to(numbers.into_iter(), request.clone());
         self.recount();
     }
 
     /// Waits for the next answer, and returns the node's number. Returns `None` if no request is outstanding. Cancel safe.
     pub(crate) async fn next_answer(&mut self) -> Option<usize> {
-        let (call, answer) = take_next(&mut self.outstanding).await?;
+        if self.is_over() {
+            return None;
+        }
+        let (number, answer) = (&mut self.outstanding).await;
         self.round_trip = self.sent_at.elapsed();
-        Some(self.accept(&call, answer))
+        self.accept(number, answer);
+        Some(number)
     }
 
-    /// Takes the answers that have arrived. The others wake `cx`.
+    /// Takes the answers that have arrived. The others wake `cx`, as soon as they could decide something.
     fn take_answers(&mut self, cx: &mut task::Context<'_>) {
+        self.outstanding.poll_calls(cx);
         let mut has_answer = false;
-        let mut index = 0;
-        while let Some(call) = self.outstanding.get_mut(index) {
-            let Poll::Ready((_, answer)) = call.poll_unpin(cx) else {
-                index += 1;
-                continue;
-            };
-            let call = self.outstanding.swap_remove(index);
-            self.accept(&call, answer);
+        while let Some((number, answer)) = self.outstanding.take(self.missing_for_quorum(), Some(cx.waker()))
+        {
+            let was_deferred = self.is_deferred;
+            self.accept(number, answer);
+            if was_deferred {
+                self.outstanding.poll_calls(cx);
+            }
             has_answer = true;
         }
-        if has_answer {
-            self.round_trip = self.sent_at.elapsed();
-        }
-    }
-
-    /// Counts an answer, and returns the node's number.
-    fn accept(&mut self, call: &Outstanding, answer: Answer) -> usize {
-        let number = call.node_number;
-        self.nodes.mark_responsive(number);
-        if call.first_fault.is_some() {
-            self.resent_to.push(number);
-        }
-        self.details.extend(call.detail.map(|detail| (number, detail)));
-        self.record(number, answer);
-        if self.deferred.is_some()
-            && self.tally.members.verdict() == Verdict::Won
-            && let Some(request) = self.deferred.take()
+        // At the timeout, the answers of a minority may be old.
+        if has_answer
+            && let Some(elapsed) = Some(self.sent_at.elapsed()).filter(|elapsed| *elapsed < self.timeout)
         {
-            let joining = self.nodes.members().len()..self.nodes.len();
-            self.sent_at = Instant::now();
-            self.send_to(joining, *request);
+            self.round_trip = elapsed;
         }
-        number
     }
 
-    /// Returns whether the request was resent to this node (A8). If so, the first copy may still be executed after the reply.
-    pub(crate) fn was_sent_twice(&self, number: usize) -> bool {
-        self.resent_to.contains(&number)
-            || self
-                .outstanding
-                .iter()
-                .any(|call| call.node_number == number && call.first_fault.is_some())
+    /// Returns how many more members must answer before a quorum has answered.
+    fn missing_for_quorum(&self) -> usize {
+        let members = self.nodes.members().len();
+        quorum(members).saturating_sub(members - self.tally.members.pending())
+    }
+
+    fn accept(&mut self, number: usize, answer: Answer) {
+        self.nodes.mark_responsive(number);
+        let answer = answer.map(|reply| {
+            let (reply, detail) = reply.normalize();
+            if let Some(Detail::OtherLimit(other_limit)) = detail {
+                self.warn_of_other_limit(other_limit);
+            }
+            self.details.extend(detail.map(|detail| (number, detail)));
+            reply
+        });
+        self.record(number, answer);
+        if self.is_deferred && self.tally.members.verdict() == Verdict::Won {
+            self.is_deferred = false;
+            self.sent_at = Instant::now();
+            self.send_to(self.nodes.members().len()..self.nodes.len());
+        }
+    }
+
+    /// Warns, once for each semaphore and limit, that clients disagree about the number of permits.
+    fn warn_of_other_limit(&self, other_limit: u16) {
+        let Request { key, share, .. } = self.outstanding.request();
+        if let Some(Share::Permit { limit, .. }) = share
+            && self.context.history().mark_other_limit(key, other_limit)
+        {
+            tracing::warn!(
+                target: "quorlock::acquire",
+                key = &**key,
+                "this client's limit of permits is {limit}, and another one's is {other_limit}. The larger limit holds until \
+                 all clients of the semaphore agree."
+            );
+        }
     }
 
     /// Marks the nodes that have not answered as unresponsive, so that other rounds need not wait for them during `duration`.
     pub(crate) fn mark_unresponsive(&self, duration: Duration) {
         let until = Instant::now() + duration;
-        for call in &self.outstanding {
-            self.nodes.mark_unresponsive(call.node_number, until);
+        for number in self.outstanding.numbers() {
+            self.nodes.mark_unresponsive(*number, until);
         }
     }
 
     /// Returns whether every node that has not answered is marked as unresponsive, by this round or another one.
     pub(crate) fn only_unresponsive_are_left(&self) -> bool {
         self.outstanding
+            .numbers()
             .iter()
-            .all(|call| self.nodes.is_unresponsive(call.node_number))
+            .all(|number| self.nodes.is_unresponsive(*number))
     }
 
     pub(crate) fn round_trip(&self) -> Duration {
@@ -267,7 +284,7 @@ impl Round {
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.outstanding.is_empty()
+        self.outstanding.numbers().is_empty()
     }
 
     pub(crate) fn sleep_until(&self, moment: Instant) -> impl Future<Output = ()> + Send + use<> {
@@ -295,7 +312,8 @@ impl Round {
         let mut has_stale_vote = false;
         for node in 0..self.answers.len() {
             if self.is_stale(node) {
-                self.answers[node] = Some(Err(stale_vote()));
+                let reason = "the node was flushed or replaced after it replied";
+                self.answers[node] = Some(Err(Fault::VoidVote { reason }));
                 has_stale_vote = true;
             }
         }
@@ -340,18 +358,9 @@ impl Round {
         .await;
     }
 
-    /// Drops the unanswered requests, but remembers which of them were resent, because the clean-up needs to know.
+    /// Cancels the unanswered requests.
     pub(crate) fn abandon(&mut self) {
-        for call in self.outstanding.drain(..) {
-            if call.first_fault.is_some() {
-                self.resent_to.push(call.node_number);
-            }
-        }
-    }
-
-    /// Takes out the requests without an answer, so that another task can wait for them.
-    pub(crate) fn take_outstanding(&mut self) -> Vec<Outstanding> {
-        std::mem::take(&mut self.outstanding)
+        drop(self.outstanding.split_off(|_| true));
     }
 
     /// Records a timeout for each node that has not answered. Returns the numbers of these nodes.
@@ -446,13 +455,5 @@ impl Round {
                 answer: answer.clone(),
             });
         Votes::of_lists(votes.collect(), self.nodes.lists())
-    }
-}
-
-/// Returns the fault that replaces the "yes" of a node that was flushed or replaced since. This fault counts as possibly executed,
-/// because the node may still have the key.
-fn stale_vote() -> Fault {
-    Fault::ConnectionLost {
-        reason: "the node was flushed or replaced after it replied".into(),
     }
 }

@@ -18,13 +18,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, FutureExt};
-use tokio::time::{Instant, sleep};
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::node::keys::NodeId;
 use crate::node::{
-    Action, Admin, Answer, Broadcast, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, Node,
-    NodeState, Reply, Request, Responder,
+    Admin, Answer, Broadcast, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, Node, NodeState,
+    Outstanding, Request, Responder,
 };
 use crate::options::CLIENT_SUFFIX;
 use crate::protocol::node::event::Event;
@@ -32,6 +34,7 @@ use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::admin::bulk;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::pipeline::Pipeline;
+use crate::redis::connection::pipeline::votes::VoteGate;
 use crate::redis::connection::pubsub::announcements::Announcements;
 use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::heartbeat::{Heartbeat, NodeHandle, register};
@@ -40,7 +43,6 @@ use crate::redis::wire::resp;
 use crate::sys::changes::ChangeCount;
 use crate::sys::runtime::Runtime;
 use driver::Driver;
-use replicas::Replicas;
 
 const RUNTIME_ENDED: &str =
     "the runtime that it was connected on has ended (a client with own_thread(true) outlives it)";
@@ -50,9 +52,6 @@ pub(crate) struct RedisNode {
     handle: NodeHandle,
     heartbeat: Arc<Heartbeat>,
     announcements: Announcements,
-    /// `None` if votes count without waiting for replicas.
-    replicas: Option<Replicas>,
-    runtime: Runtime,
     retired: CancellationToken,
     _stop_tasks: DropGuard,
 }
@@ -67,18 +66,24 @@ impl RedisNode {
     ) -> RedisNode {
         let endpoint = Arc::new(endpoint);
         let has_discovery = endpoint.discovery.is_some();
+        let retired = CancellationToken::new();
+        let stop = retired.child_token();
+        let replicas = endpoint.node.acknowledgement.map(|wanted| {
+            let (replicas, inbox) = mpsc::unbounded_channel();
+            let worker = replicas::confirm_votes(endpoint.clone(), wanted, inbox);
+            runtime.spawn_supervised(stop.clone().run_until_cancelled_owned(worker));
+            replicas
+        });
+        let votes = VoteGate {
+            endpoint: endpoint.clone(),
+            replicas,
+        };
         let pipeline = Arc::new(Pipeline::new(
             has_discovery,
             endpoint.time.clone(),
             health_changes,
+            votes,
         ));
-        let retired = CancellationToken::new();
-        let stop = retired.child_token();
-        let replicas = endpoint.node.acknowledgement.map(|wanted| {
-            let (replicas, worker) = Replicas::new(endpoint.clone(), wanted);
-            runtime.spawn_supervised(stop.clone().run_until_cancelled_owned(worker));
-            replicas
-        });
         let driver = Driver::new(endpoint.clone(), pipeline.clone(), heartbeat.clone());
         let (announcements, subscriptions) =
             Announcements::new(endpoint.clone(), pipeline.clone(), subscribers);
@@ -96,16 +101,13 @@ impl RedisNode {
             handle,
             heartbeat: heartbeat.clone(),
             announcements,
-            replicas,
-            runtime: runtime.clone(),
             retired,
             _stop_tasks: stop.drop_guard(),
         }
     }
 
     fn send(&self, responder: Responder) {
-        let is_acquire = matches!(responder.broadcast().request.action, Action::Acquire { .. });
-        if is_acquire && self.heartbeat.only_observes() && !responder.broadcast().request.is_trial {
+        if responder.is_acquire() && self.heartbeat.only_observes() && !responder.request().is_trial {
             let fault = Fault::disconnected("this client was built with observe(), and cannot take locks");
             return responder.answer(Err(fault));
         }
@@ -118,26 +120,6 @@ impl RedisNode {
         self.retired.cancel();
         self.handle.endpoint.forget_server();
     }
-}
-
-/// Holds a grant back until the lease of a holder whose key has expired early has ended (G13).
-async fn delay_grant(
-    answer: impl Future<Output = Answer>,
-    endpoint: Arc<Endpoint>,
-    asked_at: Option<i64>,
-    runtime: Runtime,
-) -> Answer {
-    let reply = answer.await?;
-    if matches!(reply, Reply::Granted { .. } | Reply::Joined { .. })
-        && let Some(delay) = endpoint.grant_delay(asked_at)
-    {
-        // As a task, because the caller may have no timers (T6).
-        let waited = runtime.spawn(async move { sleep(delay).await }).await;
-        waited.map_err(|_| Fault::ConnectionLost {
-            reason: RUNTIME_ENDED.into(),
-        })?;
-    }
-    Ok(reply)
 }
 
 /// Tells the state machine that its driver has ended: the node was retired or dropped, or its runtime was shut down.
@@ -164,44 +146,15 @@ impl Node for RedisNode {
         &self.handle.endpoint.name
     }
 
-    fn call(&self, mut request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
-        let NodeHandle { endpoint, pipeline } = &self.handle;
-        request.key = endpoint.key(&request.key);
-        let can_be_delayed = endpoint.may_delay_grants() && matches!(request.action, Action::Acquire { .. });
-        let asked_at = can_be_delayed.then(|| endpoint.time.earliest());
-        let (responder, answer) = Broadcast::new(request, Instant::now(), budget, 1).channel(0);
-        let link = self.replicas.as_ref().and_then(|_| pipeline.link());
-        self.send(responder);
-        let answer = match self.replicas.clone() {
-            Some(replicas) => Either::Left(replicas.confirm(link, answer)),
-            None => Either::Right(answer),
-        };
-        match asked_at {
-            Some(asked_at) => delay_grant(answer, endpoint.clone(), asked_at, self.runtime.clone()).boxed(),
-            None => answer.boxed(),
-        }
+    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
+        let mut outstanding = Outstanding::of(Broadcast::new(request, None, 1));
+        self.send(outstanding.expect(0, NodeId::of(&self.handle.pipeline), Instant::now(), budget));
+        outstanding.map(|(_, answer)| answer).boxed()
     }
 
     fn submit(&self, responder: Responder) -> Option<Responder> {
-        // A slot needs its own copy of the request, whose key has the slot's tag. Waiting for replicas needs a future, and so
-        // does delaying a grant after a fail-over.
-        if self.handle.endpoint.may_delay_grants() || self.replicas.is_some() {
-            return Some(responder);
-        }
         self.send(responder);
         None
-    }
-
-    fn has_abandoned_acquires(&self) -> bool {
-        self.handle.pipeline.has_abandoned_acquires()
-    }
-
-    fn expect_deletion(&self, deletion: &Request) {
-        let key = self.handle.endpoint.key(&deletion.key);
-        self.handle.pipeline.expect_deletion(&Request {
-            key,
-            ..deletion.clone()
-        });
     }
 
     fn batch(&self) -> Option<Box<dyn Send + '_>> {

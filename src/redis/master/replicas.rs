@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
-use crate::node::{Answer, Fault, Reply};
-use crate::protocol::timeouts::REPLICA_WAIT_MARGIN;
+use crate::node::Fault;
+use crate::protocol::timeouts::{MIN_SILENCE, REPLICA_WAIT_MARGIN};
 use crate::redis::admin::write_probe::ProbeKey;
 use crate::redis::config::node_config::Acknowledgement;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::link::endpoint::Endpoint;
+use crate::redis::connection::pipeline::votes::{PendingVote, answer_when_due};
 use crate::redis::connection::probe::info::Info;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::lock;
@@ -22,72 +22,20 @@ use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
 use crate::redis::wire::socket::Connection;
 
-/// The handle of one node's worker.
-#[derive(Clone)]
-pub(super) struct Replicas(mpsc::UnboundedSender<PendingVote>);
-
-/// A vote that waits for the replicas.
-struct PendingVote {
-    /// The connection over which the vote was requested.
-    link: Arc<Link>,
-    outcome: oneshot::Sender<Result<(), Arc<str>>>,
-}
-
-impl Replicas {
-    /// Returns the handle, and the worker, which the caller must spawn.
-    pub(super) fn new(
-        endpoint: Arc<Endpoint>,
-        wanted: Acknowledgement,
-    ) -> (Replicas, impl Future<Output = ()>) {
-        let (sender, votes) = mpsc::unbounded_channel();
-        let worker = Worker {
-            key: ProbeKey::new(&endpoint.prefix),
-            endpoint,
-            wanted,
-            connection: ReusableConnection::default(),
-            run_id: None,
-        };
-        (Replicas(sender), worker.run(votes))
-    }
-
-    /// Awaits the answer to a request over `link`. If the client will rely on what the request has stored, also awaits the replicas.
-    pub(super) async fn confirm(
-        self,
-        link: Option<Arc<Link>>,
-        answer: impl Future<Output = Answer>,
-    ) -> Answer {
-        let reply = answer.await?;
-        if !needs_replicas(reply) {
-            return Ok(reply);
-        }
-        let (outcome, acknowledged) = oneshot::channel();
-        match link {
-            // If the worker has ended, this drops `outcome`, and the vote fails below.
-            Some(link) => drop(self.0.send(PendingVote { link, outcome })),
-            None => drop(outcome),
-        }
-        let reason = match acknowledged.await {
-            Ok(Ok(())) => return Ok(reply),
-            Ok(Err(reason)) => reason,
-            Err(_) => "the connection has changed".into(),
-        };
-        Err(Fault::NotReplicated { reason })
-    }
-}
-
-/// Returns whether a client relies on data behind this reply. The match has no wildcard, so that a new reply forces a decision.
-fn needs_replicas(reply: Reply) -> bool {
-    match reply {
-        Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended => true,
-        Reply::Mark { mark } => mark.is_some(),
-        // If a fail-over loses a deletion, the restored key merely delays the next holder.
-        Reply::Released { .. } | Reply::PassedOn { .. } | Reply::Announced => false,
-        Reply::Held { .. }
-        | Reply::Barred { .. }
-        | Reply::Queued { .. }
-        | Reply::Missing
-        | Reply::Foreign => false,
-    }
+/// Answers the votes in `inbox` until it is closed.
+pub(super) async fn confirm_votes(
+    endpoint: Arc<Endpoint>,
+    wanted: Acknowledgement,
+    inbox: mpsc::UnboundedReceiver<PendingVote>,
+) {
+    let worker = Worker {
+        key: ProbeKey::new(&endpoint.prefix),
+        endpoint,
+        wanted,
+        connection: ReusableConnection::default(),
+        run_id: None,
+    };
+    worker.run(inbox).await;
 }
 
 struct Worker {
@@ -104,20 +52,27 @@ impl Worker {
     async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<PendingVote>) {
         let mut votes = Vec::new();
         while inbox.recv_many(&mut votes, usize::MAX).await > 0 {
-            votes.retain(|vote| !vote.outcome.is_closed());
+            votes.retain(|vote| !vote.responder.is_abandoned());
             let Some(link) = votes.last().map(|vote| vote.link.clone()) else {
                 continue;
             };
-            // This server's replicas cannot acknowledge the votes of a previous server, so those votes fail.
-            votes.retain(|vote| vote.link.run_id() == link.run_id());
             let outcome = tokio::select! {
                 biased;
-                outcome = self.wait_for_replicas(&link) => outcome.map_err(Arc::from),
-                // All callers have given up. Later votes must not queue behind a connection that may be dead.
-                _ = join_all(votes.iter_mut().map(|vote| vote.outcome.closed())) => Err("given up".into()),
+                outcome = self.wait_for_replicas(&link) => outcome,
+                // Later votes must not queue behind a connection that may be dead.
+                () = all_abandoned(&votes) => Err("given up".into()),
             };
             for vote in votes.drain(..) {
-                let _ = vote.outcome.send(outcome.clone());
+                let reason = match &outcome {
+                    // This server's replicas cannot acknowledge the votes of a previous server.
+                    _ if vote.link.run_id() != link.run_id() => "the connection has changed".into(),
+                    Err(reason) => reason.as_str().into(),
+                    Ok(()) => {
+                        answer_when_due(&self.endpoint, vote.responder, vote.reply);
+                        continue;
+                    }
+                };
+                vote.responder.answer(Err(Fault::NotReplicated { reason }));
             }
         }
     }
@@ -164,6 +119,13 @@ impl Worker {
         self.connection
             .ask(vec![self.key.write(), wait], timeouts, open, parse_count)
             .await
+    }
+}
+
+/// Waits until all callers have given up. It polls, so that giving up a request need not wake anybody.
+async fn all_abandoned(votes: &[PendingVote]) {
+    while !votes.iter().all(|vote| vote.responder.is_abandoned()) {
+        sleep(MIN_SILENCE).await;
     }
 }
 

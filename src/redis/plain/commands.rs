@@ -7,7 +7,6 @@ use super::suitable::{has_counter, parameters};
 use crate::node::Encoded;
 use crate::options::COUNTER_SUFFIX;
 use crate::redis::scripts::lock::{Item, Target, millis};
-use crate::redis::scripts::table::Cell;
 use crate::redis::wire::resp;
 
 // The fixed words are encoded by hand, because these commands are most of what a busy client writes.
@@ -30,9 +29,10 @@ pub(crate) fn encode<'a>(
     items: impl ExactSizeIterator<Item = Item<'a>> + Clone,
     to: &mut BytesMut,
 ) {
-    let parts = items.clone().map(|item| encoded(&item, target).parts());
-    for [set, _, _] in parts.clone() {
-        to.extend_from_slice(set);
+    for item in items.clone() {
+        to.extend_from_slice(SET);
+        target.write_key(&item.request.key, "", to);
+        to.extend_from_slice(encoded(&item, target).0);
     }
     let counters = items.clone().filter(has_counter).count();
     if counters > 0 {
@@ -40,15 +40,18 @@ pub(crate) fn encode<'a>(
         resp::word(b"BITFIELD", to);
         resp::word(target.table_key.as_bytes(), to);
         to.extend_from_slice(OVERFLOW_SAT);
-        for [_, operations, _] in parts.clone() {
-            to.extend_from_slice(operations);
+        for item in items.clone() {
+            to.extend_from_slice(encoded(&item, target).1);
         }
     }
     resp::head(2 + items.len() + counters, to);
     resp::word(b"MGET", to);
     resp::word(target.record_key.as_bytes(), to);
-    for [_, _, keys] in parts {
-        to.extend_from_slice(keys);
+    for item in items.clone() {
+        target.write_key(&item.request.key, "", to);
+        if has_counter(&item) {
+            target.write_key(&item.request.key, COUNTER_SUFFIX, to);
+        }
     }
     to.extend_from_slice(TIME);
     if needs_info(items.clone()) {
@@ -56,38 +59,28 @@ pub(crate) fn encode<'a>(
     }
 }
 
-/// Returns an acquire's share of the commands: its `SET`, its operations of `BITFIELD`, and its keys of `MGET`. These are the same for all
-/// nodes that share the request.
-fn encoded<'a>(item: &Item<'a>, target: &Target) -> &'a Encoded {
-    item.encoded.get_or_init(|| {
-        let key = item.request.key.as_bytes();
-        let mut bytes = BytesMut::with_capacity(3 * key.len() + 240);
+/// Returns what is the same for all nodes: an acquire's `SET` after the key, and its operations of `BITFIELD`.
+fn encoded<'a>(item: &Item<'a>, target: &Target) -> (&'a [u8], &'a [u8]) {
+    let encoded = item.encoded.get_or_init(|| {
+        let mut bytes = BytesMut::with_capacity(200);
         let to = &mut bytes;
-        to.extend_from_slice(SET);
-        resp::word(key, to);
         resp::word(&item.request.owner.text(), to);
         to.extend_from_slice(NX_PX);
         resp::number_word(millis(parameters(item).0) as u64, to);
-        let end_of_set = to.len();
+        let end_of_first = to.len();
         advance_cell(item, target, to);
-        let end_of_operations = to.len();
-        resp::word(key, to);
-        if has_counter(item) {
-            resp::joined_word(key, COUNTER_SUFFIX.as_bytes(), to);
-        }
         Encoded {
             bytes: bytes.into(),
-            ends: [end_of_set, end_of_operations],
+            end_of_first,
         }
-    })
+    });
+    encoded.bytes.split_at(encoded.end_of_first)
 }
 
 /// Returns the owner token as the acquire's `SET` has it, which is cheaper than to format it again.
 pub(super) fn owner<'a>(item: &Item<'a>, target: &Target) -> &'a [u8] {
     const OWNER_WORD: &[u8] = b"$36\r\n";
-    let key_length = item.request.key.len();
-    let key_word = "$\r\n\r\n".len() + key_length.max(1).ilog10() as usize + 1 + key_length;
-    &encoded(item, target).bytes[SET.len() + key_word + OWNER_WORD.len()..][..36]
+    &encoded(item, target).0[OWNER_WORD.len()..][..36]
 }
 
 /// Appends the two operations that set the lock's cell to the larger of `cell + 1` and the proposed time: the subtraction of
@@ -96,7 +89,7 @@ fn advance_cell(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     let Some(fencing) = parameters(item).1 else {
         return;
     };
-    let offset = Cell::of(&target.prefix, &item.request.key).bit_offset();
+    let offset = target.cell(&item.request.key).bit_offset();
     let time = i64::from(fencing.seed);
     for step in [1 - time, time] {
         to.extend_from_slice(INCRBY_CELL);

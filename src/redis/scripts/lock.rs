@@ -55,6 +55,8 @@ impl Dialect {
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) prefix: Arc<str>,
+    /// On a cluster: the prefix of the requests' keys, which lacks the slot's hash tag.
+    pub(crate) untagged_prefix: Option<Arc<str>>,
     pub(crate) record_key: Arc<str>,
     pub(crate) table_key: Arc<str>,
     pub(crate) table: TableAccess,
@@ -71,6 +73,7 @@ impl Target {
     pub(crate) fn new(prefix: &str, database: u8, record: Record) -> Target {
         Target {
             prefix: prefix.into(),
+            untagged_prefix: None,
             dialect: Dialect::Standalone,
             record_key: format!("{prefix}{RECORD_SUFFIX}").into(),
             table_key: table_key(prefix).into(),
@@ -79,6 +82,30 @@ impl Target {
             stamp: format!("{}{}", Record::stamp(record.id), channel_suffix(database)).into(),
             record,
         }
+    }
+
+    /// Returns a request's key on this node, in two parts.
+    fn key<'a>(&'a self, key: &'a str) -> [&'a str; 2] {
+        match self
+            .untagged_prefix
+            .as_deref()
+            .and_then(|prefix| key.strip_prefix(prefix))
+        {
+            Some(name) => [&self.prefix, name],
+            None => ["", key],
+        }
+    }
+
+    /// Appends a request's key on this node, with a suffix, as one word.
+    #[inline]
+    pub(crate) fn write_key(&self, key: &str, suffix: &str, to: &mut BytesMut) {
+        let [prefix, name] = self.key(key);
+        resp::joined_word([prefix, name, suffix], to);
+    }
+
+    /// Returns the cell of a request's key.
+    pub(crate) fn cell(&self, key: &str) -> Cell {
+        Cell::of(self.untagged_prefix.as_ref().unwrap_or(&self.prefix), key)
     }
 
     /// Returns the run ID that the incarnation record must have for a vote to count (G12).
@@ -126,10 +153,11 @@ impl Item<'_> {
     }
 
     /// Returns the key of the completion mark that a request for a mark reads or stores.
-    fn mark_key(&self) -> String {
+    fn mark_key(&self, target: &Target) -> String {
         let Request { key, mark_key, .. } = self.request;
         let infix = mark_key.as_ref().map_or("", |mark| &mark.infix);
-        format!("{key}{infix}{DONE_SUFFIX}")
+        let [prefix, name] = target.key(key);
+        format!("{prefix}{name}{infix}{DONE_SUFFIX}")
     }
 
     /// Returns how many keys [`declare_keys`](Self::declare_keys) appends.
@@ -143,19 +171,19 @@ impl Item<'_> {
 
     /// Appends the lock's other keys that the script may touch for this request: a mark and its backup, a term, a counter, or a queue.
     fn declare_keys(&self, target: &Target, to: &mut BytesMut) {
-        let key = self.request.key.as_bytes();
+        let key = &self.request.key;
         match self.request.action {
             Action::Mark { .. } => {
-                let mark_key = self.mark_key();
+                let mark_key = self.mark_key(target);
                 resp::word(mark_key.as_bytes(), to);
                 resp::word(backup_key(&target.prefix, &mark_key).as_bytes(), to);
             }
-            Action::Proclaim { .. } => resp::joined_word(key, TERM_SUFFIX.as_bytes(), to),
-            _ if self.uses_counter() => resp::joined_word(key, COUNTER_SUFFIX.as_bytes(), to),
+            Action::Proclaim { .. } => target.write_key(key, TERM_SUFFIX, to),
+            _ if self.uses_counter() => target.write_key(key, COUNTER_SUFFIX, to),
             _ => {}
         }
         if self.declares_queue(target) {
-            resp::joined_word(key, QUEUE_SUFFIX.as_bytes(), to);
+            target.write_key(key, QUEUE_SUFFIX, to);
         }
     }
 
@@ -245,7 +273,7 @@ pub(crate) fn encode<'a>(
     }
     resp::number_word((keys + declared) as u64, to);
     for item in items.clone() {
-        resp::word(item.request.key.as_bytes(), to);
+        target.write_key(&item.request.key, "", to);
     }
     resp::word(target.record_key.as_bytes(), to);
     if declares_table {
@@ -282,7 +310,7 @@ fn encode_alone(item: &Item<'_>, target: &Target) -> Encoded {
     let mut bytes = BytesMut::with_capacity(160);
     resp::word_with(|to| pack(item, target, to), &mut bytes);
     Encoded {
-        ends: [bytes.len(); 2],
+        end_of_first: bytes.len(),
         bytes: bytes.into(),
     }
 }
@@ -356,7 +384,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
                 )
             });
             numbers([mark.end_ms, mark.length_ms, life as u64, last], to);
-            let backup = backup_number(&item.mark_key());
+            let backup = backup_number(&item.mark_key(target));
             numbers([backup.into(), item.guard.may_evict.into()], to);
         }
         Action::Proclaim { term, ttl } => {
@@ -449,7 +477,7 @@ fn counting(fencing: Fencing, request: &Request, target: &Target, to: &mut Bytes
 
 /// Appends the lock's cell in the table of counters, and whether the request counts in that cell (F7).
 fn place_of_counter(request: &Request, target: &Target, to: &mut BytesMut) {
-    let cell = Cell::of(&target.prefix, &request.key);
+    let cell = target.cell(&request.key);
     let counts_in_table = request.counts_in_table && target.table == TableAccess::Count;
     numbers([cell.number().into(), counts_in_table.into()], to);
 }

@@ -128,11 +128,15 @@ pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
     to.extend_from_slice(b"\r\n");
 }
 
-/// Appends one word that consists of two parts.
-pub(crate) fn joined_word(first: &[u8], second: &[u8], to: &mut BytesMut) {
-    word_head(first.len() + second.len(), to);
-    to.extend_from_slice(first);
-    to.extend_from_slice(second);
+/// Appends one word that consists of several parts.
+#[inline]
+pub(crate) fn joined_word(parts: [&str; 3], to: &mut BytesMut) {
+    word_head(parts.iter().map(|part| part.len()).sum(), to);
+    for part in parts {
+        if !part.is_empty() {
+            to.extend_from_slice(part.as_bytes());
+        }
+    }
     to.extend_from_slice(b"\r\n");
 }
 

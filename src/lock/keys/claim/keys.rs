@@ -1,5 +1,6 @@
 //! The keys of one owner token on all nodes, and the requests that extend or repair them (E1, E4).
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,8 +8,9 @@ use tokio::time::Instant;
 
 use crate::lock::context::Context;
 use crate::lock::keys::cleanup::Cleanup;
-use crate::lock::round::{Outstanding, Round, ask};
-use crate::node::{Action, Fencing, Nodes, OwnerToken, Request};
+use crate::lock::round::Round;
+use crate::node::keys::{KeyRow, NodeId, PerNode};
+use crate::node::{Action, Fencing, Nodes, Outstanding, OwnerToken, Request};
 use crate::options::LockSettings;
 use crate::protocol::group::Share;
 use crate::protocol::token::FencingToken;
@@ -27,8 +29,7 @@ pub(crate) struct Keys {
     pub(super) nodes: Nodes,
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
-    pub(super) key: Arc<str>,
-    pub(super) owner: OwnerToken,
+    pub(super) row: Arc<KeyRow>,
     /// For a reader, a semaphore permit or a waiting writer: the owner's entry in the key, which it shares with other owners (B1).
     pub(super) share: Option<Share>,
     /// Whether a reader may acquire the lock although a waiting writer has reserved it to keep new readers out (B7).
@@ -40,8 +41,6 @@ pub(crate) struct Keys {
     pub(super) release_timeout: Duration,
     /// The time just before the first request was sent. The minimum hold counts from here.
     pub(super) started: Instant,
-    /// When the keys will have expired, on every node that executed the requests within their timeouts.
-    pub(super) expired_at: Instant,
 }
 
 impl Keys {
@@ -54,23 +53,14 @@ impl Keys {
         settings: &LockSettings,
         started: Instant,
     ) -> Keys {
-        Keys::on(context.nodes(), context, cleanup, key, owner, settings, started)
-    }
-
-    pub(super) fn on(
-        nodes: Nodes,
-        context: &Context,
-        cleanup: &Cleanup,
-        key: Arc<str>,
-        owner: OwnerToken,
-        settings: &LockSettings,
-        started: Instant,
-    ) -> Keys {
+        let (nodes, row) = (context.nodes(), cleanup.table().open(key, owner, started));
+        // The keys of a detached lease exist without any request of this client.
+        row.lock()
+            .may_last_until(started + acquire_timeout(&nodes, settings) + settings.ttl);
         Keys {
             context: context.clone(),
             cleanup: cleanup.clone(),
-            key,
-            owner,
+            row,
             share: settings.kind.share(owner.permit()),
             overtakes: settings.overtakes,
             counts_in_table: settings.counts_in_table,
@@ -78,7 +68,6 @@ impl Keys {
             ttl: settings.ttl,
             release_timeout: settings.node_budget.max(settings.ttl.min(MIN_RELEASE_TIMEOUT)),
             started,
-            expired_at: started + acquire_timeout(&nodes, settings) + settings.ttl,
             nodes,
         }
     }
@@ -92,11 +81,11 @@ impl Keys {
     }
 
     pub(crate) fn key(&self) -> &Arc<str> {
-        &self.key
+        self.row.key()
     }
 
     pub(crate) fn owner(&self) -> OwnerToken {
-        self.owner
+        self.row.owner()
     }
 
     pub(crate) fn set_fencing_token(&mut self, token: Option<FencingToken>) {
@@ -111,7 +100,7 @@ impl Keys {
             counts_in_table: self.counts_in_table,
             // A reader that already holds the lock may restore its entry even if a waiting writer keeps new readers out.
             overtakes: self.overtakes || matches!(action, Action::Heal { .. }),
-            ..Request::new(self.key.clone(), self.owner, action)
+            ..Request::new(self.key().clone(), self.owner(), action)
         }
     }
 
@@ -145,36 +134,64 @@ impl Keys {
             guard_of_handle,
             ..self.request(action)
         };
-        let round = Round::start(&self.nodes, &request, timeout, &self.context);
-        self.record_write(round.started, timeout, settings.ttl);
+        let mut round = Round::new(
+            &self.nodes,
+            request,
+            Some(self.row.clone()),
+            timeout,
+            &self.context,
+        );
+        round.send_to(0..self.nodes.len());
         round
     }
 
     /// Sets the key again on a node that lacks it. Call this only right after a quorum has confirmed an extension, or it could revive
     /// a lost lease (E4).
-    pub(crate) fn repair(&mut self, node: usize, settings: &LockSettings) -> Outstanding {
-        let request = self.repair_request(settings);
-        self.record_write(Instant::now(), settings.node_budget, settings.ttl);
-        self.send_to(node, request, settings.node_budget)
-    }
-
-    pub(super) fn repair_request(&self, settings: &LockSettings) -> Request {
-        self.request(Action::Heal {
+    pub(crate) fn repair(&self, node: usize, settings: &LockSettings) -> Outstanding {
+        let action = Action::Heal {
             ttl: settings.ttl,
             fencing: self
                 .token
                 .map(|token| (self.fencing(settings, Instant::now()), token)),
-        })
+        };
+        self.write(node..node + 1, self.request(action), settings.node_budget)
     }
 
-    pub(super) fn send_to(&self, node: usize, request: Request, timeout: Duration) -> Outstanding {
-        ask(&self.nodes, node, request, timeout, &self.context)
+    /// Sends a request that may create the key on these nodes.
+    pub(crate) fn write(&self, numbers: Range<usize>, request: Request, timeout: Duration) -> Outstanding {
+        let mut outstanding = Outstanding::new(&self.nodes, request, Some(self.row.clone()));
+        outstanding.send(
+            &self.nodes,
+            numbers,
+            Instant::now(),
+            timeout,
+            &self.context.runtime,
+        );
+        outstanding
     }
 
-    /// Moves `expired_at` for a request that sets or extends a key. A node executes the request within its timeout or not at all
-    /// (A9), and the key then lives for `ttl`.
-    pub(super) fn record_write(&mut self, sent: Instant, timeout: Duration, ttl: Duration) {
-        self.expired_at = self.expired_at.max(sent + timeout + ttl);
+    /// Assumes that every node may have the key.
+    pub(super) fn adopt(&self) {
+        let mut row = self.row.lock();
+        row.retain(|known| self.nodes.iter().any(|node| NodeId::of(node) == known));
+        for node in self.nodes.iter() {
+            row.on(NodeId::of(node)).adopt();
+        }
+    }
+
+    /// Returns the numbers of the nodes that have the key, or may still set it.
+    pub(super) fn to_delete(&self) -> PerNode<usize> {
+        let mut row = self.row.lock();
+        (0..self.nodes.len())
+            .filter(|number| row.on(NodeId::of(&self.nodes[*number])).needs_deletion())
+            .collect()
+    }
+
+    /// Returns the nodes that have granted the lock after a quorum had (A4), and how far their clocks had jumped before the acquire.
+    pub(crate) fn late_grants(&self, nodes: &Nodes) -> Vec<(usize, Duration)> {
+        let mut row = self.row.lock();
+        let late_grant = |(number, node)| Some((number, row.on(NodeId::of(node)).late_grant()?));
+        nodes.iter().enumerate().filter_map(late_grant).collect()
     }
 
     /// Returns the parameters with which a node updates its fencing counter.

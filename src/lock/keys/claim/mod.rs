@@ -1,14 +1,5 @@
 //! Claims: guards that delete the keys of one owner token, whatever happens to the task that set them (A6, L1, L2).
 //!
-//! Each phase of a lock's keys is a type:
-//!
-//! ```text
-//! PendingClaim --win()--> Claim --release() or drop--> Deletion --unconfirmed keys--> cleanup/
-//!      |                    ^                             ^
-//!      |    Keys --Claim::on_all_nodes()                  |
-//!      +------------------- release() or drop ------------+
-//! ```
-//!
 //! | type | file | phase |
 //! |---|---|---|
 //! | [`Keys`] | `keys.rs` | names the keys and sends requests for them. On its own, it deletes nothing |

@@ -3,30 +3,29 @@
 //! The first deletion of a key is normally sent at once, by the caller. One task per node (`worker.rs`) awaits the reply, and retries
 //! until the node confirms the deletion or the key has expired.
 
+mod leftover;
 mod worker;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-use futures_util::future::{BoxFuture, FutureExt};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::lock::context::Context;
-use crate::lock::round;
-use crate::node::{Answer, Node, Nodes, OwnerToken, Request};
+use crate::node::keys::{KeyTable, NodeId};
+use crate::node::{Node, Outstanding, OwnerToken, Request};
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
-use super::pending_delete::{PendingDelete, Unconfirmed, UnconfirmedGuard};
-pub(super) use worker::deletion_answer;
-use worker::{CleanupWorker, DeletedLate, Job, MAX_IN_FLIGHT, REQUEST_TIMEOUT};
+pub(super) use leftover::Leftover;
+pub(super) use worker::judge;
+use worker::{CleanupWorker, Job, MAX_IN_FLIGHT, REQUEST_TIMEOUT, send};
 
 /// Accepts keys to delete, and lets a shutdown wait until all of them are gone.
 #[derive(Clone, Debug)]
@@ -36,6 +35,7 @@ pub(crate) struct Cleanup(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     context: Context,
+    table: KeyTable,
     jobs: TaskTracker,
     /// The time by which every accepted key has expired, and its last deletion has been answered or has timed out.
     all_gone_by: Mutex<Instant>,
@@ -51,8 +51,6 @@ struct WorkerHandle {
     direct_sends: Arc<Semaphore>,
     /// Set while deletions on this node fail. The task then sends only one at a time.
     is_failing: Arc<AtomicBool>,
-    unconfirmed: Unconfirmed,
-    deleted_late: DeletedLate,
 }
 
 /// Returns whether this thread can enter a tokio runtime. It cannot while its thread-local variables are being destroyed.
@@ -65,15 +63,12 @@ impl WorkerHandle {
         let (jobs, receiver) = mpsc::unbounded_channel();
         let worker = CleanupWorker::new(node.clone());
         let is_failing = worker.is_failing.clone();
-        let deleted_late = worker.deleted_late.clone();
         runtime.spawn_supervised(worker.run(receiver));
         Arc::new(WorkerHandle {
             node: node.clone(),
             jobs,
             direct_sends: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
             is_failing,
-            deleted_late,
-            unconfirmed: Unconfirmed::default(),
         })
     }
 }
@@ -87,10 +82,15 @@ impl Cleanup {
             .collect();
         Cleanup(Arc::new(Shared {
             context,
+            table: KeyTable::default(),
             jobs: TaskTracker::new(),
             all_gone_by: Mutex::new(Instant::now()),
             workers: Mutex::new(workers),
         }))
+    }
+
+    pub(super) fn table(&self) -> &KeyTable {
+        &self.0.table
     }
 
     /// Returns a node's clean-up task. If the node has just joined the node set, spawns its task, and drops the handles of nodes that
@@ -112,34 +112,36 @@ impl Cleanup {
     ///
     /// Unless the node is failing or overloaded, the deletion is queued on the connection when this returns. A later acquire by the
     /// same task is then executed after the deletion.
-    pub(super) fn delete(&self, nodes: &Nodes, node: usize, mut pending: PendingDelete) {
-        let worker = self.worker(&nodes[node]);
-        let tracked = self.postpone_finish(pending.expired_at.max(pending.horizon.from).max(Instant::now()));
+    pub(super) fn delete(
+        &self,
+        node: &Arc<dyn Node>,
+        mut leftover: Leftover,
+        mut in_flight: Option<(Instant, Outstanding)>,
+    ) {
+        let worker = self.worker(node);
+        let tracked = self.postpone_finish(leftover.expired_at.max(Instant::now()));
         let mut permit = None;
         if worker.is_failing.load(Relaxed) {
-            pending.forget_waiters();
-        } else if pending.in_flight.is_none() && can_enter_runtime() {
+            leftover.forget_waiters();
+        } else if in_flight.is_none() && can_enter_runtime() {
             permit = worker.direct_sends.clone().try_acquire_owned().ok();
         }
         if permit.is_some() {
-            let sent = Instant::now();
             // A user's `Node::call` may panic. If this thread is already unwinding, a second panic would abort the process.
-            let call = catch_unwind(AssertUnwindSafe(|| self.send(nodes, node, &pending.request)));
-            pending.in_flight = call.ok().map(|call| (sent, call));
-            pending.unblock_waiter();
+            let runtime = &self.0.context.runtime;
+            in_flight = catch_unwind(AssertUnwindSafe(|| send(node, &leftover.request, runtime))).ok();
+            leftover.unblock_waiter();
         }
         let job = Job {
-            _unconfirmed: UnconfirmedGuard::insert(&worker.unconfirmed, &pending.request),
-            pending,
+            leftover,
+            in_flight: in_flight.map(Box::new),
             was_sent: false,
             has_awaited_plain_set: false,
             permit,
             _tracked: tracked,
         };
-        if let Err(SendError(mut job)) = worker.jobs.send(job) {
-            // The task has ended with its runtime, so the deletion will never be sent.
-            job.pending.forget_waiters();
-        }
+        // This fails if the task has ended with its runtime.
+        let _ = worker.jobs.send(job);
     }
 
     /// Makes [`finished`](Self::finished) wait until the token is dropped, or until a deletion that is sent at `last_sent` has timed out.
@@ -156,14 +158,14 @@ impl Cleanup {
 
     /// Resends an unconfirmed deletion of this owner token at once, so that this client's next request is executed after it. Returns
     /// whether there was such a deletion, or one has just been confirmed.
-    pub(crate) fn delete_again(&self, nodes: &Nodes, node: usize, key: &Arc<str>, owner: OwnerToken) -> bool {
-        let Some(request) = self.unconfirmed_deletion(&nodes[node], key, owner) else {
-            return self.worker(&nodes[node]).deleted_late.contains(key, owner);
+    pub(crate) fn delete_again(&self, node: &Arc<dyn Node>, key: &Arc<str>, owner: OwnerToken) -> bool {
+        let Some(request) = self.unconfirmed_deletion(node, key, owner) else {
+            let row = self.0.table.find(key, owner);
+            return row.is_some_and(|row| row.lock().on(NodeId::of(node)).was_deleted_late);
         };
         // The reply is ignored: the next acquire shows whether the key is gone.
-        self.0
-            .context
-            .in_background(REQUEST_TIMEOUT, self.send(nodes, node, &request));
+        let (_, deletion) = send(node, &request, &self.0.context.runtime);
+        self.0.context.in_background(REQUEST_TIMEOUT, deletion);
         true
     }
 
@@ -173,20 +175,14 @@ impl Cleanup {
         key: &Arc<str>,
         owner: OwnerToken,
     ) -> Option<Arc<Request>> {
-        let request = lock(&self.worker(node).unconfirmed)
-            .get(&(key.clone(), owner))
-            .cloned()?;
-        if request.action.keeps_for().is_some() {
-            // The key is meant to stay until the lock's minimum hold time is over, so it must not be treated as a stale key (L4).
-            return None;
-        }
-        Some(request)
-    }
-
-    fn send(&self, nodes: &Nodes, node: usize, request: &Request) -> BoxFuture<'static, Answer> {
-        round::ask(nodes, node, request.clone(), REQUEST_TIMEOUT, &self.0.context)
-            .into_call()
-            .boxed()
+        let row = self.0.table.find(key, owner)?;
+        let mut state = row.lock();
+        let is_leftover = state.on(NodeId::of(node)).is_leftover;
+        // A key that stays for its minimum hold must not be treated as stale (L4).
+        state
+            .deletion
+            .clone()
+            .filter(|request| is_leftover && request.action.keeps_for().is_none())
     }
 
     /// Waits until every accepted key is confirmed as deleted or has expired. A timer bounds the wait, so it also ends if the clean-up

@@ -4,19 +4,20 @@
 //! with exponential backoff. A key is given up once it has expired.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::lock::keys::pending_delete::{PendingDelete, UnconfirmedGuard};
-use crate::node::{Answer, Fault, Node, OwnerToken, Reply, Request};
+use super::leftover::Leftover;
+use crate::node::keys::{KeyRow, NextStep, NodeId};
+use crate::node::{Answer, Broadcast, Fault, Node, Outstanding, Reply, Request};
 use crate::protocol::backoff::Backoff;
-use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::keys::cleanup::worker";
 
@@ -29,19 +30,20 @@ pub(super) const MAX_IN_FLIGHT: usize = 128;
 const PLAIN_SET_DELAY: Duration = Duration::from_secs(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The maximum number of deletions queued for a failing node, which take about 30 MB. Beyond that, the oldest keys are left to expire.
+/// The maximum number of deletions queued for a failing node. Beyond that, the oldest keys are left to expire.
 const MAX_QUEUED: usize = 100_000;
 
 /// One key to delete.
 pub(super) struct Job {
-    pub(super) pending: PendingDelete,
+    pub(super) leftover: Leftover,
+    /// A deletion that is in flight, and when it was sent. Boxed, because queued jobs have none.
+    pub(super) in_flight: Option<Box<(Instant, Outstanding)>>,
     /// Whether a deletion was sent. The first one is sent even if the key should have expired, because the node's clock may have jumped.
     pub(super) was_sent: bool,
     /// Whether the deletion was already deferred by [`PLAIN_SET_DELAY`].
     pub(super) has_awaited_plain_set: bool,
     /// Held while a deletion that the caller sent itself is in flight.
     pub(super) permit: Option<OwnedSemaphorePermit>,
-    pub(super) _unconfirmed: UnconfirmedGuard,
     pub(super) _tracked: TaskTrackerToken,
 }
 
@@ -60,30 +62,12 @@ pub(super) struct CleanupWorker {
     queued: VecDeque<Job>,
     /// Deletions whose reply was not final, because a delayed acquire could still set the key. Each is queued again once no such
     /// acquire can be executed any more (its horizon). Sorted by that time.
-    deferred: VecDeque<Job>,
+    deferred: VecDeque<(Instant, Job)>,
     outage: Option<Outage>,
     /// Mirrors `outage.is_some()` for `Cleanup::delete`.
     pub(super) is_failing: Arc<AtomicBool>,
-    pub(super) deleted_late: DeletedLate,
-}
-
-/// The last keys that this task has deleted. An acquire can overtake such a deletion, and read its refusal only after the deletion was
-/// confirmed.
-#[derive(Clone, Debug, Default)]
-pub(super) struct DeletedLate(Arc<Mutex<VecDeque<Arc<Request>>>>);
-
-impl DeletedLate {
-    fn insert(&self, deletion: Arc<Request>) {
-        let mut deletions = lock(&self.0);
-        deletions.truncate(MAX_IN_FLIGHT - 1);
-        deletions.push_front(deletion);
-    }
-
-    pub(super) fn contains(&self, key: &str, owner: OwnerToken) -> bool {
-        lock(&self.0)
-            .iter()
-            .any(|deletion| deletion.owner == owner && *deletion.key == *key)
-    }
+    /// Keeps the last rows that were deleted late in the table, for an acquire that reads its refusal only afterwards.
+    recent_rows: VecDeque<Arc<KeyRow>>,
 }
 
 impl CleanupWorker {
@@ -95,7 +79,7 @@ impl CleanupWorker {
             deferred: VecDeque::new(),
             outage: None,
             is_failing: Arc::default(),
-            deleted_late: DeletedLate::default(),
+            recent_rows: VecDeque::new(),
         }
     }
 
@@ -105,19 +89,15 @@ impl CleanupWorker {
         let mut is_open = true;
         while is_open || !(in_flight.is_empty() && self.deferred.is_empty() && self.queued.is_empty()) {
             let now = Instant::now();
-            while self
-                .deferred
-                .front()
-                .is_some_and(|job| job.pending.horizon.from <= now)
-            {
-                self.queued.extend(self.deferred.pop_front());
+            while self.deferred.front().is_some_and(|(due, _)| *due <= now) {
+                self.queued.extend(self.deferred.pop_front().map(|(_, job)| job));
             }
             while in_flight.len() < self.max_in_flight(now) {
                 let Some(job) = self.queued.pop_front() else {
                     break;
                 };
-                if job.pending.expired_at > now || !job.was_sent {
-                    in_flight.push(send(self.node.clone(), job));
+                if job.leftover.expired_at > now || !job.was_sent {
+                    in_flight.push(delete(self.node.clone(), job));
                 }
             }
             // With no deletion left to probe the node with, assume that it has recovered.
@@ -127,14 +107,9 @@ impl CleanupWorker {
             let wake_at = self.next_timer(in_flight.is_empty());
             tokio::select! {
                 biased;
-                Some((job, sent, answer)) = in_flight.next() => match answer {
-                    Ok(reply) => self.handle_reply(job, sent, reply),
-                    // This client is not allowed to connect to the node, so retrying is pointless. The key is left to expire.
-                    Err(Fault::NoMember | Fault::OtherNodes(_)) => {}
-                    Err(fault) => self.handle_fault(job, &fault),
-                },
+                Some((job, sent, answer)) = in_flight.next() => self.handle_answer(job, sent, &answer),
                 job = jobs.recv(), if is_open => match job {
-                    Some(job) if job.pending.in_flight.is_some() => in_flight.push(send(self.node.clone(), job)),
+                    Some(job) if job.in_flight.is_some() => in_flight.push(delete(self.node.clone(), job)),
                     Some(job) => self.enqueue(job),
                     None => is_open = false,
                 },
@@ -162,40 +137,55 @@ impl CleanupWorker {
             Some(outage) if is_idle && !self.queued.is_empty() => Some(outage.retry_at),
             _ => None,
         };
-        let horizon = self.deferred.front().map(|job| job.pending.horizon.from);
+        let horizon = self.deferred.front().map(|(due, _)| *due);
         retry_at.into_iter().chain(horizon).min()
     }
 
-    fn handle_reply(&mut self, mut job: Job, sent: Instant, reply: Reply) {
-        let (reply, detail) = reply.normalize();
+    fn handle_answer(&mut self, mut job: Job, sent: Instant, answer: &Answer) {
+        let step = judge(&job.leftover.row, &self.node, answer, sent);
+        match answer {
+            Ok(reply) => self.handle_reply(&mut job, *reply),
+            Err(fault) if step == NextStep::Retry => return self.handle_fault(job, fault),
+            Err(_) => {
+                job.permit = None;
+                self.end_outage();
+            }
+        }
+        let due = match step {
+            NextStep::RepeatAt(due) => due,
+            // Only once, for the sake of a shutdown. A client that keeps running repeats the deletion after heartbeats.
+            NextStep::AwaitPlainSet if !job.has_awaited_plain_set => {
+                job.has_awaited_plain_set = true;
+                // A late key's TTL begins on its arrival, so this deletion is sent even if a timely key has expired.
+                job.was_sent = false;
+                (Instant::now() + PLAIN_SET_DELAY).min(job.leftover.expired_at)
+            }
+            _ => return,
+        };
+        let index = self.deferred.partition_point(|(other, _)| *other <= due);
+        self.deferred.insert(index, (due, job));
+    }
+
+    fn end_outage(&mut self) {
         if self.outage.take().is_some() {
             tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), "node replies again; deleting leftover keys");
         }
         self.is_failing.store(false, Relaxed);
+    }
+
+    fn handle_reply(&mut self, job: &mut Job, reply: Reply) {
+        let (reply, detail) = reply.normalize();
+        self.end_outage();
         let was_sent_by_caller = job.permit.take().is_some();
         let is_deleted =
-            matches!(reply, Reply::Released { .. }) && job.pending.request.action.keeps_for().is_none();
+            matches!(reply, Reply::Released { .. }) && job.leftover.request.action.keeps_for().is_none();
         if is_deleted && !was_sent_by_caller {
-            self.deleted_late.insert(job.pending.request.clone());
+            job.leftover.row.lock().on(job.leftover.node).was_deleted_late = true;
+            self.recent_rows.truncate(MAX_IN_FLIGHT - 1);
+            self.recent_rows.push_front(job.leftover.row.clone());
         }
-        if let Some(observer) = job.pending.observer.take() {
+        if let Some(observer) = job.leftover.observer.take() {
             observer.answered(reply, detail);
-        }
-        // Even if another owner holds the key now, this client's delayed acquire may set it once that owner has released it.
-        if !job.pending.horizon.is_final(&reply, &*self.node, sent) {
-            if sent >= job.pending.horizon.from {
-                if std::mem::replace(&mut job.has_awaited_plain_set, true) {
-                    return;
-                }
-                job.pending.horizon.from = (Instant::now() + PLAIN_SET_DELAY).min(job.pending.expired_at);
-                // A late key's TTL begins on its arrival, so this deletion is sent even if a timely key has expired.
-                job.was_sent = false;
-            }
-            let from = job.pending.horizon.from;
-            let index = self
-                .deferred
-                .partition_point(|other| other.pending.horizon.from <= from);
-            self.deferred.insert(index, job);
         }
     }
 
@@ -205,7 +195,7 @@ impl CleanupWorker {
         if self.outage.is_none_or(|outage| outage.retry_at <= now) {
             self.back_off(&job, fault, now);
         }
-        if job.pending.expired_at > now {
+        if job.leftover.expired_at > now {
             self.enqueue(job);
         }
     }
@@ -216,26 +206,19 @@ impl CleanupWorker {
         if self.outage.is_none() {
             tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), %fault, "cannot delete leftover keys; will retry");
         }
-        for job in self
-            .queued
-            .iter()
-            .filter(|job| !job.was_sent && job.pending.expired_at <= now)
-        {
-            self.node.expect_deletion(&job.pending.request);
-        }
-        self.queued.retain(|job| job.pending.expired_at > now);
+        self.queued.retain(|job| job.leftover.expired_at > now);
         // Wake up no later than the next key's expiry, because a shutdown may be waiting for that key.
         let retry_at = self
             .queued
             .iter()
             .chain([failed])
-            .map(|job| job.pending.expired_at)
+            .map(|job| job.leftover.expired_at)
             .filter(|expired_at| *expired_at > now)
             .fold(after_backoff, Instant::min);
         self.outage = Some(Outage { failures, retry_at });
         self.is_failing.store(true, Relaxed);
         for job in &mut self.queued {
-            job.pending.forget_waiters();
+            job.leftover.forget_waiters();
         }
     }
 
@@ -246,7 +229,7 @@ impl CleanupWorker {
             self.queued.push_back(job);
             return;
         }
-        job.pending.forget_waiters();
+        job.leftover.forget_waiters();
         self.queued.push_back(job);
         let excess = self.queued.len().saturating_sub(MAX_QUEUED);
         self.queued.drain(..excess);
@@ -254,28 +237,34 @@ impl CleanupWorker {
 }
 
 /// Sends the job's deletion unless one is in flight, and awaits the reply. Returns the job, when the deletion was sent, and the reply.
-async fn send(node: Arc<dyn Node>, mut job: Job) -> (Job, Instant, Answer) {
+async fn delete(node: Arc<dyn Node>, mut job: Job) -> (Job, Instant, Answer) {
     job.was_sent = true;
-    let (sent, call) = match job.pending.in_flight.take() {
-        Some(in_flight) => in_flight,
-        None => (
-            Instant::now(),
-            node.call((*job.pending.request).clone(), REQUEST_TIMEOUT),
-        ),
+    let (sent, deletion) = match job.in_flight.take() {
+        Some(in_flight) => *in_flight,
+        None => send(&node, &job.leftover.request, &Handle::current()),
     };
-    job.pending.unblock_waiter();
-    let answer = timeout(REQUEST_TIMEOUT, call)
-        .await
-        .unwrap_or(Err(Fault::Timeout {
+    job.leftover.unblock_waiter();
+    let answer = match timeout(REQUEST_TIMEOUT, deletion).await {
+        Ok((_, answer)) => answer,
+        Err(_) => Err(Fault::Timeout {
             after: REQUEST_TIMEOUT,
-        }));
-    (job, sent, deletion_answer(answer))
+        }),
+    };
+    (job, sent, answer)
 }
 
-/// Interprets a node's answer to a deletion. A key of the wrong Redis type cannot hold the owner token, so it counts as missing.
-pub(crate) fn deletion_answer(answer: Answer) -> Answer {
-    match answer {
-        Err(Fault::WrongType) => Ok(Reply::Missing),
-        answer => answer,
-    }
+/// Sends a deletion, and also returns the time just before.
+pub(super) fn send(node: &Arc<dyn Node>, request: &Request, runtime: &Handle) -> (Instant, Outstanding) {
+    let now = Instant::now();
+    let mut deletion = Outstanding::of(Broadcast::new(request.clone(), None, 1));
+    deletion.submit(0, node, now, REQUEST_TIMEOUT, runtime);
+    (now, deletion)
+}
+
+/// Reports the answer to a deletion to the table of keys.
+pub(crate) fn judge(row: &KeyRow, node: &Arc<dyn Node>, answer: &Answer, sent: Instant) -> NextStep {
+    let connection = node.connection();
+    row.update(NodeId::of(node), |key| {
+        key.deletion_answered(answer, sent, connection)
+    })
 }

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::LossReason;
-use crate::lock::keys::late_grants::LateGrant;
 use crate::node::votes::Votes;
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
@@ -241,17 +240,18 @@ impl<K, V: NodeView> LeaseState<K, V> {
     pub(super) fn apply_clock_jumps(
         &mut self,
         jumps: u64,
-        late_grants: impl FnOnce() -> Vec<LateGrant>,
+        late_grants: impl FnOnce(&K, &V) -> Vec<(usize, Duration)>,
     ) -> bool {
         if jumps == self.seen_clock_jumps {
             return false;
         }
         self.seen_clock_jumps = jumps;
         // The grants refer to nodes by their index in the acquire's node list, so they count only if that list has not changed.
-        if self.view.version() == self.acquire.view_version {
-            for grant in late_grants() {
-                self.expiries
-                    .confirm(grant.node, self.acquire.validity, grant.clock_advanced);
+        if self.view.version() == self.acquire.view_version
+            && let Some(keys) = self.keys()
+        {
+            for (node, clock_advanced) in late_grants(keys, &self.view) {
+                self.expiries.confirm(node, self.acquire.validity, clock_advanced);
             }
         }
         let kept_until = self.kept_until();

@@ -95,12 +95,9 @@ impl Fixture {
     /// Sets how far each node's clock has jumped. Returns whether the deadline moved.
     fn jump(&mut self, advanced: [u64; 3], late_nodes: &[usize]) -> bool {
         self.view.advanced.set(advanced);
-        let grants = late_nodes.iter().map(|&node| LateGrant {
-            node,
-            clock_advanced: ZERO,
-        });
+        let grants = late_nodes.iter().map(|&node| (node, ZERO));
         self.state
-            .apply_clock_jumps(advanced.iter().sum(), || grants.collect())
+            .apply_clock_jumps(advanced.iter().sum(), |_, _| grants.collect())
     }
 
     fn set_max_hold(&mut self, seconds: u64) {
@@ -267,7 +264,7 @@ fn clock_jump_moves_the_deadline_earlier() {
 fn deadline_is_recomputed_only_after_a_jump() {
     let mut lease = Fixture::new();
     assert!(lease.jump([1, 0, 0], &[]));
-    assert!(!lease.state.apply_clock_jumps(1, || panic!("recomputed")));
+    assert!(!lease.state.apply_clock_jumps(1, |_, _| panic!("recomputed")));
 }
 
 #[test]

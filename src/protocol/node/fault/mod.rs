@@ -253,6 +253,13 @@ pub enum Fault {
         /// What is wrong with the reply.
         detail: Arc<str>,
     },
+    /// The node has agreed, but the client cannot rely on that vote. The node may have the key.
+    #[error("the vote does not count: {reason}")]
+    #[non_exhaustive]
+    VoidVote {
+        /// Why the vote is void.
+        reason: &'static str,
+    },
 }
 
 impl Fault {
@@ -308,7 +315,7 @@ impl Fault {
             Fault::Tls { .. } => "tls",
             Fault::Unfit(_) => "may_not_vote",
             Fault::Timeout { .. } => "timeout",
-            Fault::ConnectionLost { .. } => "connection_lost",
+            Fault::ConnectionLost { .. } | Fault::VoidVote { .. } => "connection_lost",
             Fault::Restarted { .. } => "restart_guard",
             Fault::Evicted { .. } => "evicted",
             Fault::BeyondWindow { .. } => "beyond_window",
@@ -380,9 +387,13 @@ impl Fault {
         guard_advice([self], false)
     }
 
-    /// Returns whether the request failed because the connection was down, or was lost during the request.
+    /// Returns whether the request failed because the connection was down, or was lost during the request. A vote becomes void
+    /// only together with a change of connection.
     pub(crate) fn is_connection_closed(&self) -> bool {
-        matches!(self, Fault::Disconnected { .. } | Fault::ConnectionLost { .. })
+        matches!(
+            self,
+            Fault::Disconnected { .. } | Fault::ConnectionLost { .. } | Fault::VoidVote { .. }
+        )
     }
 
     /// Returns whether the node is reachable, and the fault will end without intervention.
@@ -401,6 +412,7 @@ impl Fault {
             self,
             Fault::Timeout { .. }
                 | Fault::ConnectionLost { .. }
+                | Fault::VoidVote { .. }
                 | Fault::NotReplicated { .. }
                 | Fault::Server { .. }
                 | Fault::Protocol { .. }

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::time::ServerTime;
 use super::window::StoredWindow;
 use crate::node::Fault;
@@ -152,21 +154,21 @@ impl Endpoint {
         was_known
     }
 
-    /// Returns whether a grant may have to wait. For a group or a slot, a fail-over can bring that about while the request is queued.
-    pub(crate) fn may_delay_grants(&self) -> bool {
-        self.discovery.is_some() || self.has_clock_lead.load(SeqCst)
-    }
-
     /// Returns the master that the latest connection led to. After a fail-over, that is the old master.
     pub(super) fn last_master(&self) -> Option<Master> {
         lock(&self.last_server).master.clone()
     }
 
     /// Returns how long a grant must wait before it counts, because the previous holder's key may have expired early (G13).
-    /// `asked_at` is a lower bound of the node's time when the acquire was sent.
-    pub(crate) fn grant_delay(&self, asked_at: Option<i64>) -> Option<Duration> {
+    pub(crate) fn grant_delay(&self, asked: Instant) -> Option<Duration> {
+        if !self.has_clock_lead.load(SeqCst) {
+            return None;
+        }
         let lead = lock(&self.last_server).clock_lead?;
-        let is_over = asked_at.is_some_and(|time| time >= lead.until);
+        // Read in this order, the difference is a lower bound of the node's time when the acquire was sent.
+        let now = self.time.earliest();
+        let age = i64::try_from(asked.elapsed().as_micros()).unwrap_or(i64::MAX);
+        let is_over = now.is_some_and(|now| now.saturating_sub(age) >= lead.until);
         (!is_over).then(|| Duration::from_micros(lead.micros.unsigned_abs()))
     }
 

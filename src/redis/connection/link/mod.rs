@@ -200,6 +200,7 @@ impl Link {
         let mut target = Target::new(&endpoint.prefix, endpoint.database(), identity.record);
         target.can_fail_over = route.master.is_some();
         if is_slot {
+            target.untagged_prefix = Some(endpoint.common_prefix.clone());
             target.dialect = Dialect::Cluster {
                 has_sharded_channels: probe::has_sharded_channels(info),
             };

@@ -6,7 +6,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::node::{Action, Answer, Broadcast, Fault, QueueChange, ReleaseKind, Reply, Request, Responder};
+use crate::node::keys::{KeyRow, NodeId};
+use crate::node::{Action, Broadcast, Fault, QueueChange, ReleaseKind, Request, Responder};
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::scripts::lock::Item;
@@ -32,16 +33,19 @@ pub(super) enum Route {
     /// As plain commands if it is a suitable acquire, and otherwise in the script.
     Any,
     Script,
-    /// In the script, after plain commands have not granted this acquire (A10).
-    Repeat,
     /// In the script. This is the pipeline's own deletion of a key without a vote, for which no caller waits.
     Undo,
 }
 
 impl PendingRequest {
     /// Returns one of the pipeline's own deletions.
-    pub(super) fn undo(deletion: Request, now: Instant, timeout: Duration) -> PendingRequest {
-        let (responder, _) = Broadcast::new(deletion, now, timeout, 1).channel(0);
+    pub(super) fn undo(
+        deletion: Request,
+        row: Option<Arc<KeyRow>>,
+        node: NodeId,
+        timeout: Duration,
+    ) -> PendingRequest {
+        let responder = Broadcast::new(deletion, row, 1).responder(0, node, Instant::now(), timeout);
         PendingRequest {
             responder,
             deadline: 0,
@@ -53,12 +57,12 @@ impl PendingRequest {
     }
 
     pub(super) fn request(&self) -> &Request {
-        &self.responder.broadcast().request
+        self.responder.request()
     }
 
     /// Returns how long the caller waits for the reply.
     pub(super) fn timeout(&self) -> Duration {
-        self.responder.broadcast().timeout
+        self.responder.timeout
     }
 
     pub(super) fn item(&self) -> Item<'_> {
@@ -66,24 +70,13 @@ impl PendingRequest {
             request: self.request(),
             latest: self.deadline,
             guard: self.guard.as_deref().unwrap_or(&Guard::NONE),
-            encoded: &self.responder.broadcast().encoded,
+            encoded: &self.responder.broadcast.encoded,
         }
     }
 
     /// Returns whether the caller has dropped its future. An abandoned request is not sent if it is still queued (T3).
     pub(super) fn is_abandoned(&self) -> bool {
-        self.route != Route::Undo && self.responder.is_abandoned()
-    }
-
-    /// Hands the answer to the caller. The pipeline's mutex must not be held, because the caller may send a request in response.
-    pub(super) fn answer(self, answer: Answer) {
-        let answer = match (answer, self.rejection) {
-            // The deadline is cut short when the node's last heartbeat expires, which causes `TooLate`. Report the real
-            // cause instead, because it shows whether a retry can help.
-            (Ok(Reply::Extended) | Err(Fault::TooLate), Some(fault)) => Err(*fault),
-            (answer, _) => answer,
-        };
-        self.responder.answer(answer);
+        self.responder.is_abandoned()
     }
 
     /// Returns whether this is the release of a lease, and not the clean-up of an attempt.
@@ -147,13 +140,6 @@ impl InFlight {
             kind,
         }
     }
-
-    pub(super) fn fail(self, fault: &Fault) {
-        match self.kind {
-            Sent::Script { requests, .. } | Sent::Plain(requests) => fail_all(requests, fault),
-            Sent::Command(reply) => drop(reply.send(Err(fault.clone()))),
-        }
-    }
 }
 
 pub(super) fn items(requests: &[PendingRequest]) -> impl ExactSizeIterator<Item = Item<'_>> + Clone {
@@ -162,7 +148,7 @@ pub(super) fn items(requests: &[PendingRequest]) -> impl ExactSizeIterator<Item 
 
 pub(super) fn fail_all(requests: Vec<PendingRequest>, fault: &Fault) {
     for request in requests {
-        request.answer(Err(fault.clone()));
+        request.responder.answer(Err(fault.clone()));
     }
 }
 

@@ -1,29 +1,19 @@
 //! The pipeline's access to the node's state machine: every task reports events and reads the node's health through these methods.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Pipeline;
-use super::call::{InFlight, PendingRequest, Sent, connection_lost};
-use super::state::State;
-use super::unchecked::AbandonedSocket;
+use super::abandoned::{LostRequests, abandon};
+use super::call::{Route, Sent, connection_lost};
 use crate::node::{Fault, NodeState};
 use crate::protocol::node::event::{Action, Event};
 use crate::protocol::set::incarnation::IncarnationId;
-use crate::protocol::timeouts::MAX_SILENCE;
 use crate::redis::connection::link::Link;
 use crate::redis::wire::socket::Writer;
-use crate::sys::mutex::lock;
-
-/// The requests that a change of connection has failed. Their callers are woken only after the mutex is released.
-#[derive(Default)]
-struct Failed {
-    in_flight: Vec<(InFlight, Fault)>,
-    queued: Vec<(PendingRequest, Fault)>,
-}
 
 impl Pipeline {
     /// Passes an event to the node's state machine. The node's I/O task (the driver) carries out the resulting actions.
@@ -39,8 +29,8 @@ impl Pipeline {
     /// Updates the state machine and the socket under one mutex. Otherwise a request could go to a new server while the
     /// state still says that the old server's votes count.
     fn transition(&self, event: Event, mut new_socket: Option<(Arc<Link>, Writer)>) {
-        let mut failed = Failed::default();
-        let mut closed = None;
+        // These requests are answered or resent only after the mutex is released.
+        let mut failed = Vec::new();
         let mut state = self.state();
         let now = Instant::now();
         let has_stopped = matches!(event, Event::Stopped(_));
@@ -51,72 +41,64 @@ impl Pipeline {
             let abandoned;
             let (in_flight_fault, queue_fault) = match action {
                 Action::UseConnection { keeps_queue } => {
-                    abandoned = std::mem::replace(&mut state.socket, new_socket.take()).map(share);
+                    abandoned = std::mem::replace(&mut state.socket, new_socket.take());
                     state.last_reply = now;
                     state.write_error = None;
                     let replaced = connection_lost("no answer, and another connection has taken its place");
                     (replaced, (!keeps_queue).then_some(Fault::Unregistered))
                 }
                 Action::Disconnect(fault) => {
-                    abandoned = state.socket.take().map(share);
-                    closed = abandoned.clone().map(|socket| (socket, fault.clone()));
+                    abandoned = state.socket.take();
+                    // After a malformed reply, other slots that share this socket could receive mismatched replies, too.
+                    if let (Some((_, writer)), Fault::Protocol { .. }) = (&abandoned, fault) {
+                        writer.close_for_all(fault);
+                    }
                     (fault_of_lost_request(fault), Some(fault.clone()))
                 }
                 _ => continue,
             };
             self.generation.fetch_add(1, SeqCst);
-            state.unchecked.connection_changed();
+            state.lost.connection_changed();
+            let abandoned = abandoned.map(abandon);
             for in_flight in std::mem::take(&mut state.in_flight) {
-                match &in_flight.kind {
+                let requests = match in_flight.kind {
                     Sent::Plain(acquires) => {
-                        for acquire in acquires {
-                            state.unchecked.insert_lost(acquire.request(), abandoned.clone());
+                        for acquire in &acquires {
+                            state.lost.insert(acquire, abandoned.clone());
                         }
+                        acquires
                     }
                     Sent::Script { requests, .. } => {
-                        state.unchecked.insert_lost_call(requests);
-                        // The owner of a short lease may never repeat its release.
-                        for sent in requests {
-                            state
-                                .unchecked
-                                .note_request(sent.request(), queue_fault.is_none());
-                        }
+                        state.lost.insert_call(&requests);
+                        requests
                     }
-                    Sent::Command(_) => {}
-                }
-                failed.in_flight.push((in_flight, in_flight_fault.clone()));
-            }
-            // A release that is already queued must also follow its `SET` on the abandoned connection (A12).
-            let State { unchecked, queue, .. } = &mut *state;
-            for queued in queue {
-                unchecked.note_request(queued.request(), queue_fault.is_none());
+                    Sent::Command(caller) => {
+                        let _ = caller.send(Err(in_flight_fault.clone()));
+                        continue;
+                    }
+                };
+                failed.push((requests, in_flight_fault.clone()));
             }
             if let Some(fault) = queue_fault {
-                for request in std::mem::take(&mut state.queue) {
-                    failed.queued.push((request, fault.clone()));
-                }
+                failed.push((std::mem::take(&mut state.queue).into(), fault));
             }
         }
         if is_heartbeat && state.socket.is_some() {
-            for deletion in state.unchecked.heartbeat_succeeded() {
-                state.enqueue(PendingRequest::undo(deletion, now, 2 * MAX_SILENCE));
+            for deletion in state.lost.heartbeat_succeeded(now) {
+                state.enqueue(deletion);
             }
         }
-        // Heartbeats and reconnects pass through here regularly, so these lists need no timer of their own.
+        // Heartbeats and reconnects pass through here regularly, so this list needs no timer of its own.
         state.scripted_cells.forget_expired(now);
-        state.unchecked.forget_expired(now, is_heartbeat);
         if has_stopped {
-            state.unchecked.clear();
+            state.lost = LostRequests::default();
         }
         debug_assert_eq!(state.socket.is_none(), state.node.offline_fault().is_some());
         state.call_driver(actions);
         let status = state.node.status().clone();
+        let is_up = state.socket.is_some() && matches!(status, NodeState::Up { .. });
         drop(state);
 
-        // After a malformed reply, other slots that share this socket could receive mismatched replies, too.
-        if let Some((socket, fault @ Fault::Protocol { .. })) = closed {
-            lock(&socket).1.close_for_all(&fault);
-        }
         match status {
             NodeState::Connecting => {}
             NodeState::Up { .. } => self.meter.up(true),
@@ -124,11 +106,14 @@ impl Pipeline {
             NodeState::Down(_) => self.meter.up(false),
         }
         self.health_changes.add();
-        for (in_flight, fault) in failed.in_flight {
-            in_flight.fail(&fault);
-        }
-        for (request, fault) in failed.queued {
-            request.answer(Err(fault));
+        for (requests, fault) in failed {
+            for mut pending in requests {
+                if is_up && pending.route != Route::Undo && pending.responder.prepare_resend(&fault) {
+                    self.submit(pending.responder);
+                } else {
+                    pending.responder.answer(Err(fault.clone()));
+                }
+            }
         }
     }
 
@@ -236,8 +221,4 @@ fn fault_of_lost_request(cause: &Fault) -> Fault {
         Fault::Protocol { .. } | Fault::NoMember => cause.clone(),
         _ => connection_lost("closed before the answer"),
     }
-}
-
-fn share(socket: (Arc<Link>, Writer)) -> AbandonedSocket {
-    Arc::new(Mutex::new(socket))
 }

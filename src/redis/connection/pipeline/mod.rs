@@ -12,13 +12,13 @@
 //! | `scripted_cells.rs` | the locks that go straight to the script |
 //! | `serve.rs` | the driver's loop: reads replies, sends the queue, and notices silence |
 //! | `replies.rs` | hands each reply to its caller, or repeats the request |
-//! | `unchecked.rs` | keys that were set without a vote that counts |
+//! | `abandoned.rs` | connections on which a plain `SET` may still be waiting |
 //! | `machine.rs` | passes events to the node's state machine, and answers questions about the node |
 //! | `state.rs` | the data behind the mutex |
 //! | `call.rs` | a request, and a call in flight |
-//! | `batch.rs` | holds one caller's requests back, so that they share a call |
+//! | `votes.rs` | holds a vote back for replicas, or after a fail-over |
 
-mod batch;
+mod abandoned;
 mod call;
 mod machine;
 mod replies;
@@ -26,7 +26,7 @@ mod scripted_cells;
 mod send;
 mod serve;
 mod state;
-mod unchecked;
+pub(crate) mod votes;
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -35,7 +35,7 @@ use tokio_util::bytes::BytesMut;
 
 use super::link::Link;
 use super::link::time::ServerTime;
-use crate::node::{Action, Fault, Request, Responder};
+use crate::node::{Action, Fault, Responder};
 use crate::protocol::node::admission::Vote;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::wire::resp::Value;
@@ -44,6 +44,7 @@ use crate::sys::metrics::NodeMeter;
 use crate::sys::mutex::lock;
 use call::{PendingRequest, Route, connection_ended};
 use state::State;
+use votes::VoteGate;
 
 pub(crate) struct Pipeline {
     state: Mutex<State>,
@@ -56,10 +57,16 @@ pub(crate) struct Pipeline {
     health_changes: Arc<ChangeCount>,
     time: Arc<ServerTime>,
     meter: NodeMeter,
+    votes: VoteGate,
 }
 
 impl Pipeline {
-    pub(crate) fn new(has_discovery: bool, time: Arc<ServerTime>, health_changes: Arc<ChangeCount>) -> Self {
+    pub(crate) fn new(
+        has_discovery: bool,
+        time: Arc<ServerTime>,
+        health_changes: Arc<ChangeCount>,
+        votes: VoteGate,
+    ) -> Self {
         let node = NodeMachine::new(has_discovery, || fastrand::u32(..));
         Pipeline {
             state: Mutex::new(State::new(node)),
@@ -68,6 +75,7 @@ impl Pipeline {
             health_changes,
             meter: NodeMeter::new(time.node()),
             time,
+            votes,
         }
     }
 
@@ -75,11 +83,12 @@ impl Pipeline {
     ///
     /// A caller that gives up closes no connection. A request that was already sent is still executed (T3).
     pub(crate) fn submit(&self, responder: Responder) {
-        let broadcast = responder.broadcast();
-        let action = &broadcast.request.action;
+        let action = &responder.request().action;
         let mut state = self.state();
-        let is_connected = state.socket.is_some();
-        state.unchecked.note_request(&broadcast.request, is_connected);
+        // Checked under the mutex, so that no acquire is resent behind its deletion (A6).
+        if responder.is_abandoned() {
+            return;
+        }
         // Fail fast, rather than hold the request for the next connection: the other nodes can decide meanwhile (A3, A8).
         if let Some(fault) = state.node.offline_fault().cloned() {
             drop(state);
@@ -89,9 +98,9 @@ impl Pipeline {
         let mut rejection = None;
         let mut deadline = 0;
         let mut guard = None;
-        if !broadcast.request.is_deletion() {
-            let uptime = self.time.uptime(broadcast.made);
-            let mut timeout = broadcast.timeout;
+        if !responder.request().is_deletion() {
+            let uptime = self.time.uptime(responder.made);
+            let mut timeout = responder.timeout;
             if let Some(vote) = vote_of(action) {
                 rejection = admission.rejects(vote, uptime);
                 timeout = admission.limit_timeout(vote, timeout, uptime);
@@ -108,8 +117,8 @@ impl Pipeline {
                 drop(state);
                 return responder.answer(Err(fault));
             }
-            // The acquires of a multi-lock need the script, which executes them atomically (C1).
-            if state.open_batches == 0 {
+            // The acquires of a multi-lock need the script, which executes them atomically (C1). So does a resent acquire (F1).
+            if state.open_batches == 0 && !responder.has_faults() {
                 route = Route::Any;
             }
         }
@@ -129,15 +138,10 @@ impl Pipeline {
         }
     }
 
-    /// Learns of a deletion that will not be submitted (A12).
-    pub(crate) fn expect_deletion(&self, deletion: &Request) {
-        let mut state = self.state();
-        let is_connected = state.socket.is_some();
-        state.unchecked.note_request(deletion, is_connected);
-    }
-
-    pub(crate) fn has_abandoned_acquires(&self) -> bool {
-        self.state().unchecked.has_orphans()
+    /// Holds requests back until the returned value is dropped.
+    pub(crate) fn batch(&self) -> impl Send + '_ {
+        self.state().open_batches += 1;
+        Batch(self)
     }
 
     /// Sends plain commands over `link`, bypassing the queue, and waits for their replies. Fails if `link` was replaced.
@@ -172,6 +176,22 @@ impl Pipeline {
 
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
+    }
+}
+
+/// Holds the queue back while one caller adds several requests, so that the server executes them in one script call (C1).
+struct Batch<'a>(&'a Pipeline);
+
+impl Drop for Batch<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.open_batches -= 1;
+        // Send even if another thread has a batch open: overlapping batches must not stall the pipeline for ever.
+        while state.has_room() && !state.queue.is_empty() {
+            self.0.send_queued(&mut state);
+        }
+        // One caller's batch is no sign that other tasks are about to send.
+        state.is_batching = !state.queue.is_empty();
     }
 }
 

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use super::Pipeline;
 use super::call::{PendingRequest, Route, Sent, connection_ended, fail_all, items};
-use crate::node::{Answer, Fault, Reply, Unfit};
+use crate::node::keys::KeyMachine;
+use crate::node::{Answer, Fault, Reply, Request, Unfit};
 use crate::protocol::node::event::Event;
 use crate::redis::connection::link::Link;
 use crate::redis::plain::evictions::evicted_keys;
@@ -75,7 +76,7 @@ impl Pipeline {
             Ok(judgement) => judgement,
             Err(fault) => {
                 for pending in &requests {
-                    self.state().unchecked.insert_lost(pending.request(), None);
+                    self.state().lost.insert(pending, None);
                 }
                 self.report(Event::ServerChanged(link.id));
                 fail_all(requests, &fault);
@@ -88,7 +89,7 @@ impl Pipeline {
         let mut undecided = Vec::new();
         for (pending, outcome) in requests.into_iter().zip(judgement.outcomes) {
             match outcome {
-                Outcome::Granted(reply) => pending.answer(Ok(reply)),
+                Outcome::Granted(reply) => self.votes.pass(link, pending.responder, Ok(reply)),
                 Outcome::NotSet | Outcome::Void => undecided.push((pending, outcome)),
             }
         }
@@ -112,15 +113,15 @@ impl Pipeline {
                 now,
             );
             if outcome == Outcome::Void {
-                state.unchecked.insert_void(pending.request());
-                requests.push(undo(&pending, now));
+                requests.push(undo(&pending));
             }
             if !pending.is_abandoned() {
-                pending.route = Route::Repeat;
+                pending.route = Route::Script;
                 requests.push(pending);
             }
         }
         if !state.is_current(link) {
+            state.lost.insert_call(&requests);
             drop(state);
             fail_all(requests, &connection_ended());
         } else if !requests.is_empty() {
@@ -142,7 +143,7 @@ impl Pipeline {
     ) -> Result<(), Fault> {
         let decoded = self.decode(link, &requests, reply, sent);
         if decoded.as_ref().is_err_and(Fault::may_have_executed) {
-            self.state().unchecked.insert_lost_call(&requests);
+            self.state().lost.insert_call(&requests);
         }
         match decoded {
             Ok(answers) => self.answer_all(link, requests, answers, evictions),
@@ -186,34 +187,48 @@ impl Pipeline {
         evictions: Option<u64>,
     ) {
         let mut deletions = Vec::new();
-        let mut state = self.state();
         for (pending, answer) in requests.iter().zip(&mut answers) {
-            let item = pending.item();
-            let is_doubtful = matches!(answer, Ok(Reply::Granted { .. } | Reply::Joined { .. }))
-                && plain::may_have_evicted(&item, evictions);
-            // If a deletion is under way already, the review rejects the grant.
-            if !is_doubtful || state.unchecked.is_deleting(item.request) {
-                if !state.unchecked.is_empty() {
-                    state.unchecked.review(pending, answer);
+            let (item, responder) = (pending.item(), &pending.responder);
+            if pending.route == Route::Undo {
+                responder.update_key(|key| key.undo_answered(answer.is_ok()));
+                if answer.is_err() {
+                    self.state().lost.insert(pending, None);
                 }
-            } else if evictions.is_some() {
-                state.unchecked.insert_void(item.request);
-                deletions.push(undo(pending, Instant::now()));
-                let remaining = item.guard.length(item.guarded().unwrap_or_default());
-                *answer = Err(Fault::Evicted { remaining });
-            } else {
-                // The key stays: a repair may have found a key that still counts, and no restart guard would cover its deletion.
-                state.unchecked.insert_lost(item.request, None);
-                let message = "INFO stats has failed, so evictions cannot be ruled out".into();
-                *answer = Err(Fault::Server { message });
+            } else if answer.as_ref().is_ok_and(Reply::is_grant) && plain::may_have_evicted(&item, evictions)
+            {
+                *answer = Err(if evictions.is_some() {
+                    deletions.push(undo(pending));
+                    let remaining = item.guard.length(item.guarded().unwrap_or_default());
+                    Fault::Evicted { remaining }
+                } else {
+                    // The key stays: a repair may have found a key that still counts, and no restart guard would cover its deletion.
+                    self.state().lost.insert(pending, None);
+                    let message = "INFO stats has failed, so evictions cannot be ruled out".into();
+                    Fault::Server { message }
+                });
+            } else if responder.has_faults()
+                && let Ok(reply) = *answer
+                && let Some(reviewed) = responder.update_key(|key| key.review(reply))
+            {
+                *answer = reviewed;
             }
         }
-        if !deletions.is_empty() && state.is_current(link) {
-            self.send(&mut state, std::mem::take(&mut deletions), false);
+        if !deletions.is_empty() {
+            let mut state = self.state();
+            if state.is_current(link) {
+                self.send(&mut state, deletions, false);
+            } else {
+                state.lost.insert_call(&deletions);
+            }
         }
-        drop(state);
         for (pending, answer) in requests.into_iter().zip(answers) {
-            pending.answer(answer);
+            let answer = match (answer, pending.rejection) {
+                // The deadline is cut short when the node's last heartbeat expires, which causes `TooLate`. Report the real
+                // cause instead, because it shows whether a retry can help.
+                (Ok(Reply::Extended) | Err(Fault::TooLate), Some(fault)) => Err(*fault),
+                (answer, _) => answer,
+            };
+            self.votes.pass(link, pending.responder, answer);
         }
     }
 
@@ -268,6 +283,7 @@ impl Pipeline {
             return;
         }
         if !state.is_current(link) {
+            state.lost.insert_call(&requests);
             drop(state);
             return fail_all(requests, &connection_ended());
         }
@@ -283,7 +299,15 @@ fn declares_optional_key(pending: &PendingRequest, link: &Link) -> bool {
     !pending.omits_table && (declares_table || item.declares_queue(target))
 }
 
-/// Returns the deletion of the key that a void acquire or repair has set.
-fn undo(acquire: &PendingRequest, now: Instant) -> PendingRequest {
-    PendingRequest::undo(acquire.request().silent_deletion(None), now, acquire.timeout())
+/// Marks the key of a void acquire or repair as unchecked, and returns its deletion.
+fn undo(write: &PendingRequest) -> PendingRequest {
+    let (responder, request) = (&write.responder, write.request());
+    responder.update_key(KeyMachine::undo_sent);
+    let deletion = Request::silent_deletion(request.key.clone(), request.owner, None);
+    PendingRequest::undo(
+        deletion,
+        responder.broadcast.row.clone(),
+        responder.node,
+        responder.timeout,
+    )
 }

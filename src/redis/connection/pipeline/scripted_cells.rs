@@ -23,14 +23,13 @@ struct Preference {
 impl ScriptedCells {
     pub(super) fn insert(&mut self, target: &Target, key: &str, was_held: bool, now: Instant) {
         let until = now + SCRIPT_PREFERENCE;
-        self.0
-            .insert(Cell::of(&target.prefix, key), Preference { until, was_held });
+        self.0.insert(target.cell(key), Preference { until, was_held });
     }
 
     /// Records that this client has released the lock. Its next attempt probably finds the lock free.
     pub(super) fn released(&mut self, target: &Target, key: &str) {
         if !self.0.is_empty()
-            && let Entry::Occupied(entry) = self.0.entry(Cell::of(&target.prefix, key))
+            && let Entry::Occupied(entry) = self.0.entry(target.cell(key))
             && entry.get().was_held
         {
             entry.remove();
@@ -40,11 +39,7 @@ impl ScriptedCells {
     pub(super) fn contains(&self, target: &Target, request: &Request) -> bool {
         // A waiter knows better whether the lock is still held.
         let applies = |preference: &Preference| !preference.was_held || request.queue.is_none();
-        !self.0.is_empty()
-            && self
-                .0
-                .get(&Cell::of(&target.prefix, &request.key))
-                .is_some_and(applies)
+        !self.0.is_empty() && self.0.get(&target.cell(&request.key)).is_some_and(applies)
     }
 
     pub(super) fn forget_expired(&mut self, now: Instant) {

@@ -112,7 +112,7 @@ impl Pipeline {
             .in_flight
             .front()
             .is_some_and(|oldest| now - oldest.sent > late_after);
-        if is_late || state.unchecked.has_orphans() {
+        if is_late || state.lost.has_orphans() {
             return (requests, Vec::new());
         }
         let target = link.target();
@@ -125,7 +125,6 @@ impl Pipeline {
             let is_plain = plain::is_suitable(&pending.item(), target, node_time)
                 && round_trip.saturating_mul(MIN_ROUND_TRIPS) <= pending.timeout()
                 && !state.scripted_cells.contains(target, request)
-                && !state.unchecked.contains(request)
                 // The script call goes first, and no later request of the same attempt may overtake its acquire (T1).
                 && !requests[index + 1..]
                     .iter()

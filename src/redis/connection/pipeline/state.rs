@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 
+use super::abandoned::LostRequests;
 use super::call::{InFlight, PendingRequest, Sent, connection_ended};
 use super::scripted_cells::ScriptedCells;
-use super::unchecked::UncheckedKeys;
 use crate::node::Fault;
 use crate::protocol::node::event::Action;
 use crate::protocol::node::machine::NodeMachine;
@@ -46,7 +46,7 @@ pub(super) struct State {
     pub(super) silence_deadline: Option<Instant>,
 
     pub(super) scripted_cells: ScriptedCells,
-    pub(super) unchecked: UncheckedKeys,
+    pub(super) lost: LostRequests,
 
     /// Wakes the node's I/O task (the driver).
     pub(super) driver: Waker,
@@ -67,7 +67,7 @@ impl State {
             open_batches: 0,
             is_batching: false,
             scripted_cells: ScriptedCells::default(),
-            unchecked: UncheckedKeys::default(),
+            lost: LostRequests::default(),
             in_flight: VecDeque::new(),
             last_reply: Instant::now(),
             silence_deadline: None,

@@ -215,6 +215,23 @@ async fn acquire_is_cancelled_before_its_deletion() {
     assert_eq!(entries.lock().unwrap()[..2], ["acquire given up", "release sent"]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn slow_acquire_is_cancelled_before_the_release() {
+    let entries = Arc::new(Mutex::new(Vec::new()));
+    let mut nodes: Vec<Arc<dyn Node>> = vec![Arc::new(RecordingNode {
+        name: "slow".into(),
+        entries: entries.clone(),
+    })];
+    for node in scripted_nodes(2, |_, action| at_once(Ok(yes(action)))) {
+        nodes.push(node);
+    }
+    let redlock = Redlock::builder().custom_nodes(nodes).unwrap();
+    let lease = redlock.lock("job").acquire().await.unwrap();
+    assert!(entries.lock().unwrap().is_empty());
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    assert_eq!(entries.lock().unwrap()[..2], ["acquire given up", "release sent"]);
+}
+
 /// If one node's `call` panics, the keys on the other nodes are still deleted (A6).
 #[tokio::test(start_paused = true)]
 async fn panicking_node_leaves_no_keys_on_the_others() {

@@ -189,7 +189,7 @@ fn reply_name(reply: Reply) -> &'static str {
         Reply::Released { .. } => "released",
         Reply::Mark { .. } => "mark",
         Reply::Announced => "announced",
-        Reply::Missing => "missing",
+        Reply::Missing | Reply::Unchecked => "missing",
         Reply::Foreign => "taken_over",
         _ => "other",
     }

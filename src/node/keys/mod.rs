@@ -1,0 +1,195 @@
+//! The table of the keys that this client may have set: a row for each lock and owner token, with a [`KeyMachine`] for each node.
+//!
+//! Requests, connections and the clean-up report what happens, and `machine.rs` decides. Each row has its own mutex, under which no
+//! request is made or answered. A row lasts as long as a claim, a request, a connection or the clean-up refers to it.
+
+mod machine;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::owner::OwnerToken;
+use super::request::Request;
+use crate::sys::mutex::lock;
+pub(crate) use machine::{KeyMachine, NextStep, answer_after_resend};
+
+/// One value for each node, without an allocation for the usual five.
+pub(crate) type PerNode<T> = SmallVec<[T; 5]>;
+
+/// Writes a deletion on a connection that is no longer read (A12).
+pub(crate) type AbandonedConnection = dyn Fn(&Request) + Send + Sync;
+
+/// The keys of a multi-lock share an owner token (C1), so the lock's key is needed, too.
+type RowId = (OwnerToken, Arc<str>);
+
+/// Identifies a node across views, in which its number may differ.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NodeId(usize);
+
+impl NodeId {
+    pub(crate) fn of<N: ?Sized>(node: &Arc<N>) -> NodeId {
+        NodeId(Arc::as_ptr(node).addr())
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyTable(Arc<Mutex<BTreeMap<RowId, Weak<KeyRow>>>>);
+
+impl KeyTable {
+    /// Returns the owner's row. The row exists already if this client attaches a lease that it has detached.
+    pub(crate) fn open(&self, key: Arc<str>, owner: OwnerToken, now: Instant) -> Arc<KeyRow> {
+        let mut rows = lock(&self.0);
+        let entry = rows.entry((owner, key.clone())).or_default();
+        if let Some(row) = entry.upgrade() {
+            return row;
+        }
+        let row = Arc::new(KeyRow {
+            table: self.clone(),
+            id: (owner, key),
+            is_given_up: AtomicBool::new(false),
+            has_faults: AtomicBool::new(false),
+            state: Mutex::new(RowState {
+                keys: PerNode::new(),
+                abandoned: Vec::new(),
+                expired_at: now,
+                keep_until: None,
+                deletion: None,
+            }),
+        });
+        *entry = Arc::downgrade(&row);
+        row
+    }
+
+    pub(crate) fn find(&self, key: &Arc<str>, owner: OwnerToken) -> Option<Arc<KeyRow>> {
+        lock(&self.0).get(&(owner, key.clone()))?.upgrade()
+    }
+}
+
+/// A lock's key on all nodes, under one owner token.
+pub(crate) struct KeyRow {
+    table: KeyTable,
+    id: RowId,
+    // These two summarise `state`, because each request asks, and must not pay for the mutex.
+    is_given_up: AtomicBool,
+    has_faults: AtomicBool,
+    state: Mutex<RowState>,
+}
+
+pub(crate) struct RowState {
+    keys: PerNode<(NodeId, KeyMachine)>,
+    abandoned: Vec<(NodeId, Weak<AbandonedConnection>)>,
+    /// When the keys will have expired, on every node that executed the requests within their timeouts.
+    pub(crate) expired_at: Instant,
+    /// The end of the minimum hold, once the keys are given up (L4).
+    keep_until: Option<Instant>,
+    /// The request that the clean-up repeats.
+    pub(crate) deletion: Option<Arc<Request>>,
+}
+
+impl RowState {
+    pub(crate) fn on(&mut self, node: NodeId) -> &mut KeyMachine {
+        let known = self.keys.iter().position(|(id, _)| *id == node);
+        let index = known.unwrap_or(self.keys.len());
+        if known.is_none() {
+            self.keys.push((node, KeyMachine::default()));
+        }
+        &mut self.keys[index].1
+    }
+
+    /// Forgets the nodes that have left the set, because a later node may get the same ID.
+    pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.keys.retain(|(node, _)| is_member(*node));
+    }
+
+    pub(crate) fn may_last_until(&mut self, expiry: Instant) {
+        self.expired_at = self.expired_at.max(expiry);
+    }
+}
+
+impl KeyRow {
+    pub(crate) fn owner(&self) -> OwnerToken {
+        self.id.0
+    }
+
+    pub(crate) fn key(&self) -> &Arc<str> {
+        &self.id.1
+    }
+
+    /// For several nodes at once. Faults and deletions must go through [`update`](Self::update).
+    pub(crate) fn lock(&self) -> MutexGuard<'_, RowState> {
+        lock(&self.state)
+    }
+
+    /// Passes an event to the key on one node.
+    pub(crate) fn update<T>(&self, node: NodeId, event: impl FnOnce(&mut KeyMachine) -> T) -> T {
+        let mut state = self.lock();
+        let key = state.on(node);
+        let result = event(key);
+        if key.has_faults() {
+            self.has_faults.store(true, Release);
+        }
+        self.delete_behind_sets(&mut state);
+        result
+    }
+
+    pub(crate) fn has_faults(&self, node: NodeId) -> bool {
+        self.has_faults.load(Acquire) && self.lock().on(node).has_faults()
+    }
+
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.is_given_up.load(Acquire)
+    }
+
+    /// Cancels the acquires that are not sent yet. Call this before the first deletion, so that no acquire follows that deletion.
+    pub(crate) fn give_up(&self, keep_until: Option<Instant>) {
+        let mut state = self.lock();
+        self.is_given_up.store(true, Release);
+        state.keep_until = keep_until;
+        for (_, key) in &mut state.keys {
+            key.give_up();
+        }
+        self.delete_behind_sets(&mut state);
+    }
+
+    /// Records the connection on which a plain `SET` may still be waiting.
+    pub(crate) fn set_abandoned(&self, node: NodeId, connection: &Arc<AbandonedConnection>) {
+        self.lock().abandoned.push((node, Arc::downgrade(connection)));
+        self.update(node, KeyMachine::set_abandoned);
+    }
+
+    pub(crate) fn silent_deletion(&self) -> Request {
+        Request::silent_deletion(self.key().clone(), self.owner(), self.lock().keep_until)
+    }
+
+    fn delete_behind_sets(&self, state: &mut RowState) {
+        for index in 0..state.abandoned.len() {
+            let (node, connection) = state.abandoned[index].clone();
+            if state.on(node).poll_deletion_behind_set()
+                && let Some(write) = connection.upgrade()
+            {
+                write(&Request::silent_deletion(
+                    self.key().clone(),
+                    self.owner(),
+                    state.keep_until,
+                ));
+            }
+        }
+    }
+}
+
+impl Drop for KeyRow {
+    fn drop(&mut self) {
+        let mut rows = lock(&self.table.0);
+        // Another thread may have opened a new row in this row's place.
+        if let Some(successor) = rows.remove(&self.id).filter(|row| row.strong_count() > 0) {
+            rows.insert(self.id.clone(), successor);
+        }
+    }
+}
