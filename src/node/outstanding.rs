@@ -130,6 +130,8 @@ impl Outstanding {
         if self.numbers.is_empty() {
             return None;
         }
+        // Custom nodes wake the task themselves, and answer while it polls them. A second wake-up would find nothing.
+        let waker = waker.filter(|_| self.calls.len() < self.numbers.len());
         let (number, answer) = self
             .broadcast
             .take(&self.numbers, needed.min(self.numbers.len()), waker)?;
