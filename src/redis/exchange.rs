@@ -12,6 +12,7 @@ use super::scripts::lock::{self, Item, Target};
 use super::scripts::table::{Cell, table_key};
 use super::scripts::{announcement, answer};
 pub use crate::node::announcement::Announcement;
+pub use crate::node::keys::KeyMachine;
 use crate::node::{Action, ClientId, Encoded, Fault, Listener, OwnerToken, Reply, Request};
 use crate::options::{CLIENT_SUFFIX, RECORD_SUFFIX};
 use crate::protocol::group::Share;

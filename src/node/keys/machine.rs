@@ -23,8 +23,9 @@ use crate::protocol::node::fault::Fault;
 /// least this much longer.
 const MIN_LATENESS: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
-pub(crate) struct KeyMachine {
+/// Public only for the fencing model.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct KeyMachine {
     phase: Phase,
     /// Whether the node has reported the key, or may have it from another process.
     may_exist: bool,
@@ -47,7 +48,7 @@ pub(crate) struct KeyMachine {
     slow_acquire: Option<Duration>,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     #[default]
     Owned,
@@ -57,7 +58,7 @@ enum Phase {
 }
 
 /// Which deletions are executed after all open writes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 struct Horizon {
     /// Those that are sent at this time or later.
     from: Instant,
@@ -66,7 +67,7 @@ struct Horizon {
 }
 
 /// A plain `SET` that may be waiting on an abandoned connection.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AbandonedSet {
     Alone,
     FollowedByDeletion,
@@ -120,7 +121,7 @@ impl KeyMachine {
     }
 
     /// Returns whether a write may be resent on a new connection. The first copy stays open.
-    pub(crate) fn resend(&mut self) -> bool {
+    pub fn resend(&mut self) -> bool {
         if self.phase != Phase::Owned {
             return false;
         }
@@ -129,7 +130,8 @@ impl KeyMachine {
         true
     }
 
-    pub(crate) fn is_resent(&self) -> bool {
+    /// Returns whether the first copy of a write may set the key again (F3).
+    pub fn is_resent(&self) -> bool {
         self.is_resent
     }
 
@@ -150,25 +152,25 @@ impl KeyMachine {
     }
 
     /// Records that a write has failed its checks, and that its key is being deleted.
-    pub(crate) fn undo_sent(&mut self) {
+    pub fn undo_sent(&mut self) {
         self.is_unchecked = true;
         self.open_undos += 1;
     }
 
     /// Records the server's own answer, after which that deletion will not be executed later.
-    pub(crate) fn undo_answered(&mut self, has_succeeded: bool) {
+    pub fn undo_answered(&mut self, has_succeeded: bool) {
         self.open_undos = self.open_undos.saturating_sub(1);
         self.is_unchecked = !has_succeeded || self.has_lost_checks || self.open_undos > 0;
     }
 
     /// Records that the replies which would check or delete the key are lost. Returns whether that is the first time.
-    pub(crate) fn checks_lost(&mut self) -> bool {
+    pub fn checks_lost(&mut self) -> bool {
         self.is_unchecked = true;
         !std::mem::replace(&mut self.has_lost_checks, true)
     }
 
     /// Returns what a reply of the script is worth. A grant or repair that has passed its checks makes the key count again.
-    pub(crate) fn review(&mut self, reply: Reply) -> Answer {
+    pub fn review(&mut self, reply: Reply) -> Answer {
         if reply == Reply::Extended && self.is_unchecked {
             return Ok(Reply::Unchecked);
         }
@@ -183,7 +185,7 @@ impl KeyMachine {
     }
 
     /// Returns whether acquires need the script, and replies need a [`review`](Self::review).
-    pub(super) fn has_faults(&self) -> bool {
+    pub fn has_faults(&self) -> bool {
         self.is_unchecked || self.is_resent
     }
 

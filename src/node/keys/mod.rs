@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use super::owner::OwnerToken;
 use super::request::Request;
 use crate::sys::mutex::lock;
-pub(crate) use machine::{KeyMachine, NextStep, answer_after_resend};
+pub use machine::KeyMachine;
+pub(crate) use machine::{NextStep, answer_after_resend};
 
 /// One value for each node, without an allocation for the usual five.
 pub(crate) type PerNode<T> = SmallVec<[T; 5]>;

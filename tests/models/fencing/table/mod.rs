@@ -1,7 +1,7 @@
 //! Checks the table of counters (F1, F3, F7) and the acquire without a script (A10), and that weaker rules fail.
 //!
 //! The attempts are for one name, and another name moves the same cell. `node.rs` has what the scripts do, `state.rs` the clients, which
-//! decide with `src/protocol/fencing.rs`, and `world.rs` the possible steps.
+//! decide with `src/protocol/fencing.rs` and `src/node/keys/machine.rs`, and `world.rs` the possible steps.
 
 mod check;
 mod node;
@@ -202,6 +202,36 @@ fn node_whose_acquire_was_resent_must_not_be_raised() {
         ..counting([Table, Table], Rules::RaiseIgnoresResend)
     };
     refute(world, DIFFER);
+}
+
+#[test]
+fn every_grant_counts_but_a_resent_one_is_not_raised() {
+    use Command::{Raise, Resent, Script, WholePlain};
+    let world = counting([Table, Table], Rules::Complete);
+    let execute = |node, command, cell| Step::Execute {
+        attempt: 0,
+        node,
+        command,
+        cell,
+        clock: 0,
+    };
+    // The cell is ahead of the clock, so the plain commands fail their checks.
+    for (commands, is_raised) in [
+        (&[Script][..], true),
+        (&[WholePlain, Script], true),
+        (&[Resent], false),
+    ] {
+        let mut state = world.after(&world.starts()[0], Step::Begin { attempt: 0 });
+        for (command, cell) in commands.iter().zip(1..) {
+            state = world.after(&state, execute(0, *command, cell));
+        }
+        state = world.after(&state, execute(1, Script, 5));
+        assert!(state.attempts[0].is_behind(0), "{commands:?}");
+        let mut steps = Vec::new();
+        world.steps(&state, &mut steps);
+        let raise = execute(0, Raise, state.sites[0].node.cell);
+        assert_eq!(steps.contains(&raise), is_raised, "{commands:?}");
+    }
 }
 
 #[test]

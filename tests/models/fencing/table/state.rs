@@ -2,6 +2,9 @@
 
 use std::hash::{Hash, Hasher};
 
+use quorlock::simulation::Reply;
+use quorlock::simulation::lock_script::KeyMachine;
+
 use super::node::Node;
 use super::rules::{Client, Rules};
 use crate::fencing::attempt::{token, value};
@@ -33,8 +36,8 @@ pub(super) enum Request {
     Sent,
     /// The node has executed `done` plain commands. `counter` is the reply to `BITFIELD`, or zero before it.
     Plain { done: u8, counter: u8 },
-    /// The replies to the plain commands were no grant, so the script is on its way (A10).
-    FallingBack,
+    /// The replies to the plain commands were no grant, so the script is on its way (A10). `undoes`: the same call first deletes the key.
+    FallingBack { undoes: bool },
     /// The client has recorded this counter.
     Granted(u8),
     /// Nothing more is executed or counted.
@@ -57,6 +60,8 @@ pub(super) struct Attempt {
     pub(super) stage: Stage,
     /// Follows from the stage and the requests, so it is not hashed.
     certification: Certification,
+    /// What the client knows of its key on each node. Follows from the requests and the resends, so it is not hashed.
+    pub(super) keys: [KeyMachine; NODES],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -82,6 +87,7 @@ impl Attempt {
             time,
             stage: Stage::Idle,
             certification: Certification::new(Lists::single(NODES)),
+            keys: Default::default(),
         }
     }
 
@@ -138,6 +144,15 @@ impl<const A: usize> State<A> {
         self.sites[node].requests[number] = Request::Granted(counter);
         attempt.certification.counted(node, token(counter));
         attempt.decide();
+    }
+
+    /// Gives the client the script's grant, which counts only if the key's machine accepts it (A11).
+    pub(super) fn review_grant(&mut self, number: usize, node: usize, counter: u8, rules: Rules) {
+        // The machine does not read the counter.
+        match self.attempts[number].keys[node].review(Reply::Granted { counter: None }) {
+            Ok(Reply::Granted { .. }) => self.hear(number, node, counter, rules),
+            _ => self.miss(number, node),
+        }
     }
 
     /// Lets the client count the node out.

@@ -7,6 +7,8 @@
 //! * The other name of the cell moves it just before a step, to any value up to [`World::ceiling`]. That stands for its grants, its
 //!   refused `SET`s, its raises, and its counter key that is ahead of the clock.
 //! * A refusal by the script and a lost request are requests that never arrive.
+//!
+//! So a key can vanish at any time, and the clients need not decide when to delete one (A6, A9, A12). They renew nothing, either.
 
 use super::node::Node;
 use super::rules::{Client, Rules};
@@ -69,9 +71,9 @@ pub(super) enum Command {
     WholePlain,
     /// A `SET` that finds another owner token, and the `BITFIELD` that counts anyway.
     RefusedSet,
-    /// The script's grant. After plain commands, the same call first deletes the key.
+    /// The script's grant, behind the deletion of a key that has failed its checks.
     Script,
-    /// The script's grant for a resent acquire.
+    /// The second copy of an acquire whose connection was lost.
     Resent,
     /// The `SET` and `BITFIELD` of an acquire that was resent. Nobody reads the replies.
     Original,
@@ -184,14 +186,14 @@ impl<const A: usize> World<A> {
     fn commands(&self, state: &State<A>, number: usize, node: usize) -> Vec<Command> {
         let (attempt, site) = (&state.attempts[number], &state.sites[node]);
         let is_owner = site.node.owner == Some(number as u8);
-        let may_raise = site.resends[number] == Resend::No || self.rules == Rules::RaiseIgnoresResend;
+        let may_raise = !attempt.keys[node].is_resent() || self.rules == Rules::RaiseIgnoresResend;
         let mut commands = match site.requests[number] {
             Request::Sent if attempt.client != Client::Table => vec![Command::Script],
             Request::Sent if !site.is_detailed => vec![Command::Script, Command::WholePlain],
             Request::Sent if self.resends => vec![Command::Resent, self.plain_commands()[0]],
             Request::Sent => vec![Command::Script, Command::RefusedSet, self.plain_commands()[0]],
             Request::Plain { done, .. } => vec![self.plain_commands()[usize::from(done)]],
-            Request::FallingBack => vec![Command::Script],
+            Request::FallingBack { .. } => vec![Command::Script],
             Request::Granted(_) if is_owner && may_raise && attempt.is_behind(node) => vec![Command::Raise],
             Request::Granted(_) | Request::Over => Vec::new(),
         };
@@ -231,8 +233,9 @@ impl<const A: usize> World<A> {
     }
 
     fn execute(&self, state: &mut State<A>, number: usize, node: usize, command: Command, clock: u8) {
-        let attempt = &state.attempts[number];
+        let attempt = &mut state.attempts[number];
         let (client, time, aim) = (attempt.client, attempt.time, attempt.aim());
+        let key = &mut attempt.keys[node];
         let site = &mut state.sites[node];
         let owner = Some(number as u8);
         let (done, counter) = match site.requests[number] {
@@ -255,7 +258,8 @@ impl<const A: usize> World<A> {
                 if is_owner && !has_key && !is_ahead {
                     state.hear(number, node, counter, self.rules);
                 } else {
-                    site.requests[number] = Request::FallingBack;
+                    key.undo_sent();
+                    site.requests[number] = Request::FallingBack { undoes: true };
                 }
             }
             Command::WholePlain => {
@@ -265,15 +269,28 @@ impl<const A: usize> World<A> {
             }
             Command::RefusedSet => {
                 site.node.advance_cell(time);
-                site.requests[number] = Request::FallingBack;
+                site.requests[number] = Request::FallingBack { undoes: false };
             }
-            Command::Script | Command::Resent => {
-                if command == Command::Resent {
-                    site.resends[number] = Resend::OriginalPending;
+            Command::Resent => {
+                site.resends[number] = Resend::OriginalPending;
+                key.checks_lost();
+                if !key.resend() {
+                    return state.miss(number, node);
+                }
+                let copy = if key.has_faults() {
+                    Command::Script
+                } else {
+                    Command::WholePlain
+                };
+                self.execute(state, number, node, copy, clock);
+            }
+            Command::Script => {
+                if let Request::FallingBack { undoes: true } = site.requests[number] {
+                    key.undo_answered(true);
                 }
                 site.node.owner = owner;
                 let counter = site.node.count(client, time, clock, self.rules);
-                state.hear(number, node, counter, self.rules);
+                state.review_grant(number, node, counter, self.rules);
             }
             Command::Original => {
                 site.resends[number] = Resend::OriginalArrived;
