@@ -131,6 +131,48 @@ async fn dead_connection_delays_no_later_vote() {
     assert!(later.acquire().await.unwrap().is_held());
 }
 
+#[tokio::test]
+async fn cancelled_acquire_ends_its_wait_and_leaves_no_key() {
+    let testbed = pair().await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    // Neither the key nor the `WAIT` ends by itself during the test.
+    let hour = Duration::from_secs(3_600);
+    let node = config(master).acknowledged_by(1, hour);
+    let builder = Redlock::builder().node(node).ttl(hour).node_budget(PATIENCE);
+    let redlock = builder.connect_timeout(PATIENCE).connect().await.unwrap();
+    let has_key = async || common::tell(master, &["EXISTS", "quorlock:job"]).await.as_int() == Some(1);
+    replica.stop().unwrap();
+    let waiting = tokio::spawn(redlock.lock("job").try_acquire());
+    shows(master, "blocked_clients:1").await;
+    assert!(has_key().await);
+    waiting.abort();
+    shows(master, "blocked_clients:0").await;
+    eventually("the key is deleted", async || !has_key().await).await;
+    replica.resume().unwrap();
+    assert!(redlock.lock("job").try_acquire().await.unwrap().is_held());
+}
+
+#[tokio::test]
+async fn reservation_does_not_wait_for_replica() {
+    let testbed = pair().await;
+    let master = &testbed.nodes()[0];
+    let readers = connect(config(master)).await;
+    let writers = connect(config(master).acknowledged_by(1, PATIENCE)).await;
+    let _reader = readers.lock("job").shared().acquire().await.unwrap();
+    let writer = tokio::spawn(writers.lock("job").forever().acquire());
+    eventually("the reservation keeps new readers out", async || {
+        let refusal = readers.lock("job").shared().try_acquire().await.err();
+        refusal.is_some_and(|refusal| refusal.to_string().contains("a writer waits"))
+    })
+    .await;
+    // Votes are confirmed in order, so a `WAIT` for the reservation would precede this lock's.
+    let _other = writers.lock("other").watchdog(false).try_acquire().await.unwrap();
+    assert_eq!(common::calls(master, "wait").await, 1);
+    writer.abort();
+}
+
 /// `make matrix` has servers of both kinds.
 #[tokio::test]
 async fn waitaof_is_used_or_reported_missing() {

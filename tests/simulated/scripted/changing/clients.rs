@@ -1,12 +1,16 @@
 //! Leases, tokens and waiters while the node set changes.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
+use quorlock::simulation::{Action, Node, Request};
 use quorlock::{AcquireError, ExtendError, Period, ReleaseOutcome};
 use tokio::time::{Instant, sleep};
 
-use super::{NEW, Network, OLD, TTL, addresses, carry_out};
-use crate::scripted::nodes::ms;
+use super::{NEW, Network, OLD, TTL, addresses, builder, carry_out};
+use crate::scripted::nodes::{Answer, FaultyLine, ms};
 
 #[tokio::test(start_paused = true)]
 async fn lease_moves_to_new_nodes_and_is_handed_over() {
@@ -174,4 +178,67 @@ async fn keys_left_by_undone_change_end_no_lease() {
     let second = client.lock("r").ttl(TTL / 6).acquire().await.unwrap();
     network.change(&NEW).await.unwrap();
     assert!(second.is_held());
+}
+
+/// Two nodes that have the same place in memory, one after the other, as an allocator may arrange.
+#[derive(Debug)]
+struct ReusedAllocation {
+    nodes: [Arc<dyn Node>; 2],
+    current: AtomicUsize,
+}
+
+impl Node for ReusedAllocation {
+    fn name(&self) -> &Arc<str> {
+        self.nodes[self.current.load(SeqCst)].name()
+    }
+
+    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
+        self.nodes[self.current.load(SeqCst)].call(request, budget)
+    }
+}
+
+/// The table of keys knows a node by its place in memory. An inherited write would make the client repeat the deletion (A9).
+#[tokio::test(start_paused = true)]
+async fn new_node_inherits_no_open_write_from_a_removed_node() {
+    let network = Network::new();
+    let nodes = network.nodes();
+    let is_write = |action| matches!(action, Action::Acquire { .. } | Action::Heal { .. });
+    let reused = Arc::new(ReusedAllocation {
+        nodes: [
+            FaultyLine::losing(&network.servers[3], is_write),
+            nodes[4].clone(),
+        ],
+        current: 0.into(),
+    });
+    let mut known = nodes[..3].to_vec();
+    known.push(reused.clone());
+    let client = builder()
+        .custom_set(nodes[..3].to_vec(), Arc::new(known))
+        .unwrap();
+    network.begin(&[0, 1, 3]).await.unwrap();
+    let (started, budget) = (Instant::now(), TTL / 2);
+    let lease = client
+        .lock("r")
+        .node_budget(budget)
+        .watchdog(false)
+        .acquire()
+        .await
+        .unwrap();
+    lease.extend().await.unwrap();
+    network.proposer().undo().await.unwrap();
+    lease.extend().await.unwrap();
+
+    reused.current.store(1, SeqCst);
+    network.begin(&[0, 1, 4]).await.unwrap();
+    lease.extend().await.unwrap();
+    sleep(ms(10)).await;
+    assert!(started.elapsed() < budget, "the lost write is past its deadline");
+    let server = &network.servers[4];
+    assert_eq!(server.keys(), 1);
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    sleep(ms(10)).await;
+    assert_eq!(server.keys(), 0);
+    let executed = server.executed();
+    sleep(2 * TTL).await;
+    assert_eq!(server.executed(), executed, "the deletion was repeated");
 }
