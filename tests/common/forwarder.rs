@@ -1,7 +1,7 @@
 //! A TCP forwarder that can change or delay what it carries. For failures of the network, use the testbed's `Proxy`.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
@@ -49,6 +49,21 @@ impl Chunk {
 /// The filter that passes everything on.
 pub fn unchanged(arrived: &mut Vec<u8>) -> Option<Chunk> {
     Some(Chunk::new(std::mem::take(arrived)))
+}
+
+/// Listens on a loopback address of its own, where the system has many. For a forwarder that stops before its clients do.
+///
+/// A clean-up keeps connecting after the port is free again. If it reached another test's server there, it would take that server
+/// for a former one and replace its incarnation (M1), and that test's lists of nodes would conflict (M4).
+pub async fn listen_apart() -> TcpListener {
+    let address = if cfg!(target_os = "linux") {
+        let [second, third, fourth, ..] = uuid::Uuid::new_v4().into_bytes();
+        // Fixed addresses begin with 127.0, and the broadcast address with 127.255.
+        Ipv4Addr::new(127, second.clamp(1, 254), third, fourth)
+    } else {
+        Ipv4Addr::LOCALHOST
+    };
+    TcpListener::bind((address, 0)).await.unwrap()
 }
 
 /// Runs until [`stop`](Forwarder::stop), or until the test's runtime ends.

@@ -3,21 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use common::forwarder::{Chunk, Forwarder, unchanged};
-use tokio::net::TcpListener;
+use common::forwarder::{Chunk, Forwarder, listen_apart, unchanged};
 
 use super::forgery::{Afterwards, ForgedReply};
 use super::resp::Value;
 
 /// Returns what to send instead of a server's reply. Called for each reply on any connection, in order.
 pub(crate) type Forge = Box<dyn FnMut(&Value) -> ForgedReply + Send>;
-
-/// An address that no server uses, where the system has one: clean-ups keep connecting after the port is free again.
-const ADDRESS: &str = if cfg!(target_os = "linux") {
-    "127.0.0.77:0"
-} else {
-    "127.0.0.1:0"
-};
 
 /// Dropping it closes all connections.
 pub(crate) struct LyingProxy(Forwarder);
@@ -35,7 +27,7 @@ impl LyingProxy {
             is_silent = forged.then == Afterwards::Silence;
             Some(Chunk::new(forged.bytes).last(forged.then == Afterwards::Close))
         };
-        let listener = TcpListener::bind(ADDRESS).await.unwrap();
+        let listener = listen_apart().await;
         LyingProxy(Forwarder::on(listener, server, move || {
             (unchanged, replies.clone())
         }))
