@@ -34,8 +34,7 @@ pub(crate) fn seeded(target: &str, mutations: usize) -> Cases {
     Cases { seed, list }
 }
 
-/// Returns the generated inputs of a target, and those that once failed. Writes them into `QUORLOCK_CORPUS_INTO/<target>`, if
-/// that is set.
+/// Returns the generated inputs of a target, and those that once failed.
 fn corpus(target: &str) -> Corpus {
     let mut all = match target {
         "decoder" => corpus::decoder(),
@@ -47,14 +46,23 @@ fn corpus(target: &str) -> Corpus {
     };
     let failed = ONCE_FAILED.iter().filter(|(of, _)| *of == target);
     all.extend(failed.map(|(_, data)| data.to_vec()));
-    if let Some(into) = env::var_os("QUORLOCK_CORPUS_INTO") {
-        let folder = Path::new(&into).join(target);
-        fs::create_dir_all(&folder).unwrap();
-        for (number, data) in all.iter().enumerate() {
-            fs::write(folder.join(number.to_string()), data).unwrap();
+    all
+}
+
+/// Also writes the inputs into `QUORLOCK_CORPUS_INTO/<target>`, which `scripts/fuzz` sets.
+#[test]
+fn every_target_has_a_corpus() {
+    for target in ["decoder", "names", "options", "replies", "urls"] {
+        let all = corpus(target);
+        assert!(!all.is_empty(), "{target}");
+        if let Some(into) = env::var_os("QUORLOCK_CORPUS_INTO") {
+            let folder = Path::new(&into).join(target);
+            fs::create_dir_all(&folder).unwrap();
+            for (number, data) in all.iter().enumerate() {
+                fs::write(folder.join(number.to_string()), data).unwrap();
+            }
         }
     }
-    all
 }
 
 fn mutated(corpus: &[Vec<u8>], rng: &mut Rng) -> Vec<u8> {

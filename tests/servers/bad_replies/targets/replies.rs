@@ -272,11 +272,10 @@ async fn used(
 /// Runs a case for a fuzzer. The servers run as long as the process.
 #[allow(dead_code)]
 pub(crate) fn run(data: &[u8]) {
-    static WORLD: OnceLock<(Runtime, World)> = OnceLock::new();
-    let (runtime, world) = WORLD.get_or_init(|| {
-        let runtime = Runtime::new().unwrap();
-        let world = runtime.block_on(World::start());
-        (runtime, world)
-    });
+    static WORLD: OnceLock<World> = OnceLock::new();
+    // No task may outlive its case. A live connection whose write buffer was sent to the last byte points only past that buffer's
+    // end, which LeakSanitizer reports as a leak.
+    let runtime = Runtime::new().unwrap();
+    let world = WORLD.get_or_init(|| runtime.block_on(World::start()));
     runtime.block_on(case(world, data));
 }
