@@ -225,7 +225,5 @@ fn parse_number(value: &Value) -> Option<u64> {
 }
 
 fn malformed_reply() -> Fault {
-    Fault::Protocol {
-        detail: "a malformed reply during a change of the node set".into(),
-    }
+    Fault::protocol("a malformed reply during a change of the node set")
 }

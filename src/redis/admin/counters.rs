@@ -46,9 +46,9 @@ pub(crate) async fn reset(
             Fault::NoPermission { .. } => Fault::NoPermission { needs: "+bitfield" },
             other => other,
         }),
-        _ => Err(Fault::Protocol {
-            detail: "a malformed reply to the reset of a fencing counter".into(),
-        }),
+        _ => Err(Fault::protocol(
+            "a malformed reply to the reset of a fencing counter",
+        )),
     }
 }
 

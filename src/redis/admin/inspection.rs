@@ -227,9 +227,7 @@ fn parse_pttl(pttl: &Value) -> Option<Option<Duration>> {
 }
 
 fn malformed_reply() -> Fault {
-    Fault::Protocol {
-        detail: "a malformed reply to the inspection of a lock".into(),
-    }
+    Fault::protocol("a malformed reply to the inspection of a lock")
 }
 
 #[cfg(test)]

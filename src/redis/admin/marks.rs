@@ -80,7 +80,5 @@ pub(crate) fn was_deleted(answer: &Value) -> Result<bool, Fault> {
 }
 
 fn malformed_reply() -> Fault {
-    Fault::Protocol {
-        detail: "a malformed reply about completion marks".into(),
-    }
+    Fault::protocol("a malformed reply about completion marks")
 }

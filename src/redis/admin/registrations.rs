@@ -265,9 +265,7 @@ fn parse_client(description: &str) -> Option<ClientEntry> {
 }
 
 fn malformed_reply() -> Fault {
-    Fault::Protocol {
-        detail: "a malformed reply about the running clients".into(),
-    }
+    Fault::protocol("a malformed reply about the running clients")
 }
 
 #[cfg(test)]

@@ -53,9 +53,7 @@ pub(super) fn at_server(server: &str, fault: Fault) -> Fault {
         Fault::Tls { reason } => Fault::Tls {
             reason: format!("{server}: {reason}").into(),
         },
-        Fault::Protocol { detail } => Fault::Protocol {
-            detail: format!("{server}: {detail}").into(),
-        },
+        Fault::Protocol { detail } => Fault::protocol(format!("{server}: {detail}")),
         other => other,
     }
 }

@@ -97,7 +97,5 @@ impl Answer {
 
 /// Returns the fault for replies that cannot be parsed.
 pub(super) fn malformed() -> Fault {
-    Fault::Protocol {
-        detail: "an answer that names no master".into(),
-    }
+    Fault::protocol("an answer that names no master")
 }

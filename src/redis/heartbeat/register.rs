@@ -299,9 +299,7 @@ fn millis(value: &Value) -> Result<Duration, Fault> {
 }
 
 fn malformed_reply() -> Fault {
-    Fault::Protocol {
-        detail: "the reply to a heartbeat lacks the registered node lists".into(),
-    }
+    Fault::protocol("the reply to a heartbeat lacks the registered node lists")
 }
 
 /// Makes the entries in which clients announce their node lists expire within `longest`: all of them, or only those that

@@ -137,9 +137,7 @@ fn parse_count(replies: Replies) -> Result<i64, Fault> {
         [_, count] => count.as_i64(),
         _ => None,
     };
-    count.ok_or_else(|| Fault::Protocol {
-        detail: "the reply to WAIT has no number of replicas".into(),
-    })
+    count.ok_or_else(|| Fault::protocol("the reply to WAIT has no number of replicas"))
 }
 
 async fn connect_to_same_process(endpoint: &Endpoint, link: &Link) -> Result<Connection, Fault> {

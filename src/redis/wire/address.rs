@@ -93,9 +93,9 @@ impl Addresses {
                     .clone(),
             }
         };
-        look_up.await.map_err(|why| Fault::Disconnected {
-            reason: format!("cannot resolve {host}: {why}").into(),
-        })
+        look_up
+            .await
+            .map_err(|why| Fault::disconnected(format!("cannot resolve {host}: {why}")))
     }
 
     /// Returns the first of the `found` addresses that accepts a TCP connection. A single address is returned without a
@@ -109,9 +109,7 @@ impl Addresses {
             TcpStream::connect(address).map(|stream| stream.map(drop))
         })
         .await;
-        let chosen = chosen.map_err(|reason| Fault::Disconnected {
-            reason: reason.into(),
-        })?;
+        let chosen = chosen.map_err(Fault::disconnected)?;
         *lock(&self.unproven) = Some(chosen);
         Ok(Some(chosen))
     }

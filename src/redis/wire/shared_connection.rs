@@ -121,9 +121,10 @@ async fn forward_replies(shared: Weak<SharedConnection>, mut reader: Reader) {
 impl State {
     /// Forwards `reply` to the sender of the oldest unanswered command.
     fn dispatch(&mut self, reply: Value) -> Result<(), Fault> {
-        let (channel, remaining) = self.pending.front_mut().ok_or_else(|| Fault::Protocol {
-            detail: "a reply without a request".into(),
-        })?;
+        let (channel, remaining) = self
+            .pending
+            .front_mut()
+            .ok_or_else(|| Fault::protocol("a reply without a request"))?;
         // Discard the reply if the logical connection (channel) that sent the command has been dropped.
         if let Some(sender) = self.channels.get(channel) {
             let _ = sender.send(Ok(reply));

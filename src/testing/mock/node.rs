@@ -189,9 +189,7 @@ fn store_record(keyspace: &mut Keyspace, record: &str) {
 }
 
 fn down() -> Fault {
-    Fault::Disconnected {
-        reason: "the test has stopped this node".into(),
-    }
+    Fault::disconnected("the test has stopped this node")
 }
 
 impl Node for MockNode {

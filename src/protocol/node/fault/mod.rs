@@ -269,6 +269,12 @@ impl Fault {
         }
     }
 
+    pub(crate) fn protocol(detail: impl Into<Arc<str>>) -> Fault {
+        Fault::Protocol {
+            detail: detail.into(),
+        }
+    }
+
     /// Returns the fault of a node whose first connection attempt is still in progress.
     pub(crate) fn not_connected_yet() -> Fault {
         Fault::disconnected("no answer yet")

@@ -285,9 +285,7 @@ async fn read_or_swap(
 }
 
 fn malformed_reply() -> Fault {
-    Fault::Protocol {
-        detail: "the reply of the incarnation script lacks the record or the time".into(),
-    }
+    Fault::protocol("the reply of the incarnation script lacks the record or the time")
 }
 
 /// Returns the server's settings that contain `appendfsync` in their name. The list is empty if `CONFIG GET` is not allowed.

@@ -246,7 +246,7 @@ async fn read_info(connection: &mut Connection) -> Result<Info, Fault> {
 
 async fn read_time(connection: &mut Connection) -> Result<i64, Fault> {
     let reply = connection.ask(resp::command(&["TIME"])).await?;
-    reply.as_micros().ok_or_else(|| Fault::Protocol {
-        detail: "a reply to TIME that is no time".into(),
-    })
+    reply
+        .as_micros()
+        .ok_or_else(|| Fault::protocol("a reply to TIME that is no time"))
 }

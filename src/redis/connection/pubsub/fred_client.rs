@@ -56,7 +56,7 @@ async fn start(client: &Client) -> Result<Running, Fault> {
     let _ = futures_util::poll!(connected.as_mut());
     // The task owns the socket. Dropping only the client would leak both.
     let task = AbortOnDropHandle::new(client.connect());
-    connected.await.map_err(|error| refusal(&error))?;
+    connected.await.map_err(refusal)?;
     Ok(Box::pin(async {
         Fault::disconnected(match task.await {
             Ok(Ok(())) => "connection closed".into(),
@@ -81,7 +81,7 @@ impl Transport for Client {
             } else {
                 self.subscribe(channels).await
             };
-            sent.map_err(|error| refusal(&error))
+            sent.map_err(refusal)
         })
     }
 
@@ -92,7 +92,7 @@ impl Transport for Client {
             } else {
                 self.unsubscribe(channel).await
             };
-            sent.map_err(|error| refusal(&error))
+            sent.map_err(refusal)
         })
     }
 
@@ -104,7 +104,7 @@ impl Transport for Client {
                 Ok(_) => Err(Fault::disconnected(
                     "the reply to PING belongs to another command",
                 )),
-                Err(error) => Err(refusal(&error)),
+                Err(error) => Err(refusal(error)),
             }
         })
     }
@@ -153,11 +153,11 @@ fn settings(timeout: Duration) -> ConnectionConfig {
 
 /// Converts fred's error into a fault. A lost connection becomes `Disconnected`, which means that no lock key can have been
 /// set. That holds because lock requests never go through fred.
-fn refusal(error: &Error) -> Fault {
+fn refusal(error: Error) -> Fault {
     match error.kind() {
         ErrorKind::Timeout => Fault::disconnected("no answer for too long"),
-        ErrorKind::IO | ErrorKind::Canceled => Fault::disconnected(reason(error)),
-        _ => fault::named(error.details()).unwrap_or_else(|| unknown(error)),
+        ErrorKind::IO | ErrorKind::Canceled => Fault::disconnected(reason(&error)),
+        _ => fault::named(error.details()).unwrap_or_else(|| unknown(&error)),
     }
 }
 
@@ -171,9 +171,7 @@ fn unknown(error: &Error) -> Fault {
         return Fault::disconnected(fault::short(details));
     }
     match error.kind() {
-        ErrorKind::Protocol | ErrorKind::Parse => Fault::Protocol {
-            detail: fault::short(details),
-        },
+        ErrorKind::Protocol | ErrorKind::Parse => Fault::protocol(fault::short(details)),
         _ => Fault::Server {
             message: fault::short(details),
         },
