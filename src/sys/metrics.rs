@@ -64,36 +64,25 @@ pub(crate) struct OutcomeGuard {
 impl OutcomeGuard {
     /// Starts timing an acquire. The outcome is "cancelled" unless [`ended`](Self::ended) is called.
     pub(crate) fn acquire(label: Label) -> OutcomeGuard {
-        OutcomeGuard::new(
+        OutcomeGuard {
             label,
-            IS_ENABLED.then(Instant::now),
-            "cancelled",
-            |label, outcome, took| {
+            began: IS_ENABLED.then(Instant::now),
+            outcome: "cancelled",
+            report: |label, outcome, took| {
                 let labels = [("outcome", outcome), label_pair(label)];
                 count("quorlock_acquires_total", &labels);
                 measure("quorlock_acquire_seconds", took, &labels);
             },
-        )
+        }
     }
 
     /// Tracks an explicit release. If the caller stops waiting, the outcome is "dropped", and the release continues in the background.
     pub(crate) fn release(label: Label) -> OutcomeGuard {
-        OutcomeGuard::new(label, None, "dropped", |label, outcome, _| {
-            released(label, outcome)
-        })
-    }
-
-    fn new(
-        label: Label,
-        began: Option<Instant>,
-        default_outcome: &'static str,
-        report: fn(Label, &'static str, Duration),
-    ) -> OutcomeGuard {
         OutcomeGuard {
             label,
-            began,
-            outcome: default_outcome,
-            report,
+            began: None,
+            outcome: "dropped",
+            report: |label, outcome, _| released(label, outcome),
         }
     }
 
@@ -231,15 +220,9 @@ pub fn count_stale_write() {
 }
 
 /// The metrics of one node.
-#[derive(Debug)]
-pub(crate) struct NodeMeter {
-    #[cfg(feature = "metrics")]
-    handles: Handles,
-}
-
 #[cfg(feature = "metrics")]
 #[derive(Debug)]
-struct Handles {
+pub(crate) struct NodeMeter {
     up: metrics::Gauge,
     gives_locks: metrics::Gauge,
     left_out: metrics::Gauge,
@@ -251,48 +234,50 @@ struct Handles {
 impl NodeMeter {
     pub(crate) fn new(node: &Arc<str>) -> NodeMeter {
         let gauge = |name: &'static str| metrics::gauge!(name, "node" => node.clone());
-        let handles = Handles {
+        let meter = NodeMeter {
             up: gauge("quorlock_node_up"),
             gives_locks: gauge("quorlock_node_gives_locks"),
             left_out: gauge("quorlock_node_left_out_seconds"),
             clock_offset: gauge("quorlock_node_clock_offset_seconds"),
             request: metrics::histogram!("quorlock_node_request_seconds", "node" => node.clone()),
         };
-        handles.up.set(0.0);
-        NodeMeter { handles }
+        meter.up.set(0.0);
+        meter
     }
 
     pub(crate) fn up(&self, is_up: bool) {
-        self.handles.up.set(f64::from(u8::from(is_up)));
+        self.up.set(f64::from(u8::from(is_up)));
         if !is_up {
-            self.handles.gives_locks.set(0.0);
+            self.gives_locks.set(0.0);
         }
     }
 
     /// Records the result of a periodic check of the node (a heartbeat): whether the node grants locks, how much longer it is
     /// excluded after a restart (`left_out`), and the server's clock in microseconds since 1970.
     pub(crate) fn record_heartbeat(&self, gives_locks: bool, left_out: Duration, clock: Option<u64>) {
-        self.handles.gives_locks.set(f64::from(u8::from(gives_locks)));
-        self.handles.left_out.set(left_out);
+        self.gives_locks.set(f64::from(u8::from(gives_locks)));
+        self.left_out.set(left_out);
         let local = super::host::wall_time().duration_since(std::time::UNIX_EPOCH);
         if let (Some(server), Ok(local)) = (clock, local) {
-            self.handles
-                .clock_offset
-                .set(server as f64 / 1e6 - local.as_secs_f64());
+            self.clock_offset.set(server as f64 / 1e6 - local.as_secs_f64());
         }
     }
 
     /// Marks a node that has left the node set. Its gauges become NaN, because a series cannot be removed and zero would trigger alerts.
     pub(crate) fn left(&self) {
-        self.handles.up.set(f64::NAN);
-        self.handles.gives_locks.set(f64::NAN);
+        self.up.set(f64::NAN);
+        self.gives_locks.set(f64::NAN);
     }
 
     /// Records the round-trip time of a request.
     pub(crate) fn answered(&self, took: Duration) {
-        self.handles.request.record(took);
+        self.request.record(took);
     }
 }
+
+#[cfg(not(feature = "metrics"))]
+#[derive(Debug)]
+pub(crate) struct NodeMeter {}
 
 #[cfg(not(feature = "metrics"))]
 impl NodeMeter {
@@ -330,116 +315,96 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
     metrics::gauge!("quorlock_set_version").increment(0);
     metrics::gauge!("quorlock_set_changing").increment(0);
 
-    for (name, unit, text) in [
-        (
-            "quorlock_acquires_total",
-            Count,
-            "Acquires that have ended, by outcome.",
-        ),
+    for (name, text) in [
+        ("quorlock_acquires_total", "Acquires that have ended, by outcome."),
         (
             "quorlock_contended_acquires_total",
-            Count,
             "Acquires that found the lock held, by another client or another task.",
         ),
         (
             "quorlock_attempts_total",
-            Count,
             "Attempts to acquire, by outcome. An acquire that waits makes several.",
         ),
         (
             "quorlock_token_second_rounds_total",
-            Count,
             "Attempts in which the nodes' counters differed, so that the token took a second round of requests.",
         ),
-        (
-            "quorlock_renewals_total",
-            Count,
-            "Renewals of leases, by outcome.",
-        ),
+        ("quorlock_renewals_total", "Renewals of leases, by outcome."),
         (
             "quorlock_heals_total",
-            Count,
             "Attempts to set the key of a lease again on a node that had lost it.",
         ),
         (
             "quorlock_leases_lost_total",
-            Count,
             "Leases that were lost, by reason. Each counts once.",
         ),
-        ("quorlock_releases_total", Count, "Releases, by outcome."),
+        ("quorlock_releases_total", "Releases, by outcome."),
         (
             "quorlock_stale_writes_refused_total",
-            Count,
             "Writes that were refused because of an old fencing token.",
         ),
         (
             "quorlock_node_faults_total",
-            Count,
             "Requests that ended with a fault while they were waited for.",
         ),
     ] {
-        metrics::describe_counter!(name, unit, text);
+        metrics::describe_counter!(name, Count, text);
     }
-    for (name, unit, text) in [
+    for (name, text) in [
         (
             "quorlock_set_version",
-            Count,
             "The version of the set of nodes; 0 if it was never changed.",
         ),
         (
             "quorlock_set_changing",
-            Count,
             "1 while a change of the set of nodes is under way.",
         ),
-        ("quorlock_waiters", Count, "Acquires that wait."),
-        ("quorlock_leases_held", Count, "Leases held by this process."),
+        ("quorlock_waiters", "Acquires that wait."),
+        ("quorlock_leases_held", "Leases held by this process."),
         (
             "quorlock_leftover_keys",
-            Count,
             "Keys of lost attempts and ended leases that nodes have not confirmed to be gone.",
         ),
         (
             "quorlock_node_up",
-            Count,
             "1 if the node is connected and knows this client.",
         ),
         (
             "quorlock_node_gives_locks",
-            Count,
             "1 if an acquire can have this node's vote now.",
         ),
         (
             "quorlock_node_left_out_seconds",
-            Seconds,
             "Time until the node gives locks, if only time is missing; otherwise 0.",
         ),
         (
             "quorlock_node_clock_offset_seconds",
-            Seconds,
             "The node's clock less this machine's.",
         ),
     ] {
+        let unit = if name.ends_with("_seconds") {
+            Seconds
+        } else {
+            Count
+        };
         metrics::describe_gauge!(name, unit, text);
     }
-    for (name, unit, text) in [
+    for (name, text) in [
         (
             "quorlock_acquire_seconds",
-            Seconds,
             "From the first poll until the lock was acquired, or not: waiting included.",
         ),
         (
             "quorlock_attempt_seconds",
-            Seconds,
             "One attempt: the time that the nodes took.",
         ),
-        ("quorlock_hold_seconds", Seconds, "How long leases were held."),
+        ("quorlock_hold_seconds", "How long leases were held."),
         (
             "quorlock_node_request_seconds",
-            Seconds,
             "From sending a call, of one or several requests, to its answer.",
         ),
     ] {
-        metrics::describe_histogram!(name, unit, text);
+        metrics::describe_histogram!(name, Seconds, text);
     }
 }
 
