@@ -33,3 +33,8 @@ use std::time::Duration;
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
+
+/// Returns a duration in whole microseconds, the unit of the servers' clocks, saturating at `i64::MAX`.
+pub(crate) fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+}

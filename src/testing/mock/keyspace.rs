@@ -171,13 +171,8 @@ impl Keyspace {
                 Resp::Bulk(text.get(from..text.len().min(to + 1)).unwrap_or_default().into())
             }
             (b"MGET", [_, ..]) => {
-                let get = |key: &A| self.text(key.as_ref()).ok().flatten();
-                Resp::Array(
-                    args.iter()
-                        .map(get)
-                        .map(|it| it.map_or(Resp::Nil, Resp::Bulk))
-                        .collect(),
-                )
+                let texts = args.iter().map(|key| self.text(key.as_ref()).ok().flatten());
+                Resp::Array(texts.map(|text| text.map_or(Resp::Nil, Resp::Bulk)).collect())
             }
             (b"DEL", [_, ..]) => Resp::Integer(self.count(args, |this, key| {
                 this.live(key).is_some() && this.entries_mut().remove(key).is_some()
@@ -189,12 +184,12 @@ impl Keyspace {
                 Resp::Integer(self.add(key.as_ref(), by)?)
             }
             (b"BITFIELD", [key, operations @ ..]) => self.bitfield(key.as_ref(), operations)?,
-            (b"RPUSH", [key, _, ..]) => Resp::Integer(self.push(key.as_ref(), args.len() as i64 - 1)?),
-            (b"LLEN", [key]) => match self.live(key.as_ref()).map(|entry| &entry.value) {
-                None => Resp::Integer(0),
-                Some(Data::List(length)) => Resp::Integer(*length),
-                Some(Data::Text(_)) => return Err(WRONG_TYPE),
-            },
+            (b"RPUSH", [key, _, ..]) => {
+                let length = self.list_length(key.as_ref())? + args.len() as i64 - 1;
+                self.put(key.as_ref(), Data::List(length));
+                Resp::Integer(length)
+            }
+            (b"LLEN", [key]) => Resp::Integer(self.list_length(key.as_ref())?),
             (b"PTTL", [key]) => Resp::Integer(match self.live(key.as_ref()).map(|entry| entry.expires) {
                 None => -2,
                 Some(None) => -1,
@@ -258,11 +253,7 @@ impl Keyspace {
                 is_get = true;
             } else if option.eq_ignore_ascii_case(b"PX") {
                 let ttl = integer(options.next().ok_or(SYNTAX)?).ok_or(NOT_AN_INTEGER)?;
-                let at = if ttl > 0 {
-                    self.millis().checked_add(ttl)
-                } else {
-                    None
-                };
+                let at = self.millis().checked_add(ttl).filter(|_| ttl > 0);
                 expires = Some(at.ok_or("ERR invalid expire time in 'set' command")?);
             } else if option.eq_ignore_ascii_case(b"PXAT") {
                 expires = Some(integer(options.next().ok_or(SYNTAX)?).ok_or(NOT_AN_INTEGER)?);
@@ -344,25 +335,18 @@ impl Keyspace {
         Ok(Resp::Array(replies))
     }
 
-    fn push(&mut self, key: &[u8], count: i64) -> Result<i64, Error> {
-        let before = match self.live(key).map(|entry| &entry.value) {
-            None => 0,
-            Some(Data::List(items)) => *items,
-            Some(Data::Text(_)) => return Err(WRONG_TYPE),
-        };
-        self.put(key, Data::List(before + count));
-        Ok(before + count)
+    fn list_length(&mut self, key: &[u8]) -> Result<i64, Error> {
+        match self.live(key).map(|entry| &entry.value) {
+            None => Ok(0),
+            Some(Data::List(length)) => Ok(*length),
+            Some(Data::Text(_)) => Err(WRONG_TYPE),
+        }
     }
 
     /// Sets a key's value without changing its expiry.
     fn put(&mut self, key: &[u8], value: Data) {
-        match self.entries_mut().get_mut(key) {
-            Some(entry) => entry.value = value,
-            None => {
-                let entry = Entry { value, expires: None };
-                self.entries_mut().insert(key.into(), entry);
-            }
-        }
+        let expires = self.entries.get(key).and_then(|entry| entry.expires);
+        self.entries_mut().insert(key.into(), Entry { value, expires });
     }
 
     fn count<A: AsRef<[u8]>>(&mut self, keys: &[A], is: impl Fn(&mut Self, &[u8]) -> bool) -> i64 {

@@ -31,8 +31,8 @@ const SANDBOX: &str = r"
 /// One compiled script.
 pub struct Runner {
     keyspace: Rc<RefCell<Keyspace>>,
-    keys: Arguments,
-    args: Arguments,
+    keys: Table,
+    args: Table,
     script: Function,
     lua: Lua,
 }
@@ -62,12 +62,10 @@ impl Runner {
                 reply => into_lua(lua, reply),
             }
         })?;
-        let (keys, args) = (Arguments::new(&lua)?, Arguments::new(&lua)?);
+        let (keys, args) = (lua.create_table()?, lua.create_table()?);
         let script = lua.load(text).set_name("@user_script").into_function()?;
         let unpack = lua.create_function(unpack)?;
-        let script = lua
-            .load(SANDBOX)
-            .call((script, execute, unpack, &keys.table, &args.table))?;
+        let script = lua.load(SANDBOX).call((script, execute, unpack, &keys, &args))?;
         Ok(Runner {
             keyspace,
             keys,
@@ -86,37 +84,19 @@ impl Runner {
     ) -> Resp {
         // `redis.call` works on `self.keyspace`, so the caller's keyspace is swapped in for this call.
         std::mem::swap(&mut *self.keyspace.borrow_mut(), keyspace);
-        let answer = (self.keys.fill(&self.lua, keys))
-            .and_then(|()| self.args.fill(&self.lua, args))
+        let answer = self
+            .refill(&self.keys, keys)
+            .and_then(|()| self.refill(&self.args, args))
             .and_then(|()| self.script.call(()))
             .and_then(from_lua);
         std::mem::swap(&mut *self.keyspace.borrow_mut(), keyspace);
         answer.unwrap_or_else(|error| Resp::Error(format!("ERR {error}").into()))
     }
-}
 
-/// `KEYS` or `ARGV`. The same Lua table is refilled for each call.
-struct Arguments {
-    table: Table,
-    count: RefCell<usize>,
-}
-
-impl Arguments {
-    fn new(lua: &Lua) -> mlua::Result<Arguments> {
-        Ok(Arguments {
-            table: lua.create_table()?,
-            count: RefCell::default(),
-        })
-    }
-
-    fn fill<'a>(&self, lua: &Lua, arguments: impl Iterator<Item = &'a [u8]>) -> mlua::Result<()> {
-        let mut count = 0;
-        for argument in arguments {
-            count += 1;
-            self.table.raw_set(count, lua.create_string(argument)?)?;
-        }
-        let before = self.count.replace(count);
-        (count + 1..=before).try_for_each(|at| self.table.raw_set(at, Value::Nil))
+    /// Sets `KEYS` or `ARGV`. The sandbox keeps the same Lua tables for all calls.
+    fn refill<'a>(&self, table: &Table, mut words: impl Iterator<Item = &'a [u8]>) -> mlua::Result<()> {
+        table.clear()?;
+        words.try_for_each(|word| table.raw_push(self.lua.create_string(word)?))
     }
 }
 
@@ -184,13 +164,8 @@ fn from_lua(answer: Value) -> mlua::Result<Resp> {
             if let Value::String(_) = table.raw_get("ok")? {
                 return Ok(Resp::Status("OK"));
             }
-            let mut items = Vec::new();
-            loop {
-                match table.raw_get(items.len() + 1)? {
-                    Value::Nil => return Ok(Resp::Array(items)),
-                    item => items.push(from_lua(item)?),
-                }
-            }
+            let items = table.sequence_values().map(|item| from_lua(item?));
+            Resp::Array(items.collect::<mlua::Result<_>>()?)
         }
         _ => Resp::Nil,
     })

@@ -15,6 +15,7 @@ use crate::node::{
     Reply, Request,
 };
 use crate::redis::exchange::{self, Exchange, Incarnation};
+use crate::sys::micros;
 use crate::sys::mutex::lock;
 
 /// The details by which each of a mock's clients is identified as a lock holder, by client ID.
@@ -37,7 +38,7 @@ impl Time {
     }
 
     fn micros(self) -> i64 {
-        i64::try_from((self.0 + self.1.elapsed()).as_micros()).unwrap_or(i64::MAX)
+        micros(self.0 + self.1.elapsed())
     }
 }
 
@@ -125,13 +126,9 @@ impl MockNode {
         let listeners = {
             let mut state = lock(&self.state);
             state.is_down = is_down;
-            state
-                .listeners
-                .values()
-                .map(|(_, listener)| listener.clone())
-                .collect::<Vec<_>>()
+            state.listeners.clone()
         };
-        for listener in &listeners {
+        for (_, listener) in listeners.values() {
             if is_down {
                 listener.unsubscribed();
             } else {
@@ -200,9 +197,7 @@ impl Node for MockNode {
     fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
         self.answer(|keyspace| {
             let incarnation = &self.incarnation(keyspace).ok_or(Fault::OtherMemory)?;
-            let latest = keyspace
-                .now
-                .saturating_add(i64::try_from(budget.as_micros()).unwrap_or(i64::MAX));
+            let latest = keyspace.now.saturating_add(micros(budget));
             let (mut replies, _) = server::serve(keyspace, incarnation, &Exchange { request, latest })?;
             replies.remove(0)
         })
@@ -275,20 +270,15 @@ impl Admin for MockNode {
 
     fn scan(&self, pattern: &str, _: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
         self.answer(|keyspace| {
-            Ok(KeyPage::new(
-                keyspace.keys(pattern.as_bytes()).map(text).collect(),
-                None,
-            ))
+            let keys = keyspace.keys(pattern.as_bytes());
+            let names = keys.map(|key| String::from_utf8_lossy(&key).into());
+            Ok(KeyPage::new(names.collect(), None))
         })
     }
 
     fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
         self.answer(|_| Ok(Duration::ZERO))
     }
-}
-
-fn text(bytes: Arc<[u8]>) -> Arc<str> {
-    String::from_utf8_lossy(&bytes).into()
 }
 
 /// Ends a subscription when it is dropped.

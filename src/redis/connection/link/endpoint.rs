@@ -22,6 +22,7 @@ use crate::redis::discovery::route::Route;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::connect_timeout::AdaptiveTimeout;
 use crate::redis::wire::socket::Connection;
+use crate::sys::micros;
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::link::endpoint";
@@ -167,7 +168,7 @@ impl Endpoint {
         let lead = lock(&self.last_server).clock_lead?;
         // Read in this order, the difference is a lower bound of the node's time when the acquire was sent.
         let now = self.time.earliest();
-        let age = i64::try_from(asked.elapsed().as_micros()).unwrap_or(i64::MAX);
+        let age = micros(asked.elapsed());
         let is_over = now.is_some_and(|now| now.saturating_sub(age) >= lead.until);
         (!is_over).then(|| Duration::from_micros(lead.micros.unsigned_abs()))
     }
@@ -177,7 +178,7 @@ impl Endpoint {
     /// different data here, by more than the longest time between heartbeats. The data's `age` and the local time `now` are
     /// in microseconds.
     pub(super) fn is_former_server(&self, incarnation: IncarnationId, age: i64, now: i64) -> bool {
-        let period = i64::try_from(self.heartbeat_period().as_micros()).unwrap_or(i64::MAX);
+        let period = micros(self.heartbeat_period());
         let Some((used, used_at)) = *lock(&self.last_used) else {
             return false;
         };

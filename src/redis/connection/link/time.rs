@@ -4,7 +4,7 @@
 //! Local times are in microseconds of the client's uptime.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,6 +13,7 @@ use crate::protocol::node::uptime::Uptime;
 use crate::protocol::node_clock::NodeClock;
 use crate::protocol::timeouts::REGISTRATION_TIMEOUT;
 use crate::sys::clock::{Clock, Moment};
+use crate::sys::micros;
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::link::time";
@@ -100,25 +101,19 @@ impl ServerTime {
     /// Discards the estimate, and starts from this sample. For a switch to another server, whose different clock must not
     /// be taken for a jump.
     pub(crate) fn reset(&self, sample: ClockSample) {
-        *self.estimated() = Some(NodeClock::new(sample.sent, sample.received, sample.server_time));
+        *lock(&self.estimate) = Some(NodeClock::new(sample.sent, sample.received, sample.server_time));
         // The same sample again changes nothing but the cached error.
         self.add_sample(sample);
     }
 
     /// Refines the estimate. If the sample contradicts it, the server's clock has jumped.
     pub(crate) fn add_sample(&self, sample: ClockSample) {
-        let mut estimate = self.estimated();
-        let (clock, jump) = match *estimate {
-            Some(mut clock) => {
-                let jump = clock.observe(sample.sent, sample.received, sample.server_time);
-                (clock, jump)
-            }
-            None => (
-                NodeClock::new(sample.sent, sample.received, sample.server_time),
-                None,
-            ),
-        };
-        *estimate = Some(clock);
+        let mut estimate = lock(&self.estimate);
+        let jump = estimate
+            .as_mut()
+            .and_then(|clock| clock.observe(sample.sent, sample.received, sample.server_time));
+        let clock =
+            estimate.get_or_insert_with(|| NodeClock::new(sample.sent, sample.received, sample.server_time));
         // No vote counts once the last heartbeat is older than this (M3).
         let uncertainty = clock.uncertainty(sample.received.saturating_add(micros(REGISTRATION_TIMEOUT)));
         self.uncertainty
@@ -151,7 +146,7 @@ impl ServerTime {
     /// Returns the most likely current time of the server, or `None` before the first reply.
     pub(crate) fn estimate(&self) -> Option<u64> {
         let now = self.micros_at(Instant::now());
-        let time = self.estimated().as_ref()?.estimate(now);
+        let time = lock(&self.estimate).as_ref()?.estimate(now);
         u64::try_from(time).ok()
     }
 
@@ -163,7 +158,7 @@ impl ServerTime {
     /// Returns a lower bound of the server's time at `now`, and the estimate's error, which is about one round trip.
     pub(crate) fn earliest_with_error(&self, now: Instant) -> Option<(i64, Duration)> {
         let now = self.micros_at(now);
-        let clock = (*self.estimated())?;
+        let clock = (*lock(&self.estimate))?;
         let error = clock.uncertainty(now);
         let earliest = clock.latest(now).saturating_sub(error);
         Some((earliest, Duration::from_micros(u64::try_from(error).unwrap_or(0))))
@@ -171,8 +166,7 @@ impl ServerTime {
 
     /// Returns the server time after which a request that is made `now` with this timeout must be rejected (A9).
     pub(crate) fn deadline(&self, now: Uptime, timeout: Duration) -> i64 {
-        let latest = self
-            .estimated()
+        let latest = lock(&self.estimate)
             .as_ref()
             .map_or(0, |clock| clock.latest(micros(now.0)));
         latest.saturating_add(micros(timeout))
@@ -185,12 +179,4 @@ impl ServerTime {
         let micros = self.uncertainty.load(Relaxed);
         (micros != u64::MAX).then(|| Duration::from_micros(micros))
     }
-
-    fn estimated(&self) -> MutexGuard<'_, Option<NodeClock>> {
-        lock(&self.estimate)
-    }
-}
-
-fn micros(duration: Duration) -> i64 {
-    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
