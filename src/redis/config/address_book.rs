@@ -33,21 +33,18 @@ impl AddressBook {
         // Several entries are allowed if they are all slots: a benchmark passes the slots one by one.
         let is_only_cluster = self.all().count() == 1 || self.all().all(|node| node.slot().is_some());
         if !is_only_cluster {
-            return Err(url_error(
-                cluster,
+            return Err(cluster.url_error(
                 "a cluster is a whole set: it takes no other node, and its slots are not changed. Further seeds are ?node=HOST:PORT&node=HOST:PORT",
             ));
         }
         if prefix.contains('{') {
-            return Err(url_error(
-                cluster,
-                "on a cluster, a key prefix cannot contain '{': it would choose the slot",
-            ));
+            return Err(
+                cluster.url_error("on a cluster, a key prefix cannot contain '{': it would choose the slot")
+            );
         }
         let slots: Vec<_> = self.own.iter().flat_map(NodeConfig::nodes).collect();
         if slots.len() != 1 && !is_complete_and_in_order(&slots, cluster.partitions()) {
-            return Err(url_error(
-                cluster,
+            return Err(cluster.url_error(
                 "these are only some of a cluster's slots: pass the `NodeConfig` of the whole cluster, not some of its `nodes()`",
             ));
         }
@@ -77,13 +74,6 @@ impl AddressBook {
             return None;
         }
         self.own.first()?.at(name)
-    }
-}
-
-fn url_error(node: &NodeConfig, reason: &str) -> ConfigError {
-    ConfigError::Url {
-        shown: node.name().clone(),
-        reason: reason.into(),
     }
 }
 

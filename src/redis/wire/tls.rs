@@ -241,19 +241,12 @@ impl fmt::Debug for TlsOptions {
 }
 
 fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Vec<_> = CertificateDer::pem_slice_iter(pem)
-        .collect::<Result<_, _>>()
-        .map_err(|error| TlsError::Pem {
-            what,
-            reason: error.to_string(),
-        })?;
-    if found.is_empty() {
-        return Err(TlsError::Pem {
-            what,
-            reason: "it contains no certificate".into(),
-        });
-    }
-    Ok(found)
+    let reason = match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if found.is_empty() => "it contains no certificate".into(),
+        Ok(found) => return Ok(found),
+        Err(error) => error.to_string(),
+    };
+    Err(TlsError::Pem { what, reason })
 }
 
 /// Performs the TLS handshake. The server's certificate must be valid for `name`, or pinned.

@@ -15,7 +15,7 @@ use super::slots::Slot;
 use crate::node::Fault;
 use crate::options::ConfigError;
 use crate::redis::wire::address::{HostAndPort, shown};
-use crate::redis::wire::node_url::{self, Login, NodeUrl};
+use crate::redis::wire::node_url::{self, Login};
 use crate::redis::wire::unix;
 #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 use crate::redis::wire::{
@@ -52,18 +52,21 @@ pub struct NodeConfig {
     /// The value of the URL's parameter `restart_guard`, if it has one.
     pub(crate) restart_guard: Option<bool>,
     pub(crate) acknowledgement: Option<Acknowledgement>,
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+    tls: Tls,
+}
+
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+#[derive(Clone, Default)]
+struct Tls {
     /// Set only if the options name files, which are read again for each connection.
-    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-    tls: Option<TlsOptions>,
+    options: Option<TlsOptions>,
     /// What `with_tls` built from its options. `None` for a connector that came with a configuration of fred.
-    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-    tls_client: Option<TlsClient>,
+    client: Option<TlsClient>,
     /// Why the system's certificate authorities could not be loaded. `check` reports this error, unless `with_tls` has
     /// supplied other authorities.
-    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     system_roots_error: Option<Arc<str>>,
     /// The name to verify in the servers' certificates, instead of their host names.
-    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     server_name: Option<String>,
 }
 
@@ -83,22 +86,18 @@ impl NodeConfig {
     /// # Errors
     /// [`ConfigError::Url`] with the reason, and the URL without its credentials.
     pub fn from_url(text: &str) -> Result<Self, ConfigError> {
-        let NodeUrl {
-            config,
-            sentinel_login,
-            partitions,
-            restart_guard,
-        } = node_url::read(text)?;
+        let url = node_url::read(text)?;
         let node = NodeConfig {
-            sentinel_login,
-            partitions,
-            restart_guard,
-            ..NodeConfig::from_fred(config)?
+            sentinel_login: url.sentinel_login,
+            partitions: url.partitions,
+            restart_guard: url.restart_guard,
+            ..NodeConfig::from_fred(url.config)?
         };
         #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-        let node = (node.clone().with_tls(&TlsOptions::new())).unwrap_or_else(|error| NodeConfig {
-            system_roots_error: Some(error.to_string().into()),
-            ..node
+        let node = (node.clone().with_tls(&TlsOptions::new())).unwrap_or_else(|error| {
+            let mut node = node;
+            node.tls.system_roots_error = Some(error.to_string().into());
+            node
         });
         Ok(node)
     }
@@ -116,11 +115,7 @@ impl NodeConfig {
             shown: "fred configuration".into(),
             reason: "it names no server".into(),
         })?;
-        Ok(NodeConfig::new(name, config))
-    }
-
-    fn new(name: Arc<str>, config: Config) -> Self {
-        NodeConfig {
+        Ok(NodeConfig {
             name,
             config,
             credentials: None,
@@ -132,14 +127,8 @@ impl NodeConfig {
             restart_guard: None,
             acknowledgement: None,
             #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-            tls: None,
-            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-            tls_client: None,
-            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-            system_roots_error: None,
-            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-            server_name: None,
-        }
+            tls: Tls::default(),
+        })
     }
 
     /// Asks the provider for credentials for each connection. They replace those in the URL or the `fred` configuration.
@@ -180,29 +169,25 @@ impl NodeConfig {
     /// let redlock = Redlock::builder().node(master).connect().await?;
     /// # Ok(()) }
     /// ```
-    pub fn acknowledged_by(self, replicas: u32, within: Duration) -> Self {
-        NodeConfig {
-            acknowledgement: Some(Acknowledgement {
-                replicas,
-                within,
-                on_disk: false,
-            }),
-            ..self
-        }
+    pub fn acknowledged_by(mut self, replicas: u32, within: Duration) -> Self {
+        self.acknowledgement = Some(Acknowledgement {
+            replicas,
+            within,
+            on_disk: false,
+        });
+        self
     }
 
     /// As [`acknowledged_by`](Self::acknowledged_by), but the replicas must have the vote on their disks
     /// ([`WAITAOF`](https://redis.io/docs/latest/commands/waitaof/)). Needs Redis 7.2 or Valkey, the permission `+waitaof`, and replicas
     /// with `appendonly yes` and `appendfsync always`.
-    pub fn persisted_by(self, replicas: u32, within: Duration) -> Self {
-        NodeConfig {
-            acknowledgement: Some(Acknowledgement {
-                replicas,
-                within,
-                on_disk: true,
-            }),
-            ..self
-        }
+    pub fn persisted_by(mut self, replicas: u32, within: Duration) -> Self {
+        self.acknowledgement = Some(Acknowledgement {
+            replicas,
+            within,
+            on_disk: true,
+        });
+        self
     }
 
     /// Replaces the TCP sockets of this thread's connections for locks and for pub/sub by streams from `dial(host)`.
@@ -227,25 +212,23 @@ impl NodeConfig {
             return Err(ConfigError::Acknowledgement { replicas, within });
         }
         #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-        if let Some(reason) = self.system_roots_error {
-            let shown = self.name;
-            return Err(ConfigError::Url { shown, reason });
+        if let Some(reason) = &self.tls.system_roots_error {
+            return Err(self.url_error(reason));
         }
         let Login { username, password } = &self.sentinel_login;
         if username.is_some() && password.is_none() && self.sentinel_credentials.is_none() {
-            return Err(ConfigError::Url {
-                shown: self.name,
-                reason: "sentinelUsername needs sentinelPassword, or NodeConfig::with_sentinel_credentials (--sentinel-password-file)"
-                    .into(),
-            });
+            return Err(self.url_error("sentinelUsername needs sentinelPassword, or NodeConfig::with_sentinel_credentials (--sentinel-password-file)"));
         }
         match (&self.config.username, &self.config.password, &self.credentials) {
-            (Some(_), None, None) => Err(ConfigError::Url {
-                shown: self.name,
-                reason: "a user name without a password; write user:password@host, or :password@host for the default user"
-                    .into(),
-            }),
+            (Some(_), None, None) => Err(self.url_error("a user name without a password; write user:password@host, or :password@host for the default user")),
             _ => Ok(self),
+        }
+    }
+
+    pub(super) fn url_error(&self, reason: &str) -> ConfigError {
+        ConfigError::Url {
+            shown: self.name.clone(),
+            reason: reason.into(),
         }
     }
 
@@ -271,10 +254,10 @@ impl NodeConfig {
         if self.uses_tls() {
             let client = options.client()?;
             self.config.tls = Some(client.connector().into());
-            self.tls_client = Some(client);
-            self.system_roots_error = None;
-            self.server_name = options.checked_server_name()?;
-            self.tls = Some(options.clone()).filter(TlsOptions::has_files);
+            self.tls.client = Some(client);
+            self.tls.system_roots_error = None;
+            self.tls.server_name = options.checked_server_name()?;
+            self.tls.options = Some(options.clone()).filter(TlsOptions::has_files);
         }
         Ok(self)
     }
@@ -448,8 +431,8 @@ impl NodeConfig {
         mut config: Config,
         announced: Option<&HostAndPort>,
     ) -> Result<Config, Fault> {
-        let mut client = self.tls_client.clone();
-        if let Some(options) = self.tls.clone() {
+        let mut client = self.tls.client.clone();
+        if let Some(options) = self.tls.options.clone() {
             let read = on_a_thread(move || options.client()).await;
             let read = read.and_then(|read| read.map_err(|error| error.to_string()));
             let read = read.map_err(Fault::disconnected)?;
@@ -459,7 +442,7 @@ impl NodeConfig {
         let ServerConfig::Centralized { server } = &mut config.server else {
             return Ok(config);
         };
-        if let Some(name) = &self.server_name {
+        if let Some(name) = &self.tls.server_name {
             server.tls_server_name = Some(name.into());
         } else if let Some((announced, _)) = announced {
             let reachable: Arc<str> = (*server.host).into();

@@ -3,7 +3,7 @@
 //! Such a URL does not name the master. It lists *seeds*, the servers that the client first asks for the master: the
 //! URL's host, and one more for each `node` parameter.
 
-use fred::types::config::{Config, ServerConfig};
+use fred::types::config::ServerConfig;
 use url::Url;
 
 use super::advice::{SENTINEL_URL, unknown_parameter};
@@ -50,19 +50,17 @@ pub(super) fn parse_cluster_url(text: &str, url: &Url, uses_tls: bool) -> Result
     }
     let mut rest = url.clone();
     rest.set_query(None);
-    let config = tcp_config(text, &rest, uses_tls)?;
-    match config.database {
-        None | Some(0) => Ok(NodeUrl {
-            config: Config {
-                server: ServerConfig::new_clustered(hosts),
-                ..config
-            },
-            sentinel_login: Login::default(),
-            partitions: partitions.unwrap_or(1),
-            restart_guard: None,
-        }),
-        Some(_) => Err("a cluster has only the database 0".into()),
+    let mut config = tcp_config(text, &rest, uses_tls)?;
+    if config.database.is_some_and(|number| number != 0) {
+        return Err("a cluster has only the database 0".into());
     }
+    config.server = ServerConfig::new_clustered(hosts);
+    Ok(NodeUrl {
+        config,
+        sentinel_login: Login::default(),
+        partitions: partitions.unwrap_or(1),
+        restart_guard: None,
+    })
 }
 
 /// Parses a Sentinel group's URL. Its host and port are a sentinel's, but its credentials and its database are the
