@@ -11,6 +11,7 @@ use crate::redis::config::node_config::NodeConfig;
 use crate::redis::discovery::peer_connections::PeerConnections;
 use crate::redis::discovery::question::Question;
 use crate::redis::wire::address::HostAndPort;
+use crate::redis::wire::resp;
 
 /// The name of the doctor's connections, as `CLIENT LIST` shows it.
 const CLIENT_NAME: &str = "quorlock/doctor";
@@ -72,7 +73,7 @@ async fn longest_timeout(
     command: [&str; 3],
     field: &str,
 ) -> Option<Duration> {
-    let commands = vec![Vec::from(command.map(str::to_owned))];
+    let commands = vec![resp::command(&command)];
     let queries: Vec<_> = peers
         .into_iter()
         .map(|peer| connections.command(peer, commands.clone()))

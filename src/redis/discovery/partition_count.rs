@@ -5,6 +5,7 @@
 //! the *metadata slots*. A client takes locks only while a majority of these slots stores its own count. The first
 //! client stores the count, and no client overwrites it (G8).
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,15 +16,15 @@ use tokio::time::{Instant, timeout_at};
 use super::advice;
 use super::peer_connections::{LogicalTime, PeerConnections};
 use super::poll::DiscoveryPeers;
+use super::question::Question;
 use crate::node::{Fault, Unfit};
 use crate::options::PARTITIONS_SUFFIX;
 use crate::protocol::set::partitions::{PartitionCheck, judge};
-use crate::protocol::timeouts::METADATA_GRACE_PERIOD;
-use crate::protocol::timeouts::METADATA_REPORT_TIMEOUT;
+use crate::protocol::timeouts::{METADATA_GRACE_PERIOD, METADATA_REPORT_TIMEOUT};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::slots::Slot;
 use crate::redis::wire::fault;
-use crate::redis::wire::resp::Value;
+use crate::redis::wire::resp::{self, Value};
 use crate::sys::mutex::lock;
 
 /// The format version, with which the stored value begins.
@@ -83,8 +84,8 @@ struct Check {
 /// What the three hash slots that store the partition count have replied so far. Each slot is identified by its index.
 #[derive(Default)]
 struct SlotReplies {
-    /// The count that each slot stores, if any. Sorted by slot.
-    stored: Vec<(usize, Option<usize>)>,
+    /// The count that each slot stores, if any.
+    stored: BTreeMap<usize, Option<usize>>,
     faults: Vec<(usize, Fault)>,
 }
 
@@ -102,7 +103,8 @@ impl PartitionCount {
             connections: connections.clone(),
             slots: Slot::METADATA.map(|slot| {
                 let key = format!("{prefix}{}{PARTITIONS_SUFFIX}", slot.tag());
-                (DiscoveryPeers::of_slot(node, slot, connections), key)
+                let question = Question::Slot(slot.number);
+                (DiscoveryPeers::new(node, question, connections.clone()), key)
             }),
             must_store: must_store.into(),
             was_confirmed: false.into(),
@@ -164,7 +166,7 @@ impl PartitionCount {
         if must_store && self.judge(&replies) == PartitionCheck::Open {
             // Write the slots one at a time, in order. If two clients with different counts start together, the client
             // that loses the first slot stops there, and stores nothing.
-            for (slot, _) in std::mem::take(&mut replies.stored) {
+            for slot in std::mem::take(&mut replies.stored).into_keys() {
                 replies.add(slot, self.read(slot, check, true).await);
                 if matches!(self.judge(&replies), PartitionCheck::Other(_)) {
                     break;
@@ -172,26 +174,22 @@ impl PartitionCount {
             }
         }
         match self.judge(&replies) {
-            PartitionCheck::Confirmed => self.was_confirmed.store(true, Relaxed),
-            PartitionCheck::Other(stored) => {
-                return Err(Fault::Unfit(Unfit::OtherPartitions {
-                    own: self.own,
-                    stored,
-                }));
+            PartitionCheck::Confirmed => {
+                self.was_confirmed.store(true, Relaxed);
+                Ok(())
             }
-            PartitionCheck::Unknown if check.purpose == Purpose::Reporting => {
-                return Err(replies.into_fault());
-            }
-            PartitionCheck::Open | PartitionCheck::Unknown if must_store => return Err(replies.into_fault()),
-            PartitionCheck::Open | PartitionCheck::Unknown => {
-                return replies.format_fault().map_or(Ok(()), Err);
-            }
+            PartitionCheck::Other(stored) => Err(Fault::Unfit(Unfit::OtherPartitions {
+                own: self.own,
+                stored,
+            })),
+            PartitionCheck::Unknown if check.purpose == Purpose::Reporting => Err(replies.into_fault()),
+            PartitionCheck::Open | PartitionCheck::Unknown if must_store => Err(replies.into_fault()),
+            PartitionCheck::Open | PartitionCheck::Unknown => replies.format_fault().map_or(Ok(()), Err),
         }
-        Ok(())
     }
 
     fn judge(&self, replies: &SlotReplies) -> PartitionCheck {
-        let stored: Vec<_> = replies.stored.iter().map(|(_, stored)| *stored).collect();
+        let stored: Vec<_> = replies.stored.values().copied().collect();
         judge(self.own, &stored, self.slots.len())
     }
 
@@ -241,9 +239,9 @@ impl PartitionCount {
         let mut commands = Vec::new();
         if stores_if_missing {
             let value = format!("{FORMAT}{}", self.own);
-            commands.push(vec!["SET".into(), key.clone(), value, "NX".into()]);
+            commands.push(resp::command(&["SET", key, &value, "NX"]));
         }
-        commands.push(vec!["GET".into(), key.clone()]);
+        commands.push(resp::command(&["GET", key]));
         let stored = match self
             .connections
             .command((master.host.clone(), master.port), commands)
@@ -266,10 +264,9 @@ impl PartitionCount {
 impl SlotReplies {
     fn add(&mut self, slot: usize, outcome: Result<Option<usize>, Fault>) {
         match outcome {
-            Ok(stored) => self.stored.push((slot, stored)),
+            Ok(stored) => _ = self.stored.insert(slot, stored),
             Err(fault) => self.faults.push((slot, fault)),
         }
-        self.stored.sort_unstable();
     }
 
     /// Returns the fault of a slot whose stored value has an unknown format, if there is one.
@@ -313,10 +310,9 @@ impl SlotReplies {
 
     /// Describes why `slot` did not help to confirm the count. `None` if the slot is not at fault.
     fn problem(&self, slot: usize) -> Option<String> {
-        let stored = self.stored.iter().find(|(answered, _)| *answered == slot);
         let fault = self.faults.iter().find(|(failed, _)| *failed == slot);
-        let problem = match (stored, fault) {
-            (Some((_, None)), _) if self.stored.len() > 1 => {
+        let problem = match (self.stored.get(&slot), fault) {
+            (Some(None), _) if self.stored.len() > 1 => {
                 "refuses to store the number of partitions".to_owned()
             }
             (Some(_), _) => return None,

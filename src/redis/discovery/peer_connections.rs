@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use tokio_util::bytes::BytesMut;
 
 use super::cluster_query::ClusterQuery;
 use super::peer::Peer;
@@ -19,7 +19,8 @@ use crate::node::Fault;
 use crate::protocol::timeouts::DISCOVERY_QUERY_TIMEOUT;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::HostAndPort;
-use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::fault::within;
+use crate::redis::wire::resp::Value;
 use crate::sys::mutex::lock;
 
 /// A counter value that orders a client's searches for the current master (polls) and their queries. A poll may use an
@@ -140,10 +141,9 @@ impl PeerConnections {
     pub(crate) fn command(
         &self,
         to: HostAndPort,
-        commands: Vec<Vec<String>>,
+        commands: Vec<BytesMut>,
     ) -> impl Future<Output = Result<Value, Fault>> + use<> {
         let state = self.state(to);
-        let commands = commands.iter().map(|words| resp::command(words)).collect();
         spawn_with_timeout(async move { state.lock().await.peer.last_reply(commands).await? })
     }
 
@@ -168,9 +168,6 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, Fault>> + Send + 'static,
 {
-    let task = tokio::spawn(timeout(DISCOVERY_QUERY_TIMEOUT, query));
-    async move {
-        let answer = task.await.ok().and_then(Result::ok);
-        answer.unwrap_or_else(|| Err(Fault::disconnected("no answer")))
-    }
+    let task = tokio::spawn(within(DISCOVERY_QUERY_TIMEOUT, query));
+    async { task.await.map_err(|_| Fault::disconnected("no answer"))? }
 }

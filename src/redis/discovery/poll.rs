@@ -18,7 +18,6 @@ use crate::protocol::set::poll::{Count, Master, PeerReport, UNKNOWN_HOST};
 use crate::protocol::timeouts::SEED_GRACE_PERIOD;
 use crate::redis::config::credentials::Credentials;
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::config::slots::Slot;
 use crate::redis::wire::address::{HostAndPort, shown};
 use crate::sys::mutex::lock;
 
@@ -45,27 +44,21 @@ impl DiscoveryPeers {
         client_name: &str,
         cluster: Option<&Arc<PeerConnections>>,
     ) -> Option<DiscoveryPeers> {
-        if let Some((slot, connections)) = node.slot().zip(cluster) {
-            return Some(DiscoveryPeers::of_slot(node, slot, connections));
-        }
-        let question = Question::Service(node.service()?.into());
-        Some(DiscoveryPeers::new(
-            node,
-            question,
-            PeerConnections::new(node, client_name),
-        ))
+        let (question, connections) = match node.slot().zip(cluster) {
+            Some((slot, connections)) => (Question::Slot(slot.number), connections.clone()),
+            None => (
+                Question::Service(node.service()?.into()),
+                PeerConnections::new(node, client_name),
+            ),
+        };
+        Some(DiscoveryPeers::new(node, question, connections))
     }
 
-    /// Returns the servers to ask for the master of a hash slot: all masters of the cluster.
-    pub(crate) fn of_slot(
-        cluster: &NodeConfig,
-        slot: Slot,
-        connections: &Arc<PeerConnections>,
+    pub(super) fn new(
+        node: &NodeConfig,
+        question: Question,
+        connections: Arc<PeerConnections>,
     ) -> DiscoveryPeers {
-        DiscoveryPeers::new(cluster, Question::Slot(slot.number), connections.clone())
-    }
-
-    fn new(node: &NodeConfig, question: Question, connections: Arc<PeerConnections>) -> DiscoveryPeers {
         DiscoveryPeers {
             question,
             seeds: node.seeds().collect(),

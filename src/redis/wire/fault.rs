@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use crate::node::{Fault, Unfit};
 use crate::options::literal;
@@ -171,6 +172,15 @@ pub(crate) fn as_disconnected(fault: Fault) -> Fault {
         Fault::ConnectionLost { reason } => Fault::Disconnected { reason },
         other => other,
     }
+}
+
+/// Awaits `answer`. A server that takes longer than `limit` counts as not connected.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    answer: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    let answered = tokio::time::timeout(limit, answer).await;
+    answered.unwrap_or_else(|_| Err(Fault::disconnected("no answer")))
 }
 
 /// Returns the fault for a `key` whose value this release cannot parse.

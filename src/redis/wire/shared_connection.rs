@@ -88,11 +88,6 @@ impl SharedConnection {
         self.state().replies_received
     }
 
-    /// Closes the socket, and fails every logical connection (channel) on it with `fault`.
-    fn close(&self, fault: &Fault) {
-        self.state().close(fault);
-    }
-
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.0)
     }
@@ -106,7 +101,7 @@ async fn forward_replies(shared: Weak<SharedConnection>, mut reader: Reader) {
         };
         while let Poll::Ready(reply) = reader.poll_reply(cx) {
             if let Err(fault) = reply.and_then(|reply| shared.state().dispatch(reply)) {
-                shared.close(&fault);
+                shared.state().close(&fault);
                 return Poll::Ready(());
             }
         }
@@ -147,6 +142,7 @@ impl State {
         }
     }
 
+    /// Closes the socket, and fails every channel on it with `fault`.
     fn close(&mut self, fault: &Fault) {
         if self.open.is_ok() {
             self.open = Err(fault.clone());
@@ -177,7 +173,7 @@ impl Channel for ChannelHandle {
     }
 
     fn close_for_all(&self, fault: &Fault) {
-        self.shared.close(fault);
+        self.shared.state().close(fault);
     }
 }
 

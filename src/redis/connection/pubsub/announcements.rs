@@ -14,7 +14,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::listeners::{Change, Listeners, Order, Subscription};
 use super::subscriber::{Subscriber, Subscribers};
@@ -31,7 +31,7 @@ use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
-use crate::redis::wire::fault::missing_rule;
+use crate::redis::wire::fault::{missing_rule, within};
 
 const LOG_TARGET: &str = "quorlock::redis::pubsub::announcements";
 
@@ -41,11 +41,10 @@ const CANNOT_SUBSCRIBE: &str =
     "cannot subscribe to releases, so waiters poll, and a broken lock is noticed with the next renewal";
 
 /// A handle that adds listeners for one node's pub/sub messages about releases and waiters (announcements).
-#[derive(Clone, Debug)]
 pub(crate) struct Announcements {
     orders: mpsc::UnboundedSender<Order>,
     database: u8,
-    next: Arc<AtomicU64>,
+    next: AtomicU64,
 }
 
 impl Announcements {
@@ -59,7 +58,7 @@ impl Announcements {
         let announcements = Announcements {
             orders,
             database: endpoint.database(),
-            next: Arc::default(),
+            next: AtomicU64::new(0),
         };
         (
             announcements,
@@ -119,7 +118,7 @@ async fn run_subscriptions(
             }
         }
         let since = Instant::now();
-        let fault = match Session::open(&endpoint, &pipeline, &shared).await {
+        let fault = match within(endpoint.timeout, Session::open(&endpoint, &pipeline, &shared)).await {
             Ok(mut connection) => {
                 let fault = connection
                     .serve(&endpoint.addresses, &mut listeners, &mut inbox)
@@ -184,19 +183,6 @@ impl Session {
         // On a cluster, the probe of the connection for locks has found out whether the server supports sharded pub/sub.
         let is_sharded =
             endpoint.node.is_on_cluster() && pipeline.connected()?.target().dialect.has_sharded_channels();
-        timeout(
-            endpoint.timeout,
-            Session::open_without_limit(endpoint, is_sharded, shared),
-        )
-        .await
-        .unwrap_or_else(|_| Err(Fault::disconnected("no answer")))
-    }
-
-    async fn open_without_limit(
-        endpoint: &Endpoint,
-        is_sharded: bool,
-        shared: &Subscribers,
-    ) -> Result<Session, Fault> {
         let route = match endpoint.addresses.current() {
             None => endpoint.route().await?,
             current => {
@@ -318,6 +304,5 @@ impl Session {
 
 /// Pings the server. The answer shows that all earlier commands were executed.
 async fn confirm(transport: Arc<dyn Transport>, answer_timeout: Duration) -> Result<(), Fault> {
-    let answered = timeout(answer_timeout, transport.ping()).await;
-    answered.unwrap_or_else(|_| Err(Fault::disconnected("no answer")))
+    within(answer_timeout, transport.ping()).await
 }

@@ -1,9 +1,10 @@
 //! Opens the pub/sub connection to a server. On a cluster, all slots on that server share one such connection (G9).
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use tokio::sync::SetOnce;
 use tokio::time::Instant;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::fred_client;
 use super::transport::{Running, Transport};
@@ -21,21 +22,9 @@ pub(crate) struct Subscriber {
     pub(super) transport: Arc<dyn Transport>,
     /// When the connection is replaced because its credentials expire. `None` if they do not.
     pub(super) expires: Option<Instant>,
-    ending: Ending,
-    _open: DropGuard,
-}
-
-#[derive(Clone, Default)]
-struct Ending {
-    ended: CancellationToken,
-    why: Arc<OnceLock<Fault>>,
-}
-
-impl Ending {
-    fn end(&self, fault: Fault) {
-        let _ = self.why.set(fault); // the first reason stays
-        self.ended.cancel();
-    }
+    /// Why the connection has ended. The first reason stays.
+    ended: Arc<SetOnce<Fault>>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Subscriber {
@@ -49,7 +38,7 @@ impl Subscriber {
             return Subscriber::open(endpoint, route).await;
         };
         let mut entry = shared.entry(server).await;
-        if let Some(known) = entry.upgrade().filter(|known| !known.ending.ended.is_cancelled()) {
+        if let Some(known) = entry.upgrade().filter(|known| !known.ended.initialized()) {
             return Ok(known);
         }
         let subscriber = Subscriber::open(endpoint, route).await?;
@@ -60,31 +49,33 @@ impl Subscriber {
     async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
         let started = connect(endpoint, route);
         let (transport, running) = endpoint.pubsub_connect_timeout.wait_for(started).await?;
-        let ending = Ending::default();
-        tokio::spawn(ending.ended.clone().run_until_cancelled_owned({
-            let ending = ending.clone();
-            async move { ending.end(running.await) }
-        }));
+        let ended = Arc::new(SetOnce::new());
+        let reason = ended.clone();
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = reason.wait() => {}
+                fault = running => drop(reason.set(fault)),
+            }
+        });
         Ok(Arc::new(Subscriber {
             transport,
             expires: route
                 .valid_for
                 .and_then(|valid_for| Instant::now().checked_add(renewed_after(valid_for))),
-            _open: ending.ended.clone().drop_guard(),
-            ending,
+            ended,
+            _task: AbortOnDropHandle::new(task),
         }))
     }
 
     /// Closes the connection for all its users.
     pub(super) fn close(&self, fault: Fault) {
-        self.ending.end(fault);
+        let _ = self.ended.set(fault);
     }
 
     /// Waits until the connection ends. Returns why it ended.
     pub(super) async fn ended(&self) -> Fault {
-        self.ending.ended.cancelled().await;
-        let why = self.ending.why.get().cloned();
-        why.unwrap_or_else(|| Fault::disconnected("connection closed"))
+        self.ended.wait().await.clone()
     }
 }
 
