@@ -268,7 +268,7 @@ impl Heartbeat {
         was_paused: bool,
     ) -> Result<Registered, Fault> {
         // A process that was paused has missed its regular DNS lookups.
-        if was_paused && !link.addresses(&node.endpoint).still_leads_to(link.peer()).await {
+        if was_paused && !link.addresses(&node.endpoint).still_leads_to(link.peer).await {
             return Err(Fault::disconnected(
                 "the node's host name resolves to another address",
             ));

@@ -344,6 +344,6 @@ pub(crate) async fn client_description(node: &NodeHandle, client: ClientId) -> R
     Ok(description.map(str::to_owned))
 }
 
-fn client_key(prefix: &str, client: ClientId) -> String {
+pub(crate) fn client_key(prefix: &str, client: ClientId) -> String {
     format!("{prefix}{client}{CLIENT_SUFFIX}")
 }

@@ -3,28 +3,33 @@
 //! The driver makes no decisions. It waits for the socket, the connection attempt and the machine's timer, reports what happened as an
 //! event, and carries out the resulting actions. It is the only place that opens a node's connection for locks.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 
-use super::upkeep;
 use crate::node::Fault;
 use crate::protocol::node::event::{Action, ConnectionId, Event, Notice, Probed};
+use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::{Link, Opened};
-use crate::redis::connection::pipeline::Pipeline;
-use crate::redis::heartbeat::Heartbeat;
+use crate::redis::heartbeat::{Heartbeat, NodeHandle};
 use crate::redis::wire::fault;
-use crate::redis::wire::socket::Reader;
+use crate::redis::wire::socket::{Reader, authentication};
 
 const LOG_TARGET: &str = "quorlock::redis::master::reconnect";
 
+const RUNTIME_ENDED: &str =
+    "the runtime that it was connected on has ended (a client with own_thread(true) outlives it)";
+
 pub(super) struct Driver {
-    endpoint: Arc<Endpoint>,
-    pipeline: Arc<Pipeline>,
+    node: NodeHandle,
+    retired: CancellationToken,
     heartbeat: Arc<Heartbeat>,
     /// The connection attempt in progress.
     attempt: Option<BoxFuture<'static, Result<Opened, Fault>>>,
@@ -45,17 +50,17 @@ struct Socket {
 enum Wakeup {
     /// The pipeline or another task has sent an event to the node's state machine.
     MachineChanged,
-    Timer,
-    Broken(Fault),
+    /// The timer has fired, or the connection has broken.
+    Event(Event),
     AttemptEnded(Result<Opened, Fault>),
     AddressChanged(Opened),
 }
 
 impl Driver {
-    pub(super) fn new(endpoint: Arc<Endpoint>, pipeline: Arc<Pipeline>, heartbeat: Arc<Heartbeat>) -> Driver {
+    pub(super) fn new(node: NodeHandle, heartbeat: Arc<Heartbeat>, retired: CancellationToken) -> Driver {
         Driver {
-            endpoint,
-            pipeline,
+            node,
+            retired,
             heartbeat,
             attempt: None,
             socket: None,
@@ -70,24 +75,20 @@ impl Driver {
             let mut new_socket = None;
             match self.wait().await {
                 Wakeup::MachineChanged => {}
-                Wakeup::Timer => self.pipeline.report(Event::Timeout),
-                Wakeup::Broken(fault) => self
-                    .pipeline
-                    .report(Event::ConnectionBroken(fault::as_disconnected(fault))),
+                Wakeup::Event(event) => self.node.pipeline.report(event),
                 Wakeup::AttemptEnded(outcome) => {
                     self.attempt = None;
-                    match outcome
-                        .and_then(|opened| opened.adopt(&self.endpoint, self.pipeline.link().as_deref()))
-                    {
+                    let current = self.node.pipeline.link();
+                    match outcome.and_then(|opened| opened.adopt(&self.node.endpoint, current.as_deref())) {
                         Ok(opened) => new_socket = Some(self.report_connection(opened, Event::Connected)),
-                        Err(fault) => self.pipeline.report(Event::ConnectFailed(fault)),
+                        Err(fault) => self.node.pipeline.report(Event::ConnectFailed(fault)),
                     }
                 }
                 Wakeup::AddressChanged(opened) => {
                     new_socket = Some(self.report_connection(opened, Event::AddressChanged));
                 }
             }
-            for action in self.pipeline.take_actions() {
+            for action in self.node.pipeline.take_actions() {
                 self.execute(action, &mut new_socket);
             }
         }
@@ -96,14 +97,14 @@ impl Driver {
     /// Handles the connection's replies until a timer, a connection attempt, a failure or the state machine needs
     /// attention. Cancel safe.
     async fn wait(&mut self) -> Wakeup {
-        let deadline = match self.pipeline.time_until_timeout() {
-            Some(time) if time.is_zero() => return Wakeup::Timer,
+        let deadline = match self.node.pipeline.time_until_timeout() {
+            Some(time) if time.is_zero() => return Wakeup::Event(Event::Timeout),
             Some(time) => Some(Instant::now() + time),
             None => None,
         };
         let (serving, upkeep) = match &mut self.socket {
             Some(socket) => (
-                Some(self.pipeline.serve(&socket.link, &mut socket.reader)),
+                Some(self.node.pipeline.serve(&socket.link, &mut socket.reader)),
                 Some(&mut socket.upkeep),
             ),
             None => (None, None),
@@ -113,7 +114,7 @@ impl Driver {
             tokio::select! {
                 biased;
                 outcome = if_present(attempt) => Wakeup::AttemptEnded(outcome),
-                () = if_present(deadline.map(sleep_until)) => Wakeup::Timer,
+                () = if_present(deadline.map(sleep_until)) => Wakeup::Event(Event::Timeout),
                 opened = if_present(upkeep) => Wakeup::AddressChanged(opened),
             }
         };
@@ -124,7 +125,7 @@ impl Driver {
             biased;
             served = if_present(serving) => match served {
                 Ok(()) => Wakeup::MachineChanged,
-                Err(fault) => Wakeup::Broken(fault),
+                Err(fault) => Wakeup::Event(Event::ConnectionBroken(fault::as_disconnected(fault))),
             },
             Some(wakeup) = rare_event.next() => wakeup,
         }
@@ -132,21 +133,18 @@ impl Driver {
 
     /// Hands a checked connection to the state machine and the pipeline. Returns the reading half, which this task keeps.
     fn report_connection(&mut self, opened: Opened, event: fn(Probed) -> Event) -> Socket {
+        let (reader, writer) = opened.connection.into_parts();
         let mut link = opened.link;
         link.id = ConnectionId(self.latest.as_ref().map_or(0, |latest| latest.id.0) + 1);
         let link = Arc::new(link);
         self.latest = Some(link.clone());
-        self.pipeline
-            .report_connection(event(link.probed()), link.clone(), opened.writer);
-        let upkeep = upkeep::run(
-            self.endpoint.clone(),
-            self.pipeline.clone(),
-            link.clone(),
-            opened.valid_for,
-        );
+        self.node
+            .pipeline
+            .report_connection(event(link.probed()), link.clone(), writer);
+        let upkeep = upkeep(self.node.clone(), link.clone(), opened.valid_for);
         Socket {
             link,
-            reader: opened.reader,
+            reader,
             upkeep: upkeep.boxed(),
         }
     }
@@ -160,26 +158,118 @@ impl Driver {
             Action::UseConnection { .. } => {
                 debug_assert!(new_socket.is_some(), "only a new connection can be put to use");
                 self.socket = new_socket.take();
-                let peer = self.socket.as_ref().and_then(|socket| socket.link.peer());
-                self.endpoint.addresses.set_current(peer);
+                let peer = self.socket.as_ref().and_then(|socket| socket.link.peer);
+                self.node.endpoint.addresses.set_current(peer);
             }
             Action::Disconnect(_) => {
                 self.socket = None;
-                self.endpoint.addresses.set_current(None);
+                self.node.endpoint.addresses.set_current(None);
             }
             Action::StartHeartbeat => self.heartbeat.trigger(),
-            Action::Log(notice) => log(&self.endpoint, notice),
+            Action::Log(notice) => log(&self.node.endpoint, notice),
         }
     }
 
     fn start_attempt(&mut self, may_skip_probe: bool) {
         debug_assert!(self.attempt.is_none(), "one connection attempt at a time");
         let previous = if may_skip_probe { self.latest.clone() } else { None };
-        let endpoint = self.endpoint.clone();
-        let rejected = self.pipeline.rejected_incarnation();
+        let endpoint = self.node.endpoint.clone();
+        let rejected = self.node.pipeline.rejected_incarnation();
         self.attempt =
             Some(async move { Link::open(&endpoint, previous.as_deref(), rejected).await }.boxed());
     }
+}
+
+/// Tells the state machine that its driver has ended: the node was retired or dropped, or its runtime was shut down.
+impl Drop for Driver {
+    fn drop(&mut self) {
+        // `retire` has done this already, but the driver may have connected on another thread in the meantime.
+        self.node.endpoint.forget_server();
+        let fault = if self.retired.is_cancelled() {
+            Fault::NoMember
+        } else {
+            Fault::disconnected(RUNTIME_ENDED)
+        };
+        self.node.pipeline.report(Event::Stopped(fault));
+    }
+}
+
+/// Runs beside the connection. Completes with a connection to the new server if the node's address changes.
+async fn upkeep(node: NodeHandle, link: Arc<Link>, credentials_valid_for: Option<Duration>) -> Opened {
+    let opened = tokio::select! {
+        biased;
+        never = renew_credentials(&node, &link, credentials_valid_for) => match never {},
+        opened = follow_address(&node, &link) => opened,
+    };
+    if let (Some(from), Some(to)) = (link.peer, opened.link.peer) {
+        tracing::info!(target: LOG_TARGET, node = &*node.endpoint.name, %from, %to, "node moved: its host name resolves to a new address, which the client has switched to");
+    }
+    opened
+}
+
+/// Waits until the host name resolves to another server that passes the probe. The old connection stays in use until then (M3).
+async fn follow_address(node: &NodeHandle, link: &Link) -> Opened {
+    let NodeHandle { endpoint, pipeline } = node;
+    let mut logged_fault = None;
+    loop {
+        let window_changes = endpoint.window.changes().count();
+        // Look the name up twice within the longest time between heartbeats, so that the new server is also connected and
+        // checked within that time.
+        let interval = endpoint.heartbeat_period() / 2;
+        let addresses = tokio::select! {
+            biased;
+            addresses = link.addresses(endpoint).moved(link.peer, interval) => addresses,
+            // The time between heartbeats derives from the stored TTL limit (guard window), so recompute the interval.
+            _ = endpoint.window.changes().after(window_changes) => continue,
+        };
+        let rejected = pipeline.rejected_incarnation();
+        let opened = if endpoint.discovery.is_some() {
+            Link::open(endpoint, None, rejected).await
+        } else {
+            Link::open_at(endpoint, addresses, rejected).await
+        };
+        let fault = match opened.and_then(|opened| opened.adopt(endpoint, Some(link))) {
+            Ok(opened) => return opened,
+            Err(fault) => fault,
+        };
+        if logged_fault.as_ref() != Some(&fault) {
+            tracing::info!(target: LOG_TARGET, node = &*endpoint.name, %fault, "the name leads to another server, which cannot be used: the connection is kept");
+        }
+        logged_fault = Some(fault);
+    }
+}
+
+/// Sends `AUTH` with fresh credentials before the current ones expire. Never completes.
+async fn renew_credentials(node: &NodeHandle, link: &Arc<Link>, valid_for: Option<Duration>) -> Infallible {
+    let Some(mut valid_for) = valid_for else {
+        return pending().await;
+    };
+    let mut delay = renewed_after(valid_for);
+    loop {
+        sleep(delay).await;
+        match fault::within(node.endpoint.timeout, authenticate(node, link)).await {
+            Ok(next) => {
+                valid_for = next.unwrap_or(valid_for);
+                delay = renewed_after(valid_for);
+            }
+            Err(fault) => {
+                tracing::warn!(target: LOG_TARGET, node = &*node.endpoint.name, %fault, "not authenticated again, so the server may close the connection when the old credentials expire; retrying");
+                // Renewal starts with a fifth of the validity left, so there is time for a retry.
+                delay = (valid_for / 10).max(SHORTEST_PERIOD);
+            }
+        }
+    }
+}
+
+/// Fetches the current credentials, and logs in with them. Returns how long they are valid.
+async fn authenticate(node: &NodeHandle, link: &Arc<Link>) -> Result<Option<Duration>, Fault> {
+    let (config, valid_for) = node.endpoint.node.with_current_credentials().await?;
+    let commands: Vec<_> = authentication(&config).into_iter().collect();
+    let replies = node.pipeline.ask(link, &commands).await?;
+    if replies.iter().any(|reply| reply.as_str() != Some("OK")) {
+        return Err(Fault::disconnected("the server did not accept AUTH"));
+    }
+    Ok(valid_for)
 }
 
 /// Awaits the future, or waits forever if there is none.

@@ -3,35 +3,32 @@
 //! | file | job |
 //! |---|---|
 //! | `connector.rs` | creates the nodes of a node set, and retires those that leave it |
-//! | `driver.rs` | the task that does the I/O for a node's state machine |
-//! | `upkeep.rs` | renews an open connection's credentials, and follows DNS changes |
+//! | `driver.rs` | the task that does the I/O for a node's state machine, renews credentials, and follows DNS changes |
 //! | `replicas.rs` | delays a vote until the replicas have acknowledged it |
-//! | `admin.rs` | implements the operators' calls |
 
-mod admin;
 pub(crate) mod connector;
 mod driver;
 mod replicas;
-mod upkeep;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, ready};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::node::inspection::StoredQueue;
 use crate::node::keys::NodeId;
 use crate::node::{
-    Admin, Answer, Broadcast, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, Node, NodeState,
-    Outstanding, Request, Responder,
+    Admin, Agreement, Answer, Broadcast, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener,
+    Listening, MarkPage, Node, NodeState, Outstanding, Request, Responder, StoredMark, Swap,
 };
-use crate::options::CLIENT_SUFFIX;
-use crate::protocol::node::event::Event;
+use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
-use crate::redis::admin::bulk;
+use crate::protocol::set::restart_guard::Window;
+use crate::redis::admin::{bulk, counters, inspection, marks, queues, write_probe};
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::pipeline::votes::VoteGate;
@@ -43,9 +40,6 @@ use crate::redis::wire::resp;
 use crate::sys::changes::ChangeCount;
 use crate::sys::runtime::Runtime;
 use driver::Driver;
-
-const RUNTIME_ENDED: &str =
-    "the runtime that it was connected on has ended (a client with own_thread(true) outlives it)";
 
 /// A Redis or Valkey master. Background tasks keep it connected until it leaves the node set or is dropped.
 pub(crate) struct RedisNode {
@@ -84,18 +78,11 @@ impl RedisNode {
             health_changes,
             votes,
         ));
-        let driver = Driver::new(endpoint.clone(), pipeline.clone(), heartbeat.clone());
         let (announcements, subscriptions) =
             Announcements::new(endpoint.clone(), pipeline.clone(), subscribers);
         let handle = NodeHandle { endpoint, pipeline };
-        let report_stop = ReportStop {
-            node: handle.clone(),
-            retired: retired.clone(),
-        };
-        runtime.spawn_supervised(stop.clone().run_until_cancelled_owned(async move {
-            let _report_stop = report_stop;
-            driver.run().await;
-        }));
+        let driver = Driver::new(handle.clone(), heartbeat.clone(), retired.clone());
+        runtime.spawn_supervised(stop.clone().run_until_cancelled_owned(driver.run()));
         runtime.spawn_supervised(stop.clone().run_until_cancelled_owned(subscriptions));
         RedisNode {
             handle,
@@ -119,25 +106,6 @@ impl RedisNode {
     fn retire(&self) {
         self.retired.cancel();
         self.handle.endpoint.forget_server();
-    }
-}
-
-/// Tells the state machine that its driver has ended: the node was retired or dropped, or its runtime was shut down.
-struct ReportStop {
-    node: NodeHandle,
-    retired: CancellationToken,
-}
-
-impl Drop for ReportStop {
-    fn drop(&mut self) {
-        // `retire` has done this already, but the driver may have connected on another thread in the meantime.
-        self.node.endpoint.forget_server();
-        let fault = if self.retired.is_cancelled() {
-            Fault::NoMember
-        } else {
-            Fault::disconnected(RUNTIME_ENDED)
-        };
-        self.node.pipeline.report(Event::Stopped(fault));
     }
 }
 
@@ -187,7 +155,7 @@ impl Node for RedisNode {
         // Redis 6.2 has no `PEXPIRE ... GT`.
         const PROLONG: &str = "if redis.call('PTTL', KEYS[1]) < tonumber(ARGV[1]) then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return 1";
         let node = self.handle.clone();
-        let key = format!("{}{client}{CLIENT_SUFFIX}", node.endpoint.prefix);
+        let key = register::client_key(&node.endpoint.prefix, client);
         let command = resp::eval(PROLONG, &[key], &[ttl.as_millis().to_string()]);
         async move { node.pipeline.ask_one(command).await.map(drop) }.boxed()
     }
@@ -231,6 +199,129 @@ impl Node for RedisNode {
     fn clock_advanced(&self) -> Duration {
         self.handle.pipeline.time().jumped_forward()
     }
+}
+
+/// Each call adds the node's key prefix, and delegates to `redis/admin/` or to the heartbeat.
+impl Admin for RedisNode {
+    fn scan(&self, pattern: &str, from: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
+        scan(self.handle.clone(), pattern.to_owned(), from).boxed()
+    }
+
+    fn has_all(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<bool, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        let keys: Vec<_> = keys.iter().map(|key| endpoint.key(key)).collect();
+        async move { Ok(bulk::count_existing(&pipeline, &keys).await == Some(keys.len())) }.boxed()
+    }
+
+    fn queues(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredQueue>, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        let keys: Vec<_> = keys.iter().map(|key| queues::key(&endpoint.key(key))).collect();
+        async move { queues::read(&pipeline, &keys).await }.boxed()
+    }
+
+    fn marks(&self, key: Arc<str>, from: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        async move { marks::list(&pipeline, &endpoint.prefix, &endpoint.key(&key), from).await }.boxed()
+    }
+
+    fn delete_mark(&self, key: Arc<str>, name: Arc<str>) -> BoxFuture<'static, Result<bool, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        async move { marks::delete(&pipeline, &endpoint.prefix, &endpoint.key(&key), &name).await }.boxed()
+    }
+
+    fn delete_counter(&self, key: Arc<str>, least: u64) -> BoxFuture<'static, Result<bool, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        async move { counters::reset(&pipeline, &endpoint.prefix, &endpoint.key(&key), least).await }.boxed()
+    }
+
+    fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        async move {
+            let latency = write_probe::check(&pipeline, &endpoint.prefix).await?;
+            // Also check the hash slots that store the cluster's number of node sets (partitions). With a single partition,
+            // those slots are the nodes themselves, and need no extra check.
+            if let Some(cluster) = endpoint.cluster.clone()
+                && endpoint.node.partitions() > 1
+            {
+                cluster.check_metadata_slots().await?;
+            }
+            Ok(latency)
+        }
+        .boxed()
+    }
+
+    fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
+        self.heartbeat
+            .clone()
+            .store_window(self.handle.clone(), window)
+            .boxed()
+    }
+
+    fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        let node = self.handle.clone();
+        async move { register::shorten(&node, longest, None).await }.boxed()
+    }
+
+    fn has_held_lock(&self, client: ClientId) -> BoxFuture<'static, Result<bool, Fault>> {
+        let node = self.handle.clone();
+        async move {
+            let description = register::client_description(&node, client).await?;
+            Ok(description.as_deref().is_some_and(client_info::has_held_lock))
+        }
+        .boxed()
+    }
+
+    fn was_used_before_guard(&self) -> BoxFuture<'static, Result<bool, Fault>> {
+        self.heartbeat
+            .clone()
+            .was_used_before_guard(self.handle.clone())
+            .boxed()
+    }
+
+    fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
+        self.heartbeat.clone().declare_new(self.handle.clone()).boxed()
+    }
+
+    fn agreement(&self, swap: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
+        if swap.is_some() && self.handle.endpoint.node.is_on_cluster() {
+            let message =
+                "a set on a cluster cannot be changed: move its slots with the cluster's own tools".into();
+            return ready(Err(Fault::Server { message })).boxed();
+        }
+        self.handle.change_script().agreement(swap).boxed()
+    }
+
+    fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
+        self.handle.change_script().export(incarnation, from).boxed()
+    }
+
+    fn import(
+        &self,
+        incarnation: IncarnationId,
+        marks: Vec<StoredMark>,
+    ) -> BoxFuture<'static, Result<(), Fault>> {
+        self.handle.change_script().import(incarnation, marks).boxed()
+    }
+}
+
+/// Runs one `SCAN`. On a cluster, the keys contain the slot's hash tag, which is added to the pattern and removed from the results.
+async fn scan(node: NodeHandle, mut pattern: String, from: u64) -> Result<KeyPage, Fault> {
+    let NodeHandle { endpoint, pipeline } = node;
+    let Some(slot) = endpoint.node.slot() else {
+        return inspection::scan(&pipeline, &pattern, from).await;
+    };
+    let prefix_pattern = literal(&endpoint.common_prefix);
+    if pattern.starts_with(&prefix_pattern) {
+        pattern.insert_str(prefix_pattern.len(), &slot.tag());
+    }
+    let mut page = inspection::scan(&pipeline, &pattern, from).await?;
+    page.keys = page
+        .keys
+        .iter()
+        .filter_map(|key| key.strip_prefix(&*endpoint.prefix))
+        .map(|name| format!("{}{name}", endpoint.common_prefix).into())
+        .collect();
+    Ok(page)
 }
 
 impl fmt::Debug for RedisNode {

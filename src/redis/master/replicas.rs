@@ -22,20 +22,44 @@ use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
 use crate::redis::wire::socket::Connection;
 
-/// Answers the votes in `inbox` until it is closed.
+/// Answers the votes in `inbox` until it is closed. A single `WAIT` confirms all votes that are waiting.
 pub(super) async fn confirm_votes(
     endpoint: Arc<Endpoint>,
     wanted: Acknowledgement,
-    inbox: mpsc::UnboundedReceiver<PendingVote>,
+    mut inbox: mpsc::UnboundedReceiver<PendingVote>,
 ) {
-    let worker = Worker {
+    let mut worker = Worker {
         key: ProbeKey::new(&endpoint.prefix),
         endpoint,
         wanted,
         connection: ReusableConnection::default(),
         run_id: None,
     };
-    worker.run(inbox).await;
+    let mut votes = Vec::new();
+    while inbox.recv_many(&mut votes, usize::MAX).await > 0 {
+        votes.retain(|vote| !vote.responder.is_abandoned());
+        let Some(link) = votes.last().map(|vote| vote.link.clone()) else {
+            continue;
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = worker.wait_for_replicas(&link) => outcome,
+            // Later votes must not queue behind a connection that may be dead.
+            () = all_abandoned(&votes) => Err("given up".into()),
+        };
+        for vote in votes.drain(..) {
+            let reason = match &outcome {
+                // This server's replicas cannot acknowledge the votes of a previous server.
+                _ if vote.link.run_id() != link.run_id() => "the connection has changed".into(),
+                Err(reason) => reason.as_str().into(),
+                Ok(()) => {
+                    answer_when_due(&worker.endpoint, vote.responder, vote.reply);
+                    continue;
+                }
+            };
+            vote.responder.answer(Err(Fault::NotReplicated { reason }));
+        }
+    }
 }
 
 struct Worker {
@@ -48,35 +72,6 @@ struct Worker {
 }
 
 impl Worker {
-    /// Confirms all votes that are waiting with a single `WAIT`.
-    async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<PendingVote>) {
-        let mut votes = Vec::new();
-        while inbox.recv_many(&mut votes, usize::MAX).await > 0 {
-            votes.retain(|vote| !vote.responder.is_abandoned());
-            let Some(link) = votes.last().map(|vote| vote.link.clone()) else {
-                continue;
-            };
-            let outcome = tokio::select! {
-                biased;
-                outcome = self.wait_for_replicas(&link) => outcome,
-                // Later votes must not queue behind a connection that may be dead.
-                () = all_abandoned(&votes) => Err("given up".into()),
-            };
-            for vote in votes.drain(..) {
-                let reason = match &outcome {
-                    // This server's replicas cannot acknowledge the votes of a previous server.
-                    _ if vote.link.run_id() != link.run_id() => "the connection has changed".into(),
-                    Err(reason) => reason.as_str().into(),
-                    Ok(()) => {
-                        answer_when_due(&self.endpoint, vote.responder, vote.reply);
-                        continue;
-                    }
-                };
-                vote.responder.answer(Err(Fault::NotReplicated { reason }));
-            }
-        }
-    }
-
     /// Waits until enough replicas have everything that the server has written so far. The error is a message for the user.
     async fn wait_for_replicas(&mut self, link: &Link) -> Result<(), String> {
         let Acknowledgement { replicas, within, .. } = self.wanted;
@@ -141,7 +136,7 @@ fn parse_count(replies: Replies) -> Result<i64, Fault> {
 }
 
 async fn connect_to_same_process(endpoint: &Endpoint, link: &Link) -> Result<Connection, Fault> {
-    let route = Route::to(&endpoint.node, link.peer(), link.master().cloned()).await?;
+    let route = Route::to(&endpoint.node, link.peer, link.master().cloned()).await?;
     let mut connection = route.dial(&endpoint.client_name).await?;
     let info = connection.ask(resp::command(&["INFO", "server"])).await?;
     if Info::read(info.as_str().unwrap_or_default()).text("run_id") != Some(link.run_id()) {

@@ -41,7 +41,7 @@ use crate::redis::wire::address::Addresses;
 use crate::redis::wire::connect_timeout::too_late;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp;
-use crate::redis::wire::socket::{Connection, Reader, Writer};
+use crate::redis::wire::socket::Connection;
 use endpoint::Endpoint;
 use time::{ClockSample, ServerTime};
 
@@ -53,7 +53,7 @@ pub(crate) struct Link {
     /// Assigned by the node's I/O task when it puts the connection to use.
     pub(crate) id: ConnectionId,
     /// The IP address that the server's host name resolved to. `None` if the URL has no host name.
-    peer: Option<SocketAddr>,
+    pub(crate) peer: Option<SocketAddr>,
     /// For a Sentinel group or a hash slot: the master that the sentinels or the cluster named, and the resolver of its host name.
     discovered: Option<Arc<(Master, Addresses)>>,
     /// Whether the server accepts `EVALSHA` for the lock script.
@@ -69,8 +69,7 @@ pub(crate) struct Link {
 /// A connection whose server has passed the checks of role, version and permissions (the probe), and that is not in use yet.
 pub(crate) struct Opened {
     pub(crate) link: Link,
-    pub(crate) reader: Reader,
-    pub(crate) writer: Writer,
+    pub(crate) connection: Connection,
     /// How long the connection's credentials are valid. `None` if they do not expire.
     pub(crate) valid_for: Option<Duration>,
     /// The probe's reading of the server's clock. `None` if the probe was skipped.
@@ -141,8 +140,7 @@ impl Link {
         rejected: Option<IncarnationId>,
     ) -> Result<Opened, Fault> {
         let mut connection = endpoint.dial(route).await?;
-        let info = connection.ask(resp::command(&["INFO"])).await?;
-        let info = Info::read(info.as_str().unwrap_or_default());
+        let info = succession::read_info(&mut connection).await?;
         let (link, clock_sample) = match previous {
             // A `FLUSHALL` goes unnoticed here. That is safe, because it also deletes the stored ID of the server's data,
             // which the lock script checks before each vote (M1).
@@ -161,11 +159,9 @@ impl Link {
             }
         };
         tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, version = info.version(), "node connected");
-        let (reader, writer) = connection.into_parts();
         Ok(Opened {
             link,
-            reader,
-            writer,
+            connection,
             valid_for: route.valid_for,
             clock_sample,
         })
@@ -246,10 +242,6 @@ impl Link {
 
     pub(crate) fn run_id(&self) -> &Arc<str> {
         &self.process.run_id
-    }
-
-    pub(crate) fn peer(&self) -> Option<SocketAddr> {
-        self.peer
     }
 
     /// Returns the master that the sentinels or the cluster named when this connection was opened. `None` for a node with a

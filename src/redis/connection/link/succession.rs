@@ -177,7 +177,7 @@ async fn find_old_master(
     addresses.extend(endpoint.last_master().map(|last| (last.host, last.port)));
     addresses.sort();
     addresses.dedup();
-    let ask = async |(host, port)| {
+    let ask = |(host, port)| async move {
         let route = Route::to_former_master(&endpoint.node, peers, Master::at(host, port))
             .await
             .ok()?;
@@ -185,10 +185,7 @@ async fn find_old_master(
         let server = replication(&read_info(&mut connection).await.ok()?)?;
         (server.run_id == master.run_id).then_some((connection, server))
     };
-    let mut answers = FuturesUnordered::new();
-    for address in addresses {
-        answers.push(ask(address));
-    }
+    let mut answers: FuturesUnordered<_> = addresses.into_iter().map(ask).collect();
     while let Some(answer) = answers.next().await {
         if answer.is_some() {
             return answer;
@@ -239,7 +236,7 @@ async fn read(connection: &mut Connection, endpoint: &Endpoint) -> Result<Stored
     })
 }
 
-async fn read_info(connection: &mut Connection) -> Result<Info, Fault> {
+pub(super) async fn read_info(connection: &mut Connection) -> Result<Info, Fault> {
     let reply = connection.ask(resp::command(&["INFO"])).await?;
     Ok(Info::read(reply.as_str().unwrap_or_default()))
 }
