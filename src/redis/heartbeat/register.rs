@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::handle::NodeHandle;
-use crate::node::{ClientId, ClientInfo, Fault, LocalClient};
-use crate::options::{CLIENT_SUFFIX, RECORD_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
+use crate::node::{ClientId, Fault, LocalClient};
+use crate::options::{CLIENT_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
 use crate::protocol::node::event::Event;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::incarnation::Record;
@@ -32,6 +32,7 @@ const INFO_SECTIONS: &[&str] = &["INFO", "server", "memory", "stats", "replicati
 /// The arguments of one heartbeat.
 #[derive(Clone)]
 pub(super) struct Registration {
+    pub(super) client: Arc<LocalClient>,
     pub(super) mode: Mode,
     /// How long the entry with the client's node list stays on the node. It must outlast the client's longest lease.
     pub(super) lifetime: Duration,
@@ -102,37 +103,18 @@ pub(super) struct OtherView {
     pub(super) user: String,
 }
 
-/// Sends heartbeats under one client's identity.
-pub(super) struct Registrar {
-    id: ClientId,
-    /// The client's host, process and name. `None` if the client is anonymous.
-    info: Option<ClientInfo>,
-}
-
-impl Registrar {
-    pub(super) fn new(client: LocalClient) -> Registrar {
-        Registrar {
-            id: client.id,
-            info: client.info,
-        }
-    }
-
+impl Registration {
     /// Sends `INFO` and the heartbeat script over `link`. Fails if the server's process or the ID of its data (incarnation)
     /// has changed since the connection was checked.
-    pub(super) async fn register(
-        &self,
-        pipeline: &Pipeline,
-        link: &Arc<Link>,
-        registration: &Registration,
-    ) -> Result<Registered, Fault> {
+    pub(super) async fn send(&self, pipeline: &Pipeline, link: &Arc<Link>) -> Result<Registered, Fault> {
         let target = link.target();
         let keys = [
             format!("{}{VIEWS_SUFFIX}", target.prefix),
             target.record_key.to_string(),
-            client_key(&target.prefix, self.id),
+            client_key(&target.prefix, self.client.id),
             format!("{}{SET_SUFFIX}", target.prefix),
         ];
-        let arguments = self.arguments(link, registration);
+        let arguments = self.arguments(link);
         let sent = pipeline.time().now();
         let mut by_digest = link.digest().is_some();
         let (info, reply) = loop {
@@ -181,56 +163,50 @@ impl Registrar {
         Ok(registered)
     }
 
-    fn arguments(&self, link: &Link, registration: &Registration) -> Vec<String> {
-        let mode = match registration.mode {
+    fn arguments(&self, link: &Link) -> Vec<String> {
+        let mode = match self.mode {
             Mode::Read => "read",
             Mode::Add => "add",
             Mode::Force => "keep",
         };
-        let mut description = client_info::encode(self.info.as_ref(), registration.locks);
-        if self.info.is_some() {
-            description += &client_info::window_field(registration.window);
+        let mut description = client_info::encode(self.client.info.as_ref(), self.locks);
+        if self.client.info.is_some() {
+            description += &client_info::window_field(self.window);
         }
-        if registration.has_held_lock {
+        if self.has_held_lock {
             description += client_info::HELD_FIELD;
         }
-        if registration.is_own {
-            description += &format!("&own={}", self.id);
+        if self.is_own {
+            description += &format!("&own={}", self.client.id);
         }
         let mut arguments = vec![
             Record::stamp(link.incarnation().id),
             mode.to_owned(),
-            registration.lifetime.as_millis().to_string(),
-            registration.view.clone(),
+            self.lifetime.as_millis().to_string(),
+            self.view.clone(),
             description,
-            registration.fresh.as_millis().to_string(),
+            self.fresh.as_millis().to_string(),
         ];
-        arguments.extend(registration.compatible.iter().cloned());
+        arguments.extend(self.compatible.iter().cloned());
         arguments
     }
+}
 
-    /// Deletes this client's node list from the node, unless the entry is shared with other clients.
-    pub(super) async fn leave(&self, node: &NodeHandle) -> Result<(), Fault> {
-        shorten(node, Duration::ZERO, Some(self.id)).await
-    }
-
-    /// Replaces the node's record of its node lists and TTL limit (membership record) if that still equals `old`. Returns
-    /// `false` if another client has changed it.
-    pub(super) async fn swap(
-        &self,
-        pipeline: &Pipeline,
-        link: &Arc<Link>,
-        old: Option<&MembershipRecord>,
-        new: &MembershipRecord,
-    ) -> Result<bool, Fault> {
-        let keys = [format!("{}{SET_SUFFIX}", link.target().prefix)];
-        let arguments = [
-            old.map(MembershipRecord::to_string).unwrap_or_default(),
-            new.to_string(),
-        ];
-        let replies = pipeline.ask(link, &[resp::eval(SWAP, &keys, &arguments)]).await?;
-        Ok(replies == [Value::Integer(1)])
-    }
+/// Replaces the node's record of its node lists and TTL limit (membership record) if that still equals `old`. Returns
+/// `false` if another client has changed it.
+pub(super) async fn swap(
+    pipeline: &Pipeline,
+    link: &Arc<Link>,
+    old: Option<&MembershipRecord>,
+    new: &MembershipRecord,
+) -> Result<bool, Fault> {
+    let keys = [format!("{}{SET_SUFFIX}", link.target().prefix)];
+    let arguments = [
+        old.map(MembershipRecord::to_string).unwrap_or_default(),
+        new.to_string(),
+    ];
+    let replies = pipeline.ask(link, &[resp::eval(SWAP, &keys, &arguments)]).await?;
+    Ok(replies == [Value::Integer(1)])
 }
 
 fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered, Fault> {
@@ -324,7 +300,7 @@ pub(crate) async fn shorten(
 pub(super) async fn date_back(node: &NodeHandle) -> Result<(), Fault> {
     let link = node.pipeline.connected()?;
     let backdated = link.incarnation().backdated_record().to_string();
-    let keys = [format!("{}{RECORD_SUFFIX}", node.endpoint.prefix)];
+    let keys = [link.target().record_key.to_string()];
     let arguments = [link.incarnation().to_string(), backdated.clone()];
     let reply = node.pipeline.ask_one(RECORD.by_text(&keys, &arguments)).await?;
     // The connection has cached the old start time, so the server must be probed again.
