@@ -17,9 +17,8 @@
 //! | `poll.rs` | runs a poll, and explains why its answers confirm no master |
 //! | `advice.rs` | the advice in errors, and the naming of the server at fault |
 //! | `question.rs` | what a poll asks each peer, and what it learns |
-//! | `sentinel_query.rs`, `cluster_query.rs` | the commands for a sentinel, and for a cluster server |
 //! | `slot_map.rs` | parses `CLUSTER SLOTS` and `CLUSTER NODES` |
-//! | `peer.rs` | the connection to one peer |
+//! | `peer.rs` | the connection to one sentinel or cluster server, and the commands for each |
 //! | `peer_connections.rs` | keeps a connection to each peer, and shares answers between concurrent polls |
 //! | `route.rs` | the address and the credentials for a new connection to any kind of node |
 //! | `cluster.rs` | what a client's hash slots share: connections, and the partition count |
@@ -27,12 +26,10 @@
 
 pub(crate) mod advice;
 pub(crate) mod cluster;
-mod cluster_query;
 mod partition_count;
 mod peer;
 pub(crate) mod peer_connections;
 pub(crate) mod poll;
 pub(crate) mod question;
 pub(crate) mod route;
-mod sentinel_query;
 mod slot_map;

@@ -1,24 +1,48 @@
-//! The connection to one sentinel or cluster server. It is opened on demand, and kept between polls.
+//! Asks one sentinel or cluster server for the current masters. The connection is opened on demand, and kept between polls.
+//!
+//! `CLUSTER MYID` and `CLUSTER SLOTS` are the usual commands. `CLUSTER NODES` replaces them, if the user may run it, where
+//! the slots are scattered or the server refuses `CLUSTER MYID`. Either way, each answer has the server's current view of
+//! the slots' owners (G1).
 
 use std::sync::Arc;
 
 use tokio_util::bytes::BytesMut;
 
-use super::{advice, slot_map};
-use crate::node::Fault;
+use super::advice;
+use super::question::{Answer, Question, malformed};
+use super::slot_map::{self, Masters, SlotMap, own_id};
+use crate::node::{Fault, Unfit};
+use crate::protocol::set::poll::Master;
 use crate::protocol::timeouts::{DISCOVERY_QUERY_TIMEOUT, DISCOVERY_REUSE_TIMEOUT};
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::wire::address::{Addresses, HostAndPort};
-use crate::redis::wire::resp::Value;
+use crate::redis::wire::address::{Addresses, HostAndPort, shown};
+use crate::redis::wire::fault::ErrKind;
+use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
 use crate::redis::wire::socket::Connection;
 
+/// With more ranges of slots than this, `CLUSTER SLOTS` is too long for every poll: about 150 bytes for each range.
+const MANY_RANGES: usize = 128;
+/// After this many queries, the client forgets what it has learned about a server. So it notices new permissions, and
+/// another `cluster-preferred-endpoint-type`, which `CLUSTER NODES` does not show.
+const QUERIES_TO_REMEMBER: usize = 256;
+
+/// What earlier queries have shown about a cluster server.
+#[derive(Default)]
+struct Learned {
+    queries: usize,
+    /// The masters in the last `CLUSTER SLOTS`, if the next query should try `CLUSTER NODES`.
+    known_masters: Option<Masters>,
+    refuses_nodes: bool,
+}
+
 pub(super) struct Peer {
     /// The address in the URL, or as it was announced.
-    pub(super) address: HostAndPort,
+    address: HostAndPort,
     node: Arc<NodeConfig>,
     client_name: Arc<str>,
     connection: ReusableConnection,
+    learned: Learned,
 }
 
 impl Peer {
@@ -28,12 +52,21 @@ impl Peer {
             node,
             client_name,
             connection: ReusableConnection::default(),
+            learned: Learned::default(),
+        }
+    }
+
+    /// A cluster server's answer covers all hash slots, so the slots can share it.
+    pub(super) async fn ask(&mut self, question: &Question) -> Result<Answer, Fault> {
+        match question {
+            Question::Service(name) => self.ask_sentinel(name).await,
+            Question::Slot(_) => self.ask_cluster().await,
         }
     }
 
     /// Sends the commands over the existing connection. Retries once on a new connection if that fails, times out, or
     /// `parse` rejects the replies.
-    pub(super) async fn exchange<T>(
+    async fn exchange<T>(
         &mut self,
         commands: Vec<BytesMut>,
         parse: impl Fn(Replies) -> Result<T, Fault>,
@@ -70,4 +103,166 @@ impl Peer {
         })
         .await
     }
+
+    /// Asks for the master that this sentinel monitors under this name.
+    async fn ask_sentinel(&mut self, name: &str) -> Result<Answer, Fault> {
+        // While a sentinel leads a fail-over, only its reply to the last of these commands has the new master's address.
+        let commands = vec![
+            resp::command(&["SENTINEL", "MASTER", name]),
+            resp::command(&["SENTINEL", "MYID"]),
+            resp::command(&["SENTINEL", "SENTINELS", name]),
+            resp::command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name]),
+        ];
+        let address = shown(&self.address);
+        self.exchange(commands, |replies| {
+            let replies: Vec<Value> = replies.into_iter().collect::<Result<_, _>>()?;
+            parse_sentinel(&replies, &address).ok_or_else(malformed)
+        })
+        .await
+    }
+
+    async fn ask_cluster(&mut self) -> Result<Answer, Fault> {
+        if self.learned.queries == QUERIES_TO_REMEMBER {
+            self.learned = Learned::default();
+        }
+        self.learned.queries += 1;
+        match self.ask_nodes().await? {
+            Some(answer) => Ok(answer),
+            None => self.ask_slots().await,
+        }
+    }
+
+    /// Answers from `CLUSTER NODES`. `None` if `CLUSTER SLOTS` is needed.
+    async fn ask_nodes(&mut self) -> Result<Option<Answer>, Fault> {
+        if self.learned.known_masters.is_none() {
+            return Ok(None);
+        }
+        let nodes = self.nodes().await?;
+        Ok(nodes.and_then(|nodes| {
+            let map = SlotMap::from_nodes(&nodes, self.learned.known_masters.as_ref()?)?;
+            Some(map.into_answer(Some(own_id(&nodes)?)))
+        }))
+    }
+
+    async fn ask_slots(&mut self) -> Result<Answer, Fault> {
+        let commands = vec![
+            resp::command(&["CLUSTER", "MYID"]),
+            resp::command(&["CLUSTER", "SLOTS"]),
+        ];
+        let address = self.address.clone();
+        let (id, map) = match self
+            .exchange(commands, |replies| parse_slots(replies, &address))
+            .await
+        {
+            Ok(parsed) => parsed,
+            Err(fault) => return Err(self.explain_refusal(fault).await),
+        };
+        let prefers_nodes = id.is_none() || map.range_count() > MANY_RANGES;
+        self.learned.known_masters = prefers_nodes.then(|| map.masters.clone());
+        let id = match id {
+            Some(id) => Some(id),
+            None => self.id_without_myid(&map).await?,
+        };
+        Ok(map.into_answer(id))
+    }
+
+    /// Finds the ID of a server that refuses `CLUSTER MYID`. `None` if the server only leads to the master.
+    async fn id_without_myid(&mut self, map: &SlotMap) -> Result<Option<Arc<str>>, Fault> {
+        if let Some(id) = self.nodes().await?.and_then(|nodes| own_id(&nodes)) {
+            return Ok(Some(id));
+        }
+        // Several announced addresses may lead to one server, which would then count as several masters.
+        if map.masters.len() > 1 {
+            return Err(self.refused("CLUSTER MYID and CLUSTER NODES"));
+        }
+        let mut masters = map.masters.iter();
+        let here = masters.find(|(_, announced)| announced.master.address().as_ref() == Some(&self.address));
+        Ok(here.map(|(id, _)| id.clone()))
+    }
+
+    /// Returns the reply to `CLUSTER NODES`. `None` if the server gives no usable one.
+    async fn nodes(&mut self) -> Result<Option<String>, Fault> {
+        if self.learned.refuses_nodes {
+            return Ok(None);
+        }
+        match self.last_reply(vec![resp::command(&["CLUSTER", "NODES"])]).await {
+            Ok(Ok(reply)) => Ok(reply.as_str().map(str::to_owned)),
+            Ok(Err(Fault::NoPermission { .. } | Fault::Server { .. })) | Err(Fault::Protocol { .. }) => {
+                // Remember it, because each refusal is an entry in the server's ACL log.
+                self.learned.refuses_nodes = true;
+                Ok(None)
+            }
+            Ok(Err(fault)) | Err(fault) => Err(fault),
+        }
+    }
+
+    /// Tells a cluster server without `CLUSTER SLOTS` from a server that is in no cluster. The advice for the latter is
+    /// `redis://`, which the former would answer with the advice to use `redis-cluster://`.
+    async fn explain_refusal(&mut self, fault: Fault) -> Fault {
+        let is_refusal = matches!(
+            ErrKind::of(&fault),
+            Some(ErrKind::UnknownCommand | ErrKind::UnknownArgument | ErrKind::NotAllowed)
+        );
+        if is_refusal
+            && let Ok(Ok(info)) = self.last_reply(vec![resp::command(&["INFO", "cluster"])]).await
+            && info
+                .as_str()
+                .is_some_and(|info| info.contains("cluster_enabled:1"))
+        {
+            return self.refused("CLUSTER SLOTS");
+        }
+        fault
+    }
+
+    fn refused(&self, commands: &'static str) -> Fault {
+        Fault::Unfit(Unfit::ClusterCommandRefused {
+            server: shown(&self.address).into(),
+            commands,
+        })
+    }
+}
+
+/// Parses the replies to `CLUSTER MYID` and `CLUSTER SLOTS`. The ID is `None` if the server does not have that command.
+fn parse_slots(replies: Replies, queried: &HostAndPort) -> Result<(Option<Arc<str>>, SlotMap), Fault> {
+    let [id, slots] = <[_; 2]>::try_from(replies).map_err(|_| malformed())?;
+    let map = SlotMap::from_slots(&slots?, queried).ok_or_else(malformed)?;
+    match id {
+        Ok(id) => Ok((Some(id.as_str().ok_or_else(malformed)?.into()), map)),
+        Err(Fault::Server { .. }) => Ok((None, map)),
+        Err(fault) => Err(fault),
+    }
+}
+
+/// Parses the replies of the sentinel at the address `sentinel`. `None` if one is malformed.
+fn parse_sentinel(replies: &[Value], sentinel: &str) -> Option<Answer> {
+    let [state, id, Value::List(others), Value::List(address)] = replies else {
+        return None;
+    };
+    let [host, port] = &address[..] else { return None };
+    let id: Arc<str> = id.as_str()?.into();
+    let master = Master {
+        epoch: state.field("config-epoch")?.parse().ok()?,
+        announced_by: Some(sentinel.into()),
+        ..Master::at(host.as_str()?, port.as_str()?.parse().ok()?)
+    };
+    Some(Answer {
+        peers: others
+            .iter()
+            .map(parse_other_sentinel)
+            .chain([Some((id.clone(), None))])
+            .collect::<Option<_>>()?,
+        id: Some(id),
+        masters: vec![(0..=0, Arc::new(master))],
+        quorum: state.field("quorum")?.parse().ok()?,
+    })
+}
+
+/// Parses an entry of `SENTINEL SENTINELS` into that sentinel's ID and address.
+fn parse_other_sentinel(entry: &Value) -> Option<(Arc<str>, Option<HostAndPort>)> {
+    // A sentinel is listed with port 0 after another sentinel has taken over its address. It still counts towards the group's size.
+    let port = entry.field("port")?.parse().ok().filter(|port| *port > 0);
+    Some((
+        entry.field("runid")?.into(),
+        entry.field("ip").map(Arc::from).zip(port),
+    ))
 }

@@ -11,10 +11,8 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::join_all;
 use tokio_util::bytes::BytesMut;
 
-use super::cluster_query::ClusterQuery;
 use super::peer::Peer;
 use super::question::{Answer, Question};
-use super::sentinel_query;
 use crate::node::Fault;
 use crate::protocol::timeouts::DISCOVERY_QUERY_TIMEOUT;
 use crate::redis::config::node_config::NodeConfig;
@@ -49,7 +47,6 @@ struct KnownPeer {
 
 struct PeerState {
     peer: Peer,
-    cluster_query: ClusterQuery,
     /// When the last query was sent, and its outcome.
     last: Option<(LogicalTime, Outcome)>,
 }
@@ -107,11 +104,7 @@ impl PeerConnections {
                 return outcome.clone();
             }
             let sent_at = connections.tick();
-            // A cluster server's answer covers all hash slots, so the slots can share it.
-            let answer = match &question {
-                Question::Service(name) => sentinel_query::ask(&mut state.peer, name).await,
-                Question::Slot(_) => state.cluster_query.ask(&mut state.peer).await,
-            };
+            let answer = state.peer.ask(&question).await;
             let outcome = answer.map(|answer| (sent_at, Arc::new(answer)));
             state.last = Some((sent_at, outcome.clone()));
             outcome
@@ -153,7 +146,6 @@ impl PeerConnections {
             announcer: None,
             state: Arc::new(tokio::sync::Mutex::new(PeerState {
                 peer: Peer::new(address.clone(), self.node.clone(), self.client_name.clone()),
-                cluster_query: ClusterQuery::default(),
                 last: None,
             })),
         });
