@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::counters;
+use super::handle::NodeHandle;
 use super::inspection::parse_mark;
 use super::registrations::parse_lists;
 use crate::node::{Agreement, Export, Fault, StoredMark, Swap};
@@ -17,7 +18,6 @@ use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::incarnation::{IncarnationId, Record};
 use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::view::View;
-use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::scripts::answer::OTHER_INCARNATION;
 use crate::redis::scripts::marks::backup_key;
@@ -29,13 +29,7 @@ use crate::schedule::period;
 /// The reply to `PTTL` for a key that never expires.
 const NO_EXPIRY: i64 = -1;
 
-/// Runs `change.lua` on one node.
-pub(crate) struct ChangeScript {
-    pub(crate) pipeline: Arc<Pipeline>,
-    pub(crate) prefix: Arc<str>,
-}
-
-impl ChangeScript {
+impl NodeHandle {
     /// Returns the node's Paxos state and what a proposer needs to know about the node. Applies `swap` first, if there
     /// is one.
     pub(crate) async fn agreement(self, swap: Option<Swap>) -> Result<Agreement, Fault> {
@@ -110,7 +104,7 @@ impl ChangeScript {
     /// Returns one page of fencing counters and of the keys that record finished jobs (completion marks), starting at the
     /// `SCAN` cursor `from`.
     pub(crate) async fn export(self, incarnation: IncarnationId, from: u64) -> Result<Export, Fault> {
-        let pattern = format!("{}*#*", literal(&self.prefix));
+        let pattern = format!("{}*#*", literal(&self.endpoint.prefix));
         let answer = self
             .run(incarnation, "export", Vec::new(), vec![from.to_string(), pattern])
             .await
@@ -160,7 +154,7 @@ impl ChangeScript {
         Some(StoredMark {
             key: entries[0]
                 .as_str()
-                .filter(|key| key.starts_with(&*self.prefix) && key.ends_with(DONE_SUFFIX))?
+                .filter(|key| key.starts_with(&*self.endpoint.prefix) && key.ends_with(DONE_SUFFIX))?
                 .into(),
             mark,
             ttl: match entries[2].as_i64()? {
@@ -184,7 +178,7 @@ impl ChangeScript {
         let mut keys = Vec::new();
         let mut arguments = vec![u8::from(may_evict).to_string()];
         for StoredMark { key, mark, ttl } in marks {
-            keys.extend([key.to_string(), backup_key(&self.prefix, &key)]);
+            keys.extend([key.to_string(), backup_key(&self.endpoint.prefix, &key)]);
             arguments.extend([
                 format!("{}:{}", mark.end_ms, mark.length_ms),
                 ttl.as_millis().to_string(),
@@ -216,7 +210,7 @@ impl ChangeScript {
     }
 
     fn key(&self, suffix: &str) -> String {
-        format!("{}{suffix}", self.prefix)
+        format!("{}{suffix}", self.endpoint.prefix)
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `handle.rs` | what these requests and the heartbeat have of each node |
 //! | `inspection.rs` | reads the state of locks, and scans keys |
 //! | `queues.rs` | reads who waits for locks |
 //! | `counters.rs` | decodes a table of fencing counters, and resets a corrupt counter |
@@ -15,6 +16,7 @@ pub(crate) mod bulk;
 pub(crate) mod change;
 pub(crate) mod counters;
 mod declaring;
+pub(crate) mod handle;
 pub(crate) mod inspection;
 pub(crate) mod marks;
 pub(crate) mod queues;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::handle::NodeHandle;
 use crate::node::votes::causes;
 use crate::node::{Fault, NodeState, guard_advice};
 use crate::protocol::quorum::quorum;
+use crate::redis::admin::handle::NodeHandle;
 
 const LOG_TARGET: &str = "quorlock::quorum";
 

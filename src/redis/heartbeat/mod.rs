@@ -10,11 +10,9 @@
 //! | `membership/` | decides from the replies, without I/O |
 //! | `register.rs` | the commands that a heartbeat sends to one node |
 //! | `succession.rs` | stores what the proof of a planned fail-over needs |
-//! | `handle.rs` | what the heartbeat has of each node |
 //! | `availability.rs` | logs when locks stop and return, on one node or on the whole set |
 
 mod availability;
-mod handle;
 mod membership;
 pub(crate) mod register;
 mod succession;
@@ -41,6 +39,7 @@ use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::restart_guard::{MAX_HEARTBEAT_PERIOD, Window};
 use crate::protocol::set::view::View;
 use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MIN_HEARTBEAT_TIMEOUT};
+use crate::redis::admin::handle::NodeHandle;
 use crate::redis::config::rules::{Participation, Rules};
 use crate::redis::config::settings::Settings;
 use crate::redis::connection::link::Link;
@@ -48,7 +47,6 @@ use crate::redis::connection::link::time::UptimeClock;
 use crate::redis::connection::link::window::StoredWindow;
 use crate::sys::mutex::lock;
 use availability::{Availability, Guarded, log_guarded};
-pub(super) use handle::NodeHandle;
 use membership::{Decision, HeartbeatAnswer, HeartbeatStart, Membership};
 use register::{Mode, Registered, Registration, date_back};
 
@@ -767,7 +765,7 @@ impl Heartbeat {
             expected,
             new: new.encode(),
         };
-        let installed = timeout(self.reply_timeout(), node.change_script().agreement(Some(swap))).await;
+        let installed = timeout(self.reply_timeout(), node.clone().agreement(Some(swap))).await;
         if let Ok(Err(fault)) = installed {
             tracing::debug!(target: LOG_TARGET, node = &**node.address(), %fault, "the agreed node list could not be stored on this node");
         }

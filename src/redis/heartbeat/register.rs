@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::handle::NodeHandle;
 use crate::node::{ClientId, Fault, LocalClient};
 use crate::options::{CLIENT_SUFFIX, SET_SUFFIX, VIEWS_SUFFIX};
 use crate::protocol::node::event::Event;
@@ -15,6 +14,7 @@ use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::record::{MembershipRecord, NodeReading};
 use crate::protocol::set::succession::Replication;
 use crate::protocol::set::view::View;
+use crate::redis::admin::handle::NodeHandle;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::probe::info::Info;

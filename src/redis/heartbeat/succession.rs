@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::handle::NodeHandle;
 use super::register::Registered;
 use crate::node::Fault;
+use crate::redis::admin::handle::NodeHandle;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::link::succession::{cluster_info, store_master_record};
 use crate::redis::scripts::RECORD;

@@ -15,10 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::node::Fault;
 use crate::protocol::node::event::{Action, ConnectionId, Event, Notice, Probed};
+use crate::redis::admin::handle::NodeHandle;
 use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::{Link, Opened};
-use crate::redis::heartbeat::{Heartbeat, NodeHandle};
+use crate::redis::heartbeat::Heartbeat;
 use crate::redis::wire::fault;
 use crate::redis::wire::socket::{Reader, authentication};
 

@@ -28,13 +28,14 @@ use crate::node::{
 use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
+use crate::redis::admin::handle::NodeHandle;
 use crate::redis::admin::{bulk, counters, inspection, marks, queues, write_probe};
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::pipeline::votes::VoteGate;
 use crate::redis::connection::pubsub::announcements::Announcements;
 use crate::redis::connection::pubsub::subscriber::Subscribers;
-use crate::redis::heartbeat::{Heartbeat, NodeHandle, register};
+use crate::redis::heartbeat::{Heartbeat, register};
 use crate::redis::scripts::client_info;
 use crate::redis::wire::resp;
 use crate::sys::changes::ChangeCount;
@@ -288,11 +289,11 @@ impl Admin for RedisNode {
                 "a set on a cluster cannot be changed: move its slots with the cluster's own tools".into();
             return ready(Err(Fault::Server { message })).boxed();
         }
-        self.handle.change_script().agreement(swap).boxed()
+        self.handle.clone().agreement(swap).boxed()
     }
 
     fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
-        self.handle.change_script().export(incarnation, from).boxed()
+        self.handle.clone().export(incarnation, from).boxed()
     }
 
     fn import(
@@ -300,7 +301,7 @@ impl Admin for RedisNode {
         incarnation: IncarnationId,
         marks: Vec<StoredMark>,
     ) -> BoxFuture<'static, Result<(), Fault>> {
-        self.handle.change_script().import(incarnation, marks).boxed()
+        self.handle.clone().import(incarnation, marks).boxed()
     }
 }
 
