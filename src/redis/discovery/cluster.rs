@@ -111,10 +111,6 @@ async fn run_on(
     runtime: &Handle,
     work: impl Future<Output = Result<(), Fault>> + Send + 'static,
 ) -> Result<(), Fault> {
-    match runtime.spawn(work).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(Fault::disconnected(
-            "the runtime that it was connected on has ended",
-        )),
-    }
+    let joined = runtime.spawn(work).await;
+    joined.map_err(|_| Fault::disconnected("the runtime that it was connected on has ended"))?
 }

@@ -9,36 +9,31 @@ use crate::protocol::set::restart_guard::Window;
 use crate::sys::changes::ChangeCount;
 use crate::sys::mutex::lock;
 
-#[derive(Default)]
-pub(crate) struct StoredWindow {
-    values: Mutex<Values>,
-    changes: ChangeCount,
-}
-
 /// The longest allowed TTL (guard window), as last read and as applied to requests. Both are `None` while no node stores
 /// one. They differ only during a heartbeat.
 #[derive(Default)]
-struct Values {
-    seen: Option<Window>,
-    admitted: Option<Window>,
+pub(crate) struct StoredWindow {
+    seen: Mutex<Option<Window>>,
+    admitted: Mutex<Option<Window>>,
+    changes: ChangeCount,
 }
 
 impl StoredWindow {
     /// Returns the longest allowed TTL (guard window) that a heartbeat has last read from the nodes. The time between
     /// heartbeats follows from it.
     pub(crate) fn seen(&self) -> Option<Window> {
-        lock(&self.values).seen
+        *lock(&self.seen)
     }
 
     /// Returns the TTL limit (guard window) that applies to requests. It changes only at the end of a heartbeat, after the
     /// client has renewed its entries on the nodes with a lifetime that suits the new limit.
     pub(crate) fn admitted(&self) -> Option<Window> {
-        lock(&self.values).admitted
+        *lock(&self.admitted)
     }
 
     /// Records the TTL limit (guard window) that a heartbeat has read from the nodes. Returns whether it has changed.
     pub(crate) fn set_seen(&self, window: Option<Window>) -> bool {
-        let previous = std::mem::replace(&mut lock(&self.values).seen, window);
+        let previous = std::mem::replace(&mut *lock(&self.seen), window);
         if previous != window {
             self.changes.add();
         }
@@ -47,8 +42,7 @@ impl StoredWindow {
 
     /// Applies the TTL limit that was read last to requests. Called at the end of a heartbeat.
     pub(crate) fn admit(&self) {
-        let mut values = lock(&self.values);
-        values.admitted = values.seen;
+        *lock(&self.admitted) = self.seen();
     }
 
     /// Returns a counter that rises whenever [`seen`](Self::seen) changes.

@@ -239,7 +239,8 @@ impl Session {
                             Some(Change::Subscribe(name)) => to_subscribe.push(name),
                             Some(Change::Unsubscribe(name)) => {
                                 to_subscribe.retain(|(new, _): &Subscription| *new != name);
-                                self.unsubscribe(&name).await;
+                                // This loop notices a broken connection anyway.
+                                let _ = self.subscriber.transport.remove_channel(name.to_string(), self.is_sharded).await;
                             }
                             None => {}
                         }
@@ -272,12 +273,6 @@ impl Session {
                 () = sleep_until(idle_since + PUBSUB_IDLE_TIMEOUT), if is_idle => return None,
             }
         }
-    }
-
-    /// Ignores errors, because `serve` notices a broken connection anyway.
-    async fn unsubscribe(&self, channel: &str) {
-        let transport = &self.subscriber.transport;
-        let _ = transport.remove_channel(channel.into(), self.is_sharded).await;
     }
 
     /// Sends `SUBSCRIBE` and `PING`. fred does not wait for the former, so the reply to the ping serves as the confirmation. If
