@@ -350,43 +350,45 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
     ] {
         metrics::describe_counter!(name, Count, text);
     }
-    for (name, text) in [
+    for (name, unit, text) in [
         (
             "quorlock_set_version",
+            Count,
             "The version of the set of nodes; 0 if it was never changed.",
         ),
         (
             "quorlock_set_changing",
+            Count,
             "1 while a change of the set of nodes is under way.",
         ),
-        ("quorlock_waiters", "Acquires that wait."),
-        ("quorlock_leases_held", "Leases held by this process."),
+        ("quorlock_waiters", Count, "Acquires that wait."),
+        ("quorlock_leases_held", Count, "Leases held by this process."),
         (
             "quorlock_leftover_keys",
+            Count,
             "Keys of lost attempts and ended leases that nodes have not confirmed to be gone.",
         ),
         (
             "quorlock_node_up",
+            Count,
             "1 if the node is connected and knows this client.",
         ),
         (
             "quorlock_node_gives_locks",
+            Count,
             "1 if an acquire can have this node's vote now.",
         ),
         (
             "quorlock_node_left_out_seconds",
+            Seconds,
             "Time until the node gives locks, if only time is missing; otherwise 0.",
         ),
         (
             "quorlock_node_clock_offset_seconds",
+            Seconds,
             "The node's clock less this machine's.",
         ),
     ] {
-        let unit = if name.ends_with("_seconds") {
-            Seconds
-        } else {
-            Count
-        };
         metrics::describe_gauge!(name, unit, text);
     }
     for (name, text) in [
