@@ -87,8 +87,9 @@ async fn raise_lagging(
                     let raise = claim.raise_request(token);
                     raises.push(ask(
                         claim.round.nodes(),
-                        node,
+                        node..node + 1,
                         raise,
+                        None,
                         timeout,
                         claim.round.context(),
                     ));

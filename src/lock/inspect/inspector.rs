@@ -173,7 +173,14 @@ impl Inspector {
     /// changes nothing.
     pub(super) async fn check_incarnation(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
         let request = Operation::CheckIncarnation.into_request(key);
-        let asked = ask(&self.nodes, node, request, REQUEST_TIMEOUT, &self.context);
+        let asked = ask(
+            &self.nodes,
+            node..node + 1,
+            request,
+            None,
+            REQUEST_TIMEOUT,
+            &self.context,
+        );
         let answer = self.with_timeout(Box::pin(async { asked.await.1 })).await;
         if let Err(Fault::OtherView(view)) = &answer {
             self.context.set.learn(view);

@@ -73,22 +73,17 @@ impl NodeBaseline {
     }
 }
 
-/// Sends a request to one node. The caller enforces the timeout.
+/// Sends a request to some nodes. The caller enforces the timeout. `row` has the keys that the request sets.
 pub(crate) fn ask(
     nodes: &Nodes,
-    number: usize,
+    numbers: Range<usize>,
     request: Request,
+    row: Option<Arc<KeyRow>>,
     timeout: Duration,
     context: &Context,
 ) -> Outstanding {
-    let mut outstanding = Outstanding::new(nodes, request, None);
-    outstanding.send(
-        nodes,
-        number..number + 1,
-        Instant::now(),
-        timeout,
-        &context.runtime,
-    );
+    let mut outstanding = Outstanding::new(nodes, request, row);
+    outstanding.send(nodes, numbers, Instant::now(), timeout, &context.runtime);
     outstanding
 }
 

@@ -97,7 +97,7 @@ impl Target {
     }
 
     /// Appends a request's key on this node, with a suffix, as one word.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write_key(&self, key: &str, suffix: &str, to: &mut BytesMut) {
         let [prefix, name] = self.key(key);
         resp::joined_word([prefix, name, suffix], to);

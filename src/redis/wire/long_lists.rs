@@ -5,7 +5,7 @@
 
 use tokio_util::bytes::{Buf, BytesMut};
 
-use super::resp::{self, SpareStrings, Value};
+use super::resp::{self, Value};
 use crate::node::Fault;
 
 /// How one connection decodes lists, and its progress in the current one.
@@ -34,11 +34,7 @@ impl LongLists {
     }
 
     /// Consumes the entries that have arrived. Returns the list once it is complete.
-    pub(super) fn decode(
-        &mut self,
-        bytes: &mut BytesMut,
-        spare: &mut SpareStrings,
-    ) -> Result<Option<Value>, Fault> {
+    pub(super) fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Value>, Fault> {
         if self.length.is_none() {
             let Some((length, size)) = resp::decode_list_head(bytes, self.max_entries)? else {
                 return Ok(None);
@@ -47,7 +43,7 @@ impl LongLists {
             self.length = Some(length);
         }
         while Some(self.entries.len()) != self.length {
-            let Some((entry, size)) = resp::decode_reusing(bytes, spare)? else {
+            let Some((entry, size)) = resp::decode(bytes)? else {
                 return Ok(None);
             };
             bytes.advance(size);

@@ -129,7 +129,7 @@ pub(crate) fn word(bytes: &[u8], to: &mut BytesMut) {
 }
 
 /// Appends one word that consists of several parts.
-#[inline]
+#[inline(always)]
 pub(crate) fn joined_word(parts: [&str; 3], to: &mut BytesMut) {
     word_head(parts.iter().map(|part| part.len()).sum(), to);
     for part in parts {
@@ -140,7 +140,7 @@ pub(crate) fn joined_word(parts: [&str; 3], to: &mut BytesMut) {
     to.extend_from_slice(b"\r\n");
 }
 
-#[inline]
+#[inline(always)]
 fn word_head(length: usize, to: &mut BytesMut) {
     match u8::try_from(length) {
         // Each append has a fixed cost, so write the header of a short word in a single append.
@@ -191,58 +191,8 @@ pub(crate) fn digits(number: u64, to: &mut BytesMut) {
 
 /// Decodes the first reply in `bytes`. Returns it with its length; `None` if it is not complete. Fails as soon as the bytes
 /// cannot be the beginning of a reply within the limits.
-#[cfg(any(test, feature = "simulation"))]
 pub(crate) fn decode(bytes: &[u8]) -> Result<Option<(Value, usize)>, Fault> {
-    decode_reusing(bytes, &mut SpareStrings::default())
-}
-
-/// The memory of strings that were decoded and are no longer needed. A plain acquire has two strings in each node's replies.
-#[derive(Default)]
-pub(crate) struct SpareStrings(Vec<Vec<u8>>);
-
-impl SpareStrings {
-    /// Covers a full batch of acquires.
-    const MAX_COUNT: usize = 320;
-    /// Covers an owner token.
-    const CAPACITY: usize = 40;
-
-    /// Keeps the memory of a value's short strings.
-    pub(crate) fn keep(&mut self, value: Value) {
-        match value {
-            Value::Text(text) if text.capacity() == Self::CAPACITY && self.0.len() < Self::MAX_COUNT => {
-                self.0.push(text)
-            }
-            Value::List(entries) => {
-                for entry in entries {
-                    self.keep(entry);
-                }
-            }
-            _ => {}
-        }
-    }
-
-    fn text(&mut self, bytes: &[u8]) -> Value {
-        if bytes.len() > Self::CAPACITY {
-            return Value::Text(bytes.to_vec());
-        }
-        let mut text = self.0.pop().unwrap_or_else(|| Vec::with_capacity(Self::CAPACITY));
-        text.clear();
-        text.extend_from_slice(bytes);
-        Value::Text(text)
-    }
-}
-
-/// Decodes the first reply in `bytes`, and takes the memory of short strings from `spare`.
-pub(crate) fn decode_reusing(
-    bytes: &[u8],
-    spare: &mut SpareStrings,
-) -> Result<Option<(Value, usize)>, Fault> {
-    let mut decoder = Decoder {
-        spare,
-        bytes,
-        position: 0,
-        entries: 0,
-    };
+    let mut decoder = Decoder::new(bytes);
     match decoder.value(0) {
         Ok(value) => Ok(Some((value, decoder.position))),
         Err(DecodeError::Incomplete) if bytes.len() < MAX_REPLY_BYTES => Ok(None),
@@ -258,13 +208,8 @@ pub(crate) fn decode_reusing(
 /// Decodes only the header of the list with which `bytes` begin. Returns the number of entries, which is at most
 /// `max_entries`, and the header's length; `None` if the header is not complete. A nil list has no entries.
 pub(super) fn decode_list_head(bytes: &[u8], max_entries: usize) -> Result<Option<(usize, usize)>, Fault> {
-    let mut decoder = Decoder {
-        spare: &mut SpareStrings::default(),
-        bytes,
-        position: 0,
-        entries: 0,
-    };
-    match decoder.line().and_then(|line| length(line, max_entries)) {
+    let mut decoder = Decoder::new(bytes);
+    match decoder.length(max_entries) {
         Ok(entries) => Ok(Some((entries.unwrap_or(0), decoder.position))),
         Err(DecodeError::Incomplete) => Ok(None),
         Err(DecodeError::Invalid(detail)) => Err(Fault::Protocol {
@@ -279,40 +224,42 @@ enum DecodeError {
 }
 
 struct Decoder<'a> {
-    spare: &'a mut SpareStrings,
     bytes: &'a [u8],
     position: usize,
     entries: usize,
 }
 
 impl<'a> Decoder<'a> {
+    fn new(bytes: &'a [u8]) -> Self {
+        Decoder {
+            bytes,
+            position: 0,
+            entries: 0,
+        }
+    }
+
     #[inline(always)]
     fn value(&mut self, depth: usize) -> Result<Value, DecodeError> {
         self.entries += 1;
         if self.entries > MAX_ENTRIES {
             return Err(DecodeError::Invalid("a reply of too many entries"));
         }
-        let kind = *self.bytes.get(self.position).ok_or(DecodeError::Incomplete)?;
-        match kind {
-            b'+' | b'-' | b':' | b'$' | b'*' => {}
-            // The first byte of a TLS alert or handshake record.
-            0x15 | 0x16 => return Err(DecodeError::Invalid("it speaks TLS; write rediss:// in its URL")),
-            _ => return Err(DecodeError::Invalid("it does not speak the Redis protocol")),
-        }
-        let line = self.line()?;
-        match kind {
-            b'+' => Ok(self.spare.text(line)),
-            b'-' => Ok(Value::Error(String::from_utf8_lossy(line).into_owned())),
-            b':' => Ok(Value::Integer(number(line)?)),
-            b'$' => match length(line, MAX_STRING_BYTES)? {
+        match self.bytes.get(self.position).ok_or(DecodeError::Incomplete)? {
+            b'+' => Ok(Value::Text(self.line()?.to_vec())),
+            b'-' => Ok(Value::Error(String::from_utf8_lossy(self.line()?).into_owned())),
+            b':' => Ok(Value::Integer(self.number()?)),
+            b'$' => match self.length(MAX_STRING_BYTES)? {
                 Some(length) => self.text(length),
                 None => Ok(Value::Nil),
             },
-            _ if depth == MAX_DEPTH => Err(DecodeError::Invalid("lists that are nested too deep")),
-            _ => match length(line, MAX_ENTRIES)? {
+            b'*' if depth == MAX_DEPTH => Err(DecodeError::Invalid("lists that are nested too deep")),
+            b'*' => match self.length(MAX_ENTRIES)? {
                 Some(length) => self.list(length, depth),
                 None => Ok(Value::Nil),
             },
+            // The first byte of a TLS alert or handshake record.
+            0x15 | 0x16 => Err(DecodeError::Invalid("it speaks TLS; write rediss:// in its URL")),
+            _ => Err(DecodeError::Invalid("it does not speak the Redis protocol")),
         }
     }
 
@@ -349,47 +296,38 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Invalid("a string of another length than announced"));
         }
         self.position += length + 2;
-        Ok(self.spare.text(&text[..length]))
+        Ok(Value::Text(text[..length].to_vec()))
     }
-}
 
-#[inline(always)]
-fn number(line: &[u8]) -> Result<i64, DecodeError> {
-    // Up to 18 digits cannot overflow. Checking each step would make fencing tokens the most costly part of a reply.
-    if (1..=18).contains(&line.len()) && line.iter().all(u8::is_ascii_digit) {
-        return Ok(line
-            .iter()
-            .fold(0, |number, digit| 10 * number + i64::from(digit - b'0')));
+    /// Consumes a line that has a number.
+    #[inline(always)]
+    fn number(&mut self) -> Result<i64, DecodeError> {
+        // Fencing tokens are most of a reply, so the usual number is read in one pass. Up to 18 digits cannot overflow.
+        let rest = &self.bytes[self.position + 1..];
+        let (mut number, mut digits) = (0, 0);
+        for digit in rest.iter().take(18).take_while(|byte| byte.is_ascii_digit()) {
+            number = 10 * number + i64::from(digit - b'0');
+            digits += 1;
+        }
+        if digits > 0 && rest[digits..].starts_with(b"\r\n") {
+            self.position += 1 + digits + 2;
+            return Ok(number);
+        }
+        let line = std::str::from_utf8(self.line()?).unwrap_or_default();
+        line.parse().map_err(|_| DecodeError::Invalid("not a number"))
     }
-    signed_number(line)
-}
 
-fn signed_number(line: &[u8]) -> Result<i64, DecodeError> {
-    let (sign, digits) = match line {
-        [b'-', digits @ ..] => (-1, digits),
-        [b'+', digits @ ..] | digits => (1, digits),
-    };
-    if digits.is_empty() {
-        return Err(DecodeError::Invalid("not a number"));
-    }
-    digits
-        .iter()
-        .try_fold(0, |number: i64, digit| {
-            let digit = i64::from(char::from(*digit).to_digit(10)?);
-            number.checked_mul(10)?.checked_add(sign * digit)
-        })
-        .ok_or(DecodeError::Invalid("not a number"))
-}
-
-/// Parses the length of a string or a list. `None` for -1, which encodes nil.
-#[inline(always)]
-fn length(line: &[u8], max: usize) -> Result<Option<usize>, DecodeError> {
-    match number(line)? {
-        -1 => Ok(None),
-        length => match usize::try_from(length) {
+    /// Consumes the length of a string or a list. `None` for -1, which encodes nil.
+    #[inline(always)]
+    fn length(&mut self, max: usize) -> Result<Option<usize>, DecodeError> {
+        if self.bytes[self.position + 1..].starts_with(b"-1\r\n") {
+            self.position += 5;
+            return Ok(None);
+        }
+        match usize::try_from(self.number()?) {
             Ok(length) if length <= max => Ok(Some(length)),
             _ => Err(DecodeError::Invalid("a length out of bounds")),
-        },
+        }
     }
 }
 
@@ -429,7 +367,12 @@ mod tests {
             "", "0", "017", "1a", " 1", "-1", "²", &large[0], &large[1], &large[2],
         ] {
             for text in ["", "+", "-"].map(|sign| format!("{sign}{digits}")) {
-                assert_eq!(number(text.as_bytes()).ok(), text.parse().ok(), "{text}");
+                let line = format!(":{text}\r\n");
+                assert_eq!(
+                    Decoder::new(line.as_bytes()).number().ok(),
+                    text.parse().ok(),
+                    "{text}"
+                );
             }
         }
     }

@@ -25,7 +25,7 @@ use tokio_util::codec::{Decoder, FramedRead};
 use super::fault::{self, ErrKind};
 use super::long_lists::LongLists;
 use super::long_values::LongValues;
-use super::resp::{self, SpareStrings, Value};
+use super::resp::{self, Value};
 use crate::node::Fault;
 use crate::protocol::timeouts::TCP_KEEPALIVE;
 
@@ -82,7 +82,6 @@ enum Sink {
 
 #[derive(Default)]
 struct ReplyDecoder {
-    spare: SpareStrings,
     long_values: LongValues,
     long_lists: Option<Box<LongLists>>,
 }
@@ -95,10 +94,10 @@ impl Decoder for ReplyDecoder {
         if let Some(lists) = &mut self.long_lists
             && lists.is_next(bytes)
         {
-            return lists.decode(bytes, &mut self.spare).map_err(ReadError);
+            return lists.decode(bytes).map_err(ReadError);
         }
         while self.long_values.discard_arrived(bytes) {
-            match resp::decode_reusing(bytes, &mut self.spare) {
+            match resp::decode(bytes) {
                 Ok(Some((value, length))) => {
                     bytes.advance(length);
                     return Ok(Some(value));
@@ -146,16 +145,6 @@ impl Reader {
     pub(crate) fn received(&mut self) -> &mut Vec<Value> {
         &mut self.received
     }
-
-    /// Empties the list of received replies, and keeps their memory for the next ones.
-    pub(crate) fn discard_received(&mut self) {
-        if let Source::Socket(frames) = &mut self.source {
-            for reply in self.received.drain(..) {
-                frames.decoder_mut().spare.keep(reply);
-            }
-        }
-        self.received.clear();
-    }
 }
 
 impl Writer {
@@ -186,6 +175,8 @@ impl Writer {
                 while self.unsent.has_remaining() {
                     match ready!(Pin::new(&mut *half).poll_write(cx, &self.unsent)).map_err(io_fault)? {
                         0 => return Poll::Ready(Err(closed())),
+                        // Clearing reuses the same memory, which is still in the cache.
+                        written if written == self.unsent.len() => self.unsent.clear(),
                         written => self.unsent.advance(written),
                     }
                 }

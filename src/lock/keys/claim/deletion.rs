@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::keys::Keys;
 use crate::error::ReleaseOutcome;
-use crate::lock::keys::cleanup::{Leftover, judge};
+use crate::lock::keys::cleanup::{Leftover, deletion_answered};
 use crate::lock::keys::observer::{FreedLatch, ReleaseObserver};
 use crate::lock::round::Round;
 use crate::node::keys::{NextStep, NodeId};
@@ -139,7 +139,7 @@ impl Deletion {
             let (reply, own_detail) = reply.normalize();
             observer.answered(reply, detail.or(own_detail));
         }
-        if judge(&self.keys.row, &self.keys.nodes[number], answer, sent) != NextStep::Done {
+        if deletion_answered(&self.keys.row, &self.keys.nodes[number], answer, sent) != NextStep::Done {
             self.clean_up(number, None, None);
         }
     }

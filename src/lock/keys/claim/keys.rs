@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::lock::context::Context;
 use crate::lock::keys::cleanup::Cleanup;
-use crate::lock::round::Round;
+use crate::lock::round::{Round, ask};
 use crate::node::keys::{KeyRow, NodeId, PerNode};
 use crate::node::{Action, Fencing, Nodes, Outstanding, OwnerToken, Request};
 use crate::options::LockSettings;
@@ -159,15 +159,8 @@ impl Keys {
 
     /// Sends a request that may create the key on these nodes.
     pub(crate) fn write(&self, numbers: Range<usize>, request: Request, timeout: Duration) -> Outstanding {
-        let mut outstanding = Outstanding::new(&self.nodes, request, Some(self.row.clone()));
-        outstanding.send(
-            &self.nodes,
-            numbers,
-            Instant::now(),
-            timeout,
-            &self.context.runtime,
-        );
-        outstanding
+        let row = Some(self.row.clone());
+        ask(&self.nodes, numbers, request, row, timeout, &self.context)
     }
 
     /// Assumes that every node may have the key.

@@ -24,7 +24,7 @@ use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
 pub(super) use leftover::Leftover;
-pub(super) use worker::judge;
+pub(super) use worker::deletion_answered;
 use worker::{CleanupWorker, Job, MAX_IN_FLIGHT, REQUEST_TIMEOUT, send};
 
 /// Accepts keys to delete, and lets a shutdown wait until all of them are gone.

@@ -142,7 +142,7 @@ impl CleanupWorker {
     }
 
     fn handle_answer(&mut self, mut job: Job, sent: Instant, answer: &Answer) {
-        let step = judge(&job.leftover.row, &self.node, answer, sent);
+        let step = deletion_answered(&job.leftover.row, &self.node, answer, sent);
         match answer {
             Ok(reply) => self.handle_reply(&mut job, *reply),
             Err(fault) if step == NextStep::Retry => return self.handle_fault(job, fault),
@@ -262,7 +262,12 @@ pub(super) fn send(node: &Arc<dyn Node>, request: &Request, runtime: &Handle) ->
 }
 
 /// Reports the answer to a deletion to the table of keys.
-pub(crate) fn judge(row: &KeyRow, node: &Arc<dyn Node>, answer: &Answer, sent: Instant) -> NextStep {
+pub(crate) fn deletion_answered(
+    row: &KeyRow,
+    node: &Arc<dyn Node>,
+    answer: &Answer,
+    sent: Instant,
+) -> NextStep {
     let connection = node.connection();
     row.update(NodeId::of(node), |key| {
         key.deletion_answered(answer, sent, connection)

@@ -116,21 +116,23 @@ impl Pipeline {
             return (requests, Vec::new());
         }
         let target = link.target();
-        for index in 0..requests.len() {
-            let pending = &requests[index];
+        // The script call goes first, and no later request of the same attempt may overtake its acquire (T1).
+        let mut later_owners = Vec::new();
+        for pending in requests.iter_mut().rev() {
+            let request = pending.request();
             if pending.route != Route::Any {
+                // An owner abandons its acquires before its deletion, so they cannot share a batch (A6).
+                if !(request.is_from_owner && request.is_deletion()) {
+                    later_owners.push(request.owner);
+                }
                 continue;
             }
-            let request = pending.request();
             let is_plain = plain::is_suitable(&pending.item(), target, node_time)
                 && round_trip.saturating_mul(MIN_ROUND_TRIPS) <= pending.timeout()
                 && !state.scripted_cells.contains(target, request)
-                // The script call goes first, and no later request of the same attempt may overtake its acquire (T1).
-                && !requests[index + 1..]
-                    .iter()
-                    .any(|later| later.route != Route::Any && later.request().owner == request.owner);
+                && !later_owners.contains(&request.owner);
             if !is_plain {
-                requests[index].route = Route::Script;
+                pending.route = Route::Script;
             }
         }
         if requests.iter().all(|pending| pending.route == Route::Any) {

@@ -58,7 +58,7 @@ impl Pipeline {
                 Poll::Pending => break,
             }
             self.dispatch(link, reader.received())?;
-            reader.discard_received();
+            reader.received().clear();
         }
         let mut state = self.state();
         if !state.driver.will_wake(cx.waker()) {
