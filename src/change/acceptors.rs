@@ -210,9 +210,8 @@ impl Acceptors {
         let agreement = self
             .with_timeout(self.node(address)?.maintenance().agreement(swap))
             .await?;
-        let acceptor = Acceptor::decode(&agreement.state).ok_or_else(|| Fault::Protocol {
-            detail: "the node list stored on this node is damaged".into(),
-        })?;
+        let acceptor = Acceptor::decode(&agreement.state)
+            .ok_or_else(|| Fault::protocol("the node list stored on this node is damaged"))?;
         Ok(NodeSnapshot {
             address: address.clone(),
             agreement,

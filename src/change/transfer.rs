@@ -167,9 +167,7 @@ async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     // A reconnect may mean that the server has restarted. A `SCAN` cursor is not valid across a restart, so keys may
     // have been skipped.
     if node.connection() != connection {
-        return Err(Fault::ConnectionLost {
-            reason: "while its counters were read".into(),
-        });
+        return Err(Fault::connection_lost("while its counters were read"));
     }
     Ok((floor, marks))
 }

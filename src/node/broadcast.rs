@@ -220,8 +220,7 @@ impl Responder {
 impl Drop for Responder {
     fn drop(&mut self) {
         if !self.is_answered && !self.is_abandoned() {
-            let reason = "the connection has ended".into();
-            self.finish(Err(Fault::ConnectionLost { reason }));
+            self.finish(Err(Fault::connection_lost("the connection has ended")));
         }
     }
 }

@@ -41,13 +41,10 @@ fn validate_grant(reply: Reply, fencing: Option<Fencing>) -> Answer {
             if credible(counter, fencing.seed) {
                 Ok(reply)
             } else {
-                Err(Fault::Protocol {
-                    detail: format!(
-                        "fencing counter {counter}: years ahead of the clock; \
+                Err(Fault::protocol(format!(
+                    "fencing counter {counter}: years ahead of the clock; \
                          `quorlock break --counter NAME` deletes it"
-                    )
-                    .into(),
-                })
+                )))
             }
         }
         // For example, a grant without the counter that was requested. Accepting it would create a lease without a fencing token.
@@ -56,7 +53,5 @@ fn validate_grant(reply: Reply, fencing: Option<Fencing>) -> Answer {
 }
 
 fn unexpected(reply: Reply) -> Fault {
-    Fault::Protocol {
-        detail: format!("{reply:?} is not a valid reply to this request").into(),
-    }
+    Fault::protocol(format!("{reply:?} is not a valid reply to this request"))
 }

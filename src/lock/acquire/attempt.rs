@@ -18,7 +18,7 @@ use crate::lock::waiting::Attempt;
 use crate::node::votes::Votes;
 use crate::node::{OwnerToken, QueueChange};
 use crate::protocol::expiry::Expiries;
-use crate::protocol::group::Barrier;
+use crate::protocol::group::{Barrier, distance};
 use crate::protocol::quorum::{Verdict, Vote};
 use crate::sys::clock::Moment;
 use crate::sys::metrics::{self, Label};
@@ -37,6 +37,29 @@ impl Acquire {
         match self.settings.kind.limit() {
             Some(limit) => Box::pin(self.search_permit(limit, attempt)).await,
             None => self.attempt_with_retry(None, attempt.queue).await,
+        }
+    }
+
+    /// Permits are numbered, and a quorum must grant the same number. A node that refuses one suggests the next free one (B9, B10).
+    /// Follows the nodes' suggestions until a permit is granted, or the search has gone around all permit numbers once.
+    async fn search_permit(&self, limit: u16, attempt: Attempt) -> Result<Lease, AttemptFailure> {
+        let mut wanted = attempt.permit.filter(|permit| *permit < limit);
+        let mut skipped = 0;
+        loop {
+            let search = self.queues.search(&self.queue_id, wanted);
+            let outcome = self.attempt_with_retry(Some(search.permit), attempt.queue).await;
+            let barrier = outcome.as_ref().err().and_then(|failure| failure.votes.barrier());
+            let Some(Barrier::Permit {
+                next_free: Some(next),
+            }) = barrier
+            else {
+                return outcome;
+            };
+            skipped += distance(search.permit, next, limit);
+            if skipped >= limit {
+                return outcome;
+            }
+            wanted = Some(next);
         }
     }
 

@@ -7,7 +7,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use crate::lock::keys::claim::PendingClaim;
-use crate::lock::round::ask;
 use crate::node::votes::Votes;
 use crate::node::{Answer, Fault, Reply};
 use crate::options::LockSettings;
@@ -84,15 +83,7 @@ async fn raise_lagging(
                         continue;
                     }
                     asked[node] = target;
-                    let raise = claim.raise_request(token);
-                    raises.push(ask(
-                        claim.round.nodes(),
-                        node..node + 1,
-                        raise,
-                        None,
-                        timeout,
-                        claim.round.context(),
-                    ));
+                    raises.push(claim.raise(node, token, timeout));
                 }
             }
             CertifyStep::Wait => {}

@@ -8,7 +8,6 @@
 //! | `split_vote.rs` | waits for the attempt's verdict, and breaks ties between contenders |
 //! | `certify.rs` | agrees on the attempt's fencing token |
 //! | `queued.rs` | makes attempts whenever the queue allows one |
-//! | `permit.rs` | acquires a permit of a semaphore |
 //! | `several.rs` | acquires a multi-lock: several resources, all or nothing |
 //! | `reentry.rs` | acquires through a scope, which makes locks re-entrant |
 //! | `attach.rs` | resumes or releases a lease that another process has detached |
@@ -16,7 +15,6 @@
 pub(crate) mod attach;
 mod attempt;
 mod certify;
-mod permit;
 mod queued;
 pub(crate) mod reentry;
 pub(crate) mod several;

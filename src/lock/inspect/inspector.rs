@@ -161,9 +161,9 @@ impl Inspector {
     pub(super) async fn read(&self, node: usize, keys: Arc<[Arc<str>]>) -> Result<Vec<KeyState>, Fault> {
         let states = self.with_timeout(self.nodes[node].inspect(keys.clone())).await?;
         if states.len() != keys.len() {
-            return Err(Fault::Protocol {
-                detail: "the number of results differs from the number of inspected keys".into(),
-            });
+            return Err(Fault::protocol(
+                "the number of results differs from the number of inspected keys",
+            ));
         }
         Ok(states)
     }

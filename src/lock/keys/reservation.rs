@@ -61,6 +61,6 @@ impl Reservation {
             ttl: TTL,
         }
         .into_request(keys.key().clone());
-        self.requests = Some(keys.write(keys.nodes().lists().members(), request, REQUEST_TIMEOUT));
+        self.requests = Some(keys.send(keys.nodes().lists().members(), request, REQUEST_TIMEOUT));
     }
 }

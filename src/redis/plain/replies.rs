@@ -167,7 +167,5 @@ fn list(reply: Option<&Value>, length: usize) -> Result<Option<&[Value]>, Fault>
 }
 
 fn malformed() -> Fault {
-    Fault::Protocol {
-        detail: "a reply that does not fit the commands of an acquire".into(),
-    }
+    Fault::protocol("a reply that does not fit the commands of an acquire")
 }

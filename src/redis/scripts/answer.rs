@@ -1,6 +1,5 @@
 //! Decodes the lock script's return value into a [`Reply`] or a [`Fault`] for each request. The top of `lock.lua` describes the format.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::lock::{Item, Target};
@@ -36,20 +35,20 @@ pub(crate) fn read<'a>(
     items: impl ExactSizeIterator<Item = Item<'a>> + Clone,
 ) -> Result<Answer, Fault> {
     let Value::List(mut entries) = answer else {
-        return Err(protocol_fault(format!("{} instead of a list", answer.kind())));
+        return Err(Fault::protocol(format!("{} instead of a list", answer.kind())));
     };
     // If any request made the script read the time, the time is the last entry.
     let has_time = items.clone().any(|item| item.is_timed());
     if entries.len() != items.len() + usize::from(has_time) {
         let count = entries.len();
-        return Err(protocol_fault(format!(
+        return Err(Fault::protocol(format!(
             "{count} entries for {} requests",
             items.len()
         )));
     }
     let node_time = match entries.pop_if(|_| has_time) {
         Some(Value::Integer(time)) => Some(time),
-        Some(other) => return Err(protocol_fault(format!("{} instead of the time", other.kind()))),
+        Some(other) => return Err(Fault::protocol(format!("{} instead of the time", other.kind()))),
         None => None,
     };
     let replies = entries
@@ -59,7 +58,7 @@ pub(crate) fn read<'a>(
             (Value::Integer(TOO_EARLY), Some(now)) => Err(target
                 .too_early(item.guard, item.earliest(target), now)
                 .unwrap_or_else(|| {
-                    protocol_fault("the script reported a restart guard that has already ended".into())
+                    Fault::protocol("the script reported a restart guard that has already ended")
                 })),
             (entry, _) => reply_of(entry, item.request),
         })
@@ -133,7 +132,7 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
                 notified: code == NOTIFIED,
                 check_after: (after > 0).then(|| Duration::from_millis(after as u64).min(LONGEST_TURN)),
             }),
-            _ => Err(protocol_fault("a malformed reply to a release".into())),
+            _ => Err(Fault::protocol("a malformed reply to a release")),
         },
         (Value::Integer(number), _) if has_counter => counter_of(number).map(|counter| Reply::Granted {
             counter: Some(counter),
@@ -153,14 +152,14 @@ fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
                     length_ms: *length_ms as u64,
                 }),
             }),
-            _ => Err(protocol_fault("a malformed completion mark".into())),
+            _ => Err(Fault::protocol("a malformed completion mark")),
         },
         (Value::Integer(MISSING), _) if needs_key => Ok(Reply::Missing),
         (Value::Integer(FOREIGN), _) if needs_key => Ok(Reply::Foreign),
         (Value::Integer(number), Action::Raise { .. }) => {
             counter_of(number).map(|counter| Reply::Raised { counter })
         }
-        (other, action) => Err(protocol_fault(format!(
+        (other, action) => Err(Fault::protocol(format!(
             "{} in answer to {action:?}",
             other.kind()
         ))),
@@ -172,13 +171,13 @@ type Refusal = (Option<Duration>, Option<OwnerToken>, Option<Barrier>);
 
 fn refusal(fields: &[Value]) -> Result<Refusal, Fault> {
     let [Value::Integer(left), holder, why @ ..] = fields else {
-        return Err(protocol_fault(
-            "a held key without its remaining time and its holder".into(),
+        return Err(Fault::protocol(
+            "a held key without its remaining time and its holder",
         ));
     };
     let by = barrier(why);
     if by.is_none() && !why.is_empty() {
-        return Err(protocol_fault("a refusal for an unknown reason".into()));
+        return Err(Fault::protocol("a refusal for an unknown reason"));
     }
     // PTTL returns -1 for a key without an expiry, and -2 if the key has expired in the meantime.
     let remaining = (*left != -1).then(|| Duration::from_millis(u64::try_from(*left).unwrap_or(0)));
@@ -203,11 +202,5 @@ fn barrier(why: &[Value]) -> Option<Barrier> {
 /// Reads a counter. Fails if it is out of range, so that no token is issued from it (F6).
 fn counter_of(number: i64) -> Result<FencingToken, Fault> {
     FencingToken::try_from(number)
-        .map_err(|error| protocol_fault(format!("fencing counter {number}: {error}")))
-}
-
-fn protocol_fault(detail: String) -> Fault {
-    Fault::Protocol {
-        detail: Arc::from(detail),
-    }
+        .map_err(|error| Fault::protocol(format!("fencing counter {number}: {error}")))
 }

@@ -3,8 +3,6 @@
 //! A command is an array of bulk strings, called *words* here. The decoder is strict, and limits the size, the number
 //! of entries and the nesting of a reply, so that a faulty server cannot exhaust the client's memory or stack.
 
-use std::sync::Arc;
-
 use tokio_util::bytes::BytesMut;
 
 use super::fault;
@@ -196,12 +194,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Option<(Value, usize)>, Fault> {
     match decoder.value(0) {
         Ok(value) => Ok(Some((value, decoder.position))),
         Err(DecodeError::Incomplete) if bytes.len() < MAX_REPLY_BYTES => Ok(None),
-        Err(DecodeError::Incomplete) => Err(Fault::Protocol {
-            detail: "a reply that is too long".into(),
-        }),
-        Err(DecodeError::Invalid(detail)) => Err(Fault::Protocol {
-            detail: Arc::from(detail),
-        }),
+        Err(DecodeError::Incomplete) => Err(Fault::protocol("a reply that is too long")),
+        Err(DecodeError::Invalid(detail)) => Err(Fault::protocol(detail)),
     }
 }
 
@@ -212,9 +206,7 @@ pub(super) fn decode_list_head(bytes: &[u8], max_entries: usize) -> Result<Optio
     match decoder.length(max_entries) {
         Ok(entries) => Ok(Some((entries.unwrap_or(0), decoder.position))),
         Err(DecodeError::Incomplete) => Ok(None),
-        Err(DecodeError::Invalid(detail)) => Err(Fault::Protocol {
-            detail: Arc::from(detail),
-        }),
+        Err(DecodeError::Invalid(detail)) => Err(Fault::protocol(detail)),
     }
 }
 

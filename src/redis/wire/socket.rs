@@ -199,9 +199,7 @@ fn io_fault(error: io::Error) -> Fault {
 }
 
 fn closed() -> Fault {
-    Fault::ConnectionLost {
-        reason: "connection closed".into(),
-    }
+    Fault::connection_lost("connection closed")
 }
 
 /// A connection without pipelining: it sends a batch of commands, and then waits for all their replies.

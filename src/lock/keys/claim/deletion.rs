@@ -16,7 +16,7 @@ use crate::lock::round::Round;
 use crate::node::keys::{NextStep, NodeId};
 use crate::node::votes::Votes;
 use crate::node::{Answer, Detail, Fault, Outstanding, Request};
-use crate::protocol::quorum::{HoldVerdict, quorum};
+use crate::protocol::quorum::{HoldVerdict, Tallies, quorum};
 
 /// The time between the deletions of a release that follows a slot to its new master. Finding that master takes a few round trips.
 const REDIRECTION_PAUSE: Duration = Duration::from_millis(50);
@@ -69,11 +69,7 @@ impl Deletion {
         if let Some(observer) = observer {
             observer.freed();
         }
-        // Only current members of the node set count: a node that is joining the node set may never have had the key.
-        round
-            .settle(|tally| tally.members.standing() != HoldVerdict::Pending)
-            .await;
-        let (outcome, denial) = match round.tally().members.standing() {
+        let (outcome, denial) = match standing(round).await {
             HoldVerdict::Confirmed => (ReleaseOutcome::Released, None),
             HoldVerdict::Refused => (ReleaseOutcome::AlreadyGone, Some(final_denial(round).await)),
             HoldVerdict::Unclear | HoldVerdict::Pending => {
@@ -151,18 +147,20 @@ impl Deletion {
         in_flight: Option<(Instant, Outstanding)>,
         latch: Option<Arc<FreedLatch>>,
     ) {
-        let Keys {
-            row,
-            nodes,
-            ttl,
-            cleanup,
-            ..
-        } = &self.keys;
-        let mut leftover = Leftover::new(row, NodeId::of(&nodes[number]), &self.request, *ttl);
+        let (keys, node) = (&self.keys, &self.keys.nodes[number]);
+        let mut leftover = Leftover::new(&keys.row, NodeId::of(node), &self.request, keys.ttl);
+        leftover.in_flight = in_flight.map(Box::new);
         leftover.latch = latch;
         leftover.observer = self.observer.clone();
-        cleanup.delete(&nodes[number], leftover, in_flight);
+        keys.cleanup.delete(node, leftover);
     }
+}
+
+/// Waits for the verdict of the members. A node that is joining the node set may never have had the key.
+async fn standing(round: &mut Round) -> HoldVerdict {
+    let is_decided = |tally: &Tallies| tally.members.standing() != HoldVerdict::Pending;
+    round.settle(is_decided).await;
+    round.tally().members.standing()
 }
 
 /// Returns the outcome of a release that no quorum has confirmed. If a slot has just changed its master, first repeats the failed
@@ -171,10 +169,7 @@ async fn follow_redirection(round: &mut Round) -> ReleaseOutcome {
     let votes = round.votes();
     let is_redirected = votes.any_fault(Fault::is_slot_moving);
     while is_redirected && round.repeat_after(REDIRECTION_PAUSE, Result::is_err).await {
-        round
-            .settle(|tally| tally.members.standing() != HoldVerdict::Pending)
-            .await;
-        match round.tally().members.standing() {
+        match standing(round).await {
             HoldVerdict::Confirmed => return ReleaseOutcome::Released,
             // That shows no loss of the lease: an earlier deletion may have been executed without a reply.
             HoldVerdict::Refused => break,

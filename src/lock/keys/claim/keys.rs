@@ -104,9 +104,10 @@ impl Keys {
         }
     }
 
-    /// Sends an extension to all nodes (E1).
-    pub(super) fn extend(&mut self, settings: &LockSettings, timeout: Duration) -> Round {
-        self.send_extension(settings, timeout, None)
+    /// Returns a round for the key that has not sent anything yet.
+    pub(super) fn round(&self, request: Request, timeout: Duration) -> Round {
+        let row = Some(self.row.clone());
+        Round::new(&self.nodes, request, row, timeout, &self.context)
     }
 
     /// Sends the extension that attaches a detached lease.
@@ -114,14 +115,15 @@ impl Keys {
     /// The lease may have been released, and a promoted replica may have missed that release. The request carries the longest TTL
     /// in use (guard window): a newly promoted server confirms no attach for that long, by when a stale key has expired (G6).
     pub(crate) fn extend_detached(&mut self, settings: &LockSettings) -> Round {
-        let round = self.send_extension(settings, settings.node_budget, settings.guard);
+        let round = self.extend(settings, settings.node_budget, settings.guard);
         // The lease's minimum hold counts from this request, so the keys must use the same origin.
         self.started = round.started;
         round
     }
 
-    fn send_extension(
-        &mut self,
+    /// Sends an extension to all nodes (E1).
+    pub(super) fn extend(
+        &self,
         settings: &LockSettings,
         timeout: Duration,
         guard_of_handle: Option<Duration>,
@@ -134,13 +136,7 @@ impl Keys {
             guard_of_handle,
             ..self.request(action)
         };
-        let mut round = Round::new(
-            &self.nodes,
-            request,
-            Some(self.row.clone()),
-            timeout,
-            &self.context,
-        );
+        let mut round = self.round(request, timeout);
         round.send_to(0..self.nodes.len());
         round
     }
@@ -154,11 +150,11 @@ impl Keys {
                 .token
                 .map(|token| (self.fencing(settings, Instant::now()), token)),
         };
-        self.write(node..node + 1, self.request(action), settings.node_budget)
+        self.send(node..node + 1, self.request(action), settings.node_budget)
     }
 
-    /// Sends a request that may create the key on these nodes.
-    pub(crate) fn write(&self, numbers: Range<usize>, request: Request, timeout: Duration) -> Outstanding {
+    /// Sends a request for the key to some nodes.
+    pub(crate) fn send(&self, numbers: Range<usize>, request: Request, timeout: Duration) -> Outstanding {
         let row = Some(self.row.clone());
         ask(&self.nodes, numbers, request, row, timeout, &self.context)
     }

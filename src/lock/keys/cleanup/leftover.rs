@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::lock::keys::observer::{FreedLatch, ReleaseObserver};
-use crate::node::Request;
 use crate::node::keys::{KeyRow, NodeId};
+use crate::node::{Outstanding, Request};
 use crate::sys::metrics::GaugeGuard;
 
 /// Marks the key as a leftover, in the table and in the gauge, until it is dropped.
@@ -21,6 +23,16 @@ pub(in crate::lock::keys) struct Leftover {
     pub(crate) latch: Option<Arc<FreedLatch>>,
     /// The local waiters, which are told the reply.
     pub(crate) observer: Option<Arc<dyn ReleaseObserver>>,
+    /// A deletion that is in flight, and when it was sent. Boxed, because queued leftovers have none.
+    pub(crate) in_flight: Option<Box<(Instant, Outstanding)>>,
+    /// Whether a deletion was sent. The first one is sent even if the key should have expired, because the node's clock may have jumped.
+    pub(super) was_sent: bool,
+    /// Whether the deletion was already deferred for a plain `SET`.
+    pub(super) has_awaited_plain_set: bool,
+    /// Held while a deletion that the caller sent itself is in flight.
+    pub(super) permit: Option<OwnedSemaphorePermit>,
+    /// Delays the shutdown.
+    pub(super) unfinished: Option<TaskTrackerToken>,
     _gauge: GaugeGuard,
 }
 
@@ -41,6 +53,11 @@ impl Leftover {
             expired_at: last_write.map_or(state.expired_at, |last| state.expired_at.max(last + ttl)),
             latch: None,
             observer: None,
+            in_flight: None,
+            was_sent: false,
+            has_awaited_plain_set: false,
+            permit: None,
+            unfinished: None,
             _gauge: gauge,
         }
     }

@@ -18,14 +18,14 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::lock::context::Context;
 use crate::node::keys::{KeyTable, NodeId};
-use crate::node::{Node, Outstanding, OwnerToken, Request};
+use crate::node::{Node, OwnerToken, Request};
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
 pub(super) use leftover::Leftover;
 pub(super) use worker::deletion_answered;
-use worker::{CleanupWorker, Job, MAX_IN_FLIGHT, REQUEST_TIMEOUT, send};
+use worker::{CleanupWorker, MAX_IN_FLIGHT, REQUEST_TIMEOUT, send};
 
 /// Accepts keys to delete, and lets a shutdown wait until all of them are gone.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ struct Shared {
 #[derive(Debug)]
 struct WorkerHandle {
     node: Arc<dyn Node>,
-    jobs: mpsc::UnboundedSender<Job>,
+    jobs: mpsc::UnboundedSender<Leftover>,
     /// Limits the number of deletions in flight that callers send themselves.
     direct_sends: Arc<Semaphore>,
     /// Set while deletions on this node fail. The task then sends only one at a time.
@@ -112,36 +112,23 @@ impl Cleanup {
     ///
     /// Unless the node is failing or overloaded, the deletion is queued on the connection when this returns. A later acquire by the
     /// same task is then executed after the deletion.
-    pub(super) fn delete(
-        &self,
-        node: &Arc<dyn Node>,
-        mut leftover: Leftover,
-        mut in_flight: Option<(Instant, Outstanding)>,
-    ) {
+    pub(super) fn delete(&self, node: &Arc<dyn Node>, mut leftover: Leftover) {
         let worker = self.worker(node);
-        let tracked = self.postpone_finish(leftover.expired_at.max(Instant::now()));
-        let mut permit = None;
+        leftover.unfinished = Some(self.postpone_finish(leftover.expired_at.max(Instant::now())));
         if worker.is_failing.load(Relaxed) {
             leftover.forget_waiters();
-        } else if in_flight.is_none() && can_enter_runtime() {
-            permit = worker.direct_sends.clone().try_acquire_owned().ok();
+        } else if leftover.in_flight.is_none() && can_enter_runtime() {
+            leftover.permit = worker.direct_sends.clone().try_acquire_owned().ok();
         }
-        if permit.is_some() {
+        if leftover.permit.is_some() {
             // A user's `Node::call` may panic. If this thread is already unwinding, a second panic would abort the process.
             let runtime = &self.0.context.runtime;
-            in_flight = catch_unwind(AssertUnwindSafe(|| send(node, &leftover.request, runtime))).ok();
+            let sent = catch_unwind(AssertUnwindSafe(|| send(node, &leftover.request, runtime)));
+            leftover.in_flight = sent.ok().map(Box::new);
             leftover.unblock_waiter();
         }
-        let job = Job {
-            leftover,
-            in_flight: in_flight.map(Box::new),
-            was_sent: false,
-            has_awaited_plain_set: false,
-            permit,
-            _tracked: tracked,
-        };
         // This fails if the task has ended with its runtime.
-        let _ = worker.jobs.send(job);
+        let _ = worker.jobs.send(leftover);
     }
 
     /// Makes [`finished`](Self::finished) wait until the token is dropped, or until a deletion that is sent at `last_sent` has timed out.

@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::leftover::Leftover;
 use crate::node::keys::{KeyRow, NextStep, NodeId};
@@ -33,20 +32,6 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of deletions queued for a failing node. Beyond that, the oldest keys are left to expire.
 const MAX_QUEUED: usize = 100_000;
 
-/// One key to delete.
-pub(super) struct Job {
-    pub(super) leftover: Leftover,
-    /// A deletion that is in flight, and when it was sent. Boxed, because queued jobs have none.
-    pub(super) in_flight: Option<Box<(Instant, Outstanding)>>,
-    /// Whether a deletion was sent. The first one is sent even if the key should have expired, because the node's clock may have jumped.
-    pub(super) was_sent: bool,
-    /// Whether the deletion was already deferred by [`PLAIN_SET_DELAY`].
-    pub(super) has_awaited_plain_set: bool,
-    /// Held while a deletion that the caller sent itself is in flight.
-    pub(super) permit: Option<OwnedSemaphorePermit>,
-    pub(super) _tracked: TaskTrackerToken,
-}
-
 /// The backoff state of a node whose last deletion failed.
 #[derive(Clone, Copy)]
 struct Outage {
@@ -59,10 +44,10 @@ pub(super) struct CleanupWorker {
     node: Arc<dyn Node>,
     backoff: Backoff,
     /// Deletions that are ready to be sent.
-    queued: VecDeque<Job>,
+    queued: VecDeque<Leftover>,
     /// Deletions whose reply was not final, because a delayed acquire could still set the key. Each is queued again once no such
     /// acquire can be executed any more (its horizon). Sorted by that time.
-    deferred: VecDeque<(Instant, Job)>,
+    deferred: VecDeque<(Instant, Leftover)>,
     outage: Option<Outage>,
     /// Mirrors `outage.is_some()` for `Cleanup::delete`.
     pub(super) is_failing: Arc<AtomicBool>,
@@ -84,20 +69,21 @@ impl CleanupWorker {
     }
 
     /// Runs until the channel is closed and every key is gone.
-    pub(super) async fn run(mut self, mut jobs: mpsc::UnboundedReceiver<Job>) {
+    pub(super) async fn run(mut self, mut leftovers: mpsc::UnboundedReceiver<Leftover>) {
         let mut in_flight = FuturesUnordered::new();
         let mut is_open = true;
         while is_open || !(in_flight.is_empty() && self.deferred.is_empty() && self.queued.is_empty()) {
             let now = Instant::now();
             while self.deferred.front().is_some_and(|(due, _)| *due <= now) {
-                self.queued.extend(self.deferred.pop_front().map(|(_, job)| job));
+                self.queued
+                    .extend(self.deferred.pop_front().map(|(_, leftover)| leftover));
             }
             while in_flight.len() < self.max_in_flight(now) {
-                let Some(job) = self.queued.pop_front() else {
+                let Some(leftover) = self.queued.pop_front() else {
                     break;
                 };
-                if job.leftover.expired_at > now || !job.was_sent {
-                    in_flight.push(delete(self.node.clone(), job));
+                if leftover.expired_at > now || !leftover.was_sent {
+                    in_flight.push(delete(self.node.clone(), leftover));
                 }
             }
             // With no deletion left to probe the node with, assume that it has recovered.
@@ -107,10 +93,10 @@ impl CleanupWorker {
             let wake_at = self.next_timer(in_flight.is_empty());
             tokio::select! {
                 biased;
-                Some((job, sent, answer)) = in_flight.next() => self.handle_answer(job, sent, &answer),
-                job = jobs.recv(), if is_open => match job {
-                    Some(job) if job.in_flight.is_some() => in_flight.push(delete(self.node.clone(), job)),
-                    Some(job) => self.enqueue(job),
+                Some((leftover, sent, answer)) = in_flight.next() => self.handle_answer(leftover, sent, &answer),
+                leftover = leftovers.recv(), if is_open => match leftover {
+                    Some(leftover) if leftover.in_flight.is_some() => in_flight.push(delete(self.node.clone(), leftover)),
+                    Some(leftover) => self.enqueue(leftover),
                     None => is_open = false,
                 },
                 () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
@@ -141,29 +127,29 @@ impl CleanupWorker {
         retry_at.into_iter().chain(horizon).min()
     }
 
-    fn handle_answer(&mut self, mut job: Job, sent: Instant, answer: &Answer) {
-        let step = deletion_answered(&job.leftover.row, &self.node, answer, sent);
+    fn handle_answer(&mut self, mut leftover: Leftover, sent: Instant, answer: &Answer) {
+        let step = deletion_answered(&leftover.row, &self.node, answer, sent);
         match answer {
-            Ok(reply) => self.handle_reply(&mut job, *reply),
-            Err(fault) if step == NextStep::Retry => return self.handle_fault(job, fault),
+            Ok(reply) => self.handle_reply(&mut leftover, *reply),
+            Err(fault) if step == NextStep::Retry => return self.handle_fault(leftover, fault),
             Err(_) => {
-                job.permit = None;
+                leftover.permit = None;
                 self.end_outage();
             }
         }
         let due = match step {
             NextStep::RepeatAt(due) => due,
             // Only once, for the sake of a shutdown. A client that keeps running repeats the deletion after heartbeats.
-            NextStep::AwaitPlainSet if !job.has_awaited_plain_set => {
-                job.has_awaited_plain_set = true;
+            NextStep::AwaitPlainSet if !leftover.has_awaited_plain_set => {
+                leftover.has_awaited_plain_set = true;
                 // A late key's TTL begins on its arrival, so this deletion is sent even if a timely key has expired.
-                job.was_sent = false;
-                (Instant::now() + PLAIN_SET_DELAY).min(job.leftover.expired_at)
+                leftover.was_sent = false;
+                (Instant::now() + PLAIN_SET_DELAY).min(leftover.expired_at)
             }
             _ => return,
         };
         let index = self.deferred.partition_point(|(other, _)| *other <= due);
-        self.deferred.insert(index, (due, job));
+        self.deferred.insert(index, (due, leftover));
     }
 
     fn end_outage(&mut self) {
@@ -173,84 +159,84 @@ impl CleanupWorker {
         self.is_failing.store(false, Relaxed);
     }
 
-    fn handle_reply(&mut self, job: &mut Job, reply: Reply) {
+    fn handle_reply(&mut self, leftover: &mut Leftover, reply: Reply) {
         let (reply, detail) = reply.normalize();
         self.end_outage();
-        let was_sent_by_caller = job.permit.take().is_some();
+        let was_sent_by_caller = leftover.permit.take().is_some();
         let is_deleted =
-            matches!(reply, Reply::Released { .. }) && job.leftover.request.action.keeps_for().is_none();
+            matches!(reply, Reply::Released { .. }) && leftover.request.action.keeps_for().is_none();
         if is_deleted && !was_sent_by_caller {
-            job.leftover.row.lock().on(job.leftover.node).was_deleted_late = true;
+            leftover.row.lock().on(leftover.node).was_deleted_late = true;
             self.recent_rows.truncate(MAX_IN_FLIGHT - 1);
-            self.recent_rows.push_front(job.leftover.row.clone());
+            self.recent_rows.push_front(leftover.row.clone());
         }
-        if let Some(observer) = job.leftover.observer.take() {
+        if let Some(observer) = leftover.observer.take() {
             observer.answered(reply, detail);
         }
     }
 
-    fn handle_fault(&mut self, job: Job, fault: &Fault) {
+    fn handle_fault(&mut self, leftover: Leftover, fault: &Fault) {
         let now = Instant::now();
         // A failure before the retry is due belongs to a deletion that was sent before the outage was noticed. It adds no backoff.
         if self.outage.is_none_or(|outage| outage.retry_at <= now) {
-            self.back_off(&job, fault, now);
+            self.back_off(&leftover, fault, now);
         }
-        if job.leftover.expired_at > now {
-            self.enqueue(job);
+        if leftover.expired_at > now {
+            self.enqueue(leftover);
         }
     }
 
-    fn back_off(&mut self, failed: &Job, fault: &Fault, now: Instant) {
+    fn back_off(&mut self, failed: &Leftover, fault: &Fault, now: Instant) {
         let failures = self.outage.map_or(0, |outage| outage.failures).saturating_add(1);
         let after_backoff = now + self.backoff.delay(failures, fastrand::u32(..));
         if self.outage.is_none() {
             tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), %fault, "cannot delete leftover keys; will retry");
         }
-        self.queued.retain(|job| job.leftover.expired_at > now);
+        self.queued.retain(|leftover| leftover.expired_at > now);
         // Wake up no later than the next key's expiry, because a shutdown may be waiting for that key.
         let retry_at = self
             .queued
             .iter()
             .chain([failed])
-            .map(|job| job.leftover.expired_at)
+            .map(|leftover| leftover.expired_at)
             .filter(|expired_at| *expired_at > now)
             .fold(after_backoff, Instant::min);
         self.outage = Some(Outage { failures, retry_at });
         self.is_failing.store(true, Relaxed);
-        for job in &mut self.queued {
-            job.leftover.forget_waiters();
+        for leftover in &mut self.queued {
+            leftover.forget_waiters();
         }
     }
 
-    fn enqueue(&mut self, mut job: Job) {
-        job.permit = None;
+    fn enqueue(&mut self, mut leftover: Leftover) {
+        leftover.permit = None;
         if self.outage.is_none() {
             // A healthy node drains the queue, so it needs no limit.
-            self.queued.push_back(job);
+            self.queued.push_back(leftover);
             return;
         }
-        job.leftover.forget_waiters();
-        self.queued.push_back(job);
+        leftover.forget_waiters();
+        self.queued.push_back(leftover);
         let excess = self.queued.len().saturating_sub(MAX_QUEUED);
         self.queued.drain(..excess);
     }
 }
 
-/// Sends the job's deletion unless one is in flight, and awaits the reply. Returns the job, when the deletion was sent, and the reply.
-async fn delete(node: Arc<dyn Node>, mut job: Job) -> (Job, Instant, Answer) {
-    job.was_sent = true;
-    let (sent, deletion) = match job.in_flight.take() {
+/// Sends the leftover's deletion unless one is in flight, and awaits the reply. Returns the leftover, when the deletion was sent, and the reply.
+async fn delete(node: Arc<dyn Node>, mut leftover: Leftover) -> (Leftover, Instant, Answer) {
+    leftover.was_sent = true;
+    let (sent, deletion) = match leftover.in_flight.take() {
         Some(in_flight) => *in_flight,
-        None => send(&node, &job.leftover.request, &Handle::current()),
+        None => send(&node, &leftover.request, &Handle::current()),
     };
-    job.leftover.unblock_waiter();
+    leftover.unblock_waiter();
     let answer = match timeout(REQUEST_TIMEOUT, deletion).await {
         Ok((_, answer)) => answer,
         Err(_) => Err(Fault::Timeout {
             after: REQUEST_TIMEOUT,
         }),
     };
-    (job, sent, answer)
+    (leftover, sent, answer)
 }
 
 /// Sends a deletion, and also returns the time just before.

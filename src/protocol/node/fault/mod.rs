@@ -269,6 +269,11 @@ impl Fault {
         }
     }
 
+    pub(crate) fn connection_lost(reason: &str) -> Fault {
+        let reason = reason.into();
+        Fault::ConnectionLost { reason }
+    }
+
     pub(crate) fn protocol(detail: impl Into<Arc<str>>) -> Fault {
         Fault::Protocol {
             detail: detail.into(),

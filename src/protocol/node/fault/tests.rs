@@ -60,9 +60,7 @@ fn forcing_the_window_is_advised_only_above_five_minutes() {
 #[test]
 fn only_a_request_that_was_sent_may_have_executed() {
     let unsent = Fault::disconnected("refused");
-    let lost = Fault::ConnectionLost {
-        reason: "reset".into(),
-    };
+    let lost = Fault::connection_lost("reset");
     let unanswered = Fault::Timeout { after: WAIT };
     assert!(unsent.is_connection_closed() && !unsent.may_have_executed());
     assert!(lost.is_connection_closed() && lost.may_have_executed());

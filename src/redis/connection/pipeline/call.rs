@@ -153,11 +153,5 @@ pub(super) fn fail_all(requests: Vec<PendingRequest>, fault: &Fault) {
 }
 
 pub(super) fn connection_ended() -> Fault {
-    connection_lost("the connection has ended")
-}
-
-pub(super) fn connection_lost(reason: &str) -> Fault {
-    Fault::ConnectionLost {
-        reason: reason.into(),
-    }
+    Fault::connection_lost("the connection has ended")
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Pipeline;
 use super::abandoned::{LostRequests, abandon};
-use super::call::{Route, Sent, connection_lost};
+use super::call::{Route, Sent};
 use crate::node::{Fault, NodeState};
 use crate::protocol::node::event::{Action, Event};
 use crate::protocol::set::incarnation::IncarnationId;
@@ -44,7 +44,8 @@ impl Pipeline {
                     abandoned = std::mem::replace(&mut state.socket, new_socket.take());
                     state.last_reply = now;
                     state.write_error = None;
-                    let replaced = connection_lost("no answer, and another connection has taken its place");
+                    let replaced =
+                        Fault::connection_lost("no answer, and another connection has taken its place");
                     (replaced, (!keeps_queue).then_some(Fault::Unregistered))
                 }
                 Action::Disconnect(fault) => {
@@ -219,6 +220,6 @@ impl Pipeline {
 fn fault_of_lost_request(cause: &Fault) -> Fault {
     match cause {
         Fault::Protocol { .. } | Fault::NoMember => cause.clone(),
-        _ => connection_lost("closed before the answer"),
+        _ => Fault::connection_lost("closed before the answer"),
     }
 }

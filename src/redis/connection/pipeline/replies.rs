@@ -40,9 +40,7 @@ impl Pipeline {
             oldest
         };
         let Some(oldest) = oldest else {
-            return Err(Fault::Protocol {
-                detail: "a reply without a request".into(),
-            });
+            return Err(Fault::protocol("a reply without a request"));
         };
         match oldest.kind {
             Sent::Script { requests, has_text } => {

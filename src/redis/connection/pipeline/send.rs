@@ -39,7 +39,7 @@ impl Pipeline {
     }
 
     /// Writes one batch to the connection, which must exist. The state stays locked meanwhile, so no other request can overtake these.
-    pub(super) fn send(&self, state: &mut State, requests: Vec<PendingRequest>, has_script_text: bool) {
+    pub(super) fn send(&self, state: &mut State, mut requests: Vec<PendingRequest>, has_script_text: bool) {
         debug_assert!(state.socket.is_some());
         let now = Instant::now();
         state.is_batching = requests.len() > 1;
@@ -50,7 +50,8 @@ impl Pipeline {
                     .released(link.target(), &release.request().key);
             }
         }
-        let (scripted, plain) = self.split(state, requests, now);
+        let plain = self.take_plain(state, &mut requests, now);
+        let scripted = requests;
         let Some((link, writer)) = &mut state.socket else {
             // Answering here could deadlock, so the requests wait for the next change of connection.
             state.queue.extend(scripted.into_iter().chain(plain));
@@ -90,22 +91,22 @@ impl Pipeline {
         state.flush();
     }
 
-    /// Divides a batch into the requests for the script, and the acquires that follow as plain commands.
-    fn split(
+    /// Removes from a batch the acquires that follow the script as plain commands.
+    fn take_plain(
         &self,
         state: &State,
-        mut requests: Vec<PendingRequest>,
+        batch: &mut Vec<PendingRequest>,
         now: Instant,
-    ) -> (Vec<PendingRequest>, Vec<PendingRequest>) {
-        if !requests.iter().any(|pending| pending.route == Route::Any) {
-            return (requests, Vec::new());
+    ) -> Vec<PendingRequest> {
+        if !batch.iter().any(|pending| pending.route == Route::Any) {
+            return Vec::new();
         }
         let (Some(link), Some((node_time, round_trip))) = (state.link(), self.time.earliest_with_error(now))
         else {
-            return (requests, Vec::new());
+            return Vec::new();
         };
         // A late node may have stalled, and would then execute a plain `SET` whenever it resumes (A12).
-        let timeout = requests.first().map(PendingRequest::timeout).unwrap_or_default();
+        let timeout = batch.first().map(PendingRequest::timeout).unwrap_or_default();
         let late_after = (timeout / LATE_DIVISOR).clamp(MIN_SILENCE, MAX_SILENCE);
         let late_after = late_after.max(round_trip.saturating_mul(MIN_ROUND_TRIPS));
         let is_late = state
@@ -113,12 +114,12 @@ impl Pipeline {
             .front()
             .is_some_and(|oldest| now - oldest.sent > late_after);
         if is_late || state.lost.has_orphans() {
-            return (requests, Vec::new());
+            return Vec::new();
         }
         let target = link.target();
         // The script call goes first, and no later request of the same attempt may overtake its acquire (T1).
         let mut later_owners = Vec::new();
-        for pending in requests.iter_mut().rev() {
+        for pending in batch.iter_mut().rev() {
             let request = pending.request();
             if pending.route != Route::Any {
                 // An owner abandons its acquires before its deletion, so they cannot share a batch (A6).
@@ -135,13 +136,12 @@ impl Pipeline {
                 pending.route = Route::Script;
             }
         }
-        if requests.iter().all(|pending| pending.route == Route::Any) {
-            return (Vec::new(), requests);
+        if batch.iter().all(|pending| pending.route == Route::Any) {
+            return std::mem::take(batch);
         }
-        let plain = requests
+        batch
             .extract_if(.., |pending| pending.route == Route::Any)
-            .collect();
-        (requests, plain)
+            .collect()
     }
 }
 
