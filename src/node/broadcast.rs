@@ -165,11 +165,11 @@ impl Responder {
     }
 
     /// Returns whether a write of this owner was resent to this node, or has left an unchecked key there.
-    pub(crate) fn has_faults(&self) -> bool {
+    pub(crate) fn needs_review(&self) -> bool {
         self.broadcast
             .row
             .as_ref()
-            .is_some_and(|row| row.has_faults(self.node))
+            .is_some_and(|row| row.needs_review(self.node))
     }
 
     /// Passes an event to the request's key on this node. `None` if the request has no row in the table.

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::lock::keys::claim::PendingClaim;
 use crate::lock::round::Round;
-use crate::node::{OwnerToken, Reply};
+use crate::node::{Answer, OwnerToken, Reply};
 use crate::protocol::quorum::Verdict;
 use crate::protocol::tie_break::{VoteOwner, wins_tie_break};
 
@@ -33,7 +33,7 @@ pub(super) async fn verdict(claim: &mut PendingClaim) -> Verdict {
         let attempt = &mut claim.round;
         // The losers get their replies at about the same time as this client, and their deletions take half a round trip to reach the
         // nodes. Asking any later than that would let a new contender in.
-        if !attempt.ask_again_after(attempt.round_trip() / 2).await {
+        if !attempt.repeat_after(attempt.round_trip() / 2, is_held).await {
             return verdict;
         }
     }
@@ -109,4 +109,8 @@ fn ballot(claim: &PendingClaim, node: usize) -> VoteOwner<OwnerToken> {
 fn is_refusal_by_other_library(attempt: &Round, node: usize) -> bool {
     matches!(attempt.reply(node), Some(Reply::Held { holder: None, .. }))
         && !attempt.place(node).is_some_and(|place| place.is_free)
+}
+
+fn is_held(answer: &Answer) -> bool {
+    matches!(answer, Ok(Reply::Held { .. }))
 }

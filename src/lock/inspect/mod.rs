@@ -8,11 +8,9 @@
 //! * `locks.rs`: [`Locks`] lists all locks. `listing.rs` does the work for one partition.
 //! * `observer.rs`: [`Observer`] reads and watches the leader of an election.
 //! * `breaking.rs`: asks a holder to stop before its lock is broken.
-//! * `marks.rs`: lists and deletes completion marks, the keys that record which scheduled work is done.
-//! * `done.rs`: reads from those marks whether given occurrences are done.
+//! * `marks.rs`: reads, lists and deletes completion marks, the keys that record which scheduled work is done.
 
 pub(crate) mod breaking;
-mod done;
 mod inspection;
 mod inspector;
 mod listing;

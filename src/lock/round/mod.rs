@@ -145,13 +145,8 @@ impl Round {
         }
     }
 
-    /// Asks the refusing nodes again after `pause`. Returns `false`, and keeps their replies, if new ones would come too late.
-    pub(crate) async fn ask_again_after(&mut self, pause: Duration) -> bool {
-        self.repeat_after(pause, |answer| matches!(answer, Ok(Reply::Held { .. })))
-            .await
-    }
-
-    /// Does the same for the nodes whose answer `is_repeated`.
+    /// Resends the request after `pause` to the nodes whose answer `is_repeated`, and forgets those answers. The round's timeout does
+    /// not restart. Returns `false`, and keeps the answers, if new ones would come too late.
     pub(crate) async fn repeat_after(&mut self, pause: Duration, is_repeated: fn(&Answer) -> bool) -> bool {
         let (end, round_trip) = (self.started + self.timeout, self.round_trip);
         let next = Instant::now() + pause;
@@ -159,15 +154,9 @@ impl Round {
             self.sleep_until(next).await;
         }
         // The task may have woken late.
-        let is_in_time = next.max(Instant::now()) + round_trip < end;
-        if is_in_time {
-            self.ask_again(is_repeated);
+        if next.max(Instant::now()) + round_trip >= end {
+            return false;
         }
-        is_in_time
-    }
-
-    /// Resends the request to the nodes whose answer `is_repeated`, and forgets those answers. The round's timeout does not restart.
-    fn ask_again(&mut self, is_repeated: fn(&Answer) -> bool) {
         self.sent_at = Instant::now();
         for number in 0..self.nodes.len() {
             if self.answer(number).is_some_and(is_repeated) {
@@ -177,6 +166,7 @@ impl Round {
             }
         }
         self.recount();
+        true
     }
 
     /// Waits for the next answer, and returns the node's number. Returns `None` if no request is outstanding. Cancel safe.

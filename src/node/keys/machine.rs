@@ -136,7 +136,7 @@ impl KeyMachine {
     }
 
     /// Records that the node may have the key, or the owner's entry in a queue, without a grant to this client.
-    pub(crate) fn adopt(&mut self) {
+    pub(crate) fn assume_set(&mut self) {
         self.phase = Phase::Owned;
         self.may_exist = true;
     }
@@ -185,7 +185,7 @@ impl KeyMachine {
     }
 
     /// Returns whether acquires need the script, and replies need a [`review`](Self::review).
-    pub fn has_faults(&self) -> bool {
+    pub fn needs_review(&self) -> bool {
         self.is_unchecked || self.is_resent
     }
 

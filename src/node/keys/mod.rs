@@ -55,7 +55,7 @@ impl KeyTable {
             table: self.clone(),
             id: (owner, key),
             is_given_up: AtomicBool::new(false),
-            has_faults: AtomicBool::new(false),
+            needs_review: AtomicBool::new(false),
             state: Mutex::new(RowState {
                 keys: PerNode::new(),
                 abandoned: Vec::new(),
@@ -79,7 +79,7 @@ pub(crate) struct KeyRow {
     id: RowId,
     // These two summarise `state`, because each request asks, and must not pay for the mutex.
     is_given_up: AtomicBool,
-    has_faults: AtomicBool,
+    needs_review: AtomicBool,
     state: Mutex<RowState>,
 }
 
@@ -133,15 +133,15 @@ impl KeyRow {
         let mut state = self.lock();
         let key = state.on(node);
         let result = event(key);
-        if key.has_faults() {
-            self.has_faults.store(true, Release);
+        if key.needs_review() {
+            self.needs_review.store(true, Release);
         }
         self.delete_behind_sets(&mut state);
         result
     }
 
-    pub(crate) fn has_faults(&self, node: NodeId) -> bool {
-        self.has_faults.load(Acquire) && self.lock().on(node).has_faults()
+    pub(crate) fn needs_review(&self, node: NodeId) -> bool {
+        self.needs_review.load(Acquire) && self.lock().on(node).needs_review()
     }
 
     pub(crate) fn is_given_up(&self) -> bool {

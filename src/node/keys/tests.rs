@@ -59,8 +59,8 @@ fn deletion_is_final_only_behind_the_write() {
 
 #[test]
 fn deleted_key_may_return_if_it_has_a_second_source() {
-    let resend: fn(&mut KeyMachine) = |key| assert!(key.resend() && key.is_resent() && key.has_faults());
-    for source in [resend, KeyMachine::adopt, KeyMachine::undo_sent] {
+    let resend: fn(&mut KeyMachine) = |key| assert!(key.resend() && key.is_resent() && key.needs_review());
+    for source in [resend, KeyMachine::assume_set, KeyMachine::undo_sent] {
         let (mut key, now, end) = written();
         source(&mut key);
         assert_eq!(
@@ -95,7 +95,7 @@ fn unchecked_key_counts_only_after_a_grant_behind_all_undos() {
         assert_eq!(key.needs_deletion(), is_lost || !has_succeeded);
         assert_eq!(key.review(GRANTED), Ok(GRANTED));
         assert_eq!(key.review(Reply::Extended), Ok(Reply::Extended));
-        assert!(!key.has_faults());
+        assert!(!key.needs_review());
     }
 }
 

@@ -199,7 +199,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Option<(Value, usize)>, Fault> {
     }
 }
 
-/// Decodes only the header of the list with which `bytes` begin. Returns the number of entries, which is at most
+/// Decodes only the header of the list with which `bytes` must begin. Returns the number of entries, which is at most
 /// `max_entries`, and the header's length; `None` if the header is not complete. A nil list has no entries.
 pub(super) fn decode_list_head(bytes: &[u8], max_entries: usize) -> Result<Option<(usize, usize)>, Fault> {
     let mut decoder = Decoder::new(bytes);

@@ -160,11 +160,11 @@ impl Keys {
     }
 
     /// Assumes that every node may have the key.
-    pub(super) fn adopt(&self) {
+    pub(super) fn assume_set(&self) {
         let mut row = self.row.lock();
         row.retain(|known| self.nodes.iter().any(|node| NodeId::of(node) == known));
         for node in self.nodes.iter() {
-            row.on(NodeId::of(node)).adopt();
+            row.on(NodeId::of(node)).assume_set();
         }
     }
 

@@ -69,7 +69,7 @@ impl Claim {
 
     /// Returns a guard (claim) that deletes keys that no acquire of this process has set. Any node may have the key.
     pub(crate) fn on_all_nodes(keys: Keys, observer: Option<Arc<dyn ReleaseObserver>>) -> Box<Claim> {
-        keys.adopt();
+        keys.assume_set();
         Claim::new(keys, Claimant::Holder(observer))
     }
 
@@ -110,7 +110,7 @@ impl Claim {
         }
         self.keys.nodes = self.keys.context.nodes();
         // Even a node that has just joined may have the key, if it was a member earlier.
-        self.keys.adopt();
+        self.keys.assume_set();
     }
 
     /// Deletes the keys on all nodes, and returns once the outcome is known (L1).
@@ -271,7 +271,7 @@ impl PendingClaim {
                     .won_without_answer(round.baselines[number].clock_advanced);
             } else if round.place(number).is_some_and(|place| place.is_stored) {
                 // A node that has refused keeps the winner's entry, so it needs the release, too (W5).
-                row.on(node).adopt();
+                row.on(node).assume_set();
             }
         }
         drop(row);

@@ -31,9 +31,9 @@ pub(in crate::lock::keys) struct Leftover {
     pub(super) has_awaited_plain_set: bool,
     /// Held while a deletion that the caller sent itself is in flight.
     pub(super) permit: Option<OwnedSemaphorePermit>,
-    /// Delays the shutdown.
-    pub(super) unfinished: Option<TaskTrackerToken>,
     _gauge: GaugeGuard,
+    /// Delays the shutdown. Declared last, so that the gauge has fallen by then.
+    pub(super) unfinished: Option<TaskTrackerToken>,
 }
 
 impl Leftover {

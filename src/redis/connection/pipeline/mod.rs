@@ -118,7 +118,7 @@ impl Pipeline {
                 return responder.answer(Err(fault));
             }
             // The acquires of a multi-lock need the script, which executes them atomically (C1). So does a resent acquire (F1).
-            if state.open_batches == 0 && !responder.has_faults() {
+            if state.open_batches == 0 && !responder.needs_review() {
                 route = Route::Any;
             }
         }

@@ -204,7 +204,7 @@ impl Pipeline {
                     let message = "INFO stats has failed, so evictions cannot be ruled out".into();
                     Fault::Server { message }
                 });
-            } else if responder.has_faults()
+            } else if responder.needs_review()
                 && let Ok(reply) = *answer
                 && let Some(reviewed) = responder.update_key(|key| key.review(reply))
             {

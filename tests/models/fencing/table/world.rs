@@ -277,7 +277,7 @@ impl<const A: usize> World<A> {
                 if !key.resend() {
                     return state.miss(number, node);
                 }
-                let copy = if key.has_faults() {
+                let copy = if key.needs_review() {
                     Command::Script
                 } else {
                     Command::WholePlain
