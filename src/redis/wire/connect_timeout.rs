@@ -44,7 +44,7 @@ impl AdaptiveTimeout {
             Ok(opened) => opened,
             Err(_) if limit == self.connect_timeout => Err(too_late(limit)),
             Err(_) => Err(Fault::disconnected(
-                "the new connection took much longer to answer its first commands than earlier ones",
+                "no answer to the first commands within the usual time",
             )),
         };
         // An early failure leaves the timeout unchanged: it does not show how long a successful attempt takes.
@@ -135,7 +135,7 @@ mod tests {
             let never = pending::<Result<(), Fault>>();
             faults.push(adaptive.wait_for(never).await.unwrap_err().to_string());
         }
-        let adaptive_message = "not connected: the new connection took much longer to answer its first commands than earlier ones";
+        let adaptive_message = "not connected: no answer to the first commands within the usual time";
         assert_eq!(
             faults,
             [

@@ -9,7 +9,7 @@ use quorlock::testbed::{Proxy, Testbed};
 use tokio::time::{Instant, sleep};
 
 use crate::behind_proxies;
-use crate::support::{PATIENCE, Running, eventually, free, with};
+use crate::support::{PATIENCE, Running, eventually, free, on_all, with};
 use common::{keys, unguarded};
 
 /// How long before a renewal the connections die.
@@ -111,4 +111,24 @@ async fn command_survives_silently_dropped_connections() {
         let ttl = Duration::from_secs(seconds.parse().unwrap());
         join_all(moments.map(|moment| run_over_dying_connections(ttl, moment))).await;
     }
+}
+
+#[tokio::test]
+async fn waiter_repeats_no_expiry_from_before_an_outage() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    on_all(&testbed, &["SET", "quorlock:job", "other", "EX", "3600"]).await;
+    let mut waiter = Running::start(with(
+        &urls,
+        &["--json", "run", "--wait", "5m", "job", "--", "true"],
+    ));
+    assert!(waiter.event("waiting").await["remaining_ms"].is_u64());
+    node.stop().unwrap();
+    assert_ne!(waiter.event("waiting").await["reason"], "held");
+    node.resume().unwrap();
+    let again = waiter.event("waiting").await;
+    assert!(
+        again["reason"] == "held" && again["remaining_ms"].is_null(),
+        "{again}"
+    );
 }

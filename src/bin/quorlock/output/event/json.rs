@@ -15,8 +15,8 @@ impl Event<'_> {
     pub(crate) fn json(&self) -> Value {
         match self {
             Event::Waiting { resource, why } => match why {
-                Obstacle::Held(votes, holder, ahead) => {
-                    let remaining = votes.longest_remaining().map(millis);
+                Obstacle::Held(votes, holder, ahead, remaining) => {
+                    let remaining = remaining.map(millis);
                     json!({
                         "event": "waiting", "resource": resource, "reason": "held", "nodes": nodes(votes),
                         "remaining_ms": remaining, "holder": holder.as_ref().map(holder::document), "ahead": ahead,

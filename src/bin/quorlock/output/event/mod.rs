@@ -134,8 +134,8 @@ pub(crate) enum Event<'a> {
 /// Why a lock cannot be acquired yet.
 #[derive(Clone, Debug)]
 pub(crate) enum Obstacle {
-    /// Another client holds the lock. The number is that of the waiters ahead, if it is known.
-    Held(Votes, Option<Holder>, Option<usize>),
+    /// Another client holds the lock. With the holder, the number of waiters ahead, and the time until the expiry, if they are known.
+    Held(Votes, Option<Holder>, Option<usize>, Option<Duration>),
     /// Too few nodes are available for a quorum. Contains a human-readable reason.
     NoQuorum(String),
     /// Too many nodes are in the restart guard, during which a node that may have lost keys does not vote.

@@ -15,7 +15,7 @@ impl Event<'_> {
     pub(crate) fn lines(&self) -> Vec<String> {
         let line = match self {
             Event::Waiting { resource, why } => match why {
-                Obstacle::Held(votes, holder, ahead) => {
+                Obstacle::Held(votes, holder, ahead, remaining) => {
                     let ahead = ahead_suffix(*ahead);
                     if let Some(why) = votes.group_refusal() {
                         return vec![format!("waiting: {resource}: {why}{ahead}")];
@@ -23,7 +23,7 @@ impl Event<'_> {
                     let by = holder.as_ref().map_or("another client".to_owned(), holder::words);
                     format!(
                         "waiting: {resource} is held by {by}{}{ahead}",
-                        expiry_suffix(votes.longest_remaining())
+                        expiry_suffix(*remaining)
                     )
                 }
                 Obstacle::NoQuorum(reason) => format!("waiting: no quorum of nodes: {reason}"),
@@ -168,7 +168,7 @@ impl Event<'_> {
                     format!("the lock on {resource} was already gone at its release")
                 }
                 (other, resource) => {
-                    format!("{resource}: {other}; the keys that are left expire by themselves")
+                    format!("{resource}: {other}; the lock may stay blocked for up to its TTL")
                 }
             },
             Event::Plan {
