@@ -79,7 +79,7 @@ lint: ## formats, linters, licences, and that released programs compile
 docs: ## the documentation, without warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --features blocking,cli,metrics,mock,postgres,serde,sqlx,tls
 
-options: ## rewrites docs/tool/options.md from the tool's definitions
+options: ## rewrites docs/reference/tool/options.md from the tool's definitions
 	QUORLOCK_WRITE_OPTIONS=1 scripts/test --bins -- the_page_of_options
 
 compat: ## the tool of each release beside today's, on the same nodes
@@ -106,7 +106,7 @@ advisories: ## known vulnerabilities of the dependencies; needs the internet
 binary: ## the optimised tool, in target/release
 	$(CARGO) build --locked --release --features cli,tls --bin quorlock
 
-bench: ## speed beside a raw floor and peers, written into docs/benchmarks/
+bench: ## speed beside a raw floor and peers, written into docs/reference/benchmarks/
 	@scripts/setup postgresql etcd-server
 	scripts/bench
 

@@ -3,7 +3,7 @@
 //! `cargo bench -p quorlock-benches --bench contended -- [--quick] [--multi-thread] [--json FILE] [--charts FOLDER] [--only NAME]...
 //! [--part PART]... [--processes N]... [--waiters N]...`
 //!
-//! `docs/benchmarks.md` describes the method. The output is Markdown; progress goes to the error output.
+//! `docs/reference/benchmarks/README.md` describes the method. The output is Markdown; progress goes to the error output.
 
 mod arguments;
 mod bench;

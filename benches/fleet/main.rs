@@ -2,7 +2,7 @@
 //!
 //! `cargo bench -p quorlock-benches --bench fleet -- [--load LOAD]... [--only NAME]... [--seconds N] [--rounds N]`
 //!
-//! `docs/benchmarks/fleet.md` describes the method and all arguments. The output is Markdown; progress goes to the error output.
+//! `docs/reference/benchmarks/fleet.md` describes the method and all arguments. The output is Markdown; progress goes to the error output.
 
 mod arguments;
 mod chart;

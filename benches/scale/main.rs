@@ -1,6 +1,6 @@
 //! Costs that grow with a fleet: listing many locks, and the heartbeats of many idle clients.
 //!
-//! `cargo bench -p quorlock-benches --bench scale -- [--json FILE]`. `docs/benchmarks/fleet.md` describes the method.
+//! `cargo bench -p quorlock-benches --bench scale -- [--json FILE]`. `docs/reference/benchmarks/fleet.md` describes the method.
 
 #[path = "../common/mod.rs"]
 mod common;

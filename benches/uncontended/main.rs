@@ -2,7 +2,7 @@
 //!
 //! `cargo bench -p quorlock-benches --bench uncontended -- [--quick] [--only PART] [--server PROGRAM]... [--json FILE] [--charts FOLDER]`
 //!
-//! `docs/benchmarks.md` describes the method.
+//! `docs/reference/benchmarks/README.md` describes the method.
 
 mod all_contenders;
 mod charts;

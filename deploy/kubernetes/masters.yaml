@@ -1,4 +1,4 @@
-# Five independent masters. They need the Secret `quorlock`, with the key `password`: see docs/operating/kubernetes.md.
+# Five independent masters. They need the Secret `quorlock`, with the key `password`: see docs/reference/kubernetes.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:

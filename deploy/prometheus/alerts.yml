@@ -1,4 +1,4 @@
-# Alert rules for quorlock (docs/metrics.md). Route the severities in Alertmanager: `page` wakes somebody, `ticket` can wait for the
+# Alert rules for quorlock (docs/reference/metrics.md). Route the severities in Alertmanager: `page` wakes somebody, `ticket` can wait for the
 # morning. Check the rules with `promtool check rules alerts.yml` and `promtool test rules alerts_test.yml`.
 groups:
   - name: quorlock-programs

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Everything happens in temporary tables: the database is as it was afterwards. The SQL is in the files beside this one;
-//! `docs/stores.md` explains it.
+//! `docs/reference/stores.md` explains it.
 
 mod postgres;
 

@@ -12,7 +12,7 @@ use crate::sys::metrics;
 /// in the same step (feature `serde`).
 ///
 /// A gate is for one resource: tokens of different resources cannot be compared. If the data is in a database, let the database
-/// check; `docs/stores.md` shows how.
+/// check; `docs/reference/stores.md` shows how.
 ///
 /// ```
 /// use std::sync::Mutex;

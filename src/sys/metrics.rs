@@ -1,4 +1,4 @@
-//! The library's metrics. `docs/metrics.md` describes them for users.
+//! The library's metrics. `docs/reference/metrics.md` describes them for users.
 //!
 //! All metric names are defined here. Without the feature `metrics`, every function is a no-op.
 

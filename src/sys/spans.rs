@@ -1,4 +1,4 @@
-//! The library's `tracing` spans. `docs/logging.md` describes them for users.
+//! The library's `tracing` spans. `docs/reference/logging.md` describes them for users.
 //!
 //! Each lock has two spans under its caller's span: `acquire`, with its attempts, and `hold`, with its renewals and its release.
 //! Background work on a lease belongs to `hold`.

@@ -1,4 +1,4 @@
-//! The scripts and commands of `docs/recipes.md`.
+//! The scripts and commands of `docs/reference/tool/recipes.md`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +16,7 @@ use crate::support::{Group, Running, eventually, finish, free, holder, json, tex
 
 /// Returns the document's block of this language that contains `text`.
 pub(crate) fn block(language: &str, text: &str) -> String {
-    let document = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/recipes.md")).unwrap();
+    let document = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/tool/recipes.md")).unwrap();
     let blocks: Vec<&str> = document
         .split(&format!("```{language}\n"))
         .skip(1)

@@ -187,9 +187,9 @@ pub async fn connect(testbed: &Testbed) -> Redlock {
     builder.connect().await.unwrap()
 }
 
-/// Returns the rights that `docs/operating/README.md` recommends, as words of `ACL SETUSER`.
+/// Returns the rights that `docs/reference/nodes.md` recommends, as words of `ACL SETUSER`.
 pub fn recommended_rights() -> Vec<&'static str> {
-    let mut lines = include_str!("../../docs/operating/README.md")
+    let mut lines = include_str!("../../docs/reference/nodes.md")
         .lines()
         .map(str::trim);
     let rights = lines.find(|line| line.starts_with("resetchannels ")).unwrap();

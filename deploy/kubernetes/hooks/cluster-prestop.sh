@@ -3,7 +3,7 @@
 #
 #   cluster-prestop.sh [PORT]
 #
-# docs/operating/kubernetes.md has the variables.
+# docs/reference/kubernetes.md has the variables.
 set -eu
 port=${1:-6379}
 # shellcheck source-path=SCRIPTDIR source=common.sh

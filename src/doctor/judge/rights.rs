@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn rights_match_manual() {
-        let page = include_str!("../../../docs/operating/README.md");
+        let page = include_str!("../../../docs/reference/nodes.md");
         let line = page
             .lines()
             .find(|line| line.trim().starts_with("resetchannels "))

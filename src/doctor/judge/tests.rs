@@ -329,7 +329,7 @@ fn init_is_advised_only_if_new() {
     }
 }
 
-/// `docs/tool/doctor.md` must list every code. The codes are collected from the source text.
+/// `docs/reference/tool/doctor.md` must list every code. The codes are collected from the source text.
 #[test]
 fn every_code_is_documented() {
     let sources = [
@@ -362,10 +362,10 @@ fn every_code_is_documented() {
         "restart_guard",
     ]);
     assert!(codes.len() > 35, "{codes:?}");
-    let document = include_str!("../../../docs/tool/doctor.md");
+    let document = include_str!("../../../docs/reference/tool/doctor.md");
     let missing: Vec<_> = codes
         .into_iter()
         .filter(|code| !document.contains(&format!("`{code}`")))
         .collect();
-    assert!(missing.is_empty(), "docs/tool/doctor.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/tool/doctor.md lacks {missing:?}");
 }

@@ -215,7 +215,7 @@ impl LeaseHandle {
     /// for a [reader](Self::read_token).
     ///
     /// Send it with every write, and have the store refuse a token that is smaller than the largest it has seen. No lock can keep a
-    /// holder that was paused for longer than its lease from writing; the store can. `docs/stores.md` has patterns for
+    /// holder that was paused for longer than its lease from writing; the store can. `docs/reference/stores.md` has patterns for
     /// databases; [`FenceGate`](crate::FenceGate) is one for data in the process.
     ///
     /// ```

@@ -1,4 +1,4 @@
--- The queue of a lock's waiters (W2, W5, W6). busy.lua has its constants, and lock.lua calls it. docs/formats.md has the format.
+-- The queue of a lock's waiters (W2, W5, W6). busy.lua has its constants, and lock.lua calls it. docs/reference/formats.md has the format.
 --
 -- In Lua, a queue is a table of the lock's `key`, the texts of its `turns` and `entries`, and `is_changed`. Entries have a fixed width and
 -- are sorted by arrival, so no operation parses more than a few. An entry's index is the number of older entries.

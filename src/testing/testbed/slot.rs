@@ -278,7 +278,7 @@ impl Slot {
 /// production.
 ///
 /// `tag` is the hash tag for a cluster, and `epoch_suffix` is the `/EPOCH` of a Sentinel group. Both are
-/// empty otherwise. `docs/formats.md` describes the format.
+/// empty otherwise. `docs/reference/formats.md` describes the format.
 pub(super) async fn write_incarnation_record(
     spec: &Spec,
     tag: &str,

@@ -1,4 +1,4 @@
-//! `quorlock members change`, while clients hold locks. `recipes.rs` carries out the recipes of `docs/operating/changing.md`,
+//! `quorlock members change`, while clients hold locks. `recipes.rs` carries out the recipes of `docs/reference/changing.md`,
 //! `plans.rs` checks what a plan says, and `ways_out.rs` leads stuck sets back to locks.
 
 mod plans;

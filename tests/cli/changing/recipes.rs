@@ -1,4 +1,4 @@
-//! The commands of `docs/operating/changing.md`. The nodes a to f are servers; the set begins as a, b and c.
+//! The commands of `docs/reference/changing.md`. The nodes a to f are servers; the set begins as a, b and c.
 
 use quorlock::testbed::{Data, Testbed};
 
@@ -8,7 +8,7 @@ use crate::support::{Running, finish, text};
 
 /// Returns the block of commands under the heading that begins with `title`. Nobody is asked.
 fn recipe(title: &str, urls: &[String]) -> String {
-    let (_, rest) = include_str!("../../../docs/operating/changing.md")
+    let (_, rest) = include_str!("../../../docs/reference/changing.md")
         .split_once(&format!("## {title}"))
         .unwrap();
     let block = rest.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
@@ -81,7 +81,7 @@ async fn a_pinned_set_is_upgraded_by_a_rolling_restart() {
     // The script names the node, and waits until this test has restarted it.
     let restart =
         "n=0; restart() { echo \"restart $1\"; until [ -e $n ]; do sleep 0.1; done; n=$((n + 1)); }";
-    let (_, rest) = include_str!("../../../docs/recipes.md")
+    let (_, rest) = include_str!("../../../docs/reference/tool/recipes.md")
         .split_once("# rolling-restart\n")
         .unwrap();
     let (rolling_restart, _) = rest.split_once("```").unwrap();

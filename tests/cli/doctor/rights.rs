@@ -67,7 +67,7 @@ async fn missing_rights_are_named() {
     }
 }
 
-/// The rights of `docs/operating/README.md` are enough for locks. What they are not enough for is said not to have been checked.
+/// The rights of `docs/reference/nodes.md` are enough for locks. What they are not enough for is said not to have been checked.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn recommended_rights_pass() {

@@ -270,7 +270,7 @@ async fn the_document_lists_all_variables_and_keys() {
     let file = config(folder.path(), "unknown = 1");
     let said = ends(with(&[], &["status", "--config", &file]), 2).await;
     let (_, keys) = said.trim().split_once("the keys are ").unwrap();
-    let document = include_str!("../../../docs/tool/options.md");
+    let document = include_str!("../../../docs/reference/tool/options.md");
     for key in keys.split(", ") {
         let variable = format!("QUORLOCK_{}", key.to_uppercase().replace('-', "_"));
         let row = format!("| `{key}` | `{variable}` |");

@@ -80,7 +80,7 @@ async fn metrics_and_routes_are_unchanged() {
     quorlock::count_stale_write();
 
     let (_exporter, url) = exporter(&testbed.urls(), "127.0.0.1:0").await;
-    let rows = include_str!("../../../docs/metrics.md").lines();
+    let rows = include_str!("../../../docs/reference/metrics.md").lines();
     let documented: Vec<&str> = rows
         .filter_map(|row| row.strip_prefix("| `")?.split('`').next())
         .collect();
@@ -95,7 +95,7 @@ async fn metrics_and_routes_are_unchanged() {
         };
         assert!(
             Instant::now() < give_up,
-            "docs/metrics.md has {missing}, which has no sample"
+            "docs/reference/metrics.md has {missing}, which has no sample"
         );
         sleep(MOMENT).await;
     };

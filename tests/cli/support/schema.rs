@@ -194,7 +194,7 @@ async fn schema_check_detects_changed_fields() {
 
 #[test]
 fn schemas_are_valid_and_documented() {
-    let document = include_str!("../../../docs/tool/json.md");
+    let document = include_str!("../../../docs/reference/tool/json.md");
     for (name, location) in &*SCHEMAS {
         compile(location);
         let words = match name.strip_prefix(&event_part("")) {
@@ -203,7 +203,7 @@ fn schemas_are_valid_and_documented() {
         };
         assert!(
             document.contains(&words),
-            "docs/tool/json.md does not contain {words:?}"
+            "docs/reference/tool/json.md does not contain {words:?}"
         );
     }
 }

@@ -158,7 +158,7 @@ async fn panels_have_data_and_alerts_fire_and_end() {
 
 /// Returns the queries in the last table of the document, as a reader sees them.
 fn documented_queries() -> Vec<String> {
-    let document = include_str!("../../../docs/metrics.md");
+    let document = include_str!("../../../docs/reference/metrics.md");
     let (_, table) = document.split_once("| question | query |").unwrap();
     let queries = table.lines().filter_map(|row| row.split('`').nth(1));
     let queries: Vec<String> = queries.map(|query| query.replace("\\|", "|")).collect();

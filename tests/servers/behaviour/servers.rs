@@ -6,7 +6,7 @@ use quorlock::{AcquireError, ConnectError, Redlock, ReleaseOutcome};
 
 use common::{keys, unguarded};
 
-/// Returns the rights of `docs/operating/README.md` without `missing`. tests/servers/transport/rights.rs tests all of them.
+/// Returns the rights of `docs/reference/nodes.md` without `missing`. tests/servers/transport/rights.rs tests all of them.
 fn without(missing: &[&str]) -> Vec<&'static str> {
     let rights = common::recommended_rights()
         .into_iter()

@@ -5,7 +5,7 @@ use std::fs;
 #[test]
 fn documented_snippets_match_tested_code() {
     let root = common::root();
-    let page = fs::read_to_string(root.join("docs/stores.md")).unwrap();
+    let page = fs::read_to_string(root.join("docs/reference/stores.md")).unwrap();
     let mut shown = 0;
     for entry in fs::read_dir(root.join("examples/stores")).unwrap() {
         let path = entry.unwrap().path();
@@ -17,7 +17,7 @@ fn documented_snippets_match_tested_code() {
             let is_linked = page.contains(&format!("](../examples/stores/{name})"));
             assert!(
                 is_shown || is_linked,
-                "docs/stores.md neither shows {name} as it is nor links to it"
+                "docs/reference/stores.md neither shows {name} as it is nor links to it"
             );
             shown += usize::from(is_shown);
         }

@@ -69,7 +69,7 @@ async fn a_forbidden_key_does_not_affect_other_locks() {
     }
 }
 
-/// The line of rights in `docs/operating/README.md` is enough for locks.
+/// The line of rights in `docs/reference/nodes.md` is enough for locks.
 #[tokio::test]
 async fn the_rights_in_the_manual_are_enough() {
     let testbed = testbed(1, false).await;

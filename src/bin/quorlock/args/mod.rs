@@ -1,6 +1,6 @@
 //! The clap definitions of all subcommands and options.
 //!
-//! Doc comments on subcommands and options are the `--help` text, and `docs/tool/options.md` is generated from them.
+//! Doc comments on subcommands and options are the `--help` text, and `docs/reference/tool/options.md` is generated from them.
 //!
 //! * `holding.rs`: `run`, `lead`, `hold`, `acquire`, `extend` and `release`.
 //! * `once.rs`: the options of `run` for scheduled jobs.

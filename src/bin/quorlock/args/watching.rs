@@ -11,7 +11,7 @@ use crate::exit;
 
 /// Serve metrics of the nodes and their locks for Prometheus, and a page for people
 ///
-/// /metrics has the metrics (docs/metrics.md), /healthz answers 200 if a quorum of nodes gives locks and 503 if not, / is a page
+/// /metrics has the metrics (docs/reference/metrics.md), /healthz answers 200 if a quorum of nodes gives locks and 503 if not, / is a page
 /// with nodes, findings and locks. They show no password and no owner token.
 ///
 /// Reads the nodes on request, at most once every five seconds, and for about five seconds at most. Once a minute, runs the checks of

@@ -9,7 +9,7 @@
 //! * `usage.rs`: reports an invalid command line.
 //! * `separator.rs`: suggests a missing `--` before the child command, and what to write for flock's options.
 //! * `help.rs`: the layout of `-h` and `--help`.
-//! * `reference.rs`: a test that generates `docs/tool/options.md`.
+//! * `reference.rs`: a test that generates `docs/reference/tool/options.md`.
 
 pub(crate) mod command_line;
 pub(crate) mod definition;

@@ -1,4 +1,4 @@
-//! A test that generates `docs/tool/options.md` from the definitions in `args/`, and checks that the committed page is
+//! A test that generates `docs/reference/tool/options.md` from the definitions in `args/`, and checks that the committed page is
 //! up to date. `make options` rewrites the page.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,13 +112,13 @@ fn page() -> String {
 
 #[test]
 fn the_page_of_options_is_current() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/tool/options.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/tool/options.md");
     if env::var_os("QUORLOCK_WRITE_OPTIONS").is_some() {
         fs::write(&file, page()).expect("the page can be written");
     }
     let written = fs::read_to_string(file).expect("the page can be read");
     assert!(
         written == page(),
-        "docs/tool/options.md is out of date: run `make options`"
+        "docs/reference/tool/options.md is out of date: run `make options`"
     );
 }

@@ -1,4 +1,4 @@
-//! Formats a snapshot of the nodes and locks in the Prometheus text format. `docs/metrics.md` documents the metrics for
+//! Formats a snapshot of the nodes and locks in the Prometheus text format. `docs/reference/metrics.md` documents the metrics for
 //! users.
 
 use std::collections::BTreeMap;
