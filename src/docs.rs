@@ -1,124 +1,101 @@
-//! The manual: the pages of the folder `docs/`.
-//!
-//! # In the repository
-//!
-//! These pages are only in the repository and in the crate's source package:
-//!
-//! | page | answers |
-//! |---|---|
-//! | `docs/design/README.md` | How does quorlock work, and why is it sound? |
-//! | `docs/reference/benchmarks/README.md` | How fast and how fair is the lock, beside others? |
-//! | `docs/design/testing.md` | Which tests show that? |
+#![doc = include_str!("../docs/README.md")]
+#![doc = concat!("<script data-page=\"../docs/README.md\">\n", include_str!("../docs/links.js"), "</script>")]
 
-/// Points a page's links with these labels to the list above. The first definition of a link counts, so this precedes the page.
-macro_rules! in_repository {
-    ($($label:literal),+) => {
-        concat!($("[", $label, "]: crate::docs#in-the-repository\n",)+ "\n")
+/// Returns a page, with the script that points its links at other pages of the rustdoc. So the modules must mirror the folders.
+macro_rules! text {
+    ($file:literal) => {
+        concat!(
+            include_str!($file),
+            concat!("\n<script data-page=\"", $file, "\">\n"),
+            include_str!("../docs/links.js"),
+            "</script>"
+        )
     };
 }
 
-#[doc = in_repository!("benchmarks-partitions", "design-fail-overs", "design-fail-overs-limits")]
-#[doc = include_str!("../docs/reference/deployments.md")]
-pub mod deployments {}
-#[doc = include_str!("../docs/reference/development.md")]
-pub mod development {}
-#[doc = in_repository!("design-changes", "testing")]
-#[doc = include_str!("../docs/design/failures.md")]
-pub mod failures {}
-#[doc = in_repository!("design-changes", "design-data-loss", "design-holders")]
-#[doc = include_str!("../docs/reference/formats.md")]
-pub mod formats {}
-#[doc = in_repository!("design", "design-fencing", "design-waiting")]
-#[doc = include_str!("../docs/guarantees.md")]
-pub mod guarantees {}
-#[doc = include_str!("../docs/library.md")]
-pub mod library {}
-#[doc = include_str!("../docs/reference/logging.md")]
-pub mod logging {}
-#[doc = include_str!("../docs/reference/metrics.md")]
-pub mod metrics {}
-#[doc = include_str!("../docs/reference/moving.md")]
-pub mod moving {}
-#[doc = include_str!("../docs/reference/nodes.md")]
-pub mod operating {
-    #[doc = include_str!("../docs/reference/changing.md")]
-    pub mod changing {}
-    #[doc = include_str!("../docs/reference/kubernetes.md")]
-    pub mod kubernetes {}
-    #[doc = include_str!("../docs/reference/messages.md")]
-    pub mod messages {}
-    #[doc = include_str!("../docs/reference/restarts.md")]
-    pub mod restarts {}
+macro_rules! page {
+    ($name:ident, $file:literal) => {
+        #[doc = text!($file)]
+        pub mod $name {}
+    };
 }
-#[doc = include_str!("../docs/reference/tool/recipes.md")]
-pub mod recipes {}
-#[doc = include_str!("../docs/reference/stores.md")]
-pub mod stores {}
-#[doc = include_str!("../docs/reference/tool/settings.md")]
-pub mod tool {
-    #[doc = include_str!("../docs/reference/tool/bench.md")]
-    pub mod bench {}
-    #[doc = include_str!("../docs/reference/tool/doctor.md")]
-    pub mod doctor {}
-    #[doc = include_str!("../docs/reference/tool/inspecting.md")]
-    pub mod inspecting {}
-    #[doc = include_str!("../docs/reference/tool/json.md")]
-    pub mod json {}
-    #[doc = include_str!("../docs/reference/tool/options.md")]
-    pub mod options {}
-    #[doc = include_str!("../docs/reference/tool/running.md")]
-    pub mod running {}
-    #[doc = include_str!("../docs/reference/tool/scheduled.md")]
-    pub mod scheduled {}
-}
-#[doc = include_str!("../docs/reference/upgrading.md")]
-pub mod upgrading {}
 
-/// The pages that the rustdoc leaves out. Their Rust blocks are tested all the same.
 #[cfg(doctest)]
-mod repository {
-    #[doc = include_str!("../docs/reference/benchmarks/README.md")]
-    mod benchmarks {
-        #[doc = include_str!("../docs/reference/benchmarks/composite.md")]
-        mod composite {}
-        #[doc = include_str!("../docs/reference/benchmarks/fleet.md")]
-        mod fleet {}
-        #[doc = include_str!("../docs/reference/benchmarks/contended.md")]
-        mod contended {}
-        #[doc = include_str!("../docs/reference/benchmarks/partitions.md")]
-        mod partitions {}
-        #[doc = include_str!("../docs/reference/benchmarks/uncontended.md")]
-        mod uncontended {}
+page!(readme, "../README.md");
+page!(guarantees, "../docs/guarantees.md");
+page!(library, "../docs/library.md");
+page!(production, "../docs/production.md");
+page!(troubleshooting, "../docs/troubleshooting.md");
+
+#[doc = text!("../docs/tool.md")]
+pub mod tool {
+    pub use super::reference::tool::*;
+}
+
+/// Pages to look things up in.
+pub mod reference {
+    page!(changing, "../docs/reference/changing.md");
+    page!(deployments, "../docs/reference/deployments.md");
+    page!(development, "../docs/reference/development.md");
+    page!(formats, "../docs/reference/formats.md");
+    page!(kubernetes, "../docs/reference/kubernetes.md");
+    page!(logging, "../docs/reference/logging.md");
+    page!(messages, "../docs/reference/messages.md");
+    page!(metrics, "../docs/reference/metrics.md");
+    page!(moving, "../docs/reference/moving.md");
+    page!(nodes, "../docs/reference/nodes.md");
+    page!(restarts, "../docs/reference/restarts.md");
+    page!(stores, "../docs/reference/stores.md");
+    page!(upgrading, "../docs/reference/upgrading.md");
+
+    #[doc = text!("../docs/reference/benchmarks/README.md")]
+    pub mod benchmarks {
+        page!(composite, "../docs/reference/benchmarks/composite.md");
+        page!(contended, "../docs/reference/benchmarks/contended.md");
+        page!(fleet, "../docs/reference/benchmarks/fleet.md");
+        page!(partitions, "../docs/reference/benchmarks/partitions.md");
+        page!(uncontended, "../docs/reference/benchmarks/uncontended.md");
     }
-    #[doc = include_str!("../docs/design/README.md")]
-    mod design {
-        #[doc = include_str!("../docs/design/acquiring.md")]
-        mod acquiring {}
-        #[doc = include_str!("../docs/design/changes.md")]
-        mod changes {}
-        #[doc = include_str!("../docs/design/composite.md")]
-        mod composite {}
-        #[doc = include_str!("../docs/design/connections.md")]
-        mod connections {}
-        #[doc = include_str!("../docs/design/data-loss.md")]
-        mod data_loss {}
-        #[doc = include_str!("../docs/design/fencing.md")]
-        mod fencing {}
-        #[doc = include_str!("../docs/design/glossary.md")]
-        mod glossary {}
-        #[doc = include_str!("../docs/design/groups.md")]
-        mod groups {}
-        #[doc = include_str!("../docs/design/holders.md")]
-        mod holders {}
-        #[doc = include_str!("../docs/design/leases.md")]
-        mod leases {}
-        #[doc = include_str!("../docs/design/fail-overs.md")]
-        mod fail_overs {}
-        #[doc = include_str!("../docs/design/waiting.md")]
-        mod waiting {}
-        #[doc = include_str!("../docs/design/walk.md")]
-        mod walk {}
+
+    /// The tool's commands, options and output.
+    pub mod tool {
+        page!(bench, "../docs/reference/tool/bench.md");
+        page!(doctor, "../docs/reference/tool/doctor.md");
+        page!(inspecting, "../docs/reference/tool/inspecting.md");
+        page!(json, "../docs/reference/tool/json.md");
+        page!(options, "../docs/reference/tool/options.md");
+        page!(recipes, "../docs/reference/tool/recipes.md");
+        page!(running, "../docs/reference/tool/running.md");
+        page!(scheduled, "../docs/reference/tool/scheduled.md");
+        page!(settings, "../docs/reference/tool/settings.md");
     }
-    #[doc = include_str!("../docs/design/testing.md")]
-    mod testing {}
+}
+
+#[doc = text!("../docs/design/README.md")]
+pub mod design {
+    page!(acquiring, "../docs/design/acquiring.md");
+    page!(changes, "../docs/design/changes.md");
+    page!(composite, "../docs/design/composite.md");
+    page!(connections, "../docs/design/connections.md");
+    page!(data_loss, "../docs/design/data-loss.md");
+    page!(fail_overs, "../docs/design/fail-overs.md");
+    page!(failures, "../docs/design/failures.md");
+    page!(fencing, "../docs/design/fencing.md");
+    page!(glossary, "../docs/design/glossary.md");
+    page!(groups, "../docs/design/groups.md");
+    page!(holders, "../docs/design/holders.md");
+    page!(leases, "../docs/design/leases.md");
+    page!(testing, "../docs/design/testing.md");
+    page!(waiting, "../docs/design/waiting.md");
+    page!(walk, "../docs/design/walk.md");
+}
+
+// Other crates' documentation may link to these paths.
+pub use design::{failures, glossary};
+pub use reference::{deployments, development, formats, logging, metrics, moving, stores};
+pub use reference::{tool::recipes, upgrading};
+
+/// Further pages for operators, after [`production`].
+pub mod operating {
+    pub use super::reference::{changing, kubernetes, messages, nodes, restarts};
 }

@@ -1,27 +1,25 @@
-// The first definition of a link counts. The README's own definitions lead to files instead of pages.
-#![doc = concat!(
-    "[benchmarks]: docs/index.html#in-the-repository\n",
-    "[deployments]: docs/deployments/index.html\n",
-    "[design]: docs/index.html#in-the-repository\n",
-    "[development]: docs/development/index.html\n",
-    "[failures]: docs/failures/index.html\n",
-    "[formats]: docs/formats/index.html\n",
-    "[guarantees]: docs/guarantees/index.html\n",
-    "[kubernetes]: docs/operating/kubernetes/index.html\n",
-    "[library]: docs/library/index.html\n",
-    "[logging]: docs/logging/index.html\n",
-    "[metrics]: docs/metrics/index.html\n",
-    "[moving]: docs/moving/index.html\n",
-    "[operating]: docs/operating/index.html\n",
-    "[options]: docs/tool/options/index.html\n",
-    "[recipes]: docs/recipes/index.html\n",
-    "[restarts]: docs/operating/restarts/index.html\n",
-    "[stores]: docs/stores/index.html\n",
-    "[testing]: docs/index.html#in-the-repository\n",
-    "[tool]: docs/tool/index.html\n",
-    "[upgrading]: docs/upgrading/index.html\n",
-)]
-#![doc = include_str!("../README.md")]
+//! A lock on a quorum of independent Redis or Valkey masters (Redlock), with fencing tokens.
+//!
+//! ```no_run
+//! #[tokio::main]
+//! async fn main() -> quorlock::Result<()> {
+//!     let redlock = quorlock::Redlock::connect_from_env().await?; // reads QUORLOCK_NODES
+//!     redlock.ready().await?;
+//!     let request = redlock.lock("invoice:42");
+//!     request.run(async |lease| println!("token {:?}", lease.fencing_token())).await?;
+//!     redlock.shutdown_within(std::time::Duration::from_secs(5)).await;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! [`Redlock`] is the client: connect once, and clone it. [`Redlock::lock`] returns a [`LockRequest`], which runs your work under the
+//! lock, or gives you a [`Lease`]. The client renews the lease until you release or drop it.
+//!
+//! A lock cannot stop a process that was paused beyond its lease. Send the lease's [`FencingToken`] with each write, so that
+//! [your store](docs::reference::stores) can refuse such a process.
+//!
+//! Read [the library's guide](docs::library) next, and [production](docs::production) and the [guarantees](docs::guarantees) before you
+//! deploy. [The manual](docs) lists all pages.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod any_error;
@@ -52,62 +50,99 @@ pub use testing::testbed;
 
 pub use any_error::{Error, Result};
 pub use client::manager::builder::RedlockBuilder;
-/// For the tool.
-#[doc(hidden)]
-pub use client::manager::builder::{typed, url_list::split_urls};
 pub use client::manager::election::Election;
-pub use client::manager::init::InitError;
-pub use client::manager::ready::NotReady;
 pub use client::manager::scope::Scope;
-pub use client::manager::shutdown::NotDrained;
-pub use client::manager::window::WindowError;
-pub use client::manager::{LockRequest, NodeStatus, One, Redlock, Several};
-/// For the tool.
-#[doc(hidden)]
-pub use doctor::{
-    Deployment,
-    check_up::{CheckUp, CheckedNode},
-};
-pub use error::{
-    AcquireError, AttachError, ConnectError, ExtendError, LossReason, Lost, PeriodError, ReleaseOutcome,
-    RunError,
-};
-pub use fencing::gate::{FenceGate, StaleToken};
+pub use client::manager::{LockRequest, Redlock};
+pub use error::{AcquireError, ConnectError, Lost, ReleaseOutcome, RunError};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
-pub use lock::inspect::{
-    ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, NodeMarks, Sharer, Waiter,
-};
 pub use lock::lease::leadership::Leadership;
-pub use lock::lease::multi::{MultiLease, MultiLeaseHandle};
-pub use lock::lease::{DetachedLease, Lease, LeaseHandle, NotAHandle};
-pub use node::inspection::WaiterKind;
-/// For the tool.
-#[doc(hidden)]
-pub use node::votes::causes;
-pub use node::votes::{NodeVote, Votes};
-pub use node::{ClientId, ClientInfo, Counter, GroupEntry, Holder, KeyState, KeyValue, MarkState};
-pub use options::{
-    Backoff, ConfigError, Drift, MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PERMITS,
-    MAX_PREFIX_BYTES, MAX_READERS, MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,
-};
-pub use protocol::group::Share;
-pub use protocol::token::{FencingToken, NotAToken, ReadToken};
-/// For the tool.
-#[doc(hidden)]
-pub use protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip};
-/// For the tool.
-#[doc(hidden)]
-pub use redis::connection::probe::finding::{Finding, Severity};
-pub use redis::{AddressMap, Credentials, CredentialsProvider, NodeConfig, NodeList, Registrations};
-#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-pub use redis::{TlsError, TlsOptions};
-#[cfg(feature = "calendar")]
-pub use schedule::calendar::{Calendar, CalendarUnit};
-pub use schedule::occurrence::{Doubt, Occurrence, OccurrenceError, Standing};
-pub use schedule::period::{DoneMark, Period};
-pub use sys::metrics::count_stale_write;
+pub use lock::lease::multi::MultiLease;
+pub use lock::lease::{Lease, LeaseHandle};
+pub use protocol::token::FencingToken;
+pub use redis::NodeConfig;
 
-/// The name of [`ConfigError`] in 0.1.
-#[deprecated(since = "0.2.1", note = "use ConfigError")]
-pub type OptionError = ConfigError;
+// Every name is at the root, too. Globs keep those names off the documentation's first page.
+#[doc(no_inline)]
+pub use {connecting::*, errors::*, holding::*, inspecting::*, limits::*, scheduling::*, tokens::*};
+
+/// For the tool.
+#[doc(hidden)]
+pub use {
+    client::manager::builder::{typed, url_list::split_urls},
+    doctor::Deployment,
+    doctor::check_up::{CheckUp, CheckedNode},
+    node::votes::causes,
+    protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip},
+    redis::connection::probe::finding::{Finding, Severity},
+};
+
+/// Passwords, TLS and addresses of the nodes.
+pub mod connecting {
+    pub use crate::redis::{AddressMap, Credentials, CredentialsProvider};
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+    pub use crate::redis::{TlsError, TlsOptions};
+}
+
+/// The errors of less common calls, and the nodes' votes in an error.
+pub mod errors {
+    pub use crate::client::manager::init::InitError;
+    pub use crate::client::manager::ready::NotReady;
+    pub use crate::client::manager::shutdown::NotDrained;
+    pub use crate::client::manager::window::WindowError;
+    pub use crate::error::{AttachError, ExtendError, LossReason};
+    pub use crate::node::votes::{NodeVote, Votes};
+    pub use crate::options::ConfigError;
+
+    /// Another name of [`ConfigError`].
+    #[deprecated(since = "0.2.1", note = "use ConfigError")]
+    pub type OptionError = ConfigError;
+}
+
+/// Tuning a request, holding several locks, and passing a lease to another process.
+pub mod holding {
+    pub use crate::client::manager::{One, Several};
+    pub use crate::lock::lease::multi::MultiLeaseHandle;
+    pub use crate::lock::lease::{DetachedLease, NotAHandle};
+    pub use crate::options::{Backoff, Drift};
+}
+
+/// Who holds a lock, who waits for it, and the state of the nodes.
+///
+/// Start at [`Redlock::inspect`], [`Redlock::locks`] or [`Redlock::nodes`].
+pub mod inspecting {
+    pub use crate::client::manager::NodeStatus;
+    pub use crate::lock::inspect::{
+        ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, NodeMarks, Sharer, Waiter,
+    };
+    pub use crate::node::inspection::WaiterKind;
+    pub use crate::node::{ClientId, ClientInfo, Counter, GroupEntry, Holder, KeyState, KeyValue, MarkState};
+    pub use crate::protocol::group::Share;
+    pub use crate::redis::{NodeList, Registrations};
+}
+
+/// The smallest and largest values of the settings.
+pub mod limits {
+    pub use crate::options::{
+        MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PERMITS, MAX_PREFIX_BYTES, MAX_READERS,
+        MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,
+    };
+}
+
+/// Work that runs once in a period, or once for a key.
+///
+/// Start at [`LockRequest::run_once_per`] or [`LockRequest::run_once`].
+pub mod scheduling {
+    pub use crate::error::PeriodError;
+    #[cfg(feature = "calendar")]
+    pub use crate::schedule::calendar::{Calendar, CalendarUnit};
+    pub use crate::schedule::occurrence::{Doubt, Occurrence, OccurrenceError, Standing};
+    pub use crate::schedule::period::{DoneMark, Period};
+}
+
+/// Checking fencing tokens in a store.
+pub mod tokens {
+    pub use crate::fencing::gate::{FenceGate, StaleToken};
+    pub use crate::protocol::token::{NotAToken, ReadToken};
+    pub use crate::sys::metrics::count_stale_write;
+}
