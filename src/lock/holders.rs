@@ -15,7 +15,7 @@ use crate::node::{ClientId, ClientInfo, Holder, OwnerToken};
 use crate::sys::mutex::lock;
 use crate::sys::timer::timeout;
 
-/// How long the nodes may take to return a client's description (name, host, process ID).
+/// How long the nodes may take to return a client's description.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the result of a lookup is reused before the nodes are queried again.
 const CACHE_TTL: Duration = Duration::from_secs(5);

@@ -36,14 +36,13 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
-    /// Lists one page of a lock's completion marks, which record the scheduled work that is done.
+    /// Lists one page of a lock's completion marks.
     fn marks(&self, key: Arc<str>, from: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {
         let _ = (key, from);
         unsupported()
     }
 
-    /// Deletes a lock's completion mark `name`, a key that records scheduled work as done or attempted. Returns whether that mark
-    /// existed.
+    /// Deletes a lock's completion mark `name`. Returns whether that mark existed.
     fn delete_mark(&self, key: Arc<str>, name: Arc<str>) -> BoxFuture<'static, Result<bool, Fault>> {
         let _ = (key, name);
         unsupported()
@@ -60,32 +59,30 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
-    /// Stores the guard window: the longest TTL that any client of these nodes may use (M8).
+    /// Stores the guard window (M8).
     fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
         let _ = window;
         unsupported()
     }
 
-    /// Makes the entries in which clients announce their node lists (registrations) expire within `longest`.
+    /// Makes the registrations expire within `longest`.
     fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
         let _ = longest;
         unsupported()
     }
 
-    /// Returns whether a client that has announced itself on this node has ever held a lock.
+    /// Returns whether a client that has registered on this node has ever held a lock.
     fn has_held_lock(&self, client: ClientId) -> BoxFuture<'static, Result<bool, Fault>> {
         let _ = client;
         unsupported()
     }
 
-    /// Returns whether clients used the node before the start of the waiting time in which it grants no locks (restart guard)
-    /// (M8).
+    /// Returns whether clients used the node before the start of its restart guard (M8).
     fn was_used_before_guard(&self) -> BoxFuture<'static, Result<bool, Fault>> {
         unsupported()
     }
 
-    /// Lets a new node grant locks at once, by backdating the stored times from which its waiting period (restart guard) counts
-    /// (M2).
+    /// Lets a new node grant locks at once, by backdating the stored times from which its restart guard counts (M2).
     fn declare_new(&self) -> BoxFuture<'static, Result<(), Fault>> {
         unsupported()
     }
@@ -96,15 +93,15 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
-    /// Reads one page of fencing counters and records of finished work (completion marks), to copy them to new nodes. Fails if the
-    /// ID of the server's data is not `incarnation`, because the server may then have lost keys.
+    /// Reads one page of fencing counters and completion marks, to copy them to new nodes. Fails if the node's incarnation is not
+    /// `incarnation`.
     fn export(&self, incarnation: IncarnationId, from: u64) -> BoxFuture<'static, Result<Export, Fault>> {
         let _ = (incarnation, from);
         unsupported()
     }
 
-    /// Stores each record of finished work (completion mark), unless the node has one that ends at least as late. Fails if the ID
-    /// of the server's data is not `incarnation`, because the server may then have lost keys.
+    /// Stores each completion mark, unless the node has one that ends at least as late. Fails if the node's incarnation is not
+    /// `incarnation`.
     fn import(
         &self,
         incarnation: IncarnationId,

@@ -14,24 +14,22 @@ use crate::schedule::period::DoneMark;
 /// What one node stores about the membership of the node set, with the facts needed to change that membership safely.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agreement {
-    /// The node's incarnation: a random ID that changes whenever the server may have lost its keys.
+    /// The node's incarnation.
     pub memory: IncarnationId,
     /// The node's serialized state in the consensus protocol that changes the node set. Empty if no change has ever stored one.
     pub state: String,
-    /// The time since the server's data got its current random ID (incarnation), or since the server last restarted with its data
-    /// intact.
+    /// The time since the incarnation began, or since the server last restarted with its data intact.
     pub age: Duration,
     /// The node's clock, in microseconds since 1970.
     pub clock: u64,
     /// An upper bound for the fencing counters that the node had before it last lost its data.
     pub min_fencing_counter: u64,
-    /// The time until all entries in which clients announce themselves on the node (registrations) expire. No lease that the node
-    /// has confirmed so far can last longer.
+    /// The time until all registrations on the node expire. No lease that the node has confirmed so far can last longer.
     pub registered_for: Duration,
-    /// The node lists of the clients that have announced themselves on this node and still use their configured list, rather than
-    /// one agreed in a change.
+    /// The node lists of the clients that have registered on this node and still use their configured list, rather than one
+    /// agreed in a change.
     pub own_lists: Vec<Vec<Arc<str>>>,
-    /// The guard window stored on the node: the longest TTL allowed, and how long a restarted node must wait (M8).
+    /// The guard window stored on the node (M8).
     pub window: Option<Window>,
     /// The node lists, up to 16, with which clients have used this node since it last lost its data (M8).
     pub used_lists: Vec<Vec<Arc<str>>>,
@@ -40,7 +38,7 @@ pub struct Agreement {
 /// A compare-and-set of [`Agreement::state`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swap {
-    /// The random ID of the server's data (incarnation) that was read. The swap fails if the node has lost its data since.
+    /// The incarnation that was read. The swap fails if the node has lost its data since.
     pub memory: IncarnationId,
     /// The state that was read. The swap fails if the node has another state by now.
     pub expected: String,
@@ -53,14 +51,13 @@ pub struct Swap {
 pub struct Export {
     /// The values of the fencing counters: counter keys, and the used cells of tables.
     pub counters: Vec<u64>,
-    /// The keys that record finished scheduled work (completion marks), except those that are implausibly far ahead of the node's
-    /// clock.
+    /// The completion marks, except those that are implausibly far ahead of the node's clock.
     pub marks: Vec<StoredMark>,
     /// The cursor of the next page. `None` after the last page.
     pub next: Option<u64>,
 }
 
-/// A completion mark, which records that scheduled work is done, with its key and TTL on a node.
+/// A completion mark with its key and TTL on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredMark {
     /// The Redis key of the mark.

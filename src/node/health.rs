@@ -18,7 +18,7 @@ use crate::protocol::timeouts::CUSTOM_NODE_REFRESH;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
-/// The timers' resolution. A shorter sleep until a restarted node grants locks again would spin.
+/// The timers' resolution. A shorter sleep until a restart guard ends would spin.
 const MIN_SLEEP: Duration = Duration::from_millis(1);
 
 pub(crate) struct NodeHealth {
@@ -26,8 +26,7 @@ pub(crate) struct NodeHealth {
     pub(crate) state: NodeState,
     /// Why the node grants no locks although it is connected.
     pub(crate) left_out: Option<Fault>,
-    /// Whether the node only lacks a new connection or a new success of the client's periodic check (heartbeat), so that it may be
-    /// usable again soon.
+    /// Whether the node only lacks a new connection or the next heartbeat, so that it may be usable again soon.
     pub(crate) is_recovering: bool,
 }
 
@@ -49,8 +48,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Takes a snapshot of `nodes`, which belong to `set`. `guard` is how long a restarted node must grant no locks (restart
-    /// guard), or `None` to ignore restarts.
+    /// Takes a snapshot of `nodes`, which belong to `set`. `guard` is the guard window, or `None` to ignore restarts.
     pub(crate) fn of(set: &NodeSet, nodes: &Nodes, guard: Option<Duration>) -> Health {
         // Subscribe before reading, so that no change is missed.
         let changed = set.connector.health_changed();
@@ -120,7 +118,7 @@ pub(crate) async fn outdated(runtime: &Runtime, snapshots: Vec<Health>, limit: D
 }
 
 /// Waits until `condition` holds for the health of `nodes`, but at most for `limit`. Returns the last snapshot. The snapshots
-/// ignore that recently restarted nodes grant no locks (restart guard). Cancel safe.
+/// ignore the restart guard. Cancel safe.
 pub(crate) async fn wait_until(
     runtime: &Runtime,
     set: &NodeSet,

@@ -19,14 +19,14 @@ pub struct KeyState {
     /// The counter from which the lock's fencing tokens are issued. `None` if neither this lock, nor another one that shares
     /// its counter, has had a token from the node.
     pub counter: Option<Counter>,
-    /// The end of the last [`Period`](crate::Period) in which the resource's work was done, according to the key that records this
-    /// (completion mark). `None` if there is no mark. Also `None` if the mark is implausibly far ahead of this machine's clock:
-    /// clients ignore such a mark.
+    /// The end of the last [`Period`](crate::Period) in which the resource's work was done, according to the
+    /// [completion mark](crate::docs::glossary). `None` if there is no mark. Also `None` if the mark is implausibly far ahead of
+    /// this machine's clock: clients ignore such a mark.
     pub done_until: Option<SystemTime>,
     /// The term of the holder, if it is the leader of an [`Election`](crate::Election). Otherwise `None`.
     pub term: Option<FencingToken>,
-    /// The auxiliary keys (fencing counter or table of counters, record of finished work, or leader's term) that hold data of an
-    /// [unknown format](super::Fault::UnknownFormat). The fields above do not reflect the content of these keys.
+    /// The auxiliary keys (fencing counter or table of counters, [completion mark](crate::docs::glossary), or leader's term) that
+    /// hold data of an [unknown format](super::Fault::UnknownFormat). The fields above do not reflect the content of these keys.
     pub unknown_format: Vec<Arc<str>>,
     /// The lock's queue, if it was read and has not yet been merged into the inspection's waiters.
     pub(crate) queue: StoredQueue,
@@ -177,8 +177,7 @@ impl KeyPage {
     }
 }
 
-/// A completion mark on one node: the record of whether a lock's scheduled work is done for one period or key, or how
-/// often it was attempted.
+/// A [completion mark](crate::docs::glossary) on one node. It may also count the attempts at work that is not done yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MarkState {
@@ -193,7 +192,7 @@ pub struct MarkState {
     pub remaining: Option<Duration>,
 }
 
-/// One page of a scan over a lock's records of finished work (completion marks) on one node.
+/// One page of a scan over a lock's completion marks on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MarkPage {
     /// Marks, in no order. A mark may occur on two pages.

@@ -88,16 +88,15 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         NodeState::Up { warnings: Vec::new() }
     }
 
-    /// Returns why the node would reject an acquire now although it is connected, or `None` if it would not. `guard` is how long a
-    /// node must grant no locks after it may have lost its keys (restart guard): a node that has restarted within that time returns
-    /// [`Fault::Restarted`].
+    /// Returns why the node would reject an acquire now although it is connected, or `None` if it would not. `guard` is the
+    /// [guard window](crate::docs::glossary): a node that has restarted within that time returns [`Fault::Restarted`].
     fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
         let _ = guard;
         None
     }
 
-    /// Returns whether the node only lacks a new connection or a new success of the client's periodic check (heartbeat), so that a
-    /// failed request is worth retrying soon.
+    /// Returns whether the node only lacks a new connection or the next [heartbeat](crate::docs::glossary), so that a failed
+    /// request is worth retrying soon.
     fn is_recovering(&self) -> bool {
         false
     }
@@ -114,7 +113,7 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         0
     }
 
-    /// Returns the node's incarnation: an ID that changes whenever its keys may have been lost. `None` if it was never connected.
+    /// Returns the node's [incarnation](crate::docs::glossary). `None` if it was never connected.
     fn memory(&self) -> Option<IncarnationId> {
         None
     }

@@ -1,4 +1,4 @@
-//! An immutable snapshot of a client's nodes under one view, which is one version of the node list.
+//! An immutable snapshot of a client's nodes under one view.
 //!
 //! A round of requests keeps its snapshot, so a change of the node set never mixes votes from two views (N2).
 
@@ -25,7 +25,7 @@ use crate::sys::mutex::lock;
 /// replies, which takes about as long.
 const TIME_REUSE: Duration = Duration::from_millis(1);
 
-/// The nodes of one version of the node list (view), in the order of [`Lists`]. A node's index is valid only within this view.
+/// The nodes of one view, in the order of [`Lists`]. A node's index is valid only within this view.
 #[derive(Clone)]
 pub(crate) struct Nodes(Arc<Inner>);
 
@@ -41,8 +41,8 @@ struct Inner {
 
 #[derive(Default)]
 struct Voter {
-    /// The random ID that the server's data (incarnation) must have for this node to vote, so that a node which has lost its data
-    /// is excluded. `None` if any ID is accepted.
+    /// The incarnation that the server must have for this node to vote, so that a node which has lost its data is excluded.
+    /// `None` if any incarnation is accepted.
     pinned: Option<IncarnationId>,
     /// How far the node's clock had jumped forward when `observe_clock` last looked, in microseconds.
     advanced: AtomicU64,
@@ -132,13 +132,12 @@ impl Nodes {
         time
     }
 
-    /// Returns the index of a node; `None` if it is not in this version of the node list.
+    /// Returns the index of a node; `None` if it is not in this view.
     pub(crate) fn number_of(&self, node: &Arc<dyn Node>) -> Option<usize> {
         self.iter().position(|ours| Arc::ptr_eq(ours, node))
     }
 
-    /// Returns whether the node may not vote, because it has lost its data since it was admitted to this version of the node list
-    /// (N10).
+    /// Returns whether the node may not vote, because it has lost its data since it was admitted to this view (N10).
     pub(crate) fn excludes(&self, number: usize) -> bool {
         let Some(pinned) = self.0.voters[number].pinned else {
             return false;
@@ -188,7 +187,7 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Subscribes to one lock's pub/sub messages on all members that support that. Called within the manager's runtime.
+/// Subscribes to one lock's pub/sub messages on all members that support that. Called within the client's runtime.
 pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn ReleaseSink>) -> Vec<Listening> {
     let listen =
         |(number, node): (usize, &Arc<dyn Node>)| node.listen(key, Listener::new(number, sink.clone()));

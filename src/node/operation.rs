@@ -29,8 +29,8 @@ pub(crate) enum Operation {
     },
     /// Add a waiting writer's reservation to the readers in the key, or extend it. New readers are refused while it lasts (B7).
     Reserve { owner: OwnerToken, ttl: Duration },
-    /// Change nothing, but fail with [`Fault::OtherMemory`](super::Fault::OtherMemory) if the server may have lost its keys since
-    /// this client's last periodic check (M1).
+    /// Change nothing, but fail with [`Fault::OtherMemory`](super::Fault::OtherMemory) if the incarnation has changed since the
+    /// last heartbeat (M1).
     CheckIncarnation,
     /// Change the queue of the lock's waiters, and wake whoever is next (W5, W6).
     ChangeQueue(QueueChange),
@@ -50,16 +50,16 @@ impl Operation {
                 };
                 Request::new(key, owner, action)
             }
-            // `Heal` (restore a key) writes an entry without incrementing the fencing counter, so a waiting writer's entry uses up
-            // no fencing token.
+            // `Heal` (a repair) writes an entry without incrementing the fencing counter, so a reservation uses up no fencing
+            // token.
             Operation::Reserve { owner, ttl } => Request {
                 share: Some(Share::WaitingWriter),
                 is_from_owner: true,
                 overtakes: true,
                 ..Request::new(key, owner, Action::Heal { ttl, fencing: None })
             },
-            // This request only reads whether scheduled work is done, but the script first checks that the random ID of the
-            // server's data (incarnation) is unchanged. No client uses owner token 0, and nothing is set.
+            // This request only reads a completion mark, but the script first checks that the incarnation is unchanged. No client
+            // uses owner token 0, and nothing is set.
             Operation::CheckIncarnation => Request::new(key, OwnerToken::from(0), Action::Mark { set: None }),
             // Like a release, this needs no vote. For a node that keeps no queue, it deletes a key that nobody has.
             Operation::ChangeQueue(change) => Request {

@@ -34,17 +34,17 @@ pub struct Request {
     pub(crate) origin: u64,
     /// The lower bound for fencing tokens that the last change of the node set has recorded (N7).
     pub(crate) floor: u64,
-    /// For [`Action::Mark`]: the key that records whether one run of a scheduled job is done (L6). `None` selects the resource's
-    /// single such key for periods of a fixed length.
+    /// For [`Action::Mark`]: the completion mark of an occurrence (L6). `None` selects the resource's single mark for periods of
+    /// a fixed length.
     pub(crate) mark_key: Option<Arc<MarkKey>>,
-    /// For the extension of a detached lease: the longest TTL in use (guard window). A promoted replica may have missed the lease's
-    /// release, so it confirms the extension only once that time has passed, by when a stale key has expired (G6).
+    /// For the extension of a detached lease: the guard window. A promoted replica may have missed the lease's release, so it
+    /// confirms the extension only once that time has passed, by when a stale key has expired (G6).
     pub(crate) guard_of_handle: Option<Duration>,
-    /// For a reader, a semaphore permit or a waiting writer: the owner's entry in the key, which it shares with other owners (B1).
+    /// For a reader, a semaphore permit or a waiting writer: the owner's entry in the group (B1).
     pub(crate) share: Option<Share>,
     /// Whether the lease's owner sends the request. An operator who deletes a key does not know the owner's `share`.
     pub(crate) is_from_owner: bool,
-    /// Whether a reader may acquire the lock although a waiting writer has reserved it to keep new readers out (B7).
+    /// Whether a reader may acquire the lock despite a writer's reservation (B7).
     pub(crate) overtakes: bool,
     /// Whether the fencing counter is a cell of the node's table, as by default. If not, it is a key of the lock's own (F7).
     pub(crate) counts_in_table: bool,
@@ -113,7 +113,7 @@ pub enum Action {
         /// How to count the grant. The key and its counter change in one step. `None` counts nothing.
         fencing: Option<Fencing>,
         /// A node that started within this time (plus up to 5 s) may have lost a held lock, so it answers [`Fault::Restarted`].
-        /// `None` turns this check (the restart guard) off.
+        /// `None` turns the [restart guard](crate::docs::glossary) off.
         guard: Option<Duration>,
     },
     /// Repair a lease that a quorum of other nodes is known to hold: set the key to the owner token if it is free. This is not a grant,
@@ -151,7 +151,7 @@ pub enum Action {
     /// Return the completion mark, which names the last period in which the resource's work was done. A node sets a mark, or replies
     /// that it has none, only if its key holds the owner token.
     Mark {
-        /// The record of finished work (completion mark) to store first. `None` only reads.
+        /// The [completion mark](crate::docs::glossary) to store first. `None` only reads.
         set: Option<SetMark>,
     },
     /// If the key holds the owner token, store the holder's term for observers. Announce it, unless it was stored already.
@@ -180,7 +180,7 @@ pub(crate) fn time_left(until: Instant) -> Option<Duration> {
     Some(until.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())
 }
 
-/// A completion mark to set: the value that records which scheduled work is done.
+/// A completion mark to set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetMark {
     /// The mark.
@@ -235,7 +235,7 @@ pub enum Reply {
     },
     /// Mark: the key holds the owner token.
     Mark {
-        /// The record of finished work (completion mark) that is there now. `None` if there is none. For an
+        /// The [completion mark](crate::docs::glossary) that is there now. `None` if there is none. For an
         /// [`Occurrence`](crate::Occurrence) with a mark of its own, the length is the time until the mark expires.
         mark: Option<DoneMark>,
     },

@@ -1,4 +1,4 @@
-//! The node set of one client. It holds the current view, the versioned list of nodes, and follows operators' changes to it (N2, N13).
+//! The node set of one client. It holds the current view and follows operators' changes to it (N2, N13).
 
 use std::future::ready;
 use std::sync::{Arc, Mutex};
@@ -24,8 +24,8 @@ const LOG_TARGET: &str = "quorlock::node::set";
 
 /// Creates nodes from their addresses.
 pub trait Connector: Send + Sync + 'static {
-    /// Returns the nodes at `addresses`, for use with this version of the node list (`view`), and disconnects all others. Leaves
-    /// out the addresses that this client may not connect to. An address that was also in the previous call keeps its node.
+    /// Returns the nodes at `addresses`, for use with `view`, and disconnects all others. Leaves out the addresses that this
+    /// client may not connect to. An address that was also in the previous call keeps its node.
     fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>>;
 
     /// Returns a future that completes at the first change, after this call, of any node's `status`, `left_out` or `is_recovering`.
@@ -34,7 +34,7 @@ pub trait Connector: Send + Sync + 'static {
         None
     }
 
-    /// Returns the longest allowed TTL (guard window) that the nodes store. `None` if they store none.
+    /// Returns the guard window that the nodes store. `None` if they store none.
     fn window(&self) -> Option<Window> {
         None
     }
@@ -49,14 +49,13 @@ pub trait Connector: Send + Sync + 'static {
         false
     }
 
-    /// Called at shutdown. Withdraws the entry in which the client announces its node list on the servers (registration), if that
-    /// entry would block clients with a different list for long (M4).
+    /// Called at shutdown. Withdraws the client's registration, if it would block clients with a different list for long (M4).
     fn leave(&self) -> BoxFuture<'static, ()> {
         ready(()).boxed()
     }
 }
 
-/// The nodes of one manager.
+/// The nodes of one client.
 pub(crate) struct NodeSet {
     current: Mutex<Nodes>,
     /// The addresses that the client was configured with.
@@ -88,12 +87,12 @@ impl NodeSet {
         lock(&self.current).version()
     }
 
-    /// Switches to a version of the node list (view) that a node stores, if it is newer than the current one.
+    /// Switches to a view that a node stores, if it is newer than the current one.
     pub(crate) fn learn(&self, view: &Arc<AgreedView>) {
         self.learn_from(std::slice::from_ref(view));
     }
 
-    /// Switches to the newest version of the node list (view) that the nodes store, if it is newer than the current one.
+    /// Switches to the newest view that the nodes store, if it is newer than the current one.
     pub(crate) fn learn_from(&self, stored: &[Arc<AgreedView>]) {
         let mut current = lock(&self.current);
         let Some(view) = current.view().view_to_follow(stored) else {
@@ -113,7 +112,7 @@ impl NodeSet {
             node.cloned().unwrap_or_else(|| unknown(address))
         });
         drop(current);
-        // Publish outside the mutex: a user may call the manager while borrowing from the receiver.
+        // Publish outside the mutex: a user may call the client while borrowing from the receiver.
         self.published.send_if_modified(|known| {
             let is_later = view.version() > known.version();
             if is_later {
@@ -129,7 +128,7 @@ impl NodeSet {
         }
     }
 
-    /// Waits until the client has switched to a newer version of the node list than that of `nodes`. Cancel safe.
+    /// Waits until the client has switched to a newer view than that of `nodes`. Cancel safe.
     pub(crate) async fn changed_since(&self, nodes: &Nodes) {
         let mut count = self.changes.count();
         while self.version() == nodes.version() {

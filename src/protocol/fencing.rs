@@ -29,13 +29,13 @@ pub(crate) enum CertifyStep {
     /// Raise the counters of the [lagging nodes](Certification::behind) to this token. A node raises its counter only
     /// while it holds the attempt's key. Nodes that grant later must be raised too, until `rule` returns another step.
     Raise(FencingToken),
-    /// Return this token to the caller: a quorum of nodes has confirmed it.
+    /// Return this token to the caller: it is certified.
     Issue(FencingToken),
     /// Fail the attempt: too few nodes are left to confirm any token.
     Never,
 }
 
-/// Collects the nodes' fencing counters during one acquire attempt, until a quorum has confirmed one token.
+/// Collects the nodes' fencing counters during one acquire attempt, until a token is certified.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Certification {
     lists: Lists,

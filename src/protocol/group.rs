@@ -22,7 +22,7 @@ pub(crate) enum Kind {
     Reader,
     /// One permit of a semaphore. The value is the semaphore's total number of permits.
     Permit(u16),
-    /// The entry with which a waiting writer blocks new readers (B7).
+    /// A waiting writer's reservation (B7).
     Reservation,
 }
 

@@ -1,4 +1,4 @@
-//! Counts the votes of a round, which is one request sent to all nodes.
+//! Counts the votes of a round.
 //!
 //! A round is won as soon as a majority has voted yes, and lost as soon as that has become impossible, so a slow node
 //! delays neither outcome (A4). While the node set is being changed, a round needs a majority of both the old and the

@@ -13,10 +13,10 @@ pub(crate) const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(5);
 pub(crate) const MAX_RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// Longest delay for a server that accepts connections and closes them early. Short, because such a server can still grant locks.
 pub(crate) const MAX_RECONNECT_DELAY_AFTER_DROP: Duration = Duration::from_millis(20);
-/// First reconnect delay for a server that passes the initial checks and then hangs. Long, because each such connection
-/// makes requests time out.
+/// First reconnect delay for a server that passes the probe and then hangs. Long, because each such connection makes requests
+/// time out.
 pub(crate) const MIN_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_millis(250);
-/// Longest reconnect delay for a server that keeps hanging after it has passed the initial checks.
+/// Longest reconnect delay for a server that keeps hanging after it has passed the probe.
 pub(crate) const MAX_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_secs(2);
 /// A connection that has lasted this long counts as stable. Only then is the recovery logged, so a flapping node logs one outage.
 pub(crate) const STABLE_CONNECTION_AGE: Duration = Duration::from_millis(500);
@@ -65,8 +65,8 @@ pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const FAIL_OVER_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long `Redlock::ready` waits for a reconnecting node before it estimates the wait without that node. Covers a quick reconnect.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_millis(50);
-/// How long a node that has just connected may take to store the client's node list, which its votes need in order to
-/// count. This is the longest time between two heartbeats.
+/// How long a node that has just connected may take to store the client's registration, which its votes need in order to count.
+/// This is the longest time between two heartbeats.
 pub(crate) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the state of user-implemented nodes is read during a wait. Unlike Redis nodes, they cannot signal a change.
 pub(crate) const CUSTOM_NODE_REFRESH: Duration = Duration::from_millis(50);

@@ -67,8 +67,7 @@ pub(crate) struct Clock {
     /// Incremented when the machine was suspended or a server's clock jumped. Tasks must then recompute their deadlines.
     jumps: Arc<ChangeCount>,
     leases: Arc<Leases>,
-    /// Whether a lease was ever detached, that is, left held for another process to take over. That process may still be using
-    /// the lease.
+    /// Whether a lease was ever detached. Another process may still be using the lease.
     has_detached: Arc<AtomicBool>,
     leases_so_far: Arc<AtomicU64>,
 }
@@ -166,8 +165,7 @@ impl Clock {
         self.leases_so_far.load(Relaxed)
     }
 
-    /// Records that a lease was left held for another process to take over. The lease stays valid, but [`leases`](Self::leases)
-    /// does not count it.
+    /// Records that a lease was detached. The lease stays valid, but [`leases`](Self::leases) does not count it.
     pub(crate) fn lease_detached(&self) {
         self.has_detached.store(true, Relaxed);
     }

@@ -173,7 +173,7 @@ pub(crate) fn renewal(label: Label, outcome: &'static str) {
     );
 }
 
-/// Counts a repair: an attempt to set a held lock's key again on a node that lacks the key.
+/// Counts a repair.
 pub(crate) fn heal(outcome: &'static str) {
     count("quorlock_heals_total", &[("outcome", outcome)]);
 }
@@ -252,8 +252,8 @@ impl NodeMeter {
         }
     }
 
-    /// Records the result of a periodic check of the node (a heartbeat): whether the node grants locks, how much longer it is
-    /// excluded after a restart (`left_out`), and the server's clock in microseconds since 1970.
+    /// Records the result of a heartbeat: whether the node grants locks, how much longer it is excluded after a restart
+    /// (`left_out`), and the server's clock in microseconds since 1970.
     pub(crate) fn record_heartbeat(&self, gives_locks: bool, left_out: Duration, clock: Option<u64>) {
         self.gives_locks.set(f64::from(u8::from(gives_locks)));
         self.left_out.set(left_out);

@@ -32,7 +32,7 @@ use crate::sys::timer::timeout;
 
 use super::attempt::{kept_until, key_expiries};
 
-/// How long an attach waits for slow nodes and for setting the key again on nodes that lack it, in addition to two round trips.
+/// How long an attach waits for slow nodes and for repairs, in addition to two round trips.
 const MAX_REPAIR_WAIT: Duration = Duration::from_millis(500);
 /// A new fencing counter starts at the nodes' time. It may be at most this far ahead of that time (F5).
 const MAX_COUNTER_LEAD_MICROS: u64 = 1_000_000;
@@ -82,8 +82,8 @@ impl Attach<'_> {
             let max_wait = if needs_copies {
                 2 * request_timeout
             } else {
-                // Wait until the key is set again on nodes that lack it (repair), because the caller may exit right afterwards. But
-                // a hung node must not use up the lease.
+                // Wait until the repairs are done, because the caller may exit right afterwards. But a hung node must not use up
+                // the lease.
                 (MAX_REPAIR_WAIT + 2 * round.round_trip()).min(valid_until.since(clock.now()) / 4)
             };
             let name = self.keep_holder_name(round.nodes().clone(), self.detached.ttl + max_wait);
@@ -195,12 +195,10 @@ impl Attach<'_> {
         Extended { keys, round }
     }
 
-    /// Fails if the handle's fencing token is larger than the counter of every node that confirmed the extension. Such a token was
-    /// never issued. Setting the key again on a node that lacks it would raise that node's counter to it, and stores that have seen
-    /// it would reject later holders.
+    /// Fails if the handle's fencing token is larger than the counter of every node that confirmed the extension. Such a token
+    /// was never issued. A repair would raise a node's counter to it, and stores that have seen it would reject later holders.
     ///
-    /// Every quorum includes a node whose counter reached the real token, during the acquire (F3) or when the key was restored
-    /// there (E4).
+    /// Every quorum includes a node whose counter reached the real token, during the acquire (F3) or by a repair (E4).
     async fn check_token(&self, nodes: Nodes, votes: Votes) -> Result<(), AttachError> {
         let Some(token) = self.detached.token else {
             return Ok(());
@@ -265,7 +263,7 @@ impl Attach<'_> {
         (!has_quorum_left).then(|| Votes::of_lists(votes, nodes.lists()))
     }
 
-    /// Returns what is left of the time for which the lock must stay held even if it is released (minimum hold).
+    /// Returns what is left of the minimum hold.
     fn min_hold_left(&self) -> Duration {
         self.time_to(self.detached.min_until.unwrap_or(0)).min(MAX_TTL)
     }

@@ -123,7 +123,7 @@ impl Acquire {
         queue: Option<QueueChange>,
     ) -> Result<Lease, AttemptFailure> {
         let (settings, clock) = (&self.settings, &self.context.clock);
-        // Every early return drops `claim`, a guard that deletes the keys which this attempt may have set (A6).
+        // Every early return drops `claim`, which deletes the keys (A6).
         let mut claim = PendingClaim::acquire(
             &self.context,
             &self.cleanup,

@@ -14,8 +14,7 @@ use crate::protocol::fencing::{Certification, CertifyStep};
 use crate::protocol::token::FencingToken;
 use crate::sys::metrics;
 
-/// Returns the fencing token that a quorum of nodes has as its counter (a certified token), or `None` if there is none, and each
-/// node's last answer.
+/// Returns the certified token, or `None` if there is none, and each node's last answer.
 ///
 /// Normally all counters agree, and nothing is sent. Otherwise the counters that are behind are raised to the token. That may take one
 /// request timeout, which restarts whenever the token grows, but never longer than the lease would be valid.

@@ -101,8 +101,8 @@ impl ScopeLeases {
         Ok(Pass::Done(leases))
     }
 
-    /// Acquires the missing resources as provisional leases, which have no background renewal or hold limits yet. Returns `None` if
-    /// another task of the scope acquires one of them first (S3).
+    /// Acquires the missing resources as provisional leases. Returns `None` if another task of the scope acquires one of them
+    /// first (S3).
     async fn gather(&self, missing: Vec<Acquire>) -> Result<Option<Vec<Lease>>, AcquireError> {
         if missing.is_empty() {
             return Ok(Some(Vec::new()));

@@ -73,7 +73,7 @@ impl AcquireAll {
             .boxed()
     }
 
-    /// Acquires all locks as provisional leases (without background renewal or hold limits yet), and logs the outcome.
+    /// Acquires all locks as provisional leases, and logs the outcome.
     pub(super) fn gather(self) -> BoxFuture<'static, Result<Vec<Lease>, AcquireError>> {
         let names: Vec<&str> = self.parts.iter().map(|part| &*part.resource).collect();
         let label = self.settings.label;
@@ -284,7 +284,7 @@ pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -
     ))
 }
 
-/// Once all resources are held, gives their leases background renewal and hold limits as in `settings`, as if the last attempt had
+/// Once all resources are held, gives their leases watchdogs and hold limits as in `settings`, as if the last attempt had
 /// acquired all of them (C6).
 pub(super) fn finalise(leases: &[Lease], settings: &LockSettings) {
     if let Some(last) = latest(leases) {

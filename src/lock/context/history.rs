@@ -1,4 +1,4 @@
-//! Per-manager statistics: how long recent locks were held and how long acquire attempts took.
+//! Per-client statistics: how long recent locks were held and how long acquire attempts took.
 //!
 //! They are used to choose a TTL automatically. The history also records which warnings were logged, so that each is
 //! logged only once.
@@ -52,8 +52,8 @@ impl History {
         self.limit_warnings.insert((key.clone(), limit))
     }
 
-    /// Records the warning that this label's TTL was shortened to the longest allowed TTL (guard window). Returns `true` the first
-    /// time, when the caller should log it.
+    /// Records the warning that this label's TTL was shortened to the guard window. Returns `true` the first time, when the
+    /// caller should log it.
     pub(crate) fn mark_shortened(&mut self, label: Label) -> bool {
         self.shortened_ttl_warnings.insert(label)
     }

@@ -1,8 +1,7 @@
-//! The state that all lock operations of one manager (a `Redlock` and its clones) share: the runtime, the clock, the
-//! shutdown signal and the node set.
+//! The state that all lock operations of one client share: the runtime, the clock, the shutdown signal and the node set.
 //!
-//! A manager on a partitioned cluster has one [`Context`] for each partition. `history.rs` has the statistics from
-//! which TTLs are learned, and `owned.rs` lists the leases.
+//! A client on a partitioned cluster has one [`Context`] for each partition. `history.rs` has the statistics from which TTLs are
+//! learned, and `owned.rs` lists the leases.
 
 mod history;
 pub(crate) mod owned;
@@ -24,15 +23,14 @@ use crate::sys::runtime::Runtime;
 use history::History;
 use owned::OwnedLeases;
 
-/// A handle to the manager's shared state. Every request to the nodes and every lease clones it, so a clone must be
-/// cheap.
+/// A handle to the client's shared state. Every request to the nodes and every lease clones it, so a clone must be cheap.
 #[derive(Clone)]
 pub(crate) struct Context(Arc<Shared>);
 
 pub(crate) struct Shared {
     pub(crate) runtime: Runtime,
     pub(crate) clock: Clock,
-    /// Cancelled when the manager shuts down and stops acquiring locks.
+    /// Cancelled when the client shuts down and stops acquiring locks.
     pub(crate) closed: CancellationToken,
     pub(crate) set: Arc<NodeSet>,
     /// The watchdogs of new leases, which have not started yet.
@@ -42,7 +40,7 @@ pub(crate) struct Shared {
     is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
     owners: Owners,
-    /// This manager's client ID, which is part of each owner token that it creates.
+    /// This client's ID, which is part of each owner token that it creates.
     pub(crate) client: ClientId,
 }
 
@@ -99,8 +97,8 @@ impl Context {
         }))
     }
 
-    /// Returns a context of the same manager for another partition's node set. Its [`connected`](Self::connected) waits
-    /// until `connecting` is dropped.
+    /// Returns a context of the same client for another partition's node set. Its [`connected`](Self::connected) waits until
+    /// `connecting` is dropped.
     pub(crate) fn with_set(&self, set: Arc<NodeSet>, connecting: &Connecting) -> Context {
         Context(Arc::new(Shared {
             runtime: self.runtime.clone(),
@@ -116,8 +114,8 @@ impl Context {
         }))
     }
 
-    /// Waits until a quorum of the nodes is connected, or the connect timeout has passed. A cluster's further node sets
-    /// (partitions) connect on first use, so only the first callers wait.
+    /// Waits until a quorum of the nodes is connected, or the connect timeout has passed. A cluster's further partitions connect
+    /// on first use, so only the first callers wait.
     pub(crate) async fn connected(&self) {
         // Fast path: every acquire calls this function, and after connecting it costs one atomic load.
         if !self.is_connected.initialized() {
@@ -139,7 +137,7 @@ impl Context {
         (self.owners)()
     }
 
-    /// Spawns `work` on the manager's runtime. The task is cancelled after `limit`, or when the manager shuts down.
+    /// Spawns `work` on the client's runtime. The task is cancelled after `limit`, or when the client shuts down.
     pub(crate) fn in_background(&self, limit: Duration, work: impl Future<Output: Send> + Send + 'static) {
         // Create the timer inside the task, because the caller may be running outside a tokio runtime.
         let limited = async move { timeout(limit, work).await.ok() };

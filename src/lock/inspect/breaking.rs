@@ -71,7 +71,7 @@ impl ReleaseSink for OwnerSink {
 
 /// Subscribes on all nodes to the messages about `owner`'s lock. Dropping the returned subscriptions unsubscribes.
 ///
-/// Must be called within the manager's runtime.
+/// Must be called within the client's runtime.
 pub(crate) fn listen(
     nodes: &Nodes,
     key: &Arc<str>,

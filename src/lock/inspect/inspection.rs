@@ -25,8 +25,8 @@ pub struct Inspection {
     /// The readers, permit holders and waiting writers whose entries are on a quorum of nodes, sorted by [`Share`].
     /// Empty for a lock with a single [`owner`](Self::owner).
     pub sharers: Vec<Sharer>,
-    /// The clients that a quorum of nodes has in the lock's queue, oldest first. Empty if the queue cannot be read. Other libraries and
-    /// versions up to 0.2.2 wait outside the queue.
+    /// The clients that a quorum of nodes has in the lock's [queue](crate::docs::glossary), oldest first. Empty if the queue
+    /// cannot be read. Other libraries and versions up to 0.2.2 wait outside the queue.
     ///
     /// Only the oldest ten come with their [descriptions](Holder::info). [`identify`](crate::Redlock::identify) looks up the others.
     pub waiters: Vec<Waiter>,
@@ -86,7 +86,7 @@ impl fmt::Display for LockStatus {
     }
 }
 
-/// A client in a lock's queue. It stands for all of that client's tasks that wait with the same options.
+/// A client in a lock's [queue](crate::docs::glossary). It stands for all of that client's tasks that wait with the same options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiter {
@@ -106,8 +106,8 @@ impl Inspection {
             waiters: Vec::new(),
             nodes,
         };
-        // Compute the status before dropping the readers, permit holders and waiting writers (sharers) that lack a quorum: the
-        // nodes that did not answer may have their entries too.
+        // Compute the status before dropping the sharers that lack a quorum: the nodes that did not answer may have their entries
+        // too.
         inspection.sharers = inspection.all_sharers();
         inspection.status = inspection.quorum_status();
         let quorum = quorum(inspection.nodes.len());
@@ -219,14 +219,15 @@ impl Inspection {
         counters.get(quorum(self.nodes.len()) - 1).copied()
     }
 
-    /// Returns the end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if no node has a key
-    /// that records this.
+    /// Returns the end of the last [`Period`](crate::Period) in which the resource's work was done. `None` if no node has a
+    /// [completion mark](crate::docs::glossary).
     pub fn done_until(&self) -> Option<SystemTime> {
         self.states().filter_map(|state| state.done_until).max()
     }
 
-    /// Returns [`Fault::UnknownFormat`] if a node has a fencing counter, a record of finished work (completion mark) or a leader's
-    /// term that this version cannot read. Then [`counter`](Self::counter) and [`done_until`](Self::done_until) may be incomplete.
+    /// Returns [`Fault::UnknownFormat`] if a node has a fencing counter, a [completion mark](crate::docs::glossary) or a leader's
+    /// term that this version cannot read. Then [`counter`](Self::counter) and [`done_until`](Self::done_until) may be
+    /// incomplete.
     pub fn unknown_format(&self) -> Option<Fault> {
         let key = self.states().find_map(|state| state.unknown_format.first())?;
         Some(Fault::UnknownFormat { key: key.clone() })

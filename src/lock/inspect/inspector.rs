@@ -168,9 +168,8 @@ impl Inspector {
         Ok(states)
     }
 
-    /// Fails if the node may have lost its keys since this client's last periodic check, that is, if the random ID of the server's
-    /// data (incarnation) has changed. Only the lock script checks that ID, so this function runs the script with a request that
-    /// changes nothing.
+    /// Fails if the node's incarnation has changed since the last heartbeat. Only the lock script checks the incarnation, so this
+    /// function runs the script with a request that changes nothing.
     pub(super) async fn check_incarnation(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
         let request = Operation::CheckIncarnation.into_request(key);
         let asked = ask(

@@ -21,7 +21,7 @@ use crate::node::Fault;
 /// [`faults`](Self::faults) after the last lock.
 pub struct Locks {
     partitions: Vec<Listing>,
-    /// The index of the node set (partition) that is being listed.
+    /// The index of the partition that is being listed.
     current: usize,
 }
 

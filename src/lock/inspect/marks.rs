@@ -1,4 +1,4 @@
-//! Reads, lists and deletes a lock's completion marks: the keys that record which scheduled work is done (L7).
+//! Reads, lists and deletes a lock's completion marks (L7).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,23 +12,22 @@ use crate::protocol::quorum::quorum;
 use crate::schedule::occurrence::{Occurrence, Progress};
 use crate::schedule::period;
 
-/// The completion marks of one lock on one node. They record which scheduled work is done. Returned by
-/// [`Redlock::marks`](crate::Redlock::marks).
+/// The [completion marks](crate::docs::glossary) of one lock on one node. Returned by [`Redlock::marks`](crate::Redlock::marks).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeMarks {
     /// The node's name: an address without credentials.
     pub node: Arc<str>,
-    /// The keys that record finished work, in the order of their names, or why they are unknown.
+    /// The [completion marks](crate::docs::glossary), in the order of their names, or why they are unknown.
     pub marks: Result<Vec<MarkState>, Fault>,
 }
 
 impl Inspector {
-    /// Returns for each run of a scheduled job (occurrence) whether it is done. An entry is `None` if no node has the key that
-    /// records this, but fewer than a quorum of nodes could be read.
+    /// Returns for each occurrence whether it is done. An entry is `None` if no node has its completion mark, but fewer than a
+    /// quorum of nodes could be read.
     pub(crate) async fn are_done(&self, key: &str, occurrences: &[Occurrence]) -> Vec<Option<bool>> {
-        // The key that records an occurrence as done has the same name as the key that records the last finished period of a lock
-        // named `{key}{infix}`. So inspecting that lock reads it (L6).
+        // An occurrence's completion mark has the same key as the period mark of a lock named `{key}{infix}`. So inspecting that
+        // lock reads it (L6).
         let keys: Arc<[Arc<str>]> = occurrences
             .iter()
             .map(|occurrence| format!("{key}{}", occurrence.key.infix).into())
@@ -39,8 +38,7 @@ impl Inspector {
         for (index, occurrence) in occurrences.iter().enumerate() {
             let done = period::moment(occurrence.mark(Progress::Done).end_ms);
             let states: Vec<_> = answers.iter().flatten().map(|states| &states[index]).collect();
-            // A "done" key (completion mark) on a single node is enough to make clients skip the work, so it counts as done here
-            // too.
+            // A completion mark on a single node is enough to make clients skip the work, so it counts as done here too.
             let is_done = done.is_some() && states.iter().any(|state| state.done_until == done);
             let readable = states.iter().filter(|state| state.unknown_format.is_empty());
             let is_known = is_done || readable.count() >= quorum(members);

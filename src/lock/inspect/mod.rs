@@ -8,7 +8,7 @@
 //! * `locks.rs`: [`Locks`] lists all locks. `listing.rs` does the work for one partition.
 //! * `observer.rs`: [`Observer`] reads and watches the leader of an election.
 //! * `breaking.rs`: asks a holder to stop before its lock is broken.
-//! * `marks.rs`: reads, lists and deletes completion marks, the keys that record which scheduled work is done.
+//! * `marks.rs`: reads, lists and deletes completion marks.
 
 pub(crate) mod breaking;
 mod inspection;

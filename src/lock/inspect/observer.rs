@@ -81,8 +81,8 @@ pub(crate) struct Observer {
     pub(crate) inspector: Inspector,
     pub(crate) resource: Arc<str>,
     pub(crate) key: Arc<str>,
-    /// For this long after a restart, a node may lack the key of a leader whose lease is still valid. `None` if the client trusts
-    /// restarted nodes at once (the restart guard is off).
+    /// For this long after a restart, a node may lack the key of a leader whose lease is still valid. `None` if the restart guard
+    /// is off.
     pub(crate) guard: Option<Duration>,
     /// The owner token and term of the last leader seen. A new term may be stored on only one node so far, and the next
     /// read may reach its quorum without that node.
@@ -90,7 +90,7 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
-    /// Follows the election in a task, until all receivers are dropped or the manager is closed.
+    /// Follows the election in a task, until all receivers are dropped or the client is closed.
     pub(crate) fn watch(mut self) -> watch::Receiver<ElectionState> {
         let (sender, receiver) = watch::channel(ElectionState::Unknown);
         let context = self.inspector.context.clone();

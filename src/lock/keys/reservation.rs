@@ -14,12 +14,10 @@ use crate::node::{Operation, Outstanding};
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
 
-/// The TTL of the entry with which a waiting writer keeps new readers out. If the writer crashes, new readers are blocked for this
-/// long.
+/// The TTL of a reservation. If the writer crashes, new readers are blocked for this long.
 const TTL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest delay between two attempts of a writer that keeps new readers out with an entry in the lock's key (reservation).
-/// Each failed attempt renews the reservation.
+/// The longest delay between two attempts of a writer that has a reservation. Each failed attempt renews the reservation.
 pub(crate) const RENEWED_WITHIN: Duration = Duration::from_millis(600);
 
 /// A waiting writer's entry in a lock's key, which keeps new readers out. Dropping it deletes the entry on all nodes.
@@ -31,8 +29,7 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    /// Returns the entry that keeps new readers out (reservation) for a writer with these settings. Nothing is sent until
-    /// [`renew`](Self::renew) is called.
+    /// Returns the reservation for a writer with these settings. Nothing is sent until [`renew`](Self::renew) is called.
     pub(crate) fn new(
         context: &Context,
         cleanup: &Cleanup,

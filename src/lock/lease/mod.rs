@@ -54,9 +54,9 @@ const LOG_TARGET: &str = "quorlock::lease";
 
 /// A lock that is held, until it is released, dropped or lost.
 ///
-/// It is a *lease*: it ends by itself at its [`deadline`](LeaseHandle::deadline), whether this process notices or not. By
-/// default a watchdog renews it every third of its TTL. When [`lost`](LeaseHandle::lost) returns, stop
-/// the protected work, and *then* drop the lease: its remaining keys keep other clients out meanwhile. Where it matters, let the
+/// It is a *lease*: it ends by itself at its [`deadline`](LeaseHandle::deadline), whether this process notices or not. By default
+/// a [watchdog](crate::docs::glossary) renews it every third of its TTL. When [`lost`](LeaseHandle::lost) returns, stop the
+/// protected work, and *then* drop the lease: its remaining keys keep other clients out meanwhile. Where it matters, let the
 /// protected store check the fencing token as well.
 ///
 /// Dropping a lease releases it in the background; [`release`](Self::release) waits, and returns the
@@ -153,8 +153,8 @@ impl Lease {
     /// For locks that outlive a process, such as the steps of a script. If no process attaches it, the lock blocks the
     /// resource for the rest of the TTL. The minimum and the maximum hold [stay in force](DetachedLease#limits).
     ///
-    /// If the limit on TTLs (guard window) has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier than the
-    /// caller expects. The result is then `None`, with an error in the log, and the lock is left to expire.
+    /// If the [guard window](crate::docs::glossary) has [shortened the TTL](crate::LockRequest::ttl), the lock would end earlier
+    /// than the caller expects. The result is then `None`, with an error in the log, and the lock is left to expire.
     /// [`try_detach`](Self::try_detach) returns that error.
     pub fn detach(self) -> Option<DetachedLease> {
         let resource = self.shared().resource.clone();
@@ -167,7 +167,8 @@ impl Lease {
     /// Detaches the lease as [`detach`](Self::detach) does.
     ///
     /// # Errors
-    /// [`ConfigError::ShortenedTtl`] if the guard window has shortened the TTL. The lock is left to expire.
+    /// [`ConfigError::ShortenedTtl`] if the [guard window](crate::docs::glossary) has shortened the TTL.
+    /// The lock is left to expire.
     pub fn try_detach(self) -> Result<Option<DetachedLease>, ConfigError> {
         let settings = self.shared().settings();
         // The keys stay even if the check below fails, because the caller's work may be under way.
@@ -300,9 +301,9 @@ impl LeaseHandle {
     /// Waits until the lease is lost: at the deadline at the latest, also if no node answers. Earlier if a quorum of nodes denies
     /// a renewal or an extension. Never returns if the lease is released or dropped first.
     ///
-    /// An operator can [delete the lock by force](crate::Redlock::break_lock). A lease that renews itself, has a TTL above three
-    /// seconds and is at least a second old hears of that at once, by pub/sub. Any other lease finds out when it next tries to
-    /// prolong its keys.
+    /// An operator can [delete the lock by force](crate::Redlock::break_lock). A lease that has a
+    /// [watchdog](crate::docs::glossary) and a TTL above three seconds, and is at least a second old, hears of that at once, by
+    /// pub/sub. Any other lease finds out at its next renewal or extension.
     ///
     /// ```no_run
     /// # async fn work() {}
@@ -334,8 +335,8 @@ impl LeaseHandle {
 
     /// Waits until the lease is lost *or has no more than `lead` left*: time to stop the work while the lock is still held.
     ///
-    /// With a watchdog, a lease that is renewed in time always has about 60 % of its TTL left. With a longer `lead`, this returns
-    /// although nothing is wrong.
+    /// With a [watchdog](crate::docs::glossary), a lease that is renewed in time always has about 60 % of its TTL left. With a
+    /// longer `lead`, this returns although nothing is wrong.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -375,7 +376,7 @@ impl LeaseHandle {
 
     /// Asks all nodes to keep the lock for a full TTL from now. Returns the time until the new deadline.
     ///
-    /// Not needed with a watchdog. Never shortens a lease.
+    /// Not needed with a [watchdog](crate::docs::glossary). Never shortens a lease.
     ///
     /// # Errors
     /// [`ExtendError::NoQuorum`] changes nothing: the old deadline still applies, and the call may be repeated.

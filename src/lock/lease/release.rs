@@ -96,7 +96,7 @@ impl LeaseHandle {
     pub(crate) async fn release(&self) -> ReleaseOutcome {
         let lease = &self.shared;
         let metric = OutcomeGuard::release(lease.label);
-        // If the lease was lost, the guard that owns its remaining keys is dropped here, which deletes them in the background.
+        // If the lease was lost, its claim is dropped here, which deletes the remaining keys in the background.
         let GivenUp::Held(claim) = lease.give_up() else {
             metric.ended(ReleaseOutcome::AlreadyGone.kind());
             return ReleaseOutcome::AlreadyGone;

@@ -99,7 +99,7 @@ fn is_worth_retrying(round: &Round, retries: usize) -> bool {
     retries == 0 || round.votes().any_fault(Fault::is_connection_closed)
 }
 
-/// Moves the deadline for an extension that a quorum has confirmed, and starts to set the key again on nodes that lack it.
+/// Moves the deadline for an extension that a quorum has confirmed, and starts the repairs.
 fn confirmed(
     lease: &Arc<SharedLease>,
     mut round: Round,
@@ -121,8 +121,7 @@ fn confirmed(
     }
     lease.changes.add();
     let sent = round.t0;
-    // The key is set again on nodes that lack it only right after a quorum has confirmed, so that this cannot revive a lost lease
-    // (E4).
+    // Repairs are sent only right after a quorum has confirmed, so that they cannot revive a lost lease (E4).
     if !round.answers().all(|answer| answer == Some(&Ok(Reply::Extended))) {
         let task_lease = lease.clone();
         let task = async move { follow_up(&task_lease, &mut round, &settings).await };
@@ -147,7 +146,7 @@ fn extension_of<'a>(round: &'a Round, settings: &LockSettings) -> Extension<'a, 
     }
 }
 
-/// Records the confirmations of slow nodes, and sets the key again on nodes that lack it. Stops if the lease ends.
+/// Records the confirmations of slow nodes, and repairs the key on nodes that lack it. Stops if the lease ends.
 async fn follow_up(lease: &SharedLease, round: &mut Round, settings: &LockSettings) {
     let repairs = repair_missing(
         &lease.resource,
@@ -167,7 +166,7 @@ async fn follow_up(lease: &SharedLease, round: &mut Round, settings: &LockSettin
     }
 }
 
-/// Sets the key again on one of `nodes`. Returns `None` if the lease is not held, or if the node set has changed since `nodes`.
+/// Repairs the key on one of `nodes`. Returns `None` if the lease is not held, or if the node set has changed since `nodes`.
 fn send_repair(lease: &SharedLease, nodes: &Nodes, node: usize) -> Option<Outstanding> {
     let mut state = lease.lock_current();
     let settings = *state.settings();
@@ -202,7 +201,7 @@ pub(crate) async fn repair_missing(
                         repairs.push(timeout(&context.runtime, request_timeout, request));
                     }
                 }
-                // The key is not set again on a node that failed, because that node may still have the key.
+                // The key is not repaired on a node that failed, because that node may still have the key.
                 _ => {}
             }
         }

@@ -283,8 +283,7 @@ impl SharedLease {
         metrics::lost(self.label, kind);
         span.in_scope(|| tracing::warn!(target: LOG_TARGET, resource, reason = kind, held_ms, cause = %reason, "lease lost{advice}"));
         if reason == LossReason::MaxHold {
-            // The lease has reached its limit on total hold time (`max_hold`). Waiters rely on that limit, so the keys are deleted
-            // at once (E6).
+            // The lease has reached its maximum hold. Waiters rely on that limit, so the keys are deleted at once (E6).
             let claim = self.lock().take_lost_keys();
             drop(claim);
             return;
@@ -296,7 +295,7 @@ impl SharedLease {
         }
     }
 
-    /// Ends the lease on behalf of its owner, and returns the guard that owns its keys (claim). Dropping the claim deletes them.
+    /// Ends the lease on behalf of its owner, and returns its [`Claim`].
     pub(super) fn give_up(&self) -> GivenUp<Box<Claim>> {
         self.expire_if_due();
         let mut state = self.lock();

@@ -87,8 +87,8 @@ async fn run(lease: Arc<SharedLease>, plan: FirstRenewal) {
         deletions.take_if(|watch| watch.view_version != lease.nodes().version());
         // With frequent renewals, a deletion is noticed soon enough without a subscription.
         let should_subscribe = ttl / 3 > SUBSCRIBE_DELAY && deletions.is_none();
-        // Once the deadline is at the limit on total hold time (`max_hold`), a renewal cannot move the deadline. It is only needed
-        // to verify a pub/sub message that the key was deleted.
+        // Once the deadline is at the maximum hold, a renewal cannot move the deadline. It is only needed to verify a pub/sub
+        // message that the key was deleted.
         let should_renew = !is_capped || is_deletion_announced;
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! The queues of one manager. A queue lives as long as a waiter, a holder or its driver uses it.
+//! The queues of one client. A queue lives as long as a waiter, a holder or its driver uses it.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
@@ -20,7 +20,7 @@ use crate::protocol::group::Kind;
 use crate::sys::mutex::lock;
 use crate::sys::slabs::remove_and_shrink;
 
-/// The queues of one manager. Clones share them.
+/// The queues of one client. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Queues(Arc<Registry>);
 

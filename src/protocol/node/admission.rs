@@ -13,8 +13,7 @@ use crate::protocol::set::restart_guard::Guard;
 /// The kind of vote that a request needs from a node. Releases and reads need none, and are always allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
-    /// The grant of a new lock. `is_guarded` is false if the client has turned off the wait after a node's restart
-    /// (restart guard).
+    /// The grant of a new lock. `is_guarded` is false if the client has turned off the restart guard.
     Grant { ttl: Duration, is_guarded: bool },
     /// The confirmation of a renewal.
     Renewal { ttl: Duration, is_guarded: bool },
@@ -22,22 +21,20 @@ pub(crate) enum Vote {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Admission {
-    /// Whether the client has announced its node list on the servers, with the present ID of this node's data
-    /// (incarnation).
+    /// Whether the client has registered its view, with this node's present incarnation.
     pub(crate) is_registered: bool,
-    /// Whether announcing the node list only lacks the replies of other connected nodes, so that a caller may wait for
-    /// it.
+    /// Whether the registration only lacks the replies of other connected nodes, so that a caller may wait for it.
     pub(crate) awaits_other_nodes: bool,
     /// When the node's votes stop counting, unless another heartbeat succeeds. Other clients rely on this limit: it
     /// bounds how long this client can overlook a restart.
     pub(crate) fresh_until: Option<Uptime>,
-    /// Set while another client has announced a different node list, with which both clients could hold the same lock.
+    /// Set while another client has registered a different node list, with which both clients could hold the same lock.
     pub(crate) conflict: Option<Arc<ListConflict>>,
     /// Set if the last heartbeat found data in an unknown format, which might hide another client's conflicting node
     /// list.
     pub(crate) unreadable: Option<Fault>,
-    /// Determines how long the node grants no locks after it may have lost keys (restart guard). Each request carries
-    /// the end of that wait to the server, which enforces it by its own clock.
+    /// Determines the node's restart guard. Each request carries the end of the guard to the server, which enforces it by its own
+    /// clock.
     pub(crate) guard: Arc<Guard>,
     /// Until when a node list that no client has used before gets no locks, because its nodes that have not replied yet
     /// might report another client's conflicting list (M8).
@@ -69,7 +66,7 @@ impl Admission {
     /// Returns why this vote would not count, or `None` if it would.
     pub(crate) fn rejects(&self, vote: Vote, now: Uptime) -> Option<Fault> {
         let (Vote::Grant { ttl, is_guarded } | Vote::Renewal { ttl, is_guarded }) = vote;
-        // The caller chose its TTL before the client read the nodes' limit on TTLs (guard window).
+        // The caller chose its TTL before the client read the nodes' guard window.
         if let Some(window) = self.guard.window
             && ttl > window.shortest
         {
@@ -84,8 +81,8 @@ impl Admission {
         }
     }
 
-    /// Returns why the node may grant no lock, or `None` if it may. The wait after a restart is not checked here,
-    /// because the server enforces it.
+    /// Returns why the node may grant no lock, or `None` if it may. The restart guard is not checked here, because the server
+    /// enforces it.
     pub(crate) fn rejects_grants(&self, is_guarded: bool, now: Uptime) -> Option<Fault> {
         if let Some(conflict) = &self.conflict {
             return Some(Fault::OtherNodes(conflict.clone()));

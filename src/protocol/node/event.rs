@@ -26,7 +26,7 @@ pub(crate) enum Event {
     Connected(Probed),
     /// The attempt that [`Action::Connect`] started has failed.
     ConnectFailed(Fault),
-    /// The node's host name resolves to a new address, and the server there has passed the initial checks (probe).
+    /// The node's host name resolves to a new address, and the server there has passed the probe.
     AddressChanged(Probed),
     /// Reading from or writing to the current connection has failed.
     ConnectionBroken(Fault),
@@ -43,15 +43,14 @@ pub(crate) enum Event {
     SlotMoved(ConnectionId),
     /// A reply shows that the server's role, permissions or data have changed since they were checked on connecting.
     ServerChanged(ConnectionId),
-    /// The data or the clock of the server with this data ID (incarnation) has gone back in time. It may have lost
-    /// locks, although the ID, which normally reveals that, is unchanged.
+    /// The data or the clock of the server with this incarnation has gone back in time. It may have lost locks, although the
+    /// incarnation is unchanged.
     RolledBack(IncarnationId),
-    /// A heartbeat has decided which votes count from the server with this data ID (incarnation).
+    /// A heartbeat has decided which votes count from the server with this incarnation.
     HeartbeatSucceeded(IncarnationId, Admission),
     /// A heartbeat over this connection has failed or timed out.
     HeartbeatFailed(ConnectionId, Fault),
-    /// The server has replied to a heartbeat, but could not store the entry in which the client announces its node
-    /// list.
+    /// The server has replied to a heartbeat, but could not store the client's registration.
     RegistrationFailed(Fault),
     /// The time that `next_timeout` returned has come.
     Timeout,
@@ -59,21 +58,20 @@ pub(crate) enum Event {
     Stopped(Fault),
 }
 
-/// An I/O action that the state machine asks its caller (the driver) to perform.
+/// An I/O action that the state machine asks the driver to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Find the node's server, connect to it, and check its version, role and permissions (probe). The current
-    /// connection, if any, stays in use meanwhile.
+    /// Find the node's server, connect to it, and probe it. The current connection, if any, stays in use meanwhile.
     Connect {
-        /// Whether the last connection's checks of the server (probe) may be reused if the server process is the same.
+        /// Whether the last connection's probe may be reused if the server process is the same.
         may_skip_probe: bool,
     },
     /// Abort the connection attempt in progress.
     CancelConnect,
     /// Send all further requests over the newly opened and checked connection. Requests in flight on the old one fail.
     UseConnection {
-        /// Whether queued requests may still be sent. They may not if the ID of the server's data (incarnation) has
-        /// changed since they were approved, because the server may have lost locks.
+        /// Whether queued requests may still be sent. They may not if the incarnation has changed since they were approved,
+        /// because the server may have lost locks.
         keeps_queue: bool,
     },
     /// Close the current connection, if any, and fail all requests with this fault.

@@ -8,8 +8,8 @@ use crate::protocol::timeouts::{
     MIN_RECONNECT_DELAY_AFTER_HANG,
 };
 
-/// After this many failed attempts in a row, a node is not expected back soon. More than one, because a server that
-/// drops connections may also drop one during the client's initial checks.
+/// After this many failed attempts in a row, a node is not expected back soon. More than one, because a server that drops
+/// connections may also drop one during the probe.
 const MAX_QUICK_RETRIES: u32 = 3;
 
 /// How a connection, or a connection attempt, ended.
@@ -17,11 +17,11 @@ const MAX_QUICK_RETRIES: u32 = 3;
 pub(super) enum Outcome {
     /// The connection served requests, or stayed open for a while.
     Served,
-    /// The connection passed the initial checks of the server (probe), and was closed before it served a request.
+    /// The connection passed the probe, and was closed before it served a request.
     Dropped,
-    /// The connection could not be opened, or failed the initial checks of the server (probe).
+    /// The connection could not be opened, or failed the probe.
     Failed,
-    /// The connection passed the initial checks of the server (probe), and never replied again.
+    /// The connection passed the probe, and never replied again.
     Hung,
 }
 

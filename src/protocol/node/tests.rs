@@ -48,7 +48,7 @@ impl Node {
         }
     }
 
-    /// Returns a node that is connected to a server with data ID (incarnation) 1, has replied, and votes.
+    /// Returns a node that is connected to a server with incarnation 1, has replied, and votes.
     fn voting(has_discovery: bool) -> Node {
         let mut node = Node::new(has_discovery);
         node.connect(1);
@@ -464,8 +464,7 @@ fn stopped_node_ignores_events() {
 struct Sockets {
     is_connecting: bool,
     is_connected: bool,
-    /// The server data ID (incarnation) whose votes a heartbeat has allowed, unless a later connection found another
-    /// ID.
+    /// The incarnation that a heartbeat has admitted, unless a later connection found another one.
     admitted: Option<u128>,
 }
 

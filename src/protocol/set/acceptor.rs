@@ -1,5 +1,4 @@
-//! The Paxos acceptor with which the nodes agree on their next *view*, a versioned node list (N4, N5). See Lamport
-//! 2001, "Paxos Made Simple".
+//! The Paxos acceptor with which the nodes agree on their next view (N4, N5). See Lamport 2001, "Paxos Made Simple".
 //!
 //! A Redis server only stores this state. The proposer, a client, reads it, computes the next state with the functions
 //! here, and writes that back with a compare-and-set.
@@ -20,11 +19,10 @@ impl Ballot {
     }
 }
 
-/// One node's Paxos state for deciding the node list that follows `view`.
+/// One node's Paxos state for deciding the view that follows `view`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Acceptor {
-    /// The latest decided node list that is stored on this node. `None` if no change of the node set has reached the
-    /// node.
+    /// The latest decided view that is stored on this node. `None` if no change of the node set has reached the node.
     pub(crate) view: Option<Arc<AgreedView>>,
     /// The node rejects proposals with a lower ballot than this.
     pub(crate) promised: Ballot,
@@ -33,13 +31,13 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Returns whether the node stores this version of the node list (view). A node that stores none is at version 0.
+    /// Returns whether the node stores this view. A node that stores none is at version 0.
     pub(crate) fn stores(&self, view: &AgreedView) -> bool {
         self.view.as_ref().map(|stored| stored.id).unwrap_or_default() == view.id
     }
 
-    /// Returns the state after storing an agreed node list (view), which resets the Paxos promise and the accepted
-    /// proposal. `None` unless `view` supersedes the stored list.
+    /// Returns the state after storing an agreed view, which resets the Paxos promise and the accepted proposal. `None` unless
+    /// `view` supersedes the stored view.
     pub(crate) fn install(&self, view: &Arc<AgreedView>) -> Option<Acceptor> {
         let is_newer = self
             .view
@@ -54,8 +52,8 @@ impl Acceptor {
         })
     }
 
-    /// Paxos phase 1: returns the state after promising `ballot` for the node list that follows `view`. `None` if the
-    /// node stores another list than `view`, or has promised a higher ballot.
+    /// Paxos phase 1: returns the state after promising `ballot` for the view that follows `view`. `None` if the node stores
+    /// another view than `view`, or has promised a higher ballot.
     pub(crate) fn promise(&self, view: &AgreedView, ballot: Ballot) -> Option<Acceptor> {
         let may_promise = self.stores(view) && ballot >= self.promised;
         if !may_promise {
@@ -67,8 +65,8 @@ impl Acceptor {
         })
     }
 
-    /// Paxos phase 2: returns the state after accepting `next` as the node list that follows `view`. `None` if the node
-    /// stores another list than `view`, or has promised a higher ballot.
+    /// Paxos phase 2: returns the state after accepting `next` as the view that follows `view`. `None` if the node stores another
+    /// view than `view`, or has promised a higher ballot.
     pub(crate) fn accept(
         &self,
         view: &AgreedView,
@@ -81,8 +79,8 @@ impl Acceptor {
         })
     }
 
-    /// Serialises the state as lines that are appended to the value of the node's `#node` key. The current node list
-    /// must come last, because the Lua lock script reads the list's ID from the end of the value.
+    /// Serialises the state as lines that are appended to the value of the node's `#node` key. The current view must come last,
+    /// because the Lua lock script reads the view's ID from the end of the value.
     pub(crate) fn encode(&self) -> String {
         let accepted = self
             .accepted
@@ -115,7 +113,7 @@ impl Acceptor {
     }
 }
 
-/// Parses an accepted Paxos proposal: a ballot and a node list, separated by a space.
+/// Parses an accepted Paxos proposal: a ballot and a view, separated by a space.
 fn decode_proposal(text: &str) -> Option<(Ballot, Arc<AgreedView>)> {
     let (ballot, view) = text.split_once(' ')?;
     Some((Ballot(ballot.parse().ok()?), AgreedView::decode(view)?.into()))

@@ -14,12 +14,12 @@ use crate::protocol::token::FencingToken;
 
 /// The characters that are percent-encoded when an address is serialised.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'=').add(b',');
-/// The number of possible nonces. The ID of a stored node list has eight decimal digits for the version, followed by
-/// eight for a random nonce.
+/// The number of possible nonces. The ID of a stored view has eight decimal digits for the version, followed by eight for a
+/// random nonce.
 const NONCES: u64 = 100_000_000;
 
-/// Identifies a stored node list (view) by its version and a nonce. The nonce distinguishes two lists with the same
-/// version, which can exist only after nodes have lost data.
+/// Identifies a stored view by its version and a nonce. The nonce distinguishes two views with the same version, which can exist
+/// only after nodes have lost data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ViewId(pub(crate) u64);
 
@@ -38,8 +38,7 @@ pub struct AgreedView {
     /// Identifies the node set across all changes: a hash of its original addresses.
     pub(crate) origin: u64,
     pub(crate) id: ViewId,
-    /// Every fencing token issued under this node list is larger than this value, so tokens keep rising across a change
-    /// (N7).
+    /// Every fencing token issued under this view is larger than this value, so tokens keep rising across a change (N7).
     pub(crate) floor: u64,
     pub(crate) members: List,
     pub(crate) target: Option<List>,
@@ -49,8 +48,8 @@ pub struct AgreedView {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct List {
     pub(crate) nodes: Vec<Member>,
-    /// Whether a node votes only while the ID of its data (incarnation) is the recorded one. If so, a node that loses
-    /// its data stays excluded until a change admits it again (N10).
+    /// Whether a node votes only while its incarnation is the recorded one. If so, a node that loses its data stays excluded
+    /// until a change admits it again (N10).
     pub(crate) is_pinned: bool,
 }
 
@@ -58,8 +57,8 @@ pub(crate) struct List {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) address: Arc<str>,
-    /// The random ID of the server's data, as last seen at this address during a change of the node set. `None` if no
-    /// change has reached the node.
+    /// The incarnation that was last seen at this address during a change of the node set. `None` if no change has reached the
+    /// node.
     pub(crate) incarnation: Option<IncarnationId>,
 }
 
@@ -106,8 +105,8 @@ impl AgreedView {
         self.target.as_ref().map(List::addresses)
     }
 
-    /// Returns whether a member that loses its data stays out until a change admits it again. Otherwise it returns by
-    /// itself, once the locks that it may have lost have expired (restart guard).
+    /// Returns whether a member that loses its data stays out until a change admits it again. Otherwise it returns by itself,
+    /// after its [restart guard](crate::docs::glossary).
     pub fn is_pinned(&self) -> bool {
         self.members.is_pinned
     }
@@ -127,9 +126,8 @@ impl AgreedView {
 
     /// Returns the nodes that vote, in the index order of [`Lists`]: leaving nodes first, joining nodes last.
     ///
-    /// Voters carry the ID of their data (incarnation) only if the list is pinned, which excludes nodes that lose data.
-    /// In that case, an address that a change admits again after such a loss appears twice, with its old and its new
-    /// ID.
+    /// Voters carry their incarnation only if the list is pinned, which excludes nodes that lose data. In that case, an address
+    /// that a change admits again after such a loss appears twice, with its old and its new incarnation.
     pub(crate) fn voters(&self) -> (Vec<Member>, Lists) {
         let mut voters = self.members.voters(self.is_pinned());
         let mut target = self.destination().voters(self.is_pinned());
@@ -143,7 +141,7 @@ impl AgreedView {
         (voters, lists)
     }
 
-    /// Returns whether the old or the new node list records this ID of a server's data (incarnation) at this address.
+    /// Returns whether the old or the new node list records this incarnation at this address.
     pub(crate) fn names(&self, address: &str, incarnation: IncarnationId) -> bool {
         let mut members = [&self.members, self.destination()]
             .into_iter()
@@ -155,7 +153,7 @@ impl AgreedView {
         self.origin == other.origin
     }
 
-    /// Returns whether this node list (view) replaces `other` (N5).
+    /// Returns whether this view replaces `other` (N5).
     ///
     /// That needs a higher version of the same node set. A client's configured list (version 0) is also replaced by a
     /// view that shares an address with it. Any other view is ignored, because it may be left over from a node's time
@@ -174,8 +172,7 @@ impl AgreedView {
                 .any(|address| other.members.find(address).is_some())
     }
 
-    /// Chooses the node list (view) that a client must switch to, from those `stored` on its nodes. `None` if the
-    /// current one stays.
+    /// Chooses the view that a client must switch to, from those `stored` on its nodes. `None` if the current one stays.
     ///
     /// If a quorum of the client's configured nodes stores views of one node set, the client follows that node set,
     /// even if the set has moved to entirely different addresses.
@@ -183,16 +180,16 @@ impl AgreedView {
         let later = stored
             .iter()
             .filter(|view| view.supersedes(self) || self.is_outvoted_by(view, stored));
-        // If two node lists have the same version, prefer the one that more nodes store: deciding the next version
-        // takes a quorum, so only that list can have a successor.
+        // If two views have the same version, prefer the one that more nodes store: deciding the next version takes a quorum, so
+        // only that view can have a successor.
         later.max_by_key(|view| {
             let copies = stored.iter().filter(|other| other.id == view.id).count();
             (self.is_outvoted_by(view, stored), view.version(), copies)
         })
     }
 
-    /// Returns whether this is a client's configured list, and a quorum of its nodes stores some version of the node
-    /// list of the set to which `view` belongs.
+    /// Returns whether this is a client's configured list, and a quorum of its nodes stores some view of the set to which `view`
+    /// belongs.
     fn is_outvoted_by(&self, view: &AgreedView, stored: &[Arc<AgreedView>]) -> bool {
         let of_set = stored.iter().filter(|other| other.is_of_same_set(view));
         self.version() == 0 && of_set.count() >= quorum(self.members.nodes.len())
@@ -265,8 +262,8 @@ impl List {
                 .all(|member| addresses.contains(&member.address))
     }
 
-    /// Returns the list's nodes. The IDs of their data (incarnations) are kept only if `is_pinned`, because only then
-    /// does a loss of data exclude a node.
+    /// Returns the list's nodes. Their incarnations are kept only if `is_pinned`, because only then does a loss of data exclude a
+    /// node.
     fn voters(&self, is_pinned: bool) -> Vec<Member> {
         self.nodes
             .iter()

@@ -9,7 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The format version at the start of the stored value that identifies a server's data (incarnation record).
+/// The format version at the start of the incarnation record.
 const FORMAT: &str = "1";
 /// Timestamps in the stored record are padded with zeros to this width.
 const TIME_DIGITS: usize = 16;
@@ -33,8 +33,8 @@ const NOT_RESUMED: i64 = 0;
 /// The earliest `resumed` timestamp that can be serialised, because 0 means that there is none. A record that is dated
 /// 0 gets this one when the server restarts, so both values mean "time zero".
 const TIME_ZERO_RESUMED: i64 = NOT_RESUMED + 1;
-/// The date that `quorlock init` gives a new server's data, so that the node need not wait before it grants locks. It
-/// is later than "time zero", which would also waive the wait for every node list that the node joins later.
+/// The date that `quorlock init` gives a new server's data, so that the node has no restart guard. It is later than "time zero",
+/// which would also waive the guard for every node list that the node joins later.
 const BACKDATED: i64 = TIME_ZERO_RESUMED + 1;
 
 /// The random ID of an incarnation, which changes whenever a server may have lost its keys. 128 bits, written as 32
@@ -114,9 +114,8 @@ pub(crate) enum Durability {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) id: IncarnationId,
-    /// When the record was created, or taken over by the current process after a restart, in microseconds of the node's
-    /// clock. Clients of version 0.2.0 count the node's wait before it grants locks from this time, and never update
-    /// it.
+    /// When the record was created, or taken over by the current process after a restart, in microseconds of the node's clock.
+    /// Clients of version 0.2.0 count the restart guard from this time, and never update it.
     since: i64,
     /// A second timestamp, set once the server has restarted with all its data. This version stores the creation of the
     /// ID here, and the restart in `since`. Version 0.2.0 does the reverse, so readers take the minimum or the maximum
@@ -147,10 +146,9 @@ pub(crate) enum Continuity {
     /// The server has lost no data, but details such as its persistence settings have changed. Store this updated
     /// record.
     Renamed(Record),
-    /// The server has restarted with all its data, and keeps the ID of that data (incarnation). Store this record with
-    /// the current time.
+    /// The server has restarted with all its data, and keeps its incarnation. Store this record with the current time.
     Resumed(Record),
-    /// The server may have lost data. Store a record with a new random ID (incarnation), so that all clients notice.
+    /// The server may have lost data. Store a record with a new incarnation, so that all clients notice.
     New,
 }
 
@@ -204,8 +202,8 @@ impl Record {
                 .is_none_or(|epoch| self.process.epoch == Some(epoch))
     }
 
-    /// Compares this record with the server on which it is stored, and decides whether the server may have lost data,
-    /// and so needs a new random ID (incarnation).
+    /// Compares this record with the server on which it is stored, and decides whether the server may have lost data, and so
+    /// needs a new incarnation.
     pub(crate) fn judge(&self, process: &Process, durability: Durability) -> Continuity {
         let restarted = self.process.run_id != process.run_id;
         let stays = if restarted {
@@ -245,8 +243,8 @@ impl Record {
         }
     }
 
-    /// Returns the prefix of a serialised record: the format version and the ID of the server's data. Each request
-    /// carries this prefix, and the server's script compares it with the stored record to detect a loss of data.
+    /// Returns the prefix of a serialised record: the format version and the incarnation. Each request carries this prefix, and
+    /// the server's script compares it with the stored record to detect a loss of data.
     pub(crate) fn stamp(id: IncarnationId) -> String {
         format!("{FORMAT} {id}")
     }
@@ -276,8 +274,8 @@ impl Record {
         )
     }
 
-    /// Returns the record backdated to 1970, so that the node's wait after its start (restart guard) is already over.
-    /// The node still has to wait if it joins another node list later.
+    /// Returns the record backdated to 1970, so that the node's restart guard is already over. The node still has to wait if it
+    /// joins another node list later.
     pub(crate) fn backdated_record(&self) -> Record {
         Record {
             since: BACKDATED,
@@ -291,7 +289,7 @@ impl Record {
         self.process.former_master.is_some() || self.process.epoch.is_some_and(|epoch| epoch > 0)
     }
 
-    /// Returns when the random ID of the server's data (incarnation) was created, in microseconds of the node's clock.
+    /// Returns when the incarnation was created, in microseconds of the node's clock.
     pub(crate) fn began(&self) -> i64 {
         match self.resumed {
             None => self.since,
@@ -315,9 +313,8 @@ impl Record {
         self.began() <= TIME_ZERO_RESUMED
     }
 
-    /// Returns whether the record's timestamp is later than `now`, in microseconds of the node's clock. If so, the
-    /// clock has jumped backward, and the node's wait before it grants locks, which counts from that timestamp, could
-    /// last indefinitely.
+    /// Returns whether the record's timestamp is later than `now`, in microseconds of the node's clock. If so, the clock has
+    /// jumped backward, and the restart guard, which counts from that timestamp, could last indefinitely.
     pub(crate) fn is_dated_after(&self, now: i64) -> bool {
         self.began_or_resumed() > now.saturating_add(CLOCK_TOLERANCE)
     }

@@ -5,8 +5,7 @@
 
 use crate::protocol::quorum::quorum;
 
-/// The result of checking over how many node sets (partitions) a client spreads its locks, against the number that the
-/// cluster stores in a few fixed hash slots.
+/// The result of checking a client's partition count against the count in the cluster's metadata slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PartitionCheck {
     /// A majority of the slots stores the client's partition count.
@@ -19,8 +18,8 @@ pub(crate) enum PartitionCheck {
     Unknown,
 }
 
-/// Compares `own`, the number of node sets (partitions) over which the client spreads its locks, with the replies so
-/// far from the `slots` hash slots that store that number. A reply is `None` if its slot stores no number.
+/// Compares `own`, the client's partition count, with the replies so far from the `slots` metadata slots. A reply is `None` if
+/// its slot stores no count.
 pub(crate) fn judge(own: usize, answers: &[Option<usize>], slots: usize) -> PartitionCheck {
     let matching = answers.iter().filter(|stored| **stored == Some(own)).count();
     if matching >= quorum(slots) {

@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use super::incarnation::Record;
 
-/// The timestamp of an event that has not happened, or after which a node need not wait before it grants locks. It is
-/// earlier than any real time, so it has no effect when the latest of several events is taken. The nodes store this
-/// value, too.
+/// The timestamp of an event that has not happened, or that needs no restart guard. It is earlier than any real time, so it has
+/// no effect when the latest of several events is taken. The nodes store this value, too.
 pub(crate) const NEVER: i64 = 0;
 /// The "earliest allowed time" of a request that the node may execute at any time. For this value, the client also
 /// skips its check for evictions.
@@ -26,8 +25,8 @@ const UNLESS_EVICTED: i64 = 1;
 pub(crate) const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(5);
 const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(500);
 
-/// Returns the longest allowed time between two heartbeats to a node. It is a sixth of the longest allowed TTL
-/// (`window`), but between 0.5 s and 5 s.
+/// Returns the longest allowed time between two heartbeats to a node. It is a sixth of the guard window, but between 0.5 s and 5
+/// s.
 pub(crate) fn heartbeat_period(window: Duration) -> Duration {
     (window / 6).clamp(MIN_HEARTBEAT_PERIOD, MAX_HEARTBEAT_PERIOD)
 }
@@ -63,12 +62,12 @@ impl From<Duration> for Window {
     }
 }
 
-/// What the last heartbeat found about locks that a node may lack. Together with the time of the node's last restart,
-/// this determines from when the node may vote (restart guard).
+/// What the last heartbeat found about locks that a node may lack. Together with the time of the node's last restart, this
+/// determines when the restart guard ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Guard {
     pub(crate) heartbeat_period: Duration,
-    /// The TTL limit, and the wait after a restart, that are stored on the nodes, if any.
+    /// The guard window that is stored on the nodes, if any.
     pub(crate) window: Option<Window>,
     /// When the node joined the client's node list (M8). [`NEVER`] if the node has missed no lock of that list.
     pub(crate) joined: i64,
@@ -95,21 +94,21 @@ impl Guard {
         may_evict: false,
     };
 
-    /// Returns when the node's wait before granting locks (restart guard) started: the last time that the node
-    /// restarted, joined the node list, or evicted keys. The node may lack any lock granted before then.
+    /// Returns when the node's restart guard started: the last time that the node restarted, joined the node list, or evicted
+    /// keys. The node may lack any lock granted before then.
     pub(crate) fn started_at(&self, record: &Record) -> i64 {
         record.began_or_resumed().max(self.joined).max(self.evicted)
     }
 
-    /// Returns how long a node that may have lost locks grants none: the longer of the client's TTL limit `own` and the
-    /// wait that the nodes store, plus one heartbeat period, within which every client notices the loss.
+    /// Returns the length of the restart guard: the longer of the client's guard window `own` and the wait that the nodes store,
+    /// plus one heartbeat period, within which every client notices the loss.
     pub(crate) fn length(&self, own: Duration) -> Duration {
         let window = self.window.map_or(own, |stored| stored.longest.max(own));
         window.saturating_add(self.heartbeat_period)
     }
 
-    /// Returns the time from which the node may grant locks. `own` is the client's TTL limit (guard window), or `None`
-    /// if the client has turned off the wait after a restart.
+    /// Returns the time from which the node may grant locks. `own` is the client's guard window, or `None` if the client has
+    /// turned off the restart guard.
     pub(crate) fn locks_from(&self, record: &Record, own: Option<Duration>) -> i64 {
         match own {
             Some(own) => after(self.started_at(record), self.length(own)),
@@ -123,12 +122,10 @@ impl Guard {
         after(record.began().max(self.joined), self.heartbeat_period)
     }
 
-    /// Returns the time from which the node accepts a repair, which sets a held lock's key again on a node that lacks
-    /// it.
+    /// Returns the time from which the node accepts a repair.
     ///
-    /// A restart with the data on disk, or an eviction, does not change the ID by which clients detect data loss
-    /// (incarnation). But the node may have lost a key that a running acquire still counts as a vote. So repairs wait
-    /// for one heartbeat period after such an event.
+    /// A restart with the data on disk, or an eviction, does not change the incarnation. But the node may have lost a key that a
+    /// running acquire still counts as a vote. So repairs wait for one heartbeat period after such an event.
     pub(crate) fn repairs_from(&self, record: &Record) -> i64 {
         let has_restarted = record.began_or_resumed() > record.began();
         let restarted_at = if has_restarted {
@@ -146,8 +143,7 @@ impl Guard {
         }
     }
 
-    /// Returns whether the node's wait before granting locks was started by an eviction, and not by a restart or by
-    /// joining the node list.
+    /// Returns whether the node's restart guard was started by an eviction, and not by a restart or by joining the node list.
     pub(crate) fn is_for_eviction(&self, record: &Record) -> bool {
         self.evicted > record.began_or_resumed() && self.evicted >= self.joined
     }

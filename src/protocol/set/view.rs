@@ -1,5 +1,4 @@
-//! A client's *view*: the nodes that it uses, each with its address and incarnation (a random ID that changes whenever
-//! the server may have lost its keys).
+//! A client's *view*: the nodes that it uses, each with its address and incarnation.
 //!
 //! Quorums of different node lists need not overlap, so two clients with different lists could both hold a lock.
 //! Clients therefore register their views on the nodes, and compare them with [`View::compare`] (M4).
@@ -15,13 +14,13 @@ use super::incarnation::IncarnationId;
 
 /// The characters that are percent-encoded when an address is serialised.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'@');
-/// Serialised in place of the ID of a server's data (incarnation), if the client has never reached that server.
+/// Serialised in place of the incarnation, if the client has never reached that server.
 const UNKNOWN: &str = "?";
 /// Marks a serialised node list that was decided by a change of the node set, and not taken from the client's
 /// configuration.
 const AGREED: &str = "agreed ";
 
-/// The nodes that one client uses: each node's address, and the random ID of its data (incarnation) if known.
+/// The nodes that one client uses: each node's address, and its incarnation if known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {
     members: Vec<ViewNode>,
@@ -55,8 +54,7 @@ impl ViewNode {
 pub(crate) enum Difference {
     /// Nothing shows that the clients use different nodes.
     SameNodes {
-        /// The addresses at which the two clients see different IDs of the server's data (incarnations), for example
-        /// because the server lost its data.
+        /// The addresses at which the two clients see different incarnations, for example because the server lost its data.
         replaced: Vec<Arc<str>>,
     },
     /// The clients use different nodes, so their quorums need not overlap.
@@ -82,7 +80,7 @@ impl View {
         addresses
     }
 
-    /// Returns whether the list has a node with this address and this ID of its data.
+    /// Returns whether the list has a node with this address and this incarnation.
     pub(crate) fn has(&self, id: IncarnationId, address: &str) -> bool {
         self.members
             .iter()
@@ -136,7 +134,7 @@ impl View {
         }
     }
 
-    /// Returns the nodes whose data ID (incarnation) is unknown, or does not appear in `other`.
+    /// Returns the nodes whose incarnation is unknown, or does not appear in `other`.
     fn without(&self, other: &View) -> Vec<&ViewNode> {
         let ids: HashSet<IncarnationId> = other.members.iter().filter_map(|member| member.id).collect();
         self.members
@@ -196,7 +194,7 @@ fn parse_node(text: &str) -> Result<(Option<IncarnationId>, Arc<str>), ()> {
 mod tests {
     use super::*;
 
-    /// Reads `1@a` (the server with data ID 1 at address a) and `?@a` (a node that was never reached).
+    /// Reads `1@a` (the server with incarnation 1 at address a) and `?@a` (a node that was never reached).
     fn view(text: &str) -> View {
         View::new(text.split(' ').map(|member| {
             let (id, address) = member.split_once('@').unwrap();
@@ -205,7 +203,7 @@ mod tests {
         }))
     }
 
-    /// Returns the addresses at which the servers' data IDs differ, or `None` if the lists have different nodes.
+    /// Returns the addresses at which the servers' incarnations differ, or `None` if the lists have different nodes.
     fn compared(ours: &str, theirs: &str) -> Option<Vec<String>> {
         match view(ours).compare(&view(theirs)) {
             Difference::OtherNodes => None,

@@ -21,8 +21,8 @@ const MIN_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lock's key on each node, under one owner token.
 ///
-/// Dropping this deletes nothing: that is the job of the guard (`Claim` or `PendingClaim`) that wraps it. An attach uses bare
-/// `Keys` until a quorum has confirmed the detached lease, so that a failed attach leaves the lock held.
+/// Dropping this deletes nothing: that is the job of the `Claim` or `PendingClaim` that wraps it. An attach uses bare `Keys`
+/// until a quorum has confirmed the detached lease, so that a failed attach leaves the lock held.
 #[derive(Clone)]
 pub(crate) struct Keys {
     /// The nodes that requests go to. A claim replaces them when the node set changes.
@@ -30,12 +30,12 @@ pub(crate) struct Keys {
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
     pub(super) row: Arc<KeyRow>,
-    /// For a reader, a semaphore permit or a waiting writer: the owner's entry in the key, which it shares with other owners (B1).
+    /// For a reader, a semaphore permit or a waiting writer: the owner's entry in the group (B1).
     pub(super) share: Option<Share>,
-    /// Whether a reader may acquire the lock although a waiting writer has reserved it to keep new readers out (B7).
+    /// Whether a reader may acquire the lock despite a writer's reservation (B7).
     overtakes: bool,
     counts_in_table: bool,
-    /// The lease's fencing token. When the key is restored on a node that lacks it, that node's counter is raised to this token.
+    /// The lease's fencing token. A repair raises the node's counter to this token.
     token: Option<FencingToken>,
     pub(super) ttl: Duration,
     pub(super) release_timeout: Duration,
@@ -98,7 +98,7 @@ impl Keys {
             share: self.share,
             is_from_owner: true,
             counts_in_table: self.counts_in_table,
-            // A reader that already holds the lock may restore its entry even if a waiting writer keeps new readers out.
+            // A reader that already holds the lock may repair its entry despite a writer's reservation.
             overtakes: self.overtakes || matches!(action, Action::Heal { .. }),
             ..Request::new(self.key().clone(), self.owner(), action)
         }
@@ -112,8 +112,8 @@ impl Keys {
 
     /// Sends the extension that attaches a detached lease.
     ///
-    /// The lease may have been released, and a promoted replica may have missed that release. The request carries the longest TTL
-    /// in use (guard window): a newly promoted server confirms no attach for that long, by when a stale key has expired (G6).
+    /// The lease may have been released, and a promoted replica may have missed that release. The request carries the guard
+    /// window: a newly promoted server confirms no attach for that long, by when a stale key has expired (G6).
     pub(crate) fn extend_detached(&mut self, settings: &LockSettings) -> Round {
         let round = self.extend(settings, settings.node_budget, settings.guard);
         // The lease's minimum hold counts from this request, so the keys must use the same origin.
@@ -141,8 +141,8 @@ impl Keys {
         round
     }
 
-    /// Sets the key again on a node that lacks it. Call this only right after a quorum has confirmed an extension, or it could revive
-    /// a lost lease (E4).
+    /// Repairs the key on one node. Call this only right after a quorum has confirmed an extension, or it could revive a lost
+    /// lease (E4).
     pub(crate) fn repair(&self, node: usize, settings: &LockSettings) -> Outstanding {
         let action = Action::Heal {
             ttl: settings.ttl,

@@ -67,7 +67,7 @@ impl Claim {
         })
     }
 
-    /// Returns a guard (claim) that deletes keys that no acquire of this process has set. Any node may have the key.
+    /// Returns a [`Claim`] on keys that no acquire of this process has set. Any node may have the key.
     pub(crate) fn on_all_nodes(keys: Keys, observer: Option<Arc<dyn ReleaseObserver>>) -> Box<Claim> {
         keys.assume_set();
         Claim::new(keys, Claimant::Holder(observer))

@@ -98,7 +98,7 @@ impl LeaseHandle {
         stored.find_map(|stored| occurrence.zone_doubt(stored))
     }
 
-    /// Reads what an earlier holder has stored about its clock or time zone (a note) from a quorum of nodes.
+    /// Reads an earlier holder's note from a quorum of nodes.
     async fn read_note(&self, note: &Note) -> Vec<Option<DoneMark>> {
         let mut round = marks::send(&self.shared, Some(&note.key), None);
         round.verdict().await;

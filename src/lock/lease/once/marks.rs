@@ -1,5 +1,4 @@
-//! Reads and sets completion marks: keys that record which scheduled work is done. A node accepts either request only from the
-//! lock's holder (L5).
+//! Reads and sets completion marks. A node accepts either request only from the lock's holder (L5).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +16,11 @@ use crate::sys::timer::timeout;
 /// How long to wait for all nodes before a quorum is enough. A shorter TTL shortens the wait.
 const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The key that records whether one run of a scheduled job is done. `None` selects the resource's single such key for periods of a
-/// fixed length.
+/// The completion mark of an occurrence. `None` selects the resource's single mark for periods of a fixed length.
 type Key<'a> = Option<&'a Arc<MarkKey>>;
 
-/// Returns the records of finished work (completion marks) from the nodes that replied. The second value is an error if a mark that
-/// a quorum stored could have been missed.
+/// Returns the completion marks from the nodes that replied. The second value is an error if a mark that a quorum stored could
+/// have been missed.
 pub(super) async fn read_marks(
     lease: &Arc<SharedLease>,
     key: Key<'_>,
@@ -39,7 +37,7 @@ pub(super) async fn read_marks(
     (marks_of(&round), completeness)
 }
 
-/// Stores the progress of scheduled work (a completion mark) on all nodes. Fails unless a quorum confirms.
+/// Stores a completion mark on all nodes. Fails unless a quorum confirms.
 pub(super) async fn set_mark(
     lease: &Arc<SharedLease>,
     key: Key<'_>,
@@ -52,7 +50,7 @@ pub(super) async fn set_mark(
     Ok(())
 }
 
-/// Returns the records of finished work (completion marks) from the nodes that have replied so far.
+/// Returns the completion marks from the nodes that have replied so far.
 pub(super) fn marks_of(round: &Round) -> Vec<Option<DoneMark>> {
     let marks = (0..round.nodes().len()).filter_map(|node| match round.reply(node) {
         Some(Reply::Mark { mark }) => Some(mark),
@@ -61,7 +59,7 @@ pub(super) fn marks_of(round: &Round) -> Vec<Option<DoneMark>> {
     marks.collect()
 }
 
-/// Sends a request to all nodes that reads the key that records finished work (completion mark), or sets it if `set` is given.
+/// Sends a request to all nodes that reads the completion mark, or sets it if `set` is given.
 pub(super) fn send(lease: &SharedLease, key: Key<'_>, set: Option<SetMark>) -> Round {
     let settings = lease.settings();
     let request = Request {
@@ -89,7 +87,7 @@ async fn ask_with_retry(lease: &Arc<SharedLease>, key: Key<'_>, set: Option<SetM
 
 async fn ask(lease: &SharedLease, key: Key<'_>, set: Option<SetMark>) -> Round {
     let mut round = send(lease, key, set);
-    // Wait briefly for all nodes, so that the record of finished work reaches as many as possible. After that, a quorum is enough.
+    // Wait briefly for all nodes, so that the mark reaches as many as possible. After that, a quorum is enough.
     let max_wait = ALL_NODES_TIMEOUT.min(round.timeout);
     if timeout(lease.runtime(), max_wait, round.settle(|_| false))
         .await

@@ -53,11 +53,10 @@ impl LeaseHandle {
                 Standing::NoAttemptLeft
             }
         };
-        // Copy the key that records the work's progress (completion mark) to nodes that were down when it was set, or that have
-        // lost it.
+        // Copy the completion mark to nodes that were down when it was set, or that have lost it.
         if all.iter().any(|progress| *progress != furthest) {
-            // The copies must expire together with the original record of the work (the mark), so that copying does not prolong it
-            // (L7). In a reply about an occurrence, `length_ms` is the mark's remaining TTL.
+            // The copies must expire together with the original mark, so that copying does not prolong it (L7). In a reply about
+            // an occurrence, `length_ms` is the mark's remaining TTL.
             let copies = marks
                 .iter()
                 .filter(|mark| occurrence.progress(**mark) == furthest);

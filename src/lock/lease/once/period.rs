@@ -37,8 +37,7 @@ impl LeaseHandle {
         let Some(latest) = marks.iter().flatten().max_by_key(|mark| mark.end_ms) else {
             return completeness.map(|()| false);
         };
-        // Copy the key that records the work as done (completion mark) to nodes that were down when it was set, or that have lost
-        // it.
+        // Copy the completion mark to nodes that were down when it was set, or that have lost it.
         if marks.iter().any(|mark| mark.as_ref() != Some(latest)) {
             let repaired = mark_all(&self.shared, period, *latest).await;
             tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copied the completion mark to more nodes");

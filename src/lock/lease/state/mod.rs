@@ -39,7 +39,7 @@ pub(super) trait NodeView: Clone {
     fn clock_advanced(&self, node: usize) -> Duration;
 }
 
-/// The state of one lease. `K` is the guard that deletes the lease's keys when it is dropped.
+/// The state of one lease. `K` is the lease's claim.
 ///
 /// No method drops a `K`, because that sends requests. The keys are returned to the caller, who drops them after unlocking.
 pub(super) struct LeaseState<K, V> {
@@ -52,7 +52,7 @@ pub(super) struct LeaseState<K, V> {
     /// The time just before the acquire was sent. `expiries` and the minimum and maximum hold count from here (A5).
     started: Moment,
     deadline: Moment,
-    /// The version of the node list (view) used by the last confirmed extension, or of the acquire.
+    /// The view of the last confirmed extension, or of the acquire.
     view: V,
     /// Until when each node in `view` keeps the key.
     expiries: Expiries,
@@ -90,7 +90,7 @@ pub(super) struct HeldCounters {
     pub(super) _gauge: GaugeGuard,
 }
 
-/// The acquire's node list version and validity, which are needed to count a slow node's grant that arrives after the lease began.
+/// The acquire's view and validity, which are needed to count a slow node's grant that arrives after the lease began.
 struct AcquireTerms {
     view_version: u64,
     validity: Duration,
@@ -246,7 +246,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
             return false;
         }
         self.seen_clock_jumps = jumps;
-        // The grants refer to nodes by their index in the acquire's node list, so they count only if that list has not changed.
+        // The grants refer to nodes by their index in the acquire's view, so they count only if the view has not changed.
         if self.view.version() == self.acquire.view_version
             && let Some(keys) = self.keys()
         {
@@ -282,8 +282,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
         self.renewals
     }
 
-    /// Returns the keys for sending an extension or restoring the key on a node. `None` if the lease has ended or its deadline has
-    /// passed.
+    /// Returns the keys for sending an extension or a repair. `None` if the lease has ended or its deadline has passed.
     pub(super) fn keys_if_held(&mut self, now: Moment) -> Option<&mut K> {
         match &mut self.phase {
             Phase::Held { keys } if now < self.deadline => Some(keys),
@@ -331,7 +330,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
         node: usize,
         clock_advanced: Duration,
     ) {
-        // In another version of the node list, the same index may mean another node.
+        // In another view, the same index may mean another node.
         if extension.view.version() == self.view.version() {
             let kept_for = extension.sent.since(self.started) + extension.validity;
             self.expiries.confirm(node, kept_for, clock_advanced);

@@ -18,7 +18,7 @@ pub struct ListConflict {
     pub theirs: Vec<Arc<str>>,
     /// The client that used the other list last: executable, host, process id.
     pub user: Arc<str>,
-    /// The time until the nodes forget the other list, unless a client announces it again.
+    /// The time until the nodes forget the other list, unless a client registers it again.
     pub remaining: Duration,
     /// The node set that the nodes have agreed on in a [change](crate::change), if it has nodes that this client is not
     /// configured with. `user` is then empty, and `remaining` is zero. `None` if the other list is just another

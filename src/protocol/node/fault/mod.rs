@@ -20,12 +20,12 @@ use duration::seconds;
 pub use list_conflict::ListConflict;
 pub use unfit::Unfit;
 
-/// Advice for a node that grants no locks yet (restart guard), and may be new. A flushed server looks the same as a new
-/// one, so only the user can decide which advice applies.
+/// Advice for a possibly new node in its restart guard. A flushed server looks the same as a new one, so only the user can
+/// decide which advice applies.
 const ADVICE_IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on new servers, run `quorlock init`; for development \
                                  and tests, add ?restart_guard=off to each URL";
-/// Advice for a node that grants no locks yet (restart guard), and that clients have used before. Skipping the wait
-/// with `quorlock init` would be unsafe, because the locks of those clients may still be held.
+/// Advice for a previously used node in its restart guard. Skipping the wait with `quorlock init` would be unsafe,
+/// because the locks of its clients may still be held.
 const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held";
 
 // The reasons of `Disconnected` that the client acts on. Programs match that variant in full, so it can have no field for a kind.
@@ -93,8 +93,8 @@ pub enum Fault {
         /// The time until all forgotten locks have expired, unless the node evicts again.
         remaining: Duration,
     },
-    /// The TTL is longer than the limit that the nodes store (guard window). A restarted node waits only about that
-    /// long, so it could grant the lock again while it is still held. The vote does not count.
+    /// The TTL is longer than the [guard window](crate::docs::glossary) that the nodes store. A restarted node waits only about
+    /// that long, so it could grant the lock again while it is still held. The vote does not count.
     #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no TTL may be \
          longer: use a shorter TTL, or raise the window with `quorlock window`", seconds(*window))]
     BeyondWindow {
@@ -105,14 +105,12 @@ pub enum Fault {
     /// request, and the client probes it again.
     #[error("was flushed or replaced, so it may have lost locks")]
     OtherMemory,
-    /// The server at this address was restarted, flushed or replaced, and another client may still rely on its previous
-    /// data. Until the entry in which that client announces its nodes expires, this node neither grants nor renews
-    /// locks.
+    /// The server at this address was restarted, flushed or replaced, and another client may still rely on its previous data.
+    /// Until that client's [registration](crate::docs::glossary) expires, this node neither grants nor renews locks.
     #[error("another client may rely on what was stored here before the server was restarted, emptied or swapped for \
          another server: the node grants no locks for another {} at least (restart guard){}", seconds(*remaining), long_wait_advice(*remaining))]
     Replaced {
-        /// The time until the entry in which the other client announces its nodes expires, unless that client renews
-        /// it.
+        /// The time until the other client's [registration](crate::docs::glossary) expires, unless that client renews it.
         remaining: Duration,
     },
     /// No client has used this list of nodes before, and some of its nodes have not answered yet. They may report a
@@ -123,9 +121,8 @@ pub enum Fault {
         /// The time until the node grants locks.
         remaining: Duration,
     },
-    /// Each client registers its list of nodes on every node with a periodic heartbeat, so that conflicting lists are
-    /// detected. This node has not confirmed the registration yet, or not recently enough, so its vote does not count.
-    /// Nothing was sent, or only a request that needs no vote.
+    /// This node has not confirmed the client's [registration](crate::docs::glossary) yet, or not recently enough, so its vote
+    /// does not count. Nothing was sent, or only a request that needs no vote.
     #[error(
         "this client's list of nodes is not registered there yet, so the node's vote does not count until the next \
          heartbeat succeeds"

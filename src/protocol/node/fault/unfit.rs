@@ -93,8 +93,7 @@ pub enum Unfit {
         /// The version that the server reports.
         version: Arc<str>,
     },
-    /// The key in which clients store the node's incarnation record (a random ID by which they detect data loss) holds
-    /// other data.
+    /// The key for the node's [incarnation](crate::docs::glossary) record holds other data.
     #[error(
         "the key {key:?} holds other data than quorlock's identity record for this node: it is from a later version of quorlock or from another program; \
          upgrade this client, or give all clients another key prefix"

@@ -19,19 +19,16 @@ use super::view::{Difference, View};
 const FORMAT: &str = "1";
 /// The maximum number of node lists for which a node records when it joined them.
 const MAX_LISTS: usize = 16;
-/// No release stores a higher limit on TTLs (guard window). Higher ones are rejected, so that arithmetic on them cannot
-/// overflow.
+/// No release stores a longer guard window. Longer ones are rejected, so that arithmetic on them cannot overflow.
 const MAX_WINDOW: Duration = Duration::from_secs(u32::MAX as u64);
-/// For this long after a node set is first used, further nodes can join it and skip the usual wait for earlier locks to
-/// expire (restart guard). Clients that start together may reach the nodes in any order.
+/// For this long after a node set is first used, further nodes can join it and skip the restart guard. Clients that start
+/// together may reach the nodes in any order.
 const FOUNDING_PERIOD: Duration = Duration::from_secs(5);
 
-/// What a node stores about its past: the node lists that it has joined, its evictions, and the limit on TTLs (guard
-/// window).
+/// What a node stores about its past: the node lists that it has joined, its evictions, and the guard window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MembershipRecord {
-    /// The ID of the server's data when this record was written. If the ID has changed, the server may have lost data,
-    /// and only `window` is kept.
+    /// The incarnation when this record was written. If the incarnation has changed, only `window` is kept.
     incarnation: IncarnationId,
     pub(crate) window: Option<Window>,
     /// The server's `evicted_keys` count at the last heartbeat.
@@ -45,8 +42,7 @@ pub(crate) struct MembershipRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct JoinedList {
     view: View,
-    /// When the node joined the list. [`NEVER`] if the node has missed no lock of this list, and so need not wait for
-    /// earlier locks to expire.
+    /// When the node joined the list. [`NEVER`] if the node has missed no lock of this list, and so needs no restart guard.
     at: i64,
     /// When a client was first [ready to take locks](HeartbeatSender::takes_locks) with this node list. `None` if none has
     /// been.
@@ -75,32 +71,30 @@ pub(crate) struct HeartbeatSender<'a> {
     /// Whether the client is ready to take locks: it is not a read-only observer, and has found no conflicting node
     /// list, either on all nodes or for long enough on those that it reaches.
     pub(crate) takes_locks: bool,
-    /// Whether a change of the node set has admitted this server with its present data. The change has ensured that the
-    /// node lacks no lock (N6).
+    /// Whether a change of the node set has admitted this incarnation. The change has ensured that the node lacks no lock (N6).
     pub(crate) is_named: bool,
     /// Whether locks may already be held on this set of nodes, as opposed to a first deployment: some client began to use one of the
     /// nodes [more than a moment ago](NodeReading::is_in_use).
     pub(crate) set_is_in_use: bool,
-    /// For how long, by this client's settings, a restarted node grants no locks (restart guard).
+    /// The length of the restart guard, by this client's settings.
     pub(crate) guard: Duration,
 }
 
 impl NodeReading {
-    /// Returns the node lists that the node has joined since it last may have lost its data.
+    /// Returns the node lists that the node has joined in its present incarnation.
     fn lists(&self) -> &[JoinedList] {
         self.current_record().map_or(&[], |stored| &stored.lists)
     }
 
-    /// Returns the stored record of joined node lists and evictions, unless the server may have lost data since it was
-    /// written.
+    /// Returns the stored membership record, unless the incarnation has changed since it was written.
     fn current_record(&self) -> Option<&MembershipRecord> {
         self.set_record
             .as_ref()
             .filter(|stored| stored.incarnation == self.record.id)
     }
 
-    /// Returns whether clients have used this node for at least [`FOUNDING_PERIOD`]. If so, locks may be held, and any
-    /// other node that has not joined a list yet lacks their keys, and must wait for them to expire (restart guard).
+    /// Returns whether clients have used this node for at least [`FOUNDING_PERIOD`]. If so, locks may be held, and any other node
+    /// that has not joined a list yet lacks their keys, and needs the restart guard.
     pub(crate) fn is_in_use(&self) -> bool {
         let mut used = self.lists().iter().filter_map(|list| list.used);
         used.any(|used| after(used, FOUNDING_PERIOD) <= self.now)
@@ -116,7 +110,7 @@ impl NodeReading {
     /// Returns the updated record to store on the node, and the times that determine from when the node may grant locks
     /// (`Guard`).
     ///
-    /// This is safe even if storing the record fails: the next heartbeat then starts the node's wait again.
+    /// This is safe even if storing the record fails: the next heartbeat then starts the restart guard again.
     pub(crate) fn judge(&self, visitor: HeartbeatSender<'_>) -> (MembershipRecord, Guard) {
         let mut new = self.updated_record();
         let (joined, is_used) = self.join(&mut new.lists, visitor);
@@ -131,7 +125,7 @@ impl NodeReading {
         (new, guard)
     }
 
-    /// Returns the node's record of joined node lists and evictions, updated with the latest eviction count.
+    /// Returns the node's membership record, updated with the latest eviction count.
     ///
     /// Timestamps in the future are clamped to `now`. They appear when the node's clock jumps backward, and would keep
     /// the node from granting locks indefinitely.
@@ -181,8 +175,7 @@ impl NodeReading {
         if let Some(list) = lists.iter_mut().find(|list| list.view.addresses() == addresses) {
             list.at = at;
             list.used = list.used.or(used);
-            // Refresh the stored IDs of the servers' data (incarnations). They are used to recognise the same servers
-            // under other addresses.
+            // Refresh the stored incarnations. They are used to recognise the same servers under other addresses.
             let has_all_ids = used.is_some() && view.known() == addresses.len();
             let has_become_agreed = view.is_agreed && !list.view.is_agreed;
             if has_all_ids || has_become_agreed {
@@ -190,8 +183,8 @@ impl NodeReading {
             }
             return (at, is_used);
         }
-        // A read-only client may be configured with only some of the nodes. If its partial list were stored first, the
-        // real list would look new, and would get no locks until earlier ones had expired (restart guard).
+        // A read-only client may be configured with only some of the nodes. If its partial list were stored first, the real list
+        // would look new, and would get no locks during a restart guard.
         let is_old_founder = is_founder && after(self.record.began(), visitor.guard) < self.now;
         if used.is_none() && (is_old_founder || known.is_some()) {
             return (at, is_used);
@@ -202,8 +195,8 @@ impl NodeReading {
             if known.is_some() && !view.is_agreed {
                 return (at, is_used);
             }
-            // Drop an unused list, or else the newest. The oldest lists stay, so that a misconfigured client cannot
-            // make the other clients' list look new, which would block their locks for a while (restart guard).
+            // Drop an unused list, or else the newest. The oldest lists stay, so that a misconfigured client cannot make the
+            // other clients' list look new, which would block their locks for a restart guard.
             let unused = lists.iter().position(|list| list.used.is_none());
             lists.remove(unused.unwrap_or(MAX_LISTS - 1));
         }
@@ -223,17 +216,16 @@ impl NodeReading {
             return (visitor.is_named || list.view.is_agreed)
                 && list.view.has(self.record.id, visitor.address);
         }
-        // Recognise the servers by the IDs of their data (incarnations) only if clients have used the list. Servers
-        // that were merely inspected under other addresses may have been moved to these addresses since, and lack the
-        // locks.
+        // Recognise the servers by their incarnations only if clients have used the list. Servers that were merely inspected
+        // under other addresses may have been moved to these addresses since, and lack the locks.
         list.used.is_some()
             && visitor.view.compare(&list.view) == Difference::SameNodes { replaced: Vec::new() }
     }
 }
 
 impl MembershipRecord {
-    /// Makes `view` the node's only node list, and records that the node has neither missed nor evicted a lock. This
-    /// ends any wait before granting locks (restart guard) that joining or an eviction had started.
+    /// Makes `view` the node's only node list, and records that the node has neither missed nor evicted a lock. This ends any
+    /// restart guard that joining or an eviction had started.
     pub(crate) fn reset_to_founder(&mut self, view: View) {
         self.lists = vec![JoinedList {
             view,
@@ -243,9 +235,9 @@ impl MembershipRecord {
         self.evicted = NEVER;
     }
 
-    /// Returns whether clients used the node before it last restarted, evicted keys or joined the node list `view`, so
-    /// that leases from that time may still be held. A later use does not count, because the node may have rejected all
-    /// of that client's requests during the wait that follows such an event.
+    /// Returns whether clients used the node before it last restarted, evicted keys or joined the node list `view`, so that
+    /// leases from that time may still be held. A later use does not count, because the node may have rejected all of that
+    /// client's requests during the restart guard that follows such an event.
     pub(crate) fn was_used_before_guard(&self, record: &Record, view: &View) -> bool {
         let addresses = view.addresses();
         let own = self.lists.iter().find(|list| list.view.addresses() == addresses);

@@ -2,7 +2,7 @@ use super::*;
 
 const HOUR: i64 = 3_600_000_000;
 
-/// Returns a node whose data has the ID (incarnation) 1, created at hour 1. Its clock shows hour 2.
+/// Returns a node with incarnation 1, created at hour 1. Its clock shows hour 2.
 fn node() -> NodeReading {
     NodeReading {
         record: format!("1 {:032} {HOUR:016} {:016} + run -", 1, 0)
