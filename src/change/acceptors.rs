@@ -1,8 +1,7 @@
 //! The proposer's access to the nodes, which are the acceptors in Paxos.
 //!
-//! Each node stores its acceptor state as text. The proposer reads that text, computes the new state with the pure
-//! rules in `protocol/set/acceptor.rs`, and writes it back by compare-and-set. It also follows any newer view
-//! (versioned node list) that it finds on the nodes.
+//! Each node stores its acceptor state as text. The proposer reads that text, computes the new state with the pure rules in
+//! `protocol/set/acceptor.rs`, and writes it back by compare-and-set. It also follows any newer view that it finds on the nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +21,22 @@ use crate::sys::timer::{sleep_until, timeout};
 /// since the read.
 const MAX_SWAP_ATTEMPTS: u32 = 4;
 
-/// The proposer's timeout, and its settings for how long a restarted node grants no locks (restart guard).
+/// The proposer's timeout, and its settings for the restart guard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
-    /// The longest TTL that the proposer's settings allow (guard window), plus the time in which every client notices a
-    /// restart (heartbeat period).
+    /// The proposer's guard window, plus the heartbeat period.
     pub(crate) window: Duration,
-    /// Whether the user has set the longest allowed TTL (guard window). If not, a value stored on the nodes takes
-    /// precedence.
+    /// Whether the user has set the guard window. If not, a value stored on the nodes takes precedence.
     pub(crate) is_window_set: bool,
-    /// Whether a restarted node must wait until the locks that it may have lost have expired (restart guard).
+    /// Whether the restart guard is on.
     pub(crate) is_guarded: bool,
     /// The timeout for one request to a node, and also for the retries of a failed step.
     pub(crate) timeout: Duration,
 }
 
-/// The connections to the nodes of a change, and the latest version of the node list (view) found on them.
+/// The connections to the nodes of a change, and the latest view found on them.
 pub(crate) struct Acceptors {
-    /// The latest version of the node list that the nodes are known to have agreed on.
+    /// The latest view that the nodes are known to have agreed on.
     pub(super) view: Arc<AgreedView>,
     pub(super) times: Times,
     pub(super) prefix: Arc<str>,
@@ -93,8 +90,8 @@ impl Acceptors {
         addresses
     }
 
-    /// Reads the current nodes, and the `candidates` for joining. If they store a later version of this set's node list
-    /// (view), adopts that version and reads again.
+    /// Reads the current nodes, and the `candidates` for joining. If they store a later view of this set, adopts that view and
+    /// reads again.
     pub(super) async fn survey(&mut self, candidates: &[Arc<str>]) -> Survey {
         loop {
             let in_view = self.view.addresses();
@@ -120,7 +117,7 @@ impl Acceptors {
         self.update(self.addresses.clone(), |_| None).await
     }
 
-    /// Adopts a newly agreed node list (view), and stores it on its own nodes and on those of the previous list (N5).
+    /// Adopts a newly agreed view, and stores it on its own nodes and on those of the previous list (N5).
     ///
     /// With force, it also overwrites the view on a node that has been removed from another node set (N14). And it
     /// updates the nodes that were removed from this set earlier, which would otherwise redirect clients to the lost
@@ -168,8 +165,8 @@ impl Acceptors {
             .flatten()
             .filter_map(|snapshot| snapshot.agreement.window);
         let stored = stored.reduce(Window::strictest);
-        // Each client announces its longest TTL on the nodes, but the nodes may have lost that entry. The TTL limit
-        // that is stored for all clients (guard window) bounds every lease even then.
+        // Each client registers its longest TTL on the nodes, but the nodes may have lost that registration. The stored guard
+        // window bounds every lease even then.
         let stored_bound = stored.map(|stored| stored.longest + heartbeat_period(stored.longest));
         let own_bound = (self.times.is_window_set || stored.is_none()).then_some(self.times.window);
         Survey {

@@ -1,4 +1,4 @@
-//! One ballot of single-decree Paxos, which decides the next view (versioned node list) of the node set (N4).
+//! One ballot of single-decree Paxos, which decides the next view of the node set (N4).
 //!
 //! The members of the current view are the acceptors. If too few acceptors reply, the ballot fails with `NoQuorum`. If
 //! they prefer a higher ballot, it fails with `Outbid`, and the proposer retries.
@@ -12,8 +12,8 @@ use crate::protocol::quorum::quorum;
 use crate::protocol::set::acceptor::{Acceptor, possibly_decided};
 use crate::protocol::set::agreed_view::AgreedView;
 
-/// Runs one Paxos ballot, and returns the next version of the node list (view). That is `proposal`, unless an earlier
-/// proposal may have been decided, which Paxos must then adopt.
+/// Runs one Paxos ballot, and returns the next view. That is `proposal`, unless an earlier proposal may have been decided, which
+/// Paxos must then adopt.
 pub(super) async fn decide(
     acceptors: &Acceptors,
     survey: &Survey,
@@ -37,7 +37,7 @@ pub(super) async fn decide(
         return Err(ChangeError::OtherChange(next));
     }
 
-    // Paxos phase 2: ask the nodes to accept the next node list.
+    // Paxos phase 2: ask the nodes to accept the next view.
     let accepts = acceptors
         .update(view.members(), |snapshot| {
             snapshot.acceptor.accept(view, ballot, &next)

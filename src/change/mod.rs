@@ -20,8 +20,8 @@
 //! # Ok(()) }
 //! ```
 
-// A change is agreed on by the nodes themselves: each node stores a *view* (a versioned node list), and acts as a Paxos
-// acceptor for the next view. The files:
+// A change is agreed on by the nodes themselves: each node stores a view, and acts as a Paxos acceptor for the next view. The
+// files:
 //
 // * `proposer.rs`: the entry point. Runs the steps of a change: begin, finish, undo.
 // * `plan.rs`: checks whether a change can begin, and estimates its waits.

@@ -25,7 +25,7 @@ pub struct Plan {
     /// Whether the new list is [pinned](AgreedView::is_pinned): a node that loses its data then stays out until it is
     /// added again.
     pub is_pinned: bool,
-    /// How long until the change can begin, because new or restarted nodes grant no locks at first (restart guard).
+    /// How long until the change can begin, because of the [restart guard](crate::docs::glossary) of new or restarted nodes.
     pub guard_wait: Duration,
     /// How long an added node may still have keys from its last time in the set. This wait overlaps `guard_wait`.
     pub leftover_wait: Duration,
@@ -93,8 +93,8 @@ impl Plan {
     pub fn is_done(&self) -> bool {
         let survey = &self.survey;
         let view = &survey.view;
-        // A pinned list excludes a node that has lost its data, and so has a new data ID (incarnation). Admitting that
-        // node again takes a change, even if the addresses stay the same.
+        // A pinned list excludes a node that has lost its data, and so has a new incarnation. Admitting that node again takes a
+        // change, even if the addresses stay the same.
         let has_same_incarnations = !self.is_pinned
             || self
                 .new_list()
@@ -125,8 +125,7 @@ impl Plan {
         view.destination().has_addresses(&self.target) && view.destination().is_pinned == self.is_pinned
     }
 
-    /// Returns the state that begins the change (joint view), in which a lock needs a quorum of both the old and the
-    /// new nodes.
+    /// Returns the joint view that begins the change.
     pub(super) fn joint_view(&self) -> AgreedView {
         let view = &self.survey.view;
         let members = if view.is_pinned() {
@@ -141,8 +140,8 @@ impl Plan {
         self.list(&self.target, self.is_pinned)
     }
 
-    /// Builds a list of `addresses`, each with the random ID of the server's present data (incarnation). An unreachable
-    /// node keeps the ID that was recorded for it before.
+    /// Builds a list of `addresses`, each with its server's present incarnation. An unreachable node keeps the incarnation that
+    /// was recorded for it before.
     fn list(&self, addresses: &[Arc<str>], is_pinned: bool) -> List {
         List {
             nodes: addresses.iter().map(|address| self.member(address)).collect(),
@@ -162,8 +161,8 @@ impl Plan {
         }
     }
 
-    /// Checks that every added node is reachable, and that no client uses a node with another node list. Returns how
-    /// long until all added nodes may grant locks, which a new node does not at first (restart guard).
+    /// Checks that every added node is reachable, and that no client uses a node with another node list. Returns how long until
+    /// the restart guard has ended on all added nodes.
     fn check_nodes(&self) -> Result<Duration, ChangeError> {
         let view = &self.survey.view;
         let mut wait = Duration::ZERO;
@@ -182,8 +181,8 @@ impl Plan {
             if is_added && let Err(Fault::OtherView(view)) = self.survey.available(&node) {
                 return Err(ChangeError::OtherSet { node, view });
             }
-            // Clients that announce another node list matter only on a node that stores no agreed list (view) yet. A
-            // node that stores an agreed list rejects their requests.
+            // Clients that register another node list matter only on a node that stores no agreed view yet. A node that stores an
+            // agreed view rejects their requests.
             let mut lists = snapshot.agreement.own_lists.into_iter();
             if snapshot.acceptor.view.is_none()
                 && let Some(list) = lists.find(|list| !view.members.has_addresses(list))
@@ -198,8 +197,8 @@ impl Plan {
     }
 }
 
-/// Returns how long until a quorum of `list` passes the check `qualifies`, which a recently restarted node fails for a
-/// while (restart guard). Fails if waiting does not help.
+/// Returns how long until a quorum of `list` passes the check `qualifies`, which a node fails during its restart guard. Fails if
+/// waiting does not help.
 fn quorum_wait<'a>(
     list: &List,
     qualifies: impl Fn(&Member) -> Result<&'a NodeSnapshot, Fault>,

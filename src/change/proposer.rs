@@ -1,6 +1,6 @@
 //! Runs the steps of a change of the node set: begin, finish and undo.
 //!
-//! Each step decides one new view (a versioned node list) by Paxos, and installs it on the nodes.
+//! Each step decides one new view by Paxos, and installs it on the nodes.
 //!
 //! * *Begin* decides a joint view, under which a lock needs a quorum of the old nodes and a quorum of the new nodes.
 //! * *Finish* copies the lasting data to the new nodes, waits until all leases from before the joint view have ended,
@@ -24,8 +24,8 @@ use super::{ballot, prefixes, transfer};
 use crate::options::check_addresses;
 use crate::protocol::set::agreed_view::{AgreedView, List};
 
-/// Waits for leases to expire, and for restarted nodes to grant locks again, are stretched by this factor, because the
-/// clocks of the nodes may run slower than the local clock.
+/// Waits for leases to expire, and for restart guards to end, are stretched by this factor, because the clocks of the nodes may
+/// run slower than the local clock.
 const CLOCK_DRIFT_FACTOR: f64 = 1.02;
 
 /// Changes the set of nodes. Returned by [`RedlockBuilder::proposer`](crate::RedlockBuilder::proposer).
@@ -48,12 +48,12 @@ pub struct Proposer {
 pub enum Step {
     /// The proposer waits this long, until old keys have expired on nodes that join again.
     WaitsForLeftovers(Duration),
-    /// The proposer waits this long, until new or restarted nodes may grant locks (restart guard).
+    /// The proposer waits this long, until the [restart guard](crate::docs::glossary) of new or restarted nodes has ended.
     WaitsForGuard(Duration),
-    /// The nodes have agreed on this version of the node list.
+    /// The nodes have agreed on this [view](AgreedView).
     Decided(Arc<AgreedView>),
-    /// The proposer reads the old nodes' fencing counters, and copies the keys that record finished scheduled jobs
-    /// (completion marks) to the new nodes.
+    /// The proposer reads the old nodes' fencing counters, and copies the [completion marks](crate::docs::glossary) to the new
+    /// nodes.
     Transfers,
     /// The proposer waits this long, until each earlier lease has ended or is on the new nodes.
     WaitsForLeases(Duration),
@@ -80,10 +80,10 @@ impl Proposer {
     /// A forced change also replaces one that is stuck, and takes nodes that have left another set. Off by default.
     /// [`Survey::way_out`] tells which step is needed.
     ///
-    /// **Only for nodes that are lost for good**, old or new. If they still serve a client, or return with their data,
-    /// a lock can have two holders. Tokens rise only if the remaining nodes' clocks are not behind those of the lost
-    /// ones. The records of finished scheduled jobs (completion marks) are copied from every node that answers; marks
-    /// that only the lost nodes had are gone.
+    /// **Only for nodes that are lost for good**, old or new. If they still serve a client, or return with their data, a lock can
+    /// have two holders. Tokens rise only if the remaining nodes' clocks are not behind those of the lost ones. The
+    /// [completion marks](crate::docs::glossary) are copied from every node that answers; marks that only the lost nodes had are
+    /// gone.
     #[must_use]
     pub fn force(mut self, on: bool) -> Self {
         self.acceptors.is_forced = on;
@@ -97,14 +97,14 @@ impl Proposer {
         self
     }
 
-    /// Reads the latest node list, and the state of its nodes. On a node that has none yet, stores the random ID by
-    /// which clients detect a loss of data.
+    /// Reads the latest node list, and the state of its nodes. On a node that has none yet, stores an
+    /// [incarnation](crate::docs::glossary).
     pub async fn survey(&mut self) -> Survey {
         self.acceptors.survey(&[]).await
     }
 
     /// Checks a change to the nodes with these [addresses](crate::NodeConfig::name). Changes nothing, but starts the
-    /// wait that new nodes need before they grant locks (restart guard).
+    /// [restart guard](crate::docs::glossary) of new nodes.
     ///
     /// # Errors
     /// [`ChangeError`] if the change cannot begin. A change to the same nodes that is under way is no error.
@@ -173,7 +173,7 @@ impl Proposer {
     /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the resulting
     /// node list.
     ///
-    /// With [force](Self::force), it first copies the records of finished scheduled jobs back and waits for leases,
+    /// With [force](Self::force), it first copies the [completion marks](crate::docs::glossary) back and waits for leases,
     /// because the change may already have been finished on the lost nodes.
     ///
     /// # Errors
@@ -188,8 +188,8 @@ impl Proposer {
         self.end(&view, &view.members, floor).await
     }
 
-    /// Returns the latest version of the node list, from which a finish or an undo starts. If the beginning of a change
-    /// was proposed but not completed, completes it first.
+    /// Returns the latest view, from which a finish or an undo starts. If the beginning of a change was proposed but not
+    /// completed, completes it first.
     async fn view_to_end(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.survey().await.view;
         match view.target {
@@ -198,8 +198,8 @@ impl Proposer {
         }
     }
 
-    /// Waits until new or restarted nodes may grant locks, and then proposes to begin the change. Does nothing if the
-    /// stored node list has changed since `plan` was made; the caller checks which change has won.
+    /// Waits for the restart guard, and then proposes to begin the change. Does nothing if the stored view has changed since
+    /// `plan` was made; the caller checks which change has won.
     async fn try_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {
         loop {
             let survey = self.acceptors.survey(&plan.target).await;
@@ -224,8 +224,8 @@ impl Proposer {
     async fn decide_begin(&mut self, plan: &Plan) -> Result<(), ChangeError> {
         let before = &plan.survey.view;
         let mut joint = plan.joint_view();
-        // The new nodes of the stuck change, which this one replaces, appear in no later node list. So this is the last
-        // chance to copy their records of finished scheduled jobs, and to wait for their leases.
+        // The new nodes of the stuck change, which this one replaces, appear in no later node list. So this is the last chance to
+        // copy their completion marks, and to wait for their leases.
         if plan.replaces_change {
             joint.floor = self.transfer_and_wait(before, joint.destination()).await?;
             if self.survey().await.view.id != before.id {
@@ -240,9 +240,8 @@ impl Proposer {
         self.end(&joint, joint.destination(), floor).await
     }
 
-    /// Copies the records of finished scheduled jobs to the nodes of `list`, and waits until all leases from before a membership
-    /// change have ended. Does neither if the change has ended already. `joint` is the configuration during the change, in which a
-    /// lock needs a quorum of both the old and the new nodes, as in Raft's joint consensus.
+    /// Copies the completion marks to the nodes of `list`, and waits until all leases from before a membership change have ended.
+    /// Does neither if the change has ended already. `joint` is the change's joint view.
     ///
     /// Returns a lower bound for all fencing tokens after the change (floor).
     async fn transfer_and_wait(&mut self, joint: &Arc<AgreedView>, list: &List) -> Result<u64, ChangeError> {
@@ -291,8 +290,8 @@ impl Proposer {
             self.back_off(error, &mut retry_deadline).await?;
         }
         let view = self.complete_pending_step().await?;
-        // A pinned list also fixes the ID of each server's data (incarnation). Two such lists can differ in those IDs
-        // alone, so compare them in full.
+        // A pinned list also fixes each server's incarnation. Two such lists can differ in their incarnations alone, so compare
+        // them in full.
         let is_reached = if view.is_pinned() || list.is_pinned {
             view.members == *list
         } else {
@@ -317,8 +316,7 @@ impl Proposer {
             .await
     }
 
-    /// Completes any step that a proposer left unfinished. Returns the latest version of the node list, once a quorum
-    /// of its members stores it.
+    /// Completes any step that a proposer left unfinished. Returns the latest view, once a quorum of its members stores it.
     async fn complete_pending_step(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let mut retry_deadline = None;
         while let Err(error) = self.try_complete_pending_step().await {
@@ -343,13 +341,12 @@ impl Proposer {
         Ok(())
     }
 
-    /// Decides the next version of the node list, and stores it on the nodes.
+    /// Decides the next view, and stores it on the nodes.
     async fn decide(&mut self, proposal: Arc<AgreedView>) -> Result<(), ChangeError> {
         let survey = self.acceptors.install(self.acceptors.view.clone()).await;
         let next = if survey.needs_force() {
-            // Too many nodes are lost for a Paxos ballot, and the user has asked to go on by force. The lost nodes may
-            // have decided the next version of the node list already, so skip that version. The forced list then
-            // supersedes theirs on any node that has it.
+            // Too many nodes are lost for a Paxos ballot, and the user has asked to go on by force. The lost nodes may have
+            // decided the next view already, so skip its version. The forced view then supersedes theirs on any node that has it.
             let floor = survey.proposed().map_or(0, |proposed| proposed.floor);
             proposal
                 .next(
@@ -361,9 +358,9 @@ impl Proposer {
                 .into()
         } else {
             if let Some(finish) = survey.proposed_finish() {
-                // An earlier proposer has proposed to finish the change, and Paxos obliges this ballot to adopt that.
-                // Copy the records of finished scheduled jobs again, because the new nodes may have lost them since. A
-                // failed copy is ignored, as it cannot change the outcome.
+                // An earlier proposer has proposed to finish the change, and Paxos obliges this ballot to adopt that. Copy the
+                // completion marks again, because the new nodes may have lost them since. A failed copy is ignored, as it cannot
+                // change the outcome.
                 let _ = transfer::transfer(&self.acceptors, &survey, &finish.members).await;
             }
             ballot::decide(&self.acceptors, &survey, proposal).await?

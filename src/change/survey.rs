@@ -21,8 +21,7 @@ use crate::protocol::set::restart_guard::Window;
 #[derive(Clone, Debug)]
 pub(super) struct NodeSnapshot {
     pub(super) address: Arc<str>,
-    /// The node's reply: its incarnation (a random ID that changes whenever the server may have lost its keys), its
-    /// clock, and the node lists that clients have announced on it.
+    /// The node's reply: its incarnation, its clock, and the views that are registered on it.
     pub(super) agreement: Agreement,
     /// The node's Paxos state, decoded from `agreement.state`.
     pub(super) acceptor: Acceptor,
@@ -37,8 +36,8 @@ impl NodeSnapshot {
             .filter(|stored| !stored.is_of_same_set(own_view))
     }
 
-    /// Returns whether this node has been removed from another node set: it stores a node list of that set, and the
-    /// list has neither its address nor the ID of its data (incarnation).
+    /// Returns whether this node has been removed from another node set: it stores a view of that set, and the view has neither
+    /// its address nor its incarnation.
     pub(super) fn has_left_foreign_set(&self, own_view: &AgreedView) -> bool {
         self.foreign_view(own_view).is_some_and(|stored| {
             let mut listed = stored.members.nodes.iter().chain(&stored.destination().nodes);
@@ -54,13 +53,11 @@ impl NodeSnapshot {
 pub struct Survey {
     pub(super) view: Arc<AgreedView>,
     pub(super) snapshots: BTreeMap<Arc<str>, Result<NodeSnapshot, Fault>>,
-    /// The longest possible lease according to the settings: the longest allowed TTL (guard window), plus the time in
-    /// which every client notices a restart (heartbeat period).
+    /// The longest possible lease according to the settings: the guard window, plus the heartbeat period.
     pub(super) window: Duration,
-    /// Whether the proposer waits for a restarted node until the locks that the node may have lost have expired
-    /// (restart guard).
+    /// Whether the proposer applies the restart guard.
     pub(super) is_guarded: bool,
-    /// The limit on all clients' TTLs (guard window) that the nodes store, if any (M8).
+    /// The guard window that the nodes store, if any (M8).
     pub(super) stored_window: Option<Window>,
     /// Whether the proposer is allowed to connect to every node of the stored node list.
     pub(super) has_all_urls: bool,
@@ -82,7 +79,7 @@ pub struct SurveyedNode {
 }
 
 impl Survey {
-    /// Returns the latest version of the node list that was found.
+    /// Returns the latest [view](AgreedView) that was found.
     pub fn view(&self) -> &Arc<AgreedView> {
         &self.view
     }
@@ -149,8 +146,8 @@ impl Survey {
         }
     }
 
-    /// Returns an upper bound for the remaining time of every lease on these nodes. It follows from the configured TTL
-    /// limit (guard window), or from a longer limit that a client has announced on the nodes.
+    /// Returns an upper bound for the remaining time of every lease on these nodes. It follows from the configured guard window,
+    /// or from a longer window that a client has registered.
     pub(super) fn longest_lease(&self) -> Duration {
         let registered = self
             .snapshots
@@ -173,8 +170,7 @@ impl Survey {
         registered.max().unwrap_or_default().min(2 * MAX_TTL)
     }
 
-    /// Returns a node's snapshot, unless the node restarted so recently that it may have lost a lock which is still
-    /// held.
+    /// Returns a node's snapshot, unless the node is in its restart guard.
     pub(super) fn past_restart_guard(&self, address: &str) -> Result<&NodeSnapshot, Fault> {
         let snapshot = self.available(address)?;
         let ago = snapshot.agreement.age;
@@ -184,8 +180,8 @@ impl Survey {
         }
     }
 
-    /// Returns a member's snapshot, if the random ID of the node's data (incarnation) is still the listed one, which
-    /// shows that the node has lost no data.
+    /// Returns a member's snapshot, if the node's incarnation is still the listed one, which shows that the node has lost no
+    /// data.
     pub(super) fn same_incarnation(&self, member: &Member) -> Result<&NodeSnapshot, Fault> {
         let snapshot = self.available(&member.address)?;
         if member.incarnation != Some(snapshot.agreement.memory) {
@@ -194,8 +190,7 @@ impl Survey {
         Ok(snapshot)
     }
 
-    /// Returns a member's snapshot, if the node votes on locks under `list`, or will once its wait after a restart is
-    /// over.
+    /// Returns a member's snapshot, if the node votes on locks under `list`, or will once its restart guard is over.
     pub(super) fn voter(&self, list: &List, member: &Member) -> Result<&NodeSnapshot, Fault> {
         if list.is_pinned {
             self.same_incarnation(member)
@@ -204,12 +199,12 @@ impl Survey {
         }
     }
 
-    /// Returns whether a quorum of `list` can vote on locks, now or once the restarted nodes have waited long enough.
+    /// Returns whether a quorum of `list` can vote on locks, now or once the restart guards have ended.
     pub(super) fn has_voter_quorum(&self, list: &List) -> bool {
         quorum_of(list, |member| self.voter(list, member)).is_ok()
     }
 
-    /// Returns a member's snapshot, if the node may act as a Paxos acceptor for the next version of the node list.
+    /// Returns a member's snapshot, if the node may act as a Paxos acceptor for the next view.
     ///
     /// A node that has lost its data may have forgotten a promise. So during a change, and in a pinned list, a node
     /// qualifies only if it has lost no data since it was listed. Otherwise it qualifies as soon as it may grant locks
@@ -230,7 +225,7 @@ impl Survey {
         }
     }
 
-    /// Returns `snapshot` if its node stores the current version of the node list.
+    /// Returns `snapshot` if its node stores the current view.
     pub(super) fn installed<'a>(&self, snapshot: &'a NodeSnapshot) -> Result<&'a NodeSnapshot, Fault> {
         if snapshot.acceptor.stores(&self.view) {
             return Ok(snapshot);
@@ -258,8 +253,8 @@ impl Survey {
     }
 }
 
-/// Returns how long a restarted node must still wait before it grants locks; zero if the node qualifies already. Any
-/// fault that waiting does not resolve is passed on.
+/// Returns the rest of a node's restart guard; zero if the node qualifies already. Any fault that waiting does not resolve is
+/// passed on.
 pub(super) fn remaining_guard(outcome: Result<&NodeSnapshot, Fault>) -> Result<Duration, Fault> {
     match outcome {
         Ok(_) => Ok(Duration::ZERO),

@@ -3,7 +3,7 @@
 //! Lock keys need no copying: their holders set them on the new nodes, and all others expire. Three things remain:
 //!
 //! * The *floor*, a lower bound for future fencing tokens, computed from the old nodes' counters (N7, N12).
-//! * The completion marks, which record that a scheduled job has run (N11).
+//! * The completion marks (N11).
 //! * The guard window that the nodes store.
 
 use std::collections::BTreeMap;
@@ -22,11 +22,11 @@ use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::List;
 use crate::protocol::set::restart_guard::Window;
 
-/// How many records of finished scheduled jobs (completion marks) are written to a node in one request.
+/// How many completion marks are written to a node in one request.
 const MARKS_PER_REQUEST: usize = 200;
 
-/// Copies the records of finished scheduled jobs (completion marks) to a quorum of `list`, and returns a lower bound
-/// for future fencing tokens. `survey` must show a change that is under way.
+/// Copies the completion marks to a quorum of `list`, and returns a lower bound for future fencing tokens. `survey` must show a
+/// change that is under way.
 pub(super) async fn transfer(
     acceptors: &Acceptors,
     survey: &Survey,
@@ -52,8 +52,7 @@ pub(super) async fn transfer(
     for (node, export) in exports {
         match export {
             Ok((_, found)) => marks.extend(found),
-            // A forced step cannot rely on a quorum, so this node may have the last record that some scheduled job has
-            // run.
+            // A forced step cannot rely on a quorum, so this node may have the last copy of a completion mark.
             Err(fault) if survey.may_force => return Err(ChangeError::MarksUnread { node, fault }),
             Err(_) => {}
         }
@@ -85,13 +84,13 @@ pub(super) async fn transfer(
     }
 }
 
-/// A node's largest fencing counter, and its records of finished scheduled jobs (completion marks).
+/// A node's largest fencing counter, and its completion marks.
 type Exported = Result<(u64, Vec<StoredMark>), Fault>;
 
-/// Returns whether to copy the records of finished scheduled jobs from this node. Normally only the old nodes are
-/// sources. With force, so are the new nodes and those that were removed from this set.
+/// Returns whether to copy the completion marks from this node. Normally only the old nodes are sources. With force, so are the
+/// new nodes and those that were removed from this set.
 ///
-/// It does not matter whether the node has lost data: a record that has survived is still true.
+/// It does not matter whether the node has lost data: a mark that has survived is still true.
 fn is_source(survey: &Survey, snapshot: &NodeSnapshot) -> bool {
     let view = &survey.view;
     if snapshot.foreign_view(view).is_some() {
@@ -142,7 +141,7 @@ fn require_known_formats<'a, T: 'a>(
     Ok(())
 }
 
-/// Scans one node for its largest fencing counter, and for the keys that record finished scheduled jobs.
+/// Scans one node for its largest fencing counter, and for its completion marks.
 async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     let state = &snapshot.agreement;
     let node = acceptors.node(&snapshot.address)?;
@@ -172,7 +171,7 @@ async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     Ok((floor, marks))
 }
 
-/// Keeps only the latest record of a scheduled job's completion (mark) for each Redis key.
+/// Keeps only the latest completion mark for each Redis key.
 fn latest_per_key(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
     marks.sort_unstable_by_key(|stored| (stored.mark.end_ms, stored.ttl));
     let by_key: BTreeMap<Arc<str>, _> = marks
@@ -182,8 +181,8 @@ fn latest_per_key(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
     by_key.into_values().collect()
 }
 
-/// Writes the records of finished scheduled jobs, and the limit on TTLs (guard window), to a node. Returns the node's
-/// clock at the time of the survey, in microseconds.
+/// Writes the completion marks and the guard window to a node. Returns the node's clock at the time of the survey, in
+/// microseconds.
 async fn import(
     acceptors: &Acceptors,
     snapshot: Result<&NodeSnapshot, Fault>,

@@ -34,8 +34,7 @@ pub struct CheckUp {
     pub nodes: Vec<CheckedNode>,
     /// The findings about each node, in the order of the nodes, then those about the set.
     pub findings: Vec<Finding>,
-    /// The number of partitions: independent node sets in one Redis Cluster, which divide the lock names among them. Each has
-    /// equally many nodes, and they follow each other in `nodes`.
+    /// The number of [partitions](crate::docs::glossary). Each has equally many nodes, and they follow each other in `nodes`.
     pub partitions: usize,
     /// The kind of deployment. `None` if a server is unsuitable as a node, or none could be examined.
     pub deployment: Option<Deployment>,
@@ -61,7 +60,7 @@ impl CheckUp {
         quorum(self.nodes.len() / self.partitions)
     }
 
-    /// Returns whether a quorum of nodes is reachable in each independent node set (partition).
+    /// Returns whether a quorum of nodes is reachable in each [partition](crate::docs::glossary).
     pub fn has_quorum_in_reach(&self) -> bool {
         let mut partitions = self.nodes.chunks(self.nodes.len() / self.partitions);
         partitions.all(|nodes| nodes.iter().filter(|node| node.is_in_reach).count() >= self.quorum())
@@ -70,12 +69,11 @@ impl CheckUp {
 
 impl RedlockBuilder {
     /// Looks for everything that makes the nodes unfit for locks: settings, rights, refused writes, speed, clocks, replicas, the
-    /// list of nodes, locks that never expire. Takes a lock with a random name on each node, but does not announce its node list to
-    /// other clients.
+    /// list of nodes, locks that never expire. Takes a lock with a random name on each node, but stores no
+    /// [registration](crate::docs::glossary).
     ///
-    /// Like each client, creates the key with the random ID of a server's data (its incarnation record) if there is none. Also
-    /// writes keys that expire within ten seconds. Nodes that do not answer within [`connect_timeout`](Self::connect_timeout) are
-    /// findings.
+    /// Like each client, creates a server's [incarnation](crate::docs::glossary) record if there is none. Also writes keys that
+    /// expire within ten seconds. Nodes that do not answer within [`connect_timeout`](Self::connect_timeout) are findings.
     ///
     /// Hidden, because findings and their codes are made for the CLI: a program reads `quorlock doctor --json`.
     ///
@@ -98,11 +96,11 @@ impl RedlockBuilder {
         let ttl = self.defaults.clone().into_manager_defaults().settings()?.ttl;
         let has_restart_guard = self.has_restart_guard();
         // Examine the servers before connecting as a client. If a server's data was copied from another node, both have the same
-        // random data ID (incarnation). A client would replace the copied ID, which would hide that problem.
+        // incarnation. A client would replace the copied incarnation, which would hide that problem.
         let cluster = cluster(&book.own, &prefix);
         let mut servers = examine(&book.own, cluster.as_ref(), &prefix, limit).await;
-        // Also find the masters of the hash slots that store into how many node sets (partitions) the cluster is split. With one
-        // partition, those slots are the nodes themselves, and have just been examined.
+        // Also find the masters of the metadata slots. With one partition, those slots are the nodes themselves, and have just
+        // been examined.
         let metadata_slots = match &cluster {
             Some(cluster) if books.len() > 1 => metadata_slots(cluster).await,
             _ => Vec::new(),
@@ -123,9 +121,8 @@ impl RedlockBuilder {
         let view = redlock.watch_nodes().borrow().clone();
         let longest_window = registered.lists.iter().map(longest_window).max();
         if view.version() > 0 {
-            // Nodes have been added or removed, so the node set may differ from the configured one. Ignore the node lists that
-            // clients have announced: outdated ones are harmless and will expire. Examine the nodes that have joined, and drop
-            // those that have left.
+            // Nodes have been added or removed, so the node set may differ from the configured one. Ignore the registrations:
+            // outdated ones are harmless and will expire. Examine the nodes that have joined, and drop those that have left.
             registered.lists.clear();
             let mut examined: HashMap<_, _> = book.own_list().into_iter().zip(servers).collect();
             let joined = statuses.iter().filter(|node| !examined.contains_key(&node.name));

@@ -47,8 +47,8 @@ pub(crate) fn cluster(configs: &[NodeConfig], prefix: &str) -> Option<Cluster> {
     Some(Cluster::new(slot, prefix, CLIENT_NAME, false, Duration::ZERO))
 }
 
-/// Asks the cluster for the masters of the metadata slots: the hash slots that store into how many independent node sets the
-/// cluster is split. Returns each slot's name with the tallied replies, and omits a slot for which no master was named.
+/// Asks the cluster for the masters of the metadata slots. Returns each slot's name with the tallied replies, and omits a slot
+/// for which no master was named.
 pub(crate) async fn metadata_slots(cluster: &Cluster) -> Vec<(Arc<str>, Count)> {
     let polls = cluster.partition_count.metadata_slots().map(|(slot, peers)| {
         peers

@@ -29,8 +29,7 @@ const PREFIX: &str = "quorlock:";
 /// The script's text.
 pub const TEXT: &str = super::scripts::LOCK;
 
-/// The incarnation that a client expects of a server. An incarnation is a random ID that changes whenever the server may have lost its
-/// keys.
+/// The [incarnation](crate::docs::glossary) that a client expects of a server.
 #[derive(Clone, Debug)]
 pub struct Incarnation(Target, Guard);
 
@@ -39,10 +38,10 @@ pub struct Incarnation(Target, Guard);
 pub type Memory = Incarnation;
 
 impl Incarnation {
-    /// Parses the stored ID and start time of a server's data (incarnation record). `None` if the text is not one.
+    /// Parses an [incarnation](crate::docs::glossary) record. `None` if the text is not one.
     ///
-    /// For `heartbeat_period` after that start time, the server confirms no renewal, unless the request opts out of the
-    /// wait after a restart (restart guard).
+    /// For `heartbeat_period` after the incarnation's start, the server confirms no renewal, unless the request opts out of the
+    /// [restart guard](crate::docs::glossary).
     pub fn of(record: &str, heartbeat_period: Duration) -> Option<Incarnation> {
         let record: Record = record.parse().ok()?;
         let guard = Guard {
@@ -57,15 +56,15 @@ impl Incarnation {
         self.0.record.id
     }
 
-    /// Returns the error if the node still refuses locks at `now` after its start (restart guard). `window` is the longest
-    /// TTL that the client waits out. `None` if the node grants locks.
+    /// Returns the error if the node is still in its [restart guard](crate::docs::glossary) at `now`. `window` is the client's
+    /// [guard window](crate::docs::glossary). `None` if the node grants locks.
     pub fn left_out(&self, window: Option<Duration>, now: i64) -> Option<Fault> {
         let Incarnation(target, guard) = self;
         target.too_early(guard, guard.locks_from(&target.record, window), now)
     }
 
-    /// Returns the stored identity of the server's data (incarnation record) after a restart at `now` that has lost no
-    /// data. `run_id` names the new process.
+    /// Returns the [incarnation](crate::docs::glossary) record after a restart at `now` that has lost no data. `run_id` names the
+    /// new process.
     pub fn record_after_restart(&self, run_id: &str, now: i64) -> Option<String> {
         let process = Process {
             epoch: None,
@@ -80,7 +79,7 @@ impl Incarnation {
     }
 }
 
-/// Returns the stored identity (incarnation record) of server data that begins at `since`, in microseconds of the node's clock.
+/// Returns the record of an [incarnation](crate::docs::glossary) that begins at `since`, in microseconds of the node's clock.
 pub fn record(id: u128, since: i64) -> String {
     let process = Process {
         epoch: None,
@@ -95,7 +94,7 @@ pub fn installed_view(state: &str) -> Option<Arc<AgreedView>> {
     Acceptor::decode(state)?.view
 }
 
-/// Returns the key that stores the ID of the server's data (incarnation record).
+/// Returns the key of the [incarnation](crate::docs::glossary) record.
 pub fn record_key() -> String {
     format!("{PREFIX}{RECORD_SUFFIX}")
 }

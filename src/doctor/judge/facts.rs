@@ -12,14 +12,13 @@ use crate::redis::connection::probe::info::Info;
 /// A lock request times out after the TTL divided by this number (A3).
 const TTL_PER_REQUEST_TIMEOUT: u32 = 10;
 
-/// All facts that the doctor has collected about a node set, or about all independent node sets (partitions) of a Redis Cluster.
+/// All facts that the doctor has collected about a node set, or about all partitions of a Redis Cluster.
 #[derive(Debug)]
 pub(crate) struct SetFacts {
-    /// The nodes. If a cluster is split into independent node sets (partitions), they are ordered by set.
+    /// The nodes, ordered by partition.
     pub(crate) nodes: Vec<NodeFacts>,
     pub(crate) partitions: usize,
-    /// The hash slots that store into how many node sets (partitions) a cluster is split, each with the cluster's replies about
-    /// its master. Empty if there is only one partition.
+    /// The metadata slots, each with the cluster's replies about its master. Empty if there is only one partition.
     pub(crate) metadata_slots: Vec<(Arc<str>, Count)>,
     pub(crate) peers: PeerFacts,
     pub(crate) ttl: Duration,
@@ -46,11 +45,11 @@ pub(crate) struct Shard {
     pub(crate) address: (Arc<str>, u16),
 }
 
-/// The node lists that running clients have announced on the servers, so that clients with different lists can be detected.
+/// The registrations of the running clients.
 #[derive(Debug, Default)]
 pub(crate) struct ListsInUse {
-    /// The distinct node lists that clients have announced. If a cluster has several node sets, those of the set with the most
-    /// lists.
+    /// The distinct node lists that clients have registered. If a cluster has several partitions, those of the partition with the
+    /// most lists.
     pub(crate) in_use: Vec<Vec<Arc<str>>>,
     /// The longest guard window of a registered client, and that client.
     pub(crate) longest_window: Option<(Duration, Arc<str>)>,
@@ -58,7 +57,7 @@ pub(crate) struct ListsInUse {
     pub(crate) own_window: Option<Duration>,
     /// The new node list, while nodes are being added or removed.
     pub(crate) target: Option<Vec<Arc<str>>>,
-    /// The nodes from which the clients' announced lists could not be read, and why.
+    /// The nodes from which the registrations could not be read, and why.
     pub(crate) faults: Vec<(Arc<str>, Fault)>,
 }
 
@@ -84,7 +83,7 @@ pub(crate) struct NodeFacts {
     pub(crate) acknowledged_by: u32,
     /// Why the node is unreachable, or its server is unsuitable for locks. `None` if it is up.
     pub(crate) down: Option<Fault>,
-    /// Why the node grants no new locks although it is up, for example because it restarted recently and may have lost locks.
+    /// Why the node grants no new locks although it is up, for example its restart guard.
     pub(crate) left_out: Option<Fault>,
     /// Whether the node set is known to have been in use.
     pub(crate) was_used: bool,
@@ -107,8 +106,8 @@ pub(crate) struct ServerFacts {
     pub(crate) info: Option<Info>,
     /// The settings with `appendfsync` in their name. Empty if the server does not show them.
     pub(crate) fsync: Vec<(String, String)>,
-    /// The random ID that clients store on the server to identify its data (the incarnation). It is unique unless the data was
-    /// copied from another node. `None` if no ID is stored yet.
+    /// The server's incarnation. It is unique unless the data was copied from another node. `None` if no incarnation is stored
+    /// yet.
     pub(crate) incarnation: Option<IncarnationId>,
     /// The shortest of several round trips.
     pub(crate) round_trip: Duration,
@@ -150,7 +149,7 @@ pub(crate) struct ClockOffset {
 }
 
 impl SetFacts {
-    /// Returns the nodes of each independent node set (partition). Only a Redis Cluster can have more than one.
+    /// Returns the nodes of each partition. Only a Redis Cluster can have more than one.
     pub(crate) fn by_partition(&self) -> impl Iterator<Item = &[NodeFacts]> {
         self.nodes.chunks(self.nodes.len() / self.partitions)
     }

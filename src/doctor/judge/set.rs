@@ -36,7 +36,7 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
             "unless the servers are for development or tests, remove restart_guard=off from the URLs, and unset QUORLOCK_NO_RESTART_GUARD",
         ));
     }
-    // If a cluster has several node sets (partitions), report shared hosts only for the first set that has any. The other sets
+    // If a cluster has several partitions, report shared hosts only for the first partition that has any. The other partitions
     // mostly use the same machines.
     findings.extend(
         facts
@@ -114,8 +114,8 @@ fn shared_hosts(nodes: &[NodeFacts]) -> Vec<Finding> {
         .collect()
 }
 
-/// Finds different servers whose data has the same ID (incarnation). Clients generate that ID at random for each server, so one
-/// server's data must be a copy of the other's.
+/// Finds different servers with the same incarnation. Clients generate an incarnation at random for each server, so one server's
+/// data must be a copy of the other's.
 fn copied_data(facts: &SetFacts) -> Vec<Finding> {
     let mut seen: BTreeMap<_, (String, Arc<str>)> = BTreeMap::new();
     let mut findings = Vec::new();

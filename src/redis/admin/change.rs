@@ -1,9 +1,9 @@
 //! One node's side of a change of the node set: runs `change.lua`, and decodes its replies.
 //!
-//! The script has four operations. `state` reads the node's Paxos state, and optionally replaces it by compare-and-set.
-//! `export` scans the fencing counters and the completion marks (the keys that record that a scheduled job has run), `table`
-//! reads a table of counters that the scan has found, and `import` stores marks. Each one fails if the node may have lost its
-//! keys meanwhile, which shows in a new ID of its data (incarnation). The algorithm is in `src/change/`.
+//! The script has four operations. `state` reads the node's Paxos state, and optionally replaces it by compare-and-set. `export`
+//! scans the fencing counters and the completion marks, `table` reads a table of counters that the scan has found, and `import`
+//! stores marks. Each one fails if the node may have lost its keys meanwhile, which shows in a new incarnation. The algorithm is
+//! in `src/change/`.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -80,7 +80,7 @@ impl NodeHandle {
         })
     }
 
-    /// Reads the key in which the node stores the node lists that clients have used, and the longest allowed TTL (guard window).
+    /// Reads the node's membership record.
     async fn membership_record(&self) -> Result<Option<MembershipRecord>, Fault> {
         let key = self.key(SET_SUFFIX);
         let stored = self.pipeline.ask_one(resp::command(&["GET", &key])).await?;
@@ -88,8 +88,8 @@ impl NodeHandle {
         record.map_err(|()| fault::unknown_format(&key))
     }
 
-    /// Returns the node lists that running clients have announced on this node. Leaves out lists that were agreed in a
-    /// change of the node set, so that only lists from a client's own configuration remain.
+    /// Returns the views that are registered on this node. Leaves out views that were agreed in a change of the node set, so that
+    /// only lists from a client's own configuration remain.
     async fn own_lists(&self) -> Result<Vec<Vec<Arc<str>>>, Fault> {
         let key = self.key(VIEWS_SUFFIX);
         let command = resp::command(&["EVAL", LISTS, "1", &key]);
@@ -101,8 +101,7 @@ impl NodeHandle {
         Ok(own.map(|(view, _)| view.addresses()).collect())
     }
 
-    /// Returns one page of fencing counters and of the keys that record finished jobs (completion marks), starting at the
-    /// `SCAN` cursor `from`.
+    /// Returns one page of fencing counters and completion marks, starting at the `SCAN` cursor `from`.
     pub(crate) async fn export(self, incarnation: IncarnationId, from: u64) -> Result<Export, Fault> {
         let pattern = format!("{}*#*", literal(&self.endpoint.prefix));
         let answer = self
@@ -147,8 +146,8 @@ impl NodeHandle {
         Ok(counters::used_cells(cells))
     }
 
-    /// Parses the name, value and `PTTL` of a key that records a finished job (completion mark). `None` if the mark is
-    /// malformed, expired, or dated implausibly far ahead.
+    /// Parses the name, value and `PTTL` of a completion mark. `None` if the mark is malformed, expired, or dated implausibly far
+    /// ahead.
     fn parse_exported_mark(&self, entries: &[Value], now: SystemTime) -> Option<StoredMark> {
         let mark = parse_mark(entries[1].as_str()?).filter(|mark| mark.is_plausible(now))?;
         Some(StoredMark {
@@ -165,7 +164,7 @@ impl NodeHandle {
         })
     }
 
-    /// Stores the keys that record finished jobs (completion marks), as exported from other nodes.
+    /// Stores completion marks, as exported from other nodes.
     pub(crate) async fn import(
         self,
         incarnation: IncarnationId,
@@ -187,8 +186,7 @@ impl NodeHandle {
         self.run(incarnation, "import", keys, arguments).await.map(drop)
     }
 
-    /// Runs one `operation` of the script. Fails with `OtherMemory` if `incarnation` is not the current ID of the node's
-    /// data, which means that the node may have lost its keys.
+    /// Runs one `operation` of the script. Fails with `OtherMemory` if `incarnation` is not the node's current one.
     async fn run(
         &self,
         incarnation: IncarnationId,

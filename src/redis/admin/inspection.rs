@@ -58,8 +58,7 @@ pub(crate) fn arguments(prefix: &str, keys: &[Arc<str>]) -> Vec<String> {
     arguments
 }
 
-/// Decodes the reply of `inspect.lua` for `keys`. Ignores a record of a finished job (completion mark) if its date is
-/// implausibly far ahead of `now`.
+/// Decodes the reply of `inspect.lua` for `keys`. Ignores a completion mark if its date is implausibly far ahead of `now`.
 pub(crate) fn states(
     prefix: &str,
     keys: &[Arc<str>],
@@ -164,8 +163,7 @@ fn parse_state(prefix: &str, key: &str, entries: &[Value], now: SystemTime) -> O
     })
 }
 
-/// Parses the value that records for which period a scheduled job has run (completion mark): `END:LENGTH` of that period,
-/// in milliseconds. `None` for any other text.
+/// Parses a completion mark: `END:LENGTH` of its period, in milliseconds. `None` for any other text.
 pub(crate) fn parse_mark(text: &str) -> Option<DoneMark> {
     let (end, length) = text.split_once(':')?;
     Some(DoneMark {

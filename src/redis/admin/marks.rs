@@ -16,8 +16,7 @@ use crate::redis::wire::resp::{self, Value};
 use crate::schedule::mark_name;
 use crate::schedule::occurrence::Progress;
 
-/// Returns one page of the keys that record the runs of scheduled jobs (completion marks) under the lock with this `key`,
-/// starting at the `SCAN` cursor `from`.
+/// Returns one page of the completion marks under the lock with this `key`, starting at the `SCAN` cursor `from`.
 pub(crate) async fn list(pipeline: &Pipeline, prefix: &str, key: &str, from: u64) -> Result<MarkPage, Fault> {
     pipeline.check_readable()?;
     let command = resp::eval(LIST_MARKS, &[key.to_owned()], &list_arguments(prefix, from));
@@ -41,8 +40,8 @@ pub(crate) fn page(key: &str, answer: Value) -> Result<MarkPage, Fault> {
     })
 }
 
-/// Parses the name, value and `PTTL` of a key that records a job's run (completion mark). `None` for a key that has the
-/// same format but records no run, such as the key in which a host stores its time zone (L8).
+/// Parses the name, value and `PTTL` of a completion mark. `None` for a key that has the same format but records no run, such as
+/// the key in which a host stores its time zone (L8).
 fn parse_state(lock_key: &str, entries: &[Value]) -> Option<MarkState> {
     let infix = entries[0].as_str()?.strip_prefix(lock_key)?;
     let name = mark_name::from_infix(infix.strip_suffix(DONE_SUFFIX)?)?;
@@ -60,14 +59,13 @@ fn parse_state(lock_key: &str, entries: &[Value]) -> Option<MarkState> {
     })
 }
 
-/// Deletes the key that records a job's run (completion mark), so that the job may run again. Returns whether the lock with
-/// this `key` had a mark called `name`.
+/// Deletes a completion mark, so that the job may run again. Returns whether the lock with this `key` had a mark called `name`.
 pub(crate) async fn delete(pipeline: &Pipeline, prefix: &str, key: &str, name: &str) -> Result<bool, Fault> {
     let command = resp::eval(DELETE_MARK, &delete_keys(prefix, key, name), &[]);
     was_deleted(&pipeline.ask_one(command).await?)
 }
 
-/// Returns the keys for `delete_mark.lua`: the key that records the job's run, and the key with its backup copy.
+/// Returns the keys for `delete_mark.lua`: the completion mark and its backup.
 pub(crate) fn delete_keys(prefix: &str, key: &str, name: &str) -> [String; 2] {
     let mark_key = format!("{key}{}{DONE_SUFFIX}", mark_name::to_infix(name));
     let backup = backup_key(prefix, &mark_key);

@@ -58,22 +58,21 @@ pub struct NodeList {
     pub partition: usize,
     /// How long the list counts as in use, unless a client confirms it again.
     pub remaining: Duration,
-    /// The queried nodes on which clients have announced that they use this list.
+    /// The queried nodes on which clients have registered this list.
     pub registered_on: Vec<Arc<str>>,
     /// The clients that use it: executable, host, process id. [`unlisted`](Registrations::unlisted) nodes contribute none.
     pub clients: Vec<Arc<str>>,
-    /// The longest TTL that each of these clients allows for (its guard window), in the same order. `None` for a client
-    /// that is anonymous or of version 0.2.0. That version ignores a guard window that is stored on the nodes.
+    /// The [guard window](crate::docs::glossary) of each of these clients, in the same order. `None` for a client that is
+    /// anonymous or of version 0.2.0. That version ignores a guard window that is stored on the nodes.
     pub windows: Vec<Option<Duration>>,
 }
 
-/// One running client: its node list, its description (executable, host and process ID), and the longest TTL that it allows
-/// for (guard window).
+/// One running client: its node list, its description (executable, host and process ID), and its guard window.
 type ClientEntry = (View, String, Option<Duration>);
 
-/// What running clients have announced on one node: their node lists, and their descriptions.
+/// The registrations on one node, and the descriptions of their clients.
 struct NodeRegistrations {
-    /// Each node list that clients have announced on this node, and the time until that entry expires.
+    /// Each registered view, and the time until its registration expires.
     lists: Vec<(View, Duration)>,
     clients: Result<Vec<ClientEntry>, Fault>,
 }
@@ -84,13 +83,11 @@ struct MergedList {
     remaining: Duration,
     registered_on: BTreeSet<Arc<str>>,
     clients: BTreeMap<Arc<str>, Option<Duration>>,
-    /// The list as each node stores it. Besides the addresses, a `View` has the ID of each server's data (incarnation), but
-    /// only for the servers that the announcing client had reached.
+    /// The list as each node stores it. A [`View`] has incarnations only for the servers that the registering client had reached.
     views: Vec<View>,
 }
 
-/// Reads which node addresses the running clients are configured with, as each client has stored them on the nodes. `books` has
-/// one entry for each independent quorum of nodes, and the replies of one quorum are merged.
+/// Reads the registrations of the running clients. `books` has one entry for each partition, whose replies are merged.
 pub(crate) async fn registrations(
     books: &[AddressBook],
     prefix: &str,
@@ -113,7 +110,7 @@ pub(crate) async fn registrations(
     found
 }
 
-/// Merges the node lists that clients have announced on one node set (`partition`) into `found`.
+/// Merges the registrations of `partition` into `found`.
 fn add_partition(
     found: &mut Registrations,
     partition: usize,
@@ -180,7 +177,7 @@ fn have_different_nodes(one: &[View], other: &[View]) -> bool {
     }
 }
 
-/// Connects to one node, and reads the node lists and descriptions that running clients have stored there.
+/// Connects to one node, and reads the registrations and the clients' descriptions.
 async fn query_node(
     config: &NodeConfig,
     cluster: Option<&Arc<PeerConnections>>,

@@ -22,8 +22,8 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Returns one address book for each independent node set (partition). A cluster may have several, each with three hash
-    /// slots as its nodes. Any other deployment has one.
+    /// Returns one address book for each partition. A cluster may have several, each with three hash slots as its nodes. Any
+    /// other deployment has one.
     ///
     /// Fails if a cluster is combined with other nodes, or if `prefix` would start a hash tag.
     pub(crate) fn partitions(self, prefix: &str) -> Result<Vec<AddressBook>, ConfigError> {
@@ -77,7 +77,7 @@ impl AddressBook {
     }
 }
 
-/// Returns whether `slots` has the hash slots of all the cluster's `partitions` (independent node sets), ordered by partition.
+/// Returns whether `slots` has the hash slots of all the cluster's `partitions`, ordered by partition.
 fn is_complete_and_in_order(slots: &[NodeConfig], partitions: usize) -> bool {
     let expected =
         (0..partitions * SLOTS_IN_A_PARTITION).map(|index| (index / SLOTS_IN_A_PARTITION, partitions));

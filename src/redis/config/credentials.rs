@@ -106,7 +106,7 @@ pub struct CredentialsProvider {
 }
 
 impl CredentialsProvider {
-    /// Calls `provide` for each connection, on the runtime that the manager was connected on.
+    /// Calls `provide` for each connection, on the runtime that the client was connected on.
     /// [`registrations`](crate::RedlockBuilder::registrations) calls it on the caller's runtime. Calls for several nodes may run
     /// at the same time. The future may be dropped at any point.
     pub fn from_fn<F, P, E>(provide: F) -> Self

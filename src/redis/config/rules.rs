@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
-/// Each client announces its node list in an entry on every node, which lasts as long as its longest TTL. Up to this TTL,
-/// clients with the same list share one entry. Above it, a client has its own entry, which it can delete at shutdown, so
-/// that the entry does not block clients with other lists for a long time.
+/// A client's registration lasts as long as its longest TTL. Up to this TTL, clients with the same list share one registration.
+/// Above it, a client has its own registration, which it can delete at shutdown, so that it does not block clients with other
+/// lists for a long time.
 const MAX_SHARED_REGISTRATION_WINDOW: Duration = Duration::from_secs(300);
 
 /// Whether a client registers its node list on the nodes, so that clients with conflicting lists detect each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Participation {
-    /// The client announces its node list on the nodes, and takes no locks while another client uses different nodes.
+    /// The client registers, and takes no locks while another client uses different nodes.
     Full,
-    /// The client takes no locks, so it does not announce its node list.
+    /// The client takes no locks, so it does not register.
     Observer,
-    /// The client takes only locks that no other client uses, so it does not announce its node list.
+    /// The client takes only locks that no other client uses, so it does not register.
     Alone,
 }
 
@@ -29,25 +29,25 @@ impl Participation {
     }
 }
 
-/// A client's own settings for the time in which a restarted node grants no locks (restart guard). That time follows from
-/// the longest allowed TTL (guard window). The methods take the window that an operator has stored on the nodes, if any.
+/// A client's own settings for the restart guard. The methods take the guard window that an operator has stored on the nodes, if
+/// any.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// The longest TTL that this client expects any client to use (guard window).
+    /// This client's guard window.
     pub(crate) window: Duration,
     /// Whether the user has set `window`. If not, a value that is stored on the nodes takes precedence.
     pub(crate) is_window_set: bool,
-    /// The longer of `window` and the manager's TTL.
+    /// The longer of `window` and the client's TTL.
     pub(crate) longest_ttl: Duration,
-    /// Whether a restarted node must wait for earlier locks to expire before it grants new ones (restart guard).
+    /// Whether the restart guard is on.
     pub(crate) is_guarded: bool,
     pub(crate) accepts_eviction: bool,
     pub(crate) participation: Participation,
 }
 
 impl Rules {
-    /// Returns the longest allowed time between two heartbeats. It derives from the longest TTL (guard window) that is
-    /// stored on the nodes, or else from this client's own setting.
+    /// Returns the heartbeat period. It derives from the guard window that is stored on the nodes, or else from this client's own
+    /// setting.
     pub(crate) fn heartbeat_period(&self, stored: Option<Window>) -> Duration {
         heartbeat_period(stored.map_or(self.window, |stored| stored.longest))
     }
@@ -57,7 +57,7 @@ impl Rules {
         stored.map_or(self.longest_ttl, |stored| stored.shortest)
     }
 
-    /// Returns the longest TTL that this client waits out before a restarted node may grant it locks (guard window).
+    /// Returns the guard window that this client applies.
     pub(crate) fn window(&self, stored: Option<Window>) -> Duration {
         match stored {
             Some(stored) if self.is_window_set => stored.longest.max(self.window),
@@ -66,14 +66,13 @@ impl Rules {
         }
     }
 
-    /// Returns the longest TTL to wait out after a node's restart, or `None` if this client has turned that wait (restart
-    /// guard) off.
+    /// Returns the guard window, or `None` if this client has turned the restart guard off.
     pub(crate) fn guard(&self, stored: Option<Window>) -> Option<Duration> {
         self.is_guarded.then(|| self.window(stored))
     }
 
-    /// Returns whether this client announces its node list in an entry of its own, which it can delete at shutdown, instead
-    /// of sharing an entry with other clients.
+    /// Returns whether this client has a registration of its own, which it can delete at shutdown, instead of sharing a
+    /// registration with other clients.
     pub(crate) fn registers_alone(&self, stored: Option<Window>) -> bool {
         self.participation.registers()
             && stored.is_none()

@@ -18,15 +18,15 @@ pub(crate) const SLOTS_IN_A_PARTITION: usize = 3;
 pub(crate) struct Slot {
     pub(crate) number: u16,
     pub(crate) partition: usize,
-    /// The number of independent node sets (partitions) on the cluster.
+    /// The number of partitions on the cluster.
     partitions: usize,
     /// The number in the slot's hash tag: the smallest one that makes the tag hash to this slot.
     tag: u32,
 }
 
 impl Slot {
-    /// Three fixed hash slots that store how many independent node sets (partitions) the cluster has (G8). On a cluster
-    /// with one partition, they are also its nodes.
+    /// Three fixed hash slots that store the cluster's partition count (G8). On a cluster with one partition, they are also its
+    /// nodes.
     pub(crate) const METADATA: [Slot; SLOTS_IN_A_PARTITION] = [
         Slot::metadata(2_730, 21_418),
         Slot::metadata(8_192, 8_209),
@@ -90,7 +90,7 @@ impl Slot {
         slots
     }
 
-    /// Returns the node's name in messages, and in the node list that the client stores on the servers.
+    /// Returns the node's name in messages, and in the client's view.
     pub(crate) fn name(self) -> Arc<str> {
         format!("slot:{}", self.number).into()
     }
@@ -112,8 +112,8 @@ fn tag_prefix(partitions: usize) -> String {
     }
 }
 
-/// Returns which of the cluster's independent node sets (partitions) stores a resource's lock: the `CLUSTER KEYSLOT` of its
-/// name, modulo the number of partitions.
+/// Returns which of the cluster's partitions stores a resource's lock: the `CLUSTER KEYSLOT` of its name, modulo the number of
+/// partitions.
 pub(crate) fn partition_of(resource: &str, partitions: usize) -> usize {
     match partitions {
         1 => 0,

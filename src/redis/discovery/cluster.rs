@@ -18,7 +18,7 @@ use crate::redis::wire::pool::{Pool, Server};
 use crate::redis::wire::shared_connection::SharedConnection;
 use crate::redis::wire::socket::Connection;
 
-/// One client's connections to a cluster, and its check that all clients use the same number of node sets (partitions).
+/// One client's connections to a cluster, and its check that all clients use the same number of partitions.
 pub(crate) struct Cluster {
     pub(crate) peer_connections: Arc<PeerConnections>,
     pub(crate) partition_count: PartitionCount,
@@ -28,10 +28,10 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Creates the shared state, without connecting. Call this within the manager's runtime.
+    /// Creates the shared state, without connecting. Call this within the client's runtime.
     ///
-    /// A client that `takes_locks` stores its number of node sets (partitions) if the cluster has none yet. `timeout` is
-    /// the client's connect timeout.
+    /// A client that `takes_locks` stores its number of partitions if the cluster has none yet. `timeout` is the client's connect
+    /// timeout.
     pub(crate) fn new(
         node: &NodeConfig,
         prefix: &str,
@@ -48,7 +48,7 @@ impl Cluster {
         }
     }
 
-    /// Stores over how many node sets (partitions) this client spreads its locks, unless the cluster has a number already.
+    /// Stores this client's partition count, unless the cluster has a count already.
     pub(crate) async fn store_partition_count(self: Arc<Self>) -> Result<(), Fault> {
         run_on(&self.runtime.clone(), async move {
             self.partition_count.store().await
@@ -56,8 +56,8 @@ impl Cluster {
         .await
     }
 
-    /// Checks the three hash slots that store the number of node sets (partitions). Fails if this client could take no
-    /// locks, because too few of these slots are reachable, or they store another number.
+    /// Checks the metadata slots. Fails if this client could take no locks, because too few of these slots are reachable, or they
+    /// store another partition count.
     pub(crate) async fn check_metadata_slots(self: Arc<Self>) -> Result<(), Fault> {
         run_on(&self.runtime.clone(), async move {
             self.partition_count.report().await
@@ -65,7 +65,7 @@ impl Cluster {
         .await
     }
 
-    /// Opens a logical connection (channel) for one hash slot, multiplexed over the shared socket to `server`, and authenticates.
+    /// Opens a channel for one hash slot, multiplexed over the shared socket to `server`, and authenticates.
     ///
     /// Opens a new connection first if there is none, or if a reply is overdue on the existing one, which may be dead
     /// (T4).
@@ -106,7 +106,7 @@ impl Cluster {
     }
 }
 
-/// Runs `work` on the manager's runtime, because the caller may be on another runtime, or on none (T6).
+/// Runs `work` on the client's runtime, because the caller may be on another runtime, or on none (T6).
 async fn run_on(
     runtime: &Handle,
     work: impl Future<Output = Result<(), Fault>> + Send + 'static,

@@ -30,21 +30,20 @@ use crate::sys::mutex::lock;
 /// The format version, with which the stored value begins.
 const FORMAT: &str = "1 ";
 
-/// The number of independent node sets (partitions) over which this client spreads its locks, and the check against the
-/// number that the cluster stores.
+/// This client's partition count, and the check against the count that the cluster stores.
 pub(crate) struct PartitionCount {
     /// The count in this client's URL.
     own: usize,
-    /// How long to wait for the last of the three hash slots that store the count, before writing the count without that
-    /// slot. Clients that start together must write to the same slot first, so that only one of them wins.
+    /// How long to wait for the last metadata slot, before writing the count without that slot. Clients that start together must
+    /// write to the same slot first, so that only one of them wins.
     store_grace_period: Duration,
     connections: Arc<PeerConnections>,
-    /// For each hash slot that stores the count: the cluster masters to ask for the slot's server, and the count's key.
+    /// For each metadata slot: the cluster masters to ask for the slot's server, and the count's key.
     slots: [(DiscoveryPeers, String); Slot::METADATA.len()],
     /// Whether this client stores the count if it is missing, and fails until a majority stores it. False for an
     /// observer, which takes no locks.
     must_store: AtomicBool,
-    /// Whether any earlier check found this client's partition count on a majority of the three hash slots that store it.
+    /// Whether any earlier check found this client's partition count on a majority of the metadata slots.
     was_confirmed: AtomicBool,
     /// The latest check for each `Purpose`.
     last: [CachedCheck; 3],
@@ -56,7 +55,7 @@ type CachedCheck = tokio::sync::Mutex<Option<(LogicalTime, Result<(), Fault>)>>;
 /// What a check is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// Before a node's votes count: a majority of the three hash slots must store this client's partition count.
+    /// Before a node's votes count: a majority of the metadata slots must store this client's partition count.
     Voting,
     /// Before a client that takes no locks reads: passes unless a slot promptly reports another partition count or an
     /// unknown format.
@@ -81,7 +80,7 @@ struct Check {
     oldest_query: Mutex<Option<LogicalTime>>,
 }
 
-/// What the three hash slots that store the partition count have replied so far. Each slot is identified by its index.
+/// What the metadata slots have replied so far. Each slot is identified by its index.
 #[derive(Default)]
 struct SlotReplies {
     /// The count that each slot stores, if any.
@@ -118,15 +117,15 @@ impl PartitionCount {
         self.confirm().await
     }
 
-    /// Returns each hash slot that stores the partition count, with the cluster masters to ask for that slot's server.
+    /// Returns each metadata slot, with the cluster masters to ask for that slot's server.
     pub(crate) fn metadata_slots(&self) -> impl Iterator<Item = (Slot, &DiscoveryPeers)> {
         Slot::METADATA
             .into_iter()
             .zip(self.slots.iter().map(|(peers, _)| peers))
     }
 
-    /// Fails unless a check that begins after this call finds this client's partition count on a majority of the three hash
-    /// slots that store it. A client that takes no locks fails only if it finds another count, or an unknown format.
+    /// Fails unless a check that begins after this call finds this client's partition count on a majority of the metadata slots.
+    /// A client that takes no locks fails only if it finds another count, or an unknown format.
     pub(crate) async fn confirm(&self) -> Result<(), Fault> {
         if self.must_store.load(Relaxed) {
             self.shared_check(Purpose::Voting).await
@@ -193,8 +192,8 @@ impl PartitionCount {
         judge(self.own, &stored, self.slots.len())
     }
 
-    /// Reads among how many independent quorums (partitions) the cluster's locks are divided. Three hash slots each store a copy
-    /// of that number. They are read in parallel, until `check.purpose` needs no more replies, or a deadline passes.
+    /// Reads the partition count from the metadata slots in parallel, until `check.purpose` needs no more replies, or a deadline
+    /// passes.
     async fn read_all(&self, check: &Check, stores_if_missing: bool) -> SlotReplies {
         let mut in_flight: FuturesUnordered<_> = (0..self.slots.len())
             .map(|slot| async move { (slot, self.read(slot, check, stores_if_missing).await) })
@@ -221,8 +220,8 @@ impl PartitionCount {
         replies
     }
 
-    /// Returns the partition count that one of the three hash slots stores. With `stores_if_missing`, first stores this
-    /// client's count if the slot has none.
+    /// Returns the partition count that a metadata slot stores. With `stores_if_missing`, first stores this client's count if the
+    /// slot has none.
     async fn read(
         &self,
         slot: usize,

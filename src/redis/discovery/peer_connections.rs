@@ -21,8 +21,8 @@ use crate::redis::wire::fault::within;
 use crate::redis::wire::resp::Value;
 use crate::sys::mutex::lock;
 
-/// A counter value that orders a client's searches for the current master (polls) and their queries. A poll may use an
-/// answer only if the query was sent after the poll began, so that it never confirms a master from stale answers (G2).
+/// A counter value that orders a client's polls and their queries. A poll may use an answer only if the query was sent after the
+/// poll began, so that it never confirms a master from stale answers (G2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LogicalTime(u64);
 
@@ -33,8 +33,8 @@ type Outcome = Result<(LogicalTime, Arc<Answer>), Fault>;
 pub(crate) struct PeerConnections {
     node: Arc<NodeConfig>,
     client_name: Arc<str>,
-    /// The sentinels or cluster masters that earlier searches for the master have found. Later searches query them, too,
-    /// and so keep working after the servers in the URL are gone.
+    /// The sentinels or cluster masters that earlier polls have found. Later polls query them, too, and so keep working after the
+    /// servers in the URL are gone.
     peers: Mutex<BTreeMap<HostAndPort, KnownPeer>>,
     clock: AtomicU64,
 }
@@ -153,8 +153,8 @@ impl PeerConnections {
     }
 }
 
-/// Runs `query` in its own task. The search for a master ends as soon as a majority agrees, and cancelling the slower
-/// queries would close their connections.
+/// Runs `query` in its own task. A poll ends as soon as a majority agrees, and cancelling the slower queries would close their
+/// connections.
 fn spawn_with_timeout<T, F>(query: F) -> impl Future<Output = Result<T, Fault>> + use<T, F>
 where
     T: Send + 'static,

@@ -21,7 +21,7 @@ use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{HostAndPort, shown};
 use crate::sys::mutex::lock;
 
-/// The most addresses that one search for the master queries, however many the answers list. No real cluster has more masters.
+/// The most addresses that one poll queries, however many the answers list. No real cluster has more masters.
 const MAX_PEERS: usize = 1_024;
 
 /// The servers to ask for one node's current master (its peers): the sentinels of a group, or the masters of a cluster.
@@ -173,7 +173,7 @@ impl DiscoveryPeers {
             } else if last_size > 0 || pending_seeds.is_empty() {
                 None
             } else {
-                // Only the first search for the master waits a little longer for the remaining servers in the URL.
+                // Only the first poll waits a little longer for the remaining servers in the URL.
                 let deadline = *grace_deadline.get_or_insert(Instant::now() + SEED_GRACE_PERIOD);
                 timeout_at(deadline, in_flight.next()).await.unwrap_or(None)
             };
@@ -216,7 +216,7 @@ impl DiscoveryPeers {
     }
 }
 
-/// The answers from one round of asking the sentinels or cluster masters for a node's current master.
+/// The answers to one poll.
 #[derive(Debug)]
 pub(crate) struct Poll {
     question: Question,

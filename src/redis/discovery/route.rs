@@ -37,7 +37,7 @@ pub(crate) struct Route {
 
 impl Route {
     /// Resolves the node's host name, and chooses one of its addresses. For a Sentinel group or a hash slot, first asks the
-    /// sentinels or cluster masters (`peers`) for the current master (G2).
+    /// `peers` for the current master (G2).
     pub(crate) async fn find(
         node: &NodeConfig,
         addresses: &Addresses,

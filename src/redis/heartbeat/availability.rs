@@ -57,7 +57,7 @@ impl Availability {
     }
 }
 
-/// A node that may have lost locks, and grants none until those have expired (restart guard).
+/// A node in its restart guard.
 pub(super) struct Guarded {
     pub(super) node: Arc<str>,
     pub(super) fault: Fault,

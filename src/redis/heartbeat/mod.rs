@@ -78,7 +78,7 @@ pub(super) struct Heartbeat {
     /// The common start of the heartbeat schedules of all node sets on one cluster. Simultaneous heartbeats can share their
     /// queries for the current masters (G9).
     schedule_origin: Option<Instant>,
-    /// Whether this client has itself changed the TTL limit on the nodes (guard window), so that it need not warn about the change.
+    /// Whether this client has itself changed the stored guard window, so that it need not warn about the change.
     has_stored_window: AtomicBool,
     /// Whether a node has been seen past its restart guard, or with data from an earlier server.
     pub(super) was_used: AtomicBool,
@@ -87,7 +87,8 @@ pub(super) struct Heartbeat {
     /// How many heartbeats have not waited for slow nodes.
     times_cut_short: AtomicU32,
     triggered: Notify,
-    /// Held during a heartbeat, so that a heartbeat in progress cannot write the client's entry again after `leave` has deleted it.
+    /// Held during a heartbeat, so that a heartbeat in progress cannot write the client's registration again after `leave` has
+    /// deleted it.
     in_progress: tokio::sync::Mutex<()>,
     membership: Mutex<Membership>,
 }
@@ -151,8 +152,8 @@ impl Heartbeat {
         loop {
             let started = Instant::now();
             let in_progress = self.in_progress.lock().await;
-            // Leases outlive a shutdown. While they do, keep announcing the node list, so that no client with other nodes
-            // takes the same locks.
+            // Leases outlive a shutdown. While they do, keep registering, so that no client with other nodes takes the same
+            // locks.
             let is_needed = !self.closed.is_cancelled() || clock.has_leases();
             let must_retry = is_needed && self.beat(&set).await;
             drop(in_progress);
@@ -190,13 +191,13 @@ impl Heartbeat {
         self.rules.participation == Participation::Observer
     }
 
-    /// Returns whether the client should delete its entry on the nodes at shutdown: the entry is long-lived and not shared,
-    /// and no lease needs it.
+    /// Returns whether the client should delete its registration at shutdown: the registration is long-lived and not shared, and
+    /// no lease needs it.
     pub(super) fn has_to_leave(&self) -> bool {
         self.rules.registers_alone(self.window.seen()) && !self.uptime.clock.may_have_leases()
     }
 
-    /// Deletes the entry that announces this client's node list from all nodes. Where that fails, the entry expires.
+    /// Deletes this client's registration from all nodes. Where that fails, the registration expires.
     pub(super) async fn leave(self: Arc<Self>) {
         let _in_progress = self.in_progress.lock().await;
         let roster = self.roster();
@@ -208,7 +209,7 @@ impl Heartbeat {
         join_all(withdrawals).await;
     }
 
-    /// Stores the longest TTL that clients may use (guard window) on one node.
+    /// Stores the guard window on one node.
     pub(crate) async fn store_window(self: Arc<Self>, node: NodeHandle, window: Window) -> Result<(), Fault> {
         node.endpoint.store_partition_count().await?;
         self.has_stored_window.store(true, Relaxed);
@@ -216,8 +217,8 @@ impl Heartbeat {
             .await
     }
 
-    /// Lets a new node grant locks at once, without the usual wait after a start (restart guard). Backdates the times
-    /// stored on the node, as if it had always been in this client's list.
+    /// Lets a new node grant locks at once, without the restart guard. Backdates the times stored on the node, as if it had
+    /// always been in this client's list.
     pub(crate) async fn declare_new(self: Arc<Self>, node: NodeHandle) -> Result<(), Fault> {
         node.endpoint.store_partition_count().await?;
         let view = self.own_view();
@@ -226,8 +227,7 @@ impl Heartbeat {
         date_back(&node).await
     }
 
-    /// Reads whether clients used a node before it last restarted or otherwise began to refuse locks (restart guard). Such
-    /// a node is not new, and may have lost locks.
+    /// Reads whether clients used a node before its latest restart guard began. Such a node is not new, and may have lost locks.
     pub(crate) async fn was_used_before_guard(self: Arc<Self>, node: NodeHandle) -> Result<bool, Fault> {
         let link = node.pipeline.connected()?;
         let view = self.own_view();
@@ -236,7 +236,7 @@ impl Heartbeat {
         Ok(seen.updated_record().was_used_before_guard(&seen.record, &view))
     }
 
-    /// Returns the client's node list, with the ID of the server data (incarnation) that it last saw at each address.
+    /// Returns the client's view, with the incarnation that it last saw at each address.
     fn own_view(&self) -> View {
         let roster = self.roster();
         let nodes = roster.nodes.iter();
@@ -325,7 +325,7 @@ impl Heartbeat {
         interval
     }
 
-    /// Spaces heartbeats at a quarter to a half of the time for which one stays valid, so that one may fail without votes expiring.
+    /// Spaces heartbeats at a quarter to a half of the heartbeat period, so that one may fail without votes expiring.
     fn regular_interval(&self, started: Instant) -> Duration {
         let Some(origin) = self.schedule_origin else {
             return self.period().mul_f64(0.25 + fastrand::f64() / 4.0);
@@ -389,8 +389,8 @@ impl Heartbeat {
         }
     }
 
-    /// Runs one heartbeat. Returns whether it must be repeated soon, because other clients' concurrent writes kept a node
-    /// from storing this client's node list.
+    /// Runs one heartbeat. Returns whether it must be repeated soon, because other clients' concurrent writes kept a node from
+    /// storing this client's registration.
     async fn beat(&self, set: &Weak<NodeSet>) -> bool {
         let started = self.uptime.now();
         let roster = self.roster();
@@ -414,8 +414,8 @@ impl Heartbeat {
             lock(&self.membership).abandon(start.was_paused);
             return false;
         };
-        // If a node must start to refuse locks (restart guard), store the start time on the node before reporting it. A
-        // short-lived client may exit at the report, and the next client would start the wait anew.
+        // If a node's restart guard begins, store the start time on the node before reporting it. A short-lived client may exit
+        // at the report, and the next client would start the wait anew.
         self.update_records(&recipients, &start.view, &mut answers).await;
         let decisions =
             lock(&self.membership).decide(started, self.uptime.now(), &start.view, &connected, &answers);
@@ -442,8 +442,8 @@ impl Heartbeat {
         must_retry
     }
 
-    /// Reads the other clients' node lists on all connected nodes, and stores this client's list there unless another
-    /// client uses different nodes. Returns the nodes' last answers, or `None` if the node set has changed meanwhile.
+    /// Reads the other clients' views on all connected nodes, and registers this client's view there unless another client uses
+    /// different nodes. Returns the nodes' last answers, or `None` if the node set has changed meanwhile.
     async fn register_everywhere(
         &self,
         recipients: &Recipients,
@@ -477,8 +477,8 @@ impl Heartbeat {
             numbers = answers.iter().map(|answer| answer.number).collect();
             let has_conflict =
                 lock(&self.membership).check_conflicts(self.uptime.now(), &start.view, &answers);
-            // This client's entry on the nodes lasts as long as the longest allowed TTL (guard window), so the entry must
-            // be written again if that limit has changed.
+            // This client's registration lasts as long as the guard window, so it must be written again if the window has
+            // changed.
             let is_window_new = self.adopt_window(&answers);
             let is_complete = !is_window_new && answers.iter().all(|answer| answer.registered.is_final());
             let may_hold_leases = self.may_hold_leases();
@@ -486,7 +486,7 @@ impl Heartbeat {
                 if !may_hold_leases || mode == Mode::Force {
                     break;
                 }
-                // Store the node list despite the conflict: clients with other lists must see it while this client holds
+                // Register despite the conflict: clients with other lists must see the registration while this client holds
                 // leases, or they could take the same locks (M5).
                 mode = Mode::Force;
                 continue;
@@ -628,7 +628,7 @@ impl Heartbeat {
         }
     }
 
-    /// Adopts the longest allowed TTL (guard window) that is stored on the nodes. Returns whether it has changed.
+    /// Adopts the guard window that is stored on the nodes. Returns whether it has changed.
     fn adopt_window(&self, answers: &[HeartbeatAnswer]) -> bool {
         let stored = lock(&self.membership).adopt_window(answers);
         let is_new = self.window.set_seen(stored);
@@ -670,8 +670,7 @@ impl Heartbeat {
         }
     }
 
-    /// Updates the key in which each node stores the node lists that it belongs to, and the TTL limit (membership record).
-    /// If that fails, the next heartbeat tries again.
+    /// Updates each node's membership record. If that fails, the next heartbeat tries again.
     async fn update_records(&self, recipients: &Recipients, view: &View, answers: &mut [HeartbeatAnswer]) {
         if self.rules.participation == Participation::Alone {
             return;
@@ -691,7 +690,7 @@ impl Heartbeat {
         }
     }
 
-    /// Writes one node's record of its node lists and TTL limit by compare-and-set, and leaves the stored value in `answer`.
+    /// Writes one node's membership record by compare-and-set, and leaves the stored value in `answer`.
     async fn update_record(
         &self,
         recipients: &Recipients,
@@ -729,8 +728,7 @@ impl Heartbeat {
         log_guarded(&newly_guarded, self.was_used.load(Relaxed));
     }
 
-    /// Returns the log entry for a node that grants no locks yet because it may have lost some (restart guard). Returns it
-    /// only once for each server process and ID of its data.
+    /// Returns the log entry for a node in its restart guard. Returns it only once for each server process and incarnation.
     fn newly_guarded(&self, node: &NodeHandle, admission: &Admission) -> Option<Guarded> {
         let link = node.pipeline.link()?;
         let fault = link.guard_fault(&admission.guard, self.rules.guard(self.window.seen()));
@@ -801,14 +799,14 @@ fn stored_views(answers: &[HeartbeatAnswer]) -> Vec<Arc<AgreedView>> {
         .collect()
 }
 
-/// Returns how long the entry with this client's node list is certain to stay on the node. If it vanishes sooner, the
-/// node's data has gone back to an older state.
+/// Returns how long this client's registration is certain to stay on the node. If it vanishes sooner, the node's data has gone
+/// back to an older state.
 fn guaranteed_lifetime(registration: &Registration, registered: &Registered) -> Duration {
-    // An entry that is not shared with other clients may be shortened at any time, for example by an operator.
+    // A registration that is not shared with other clients may be shortened at any time, for example by an operator.
     if registration.is_own {
         return Duration::ZERO;
     }
-    // An operator who stores a TTL limit (guard window) on the nodes may shorten any client's entry to that limit.
+    // An operator who stores a guard window on the nodes may shorten any client's registration to that window.
     match registered
         .node
         .set_record

@@ -1,6 +1,5 @@
-//! The commands that a heartbeat sends to one node: store this client's node list, read the other clients' lists, and
-//! update the node's record of the lists that it belongs to (M4, M8). A `View` is a node list with the ID of each server's
-//! data (incarnation). `views.lua` is the server's side.
+//! The commands that a heartbeat sends to one node: register this client's [`View`], read the other clients' views, and update
+//! the node's membership record (M4, M8). `views.lua` is the server's side.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,18 +33,18 @@ const INFO_SECTIONS: &[&str] = &["INFO", "server", "memory", "stats", "replicati
 pub(super) struct Registration {
     pub(super) client: Arc<LocalClient>,
     pub(super) mode: Mode,
-    /// How long the entry with the client's node list stays on the node. It must outlast the client's longest lease.
+    /// How long the registration stays on the node. It must outlast the client's longest lease.
     pub(super) lifetime: Duration,
     /// How long this client may take locks without another heartbeat.
     pub(super) fresh: Duration,
-    /// This client's node list with the ID of each server's data, serialised.
+    /// This client's view, serialised.
     pub(super) view: String,
-    /// The other clients' node lists that this client has already checked, and found not to conflict with its own.
+    /// The other clients' views that this client has already checked, and found not to conflict with its own.
     pub(super) compatible: Vec<String>,
-    /// Whether the entry on the node belongs to this client alone, which may then delete it. Normally clients with equal
-    /// node lists share one entry.
+    /// Whether the registration belongs to this client alone, which may then delete it. Normally clients with equal views share
+    /// one registration.
     pub(super) is_own: bool,
-    /// The longest TTL that the client allows for (guard window). Stored only for operators to see.
+    /// The client's guard window. Stored only for operators to see.
     pub(super) window: Duration,
     /// How many locks the client holds.
     pub(super) locks: usize,
@@ -56,22 +55,22 @@ pub(super) struct Registration {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Only read the other clients' node lists.
+    /// Only read the other clients' views.
     Read,
-    /// Store this client's node list, unless the node has another list that the client has not yet found to be compatible.
+    /// Register this client's view, unless the node has another view that the client has not yet found to be compatible.
     Add,
-    /// Store this client's node list even if it conflicts with another, because the client holds leases.
+    /// Register this client's view even if it conflicts with another, because the client holds leases.
     Force,
 }
 
 /// A node's reply to a heartbeat.
 pub(super) struct Registered {
-    /// Whether the node has stored this client's node list.
+    /// Whether the node has stored this client's registration.
     pub(super) added: bool,
-    /// Whether the client's node list could not be stored because the server is at its memory limit.
+    /// Whether the client's registration could not be stored because the server is at its memory limit.
     pub(super) is_full: bool,
-    /// When this client's previous heartbeat wrote its entry, in milliseconds of the server's clock. Zero if the node has
-    /// no such entry.
+    /// When this client's previous heartbeat wrote its registration, in milliseconds of the server's clock. Zero if the node has
+    /// no such registration.
     pub(super) registered_at_millis: i64,
     pub(super) node: NodeReading,
     /// The server's place in replication. `None` unless the node can fail over.
@@ -84,28 +83,28 @@ pub(super) struct Registered {
 }
 
 impl Registered {
-    /// Returns whether another attempt to store the client's node list would change nothing.
+    /// Returns whether another attempt to register would change nothing.
     pub(super) fn is_final(&self) -> bool {
         self.added || self.is_full
     }
 }
 
-/// A node list that another client has announced on the node.
+/// Another client's registration on the node.
 pub(super) struct OtherView {
-    /// The node list as the node stores it.
+    /// The view as the node stores it.
     pub(super) text: String,
     pub(super) view: View,
-    /// The time until the list's entry on the node expires.
+    /// The time until the registration expires.
     pub(super) remaining: Duration,
-    /// How long clients may still take locks with this node list without another heartbeat.
+    /// How long clients may still take locks with this view without another heartbeat.
     pub(super) fresh: Duration,
-    /// The description of the client that announced this list last.
+    /// The description of the client that registered this view last.
     pub(super) user: String,
 }
 
 impl Registration {
-    /// Sends `INFO` and the heartbeat script over `link`. Fails if the server's process or the ID of its data (incarnation)
-    /// has changed since the connection was checked.
+    /// Sends `INFO` and the heartbeat script over `link`. Fails if the server's process or incarnation has changed since the
+    /// connection was checked.
     pub(super) async fn send(&self, pipeline: &Pipeline, link: &Arc<Link>) -> Result<Registered, Fault> {
         let target = link.target();
         let keys = [
@@ -192,8 +191,7 @@ impl Registration {
     }
 }
 
-/// Replaces the node's record of its node lists and TTL limit (membership record) if that still equals `old`. Returns
-/// `false` if another client has changed it.
+/// Replaces the node's membership record if that still equals `old`. Returns `false` if another client has changed it.
 pub(super) async fn swap(
     pipeline: &Pipeline,
     link: &Arc<Link>,
@@ -278,8 +276,7 @@ fn malformed_reply() -> Fault {
     Fault::protocol("the reply to a heartbeat lacks the registered node lists")
 }
 
-/// Makes the entries in which clients announce their node lists expire within `longest`: all of them, or only those that
-/// belong to `owner` alone.
+/// Makes the registrations expire within `longest`: all of them, or only those that belong to `owner` alone.
 pub(crate) async fn shorten(
     node: &NodeHandle,
     longest: Duration,
@@ -296,7 +293,7 @@ pub(crate) async fn shorten(
     Ok(())
 }
 
-/// Backdates the stored start time of the node's data, which ends the wait in which a new node grants no locks (restart guard).
+/// Backdates the node's incarnation, which ends its restart guard.
 pub(super) async fn date_back(node: &NodeHandle) -> Result<(), Fault> {
     let link = node.pipeline.connected()?;
     let backdated = link.incarnation().backdated_record().to_string();

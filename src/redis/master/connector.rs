@@ -30,7 +30,7 @@ use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 
-/// What one client's independent node sets (partitions) on a Redis Cluster share. Each has its own connector (G9).
+/// What one client's partitions on a Redis Cluster share. Each has its own connector (G9).
 #[derive(Clone, Default)]
 pub(crate) struct SharedBySlots {
     /// `None` if the nodes are not hash slots of a cluster.

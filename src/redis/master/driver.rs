@@ -214,13 +214,13 @@ async fn follow_address(node: &NodeHandle, link: &Link) -> Opened {
     let mut logged_fault = None;
     loop {
         let window_changes = endpoint.window.changes().count();
-        // Look the name up twice within the longest time between heartbeats, so that the new server is also connected and
-        // checked within that time.
+        // Look the name up twice within the heartbeat period, so that the new server is also connected and checked within that
+        // time.
         let interval = endpoint.heartbeat_period() / 2;
         let addresses = tokio::select! {
             biased;
             addresses = link.addresses(endpoint).moved(link.peer, interval) => addresses,
-            // The time between heartbeats derives from the stored TTL limit (guard window), so recompute the interval.
+            // The heartbeat period derives from the stored guard window, so recompute the interval.
             _ = endpoint.window.changes().after(window_changes) => continue,
         };
         let rejected = pipeline.rejected_incarnation();

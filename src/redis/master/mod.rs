@@ -239,8 +239,8 @@ impl Admin for RedisNode {
         let NodeHandle { endpoint, pipeline } = self.handle.clone();
         async move {
             let latency = write_probe::check(&pipeline, &endpoint.prefix).await?;
-            // Also check the hash slots that store the cluster's number of node sets (partitions). With a single partition,
-            // those slots are the nodes themselves, and need no extra check.
+            // Also check the metadata slots. With a single partition, those slots are the nodes themselves, and need no extra
+            // check.
             if let Some(cluster) = endpoint.cluster.clone()
                 && endpoint.node.partitions() > 1
             {

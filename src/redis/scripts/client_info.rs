@@ -68,12 +68,12 @@ pub(crate) fn encode(info: Option<&ClientInfo>, locks: usize) -> String {
     )
 }
 
-/// Returns the description's field for the longest TTL that the client allows for (guard window).
+/// Returns the description's field for the client's guard window.
 pub(crate) fn window_field(window: Duration) -> String {
     format!("&window={}", window.as_millis())
 }
 
-/// Returns the longest TTL that the described client allows for (guard window). `None` if the description lacks it.
+/// Returns the described client's guard window. `None` if the description lacks it.
 pub(crate) fn window(encoded: &str) -> Option<Duration> {
     let millis = encoded
         .split('&')

@@ -50,8 +50,8 @@ impl Dialect {
     }
 }
 
-/// The server behind a connection. Each call includes the server's incarnation, a random ID that changes whenever the server may have
-/// lost its keys, so that the script can reject a call that was meant for an earlier one (M1).
+/// The server behind a connection. Each call includes the server's incarnation, so that the script can reject a call that was
+/// meant for an earlier one (M1).
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) prefix: Arc<str>,
@@ -63,8 +63,8 @@ pub(crate) struct Target {
     /// Whether another process can continue this incarnation, after a planned fail-over.
     pub(crate) can_fail_over: bool,
     pub(crate) dialect: Dialect,
-    /// The prefix that the script expects in `record_key`, with the ID of the server's data. It is followed by the suffix
-    /// of this database's pub/sub channels.
+    /// The prefix that the script expects in `record_key`, with the incarnation. It is followed by the suffix of this database's
+    /// pub/sub channels.
     pub(crate) stamp: Arc<str>,
     pub(crate) record: Record,
 }
@@ -113,8 +113,8 @@ impl Target {
         self.can_fail_over.then(|| &*self.record.process().run_id)
     }
 
-    /// Returns the error for a node that refuses locks after a restart or an eviction (restart guard), if its clock, `now`,
-    /// has not reached `earliest`. Both are in microseconds.
+    /// Returns the error for a node in its restart guard, if its clock, `now`, has not reached `earliest`. Both are in
+    /// microseconds.
     pub(crate) fn too_early(&self, guard: &Guard, earliest: i64, now: i64) -> Option<Fault> {
         if now >= earliest {
             return None;
@@ -201,17 +201,16 @@ impl Item<'_> {
         )
     }
 
-    /// Applies when a lease that was handed to another process (detached) is extended on a server that may have been a
-    /// replica, and so may have missed the lease's release. Returns the time by which such a stale key has certainly
-    /// expired (G6).
+    /// Applies when a detached lease is extended on a server that may have been a replica, and so may have missed the lease's
+    /// release. Returns the time by which such a stale key has certainly expired (G6).
     fn handles_from(&self, target: &Target) -> Option<i64> {
         let window = self.request.guard_of_handle?;
         let is_copy = target.record.was_promoted() || target.dialect != Dialect::Standalone;
         is_copy.then(|| after(target.record.began(), self.guard.length(window)))
     }
 
-    /// Returns the earliest time at which the node may execute this request, in microseconds of its clock. A node that may
-    /// have lost locks must wait (restart guard).
+    /// Returns the earliest time at which the node may execute this request, in microseconds of its clock. This enforces the
+    /// restart guard.
     pub(crate) fn earliest(&self, target: &Target) -> i64 {
         match self.request.action {
             Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
@@ -224,8 +223,7 @@ impl Item<'_> {
         }
     }
 
-    /// Returns the longest TTL that the client waits out after a node has lost data (guard window). `None` unless the
-    /// request sets a key and is subject to that wait.
+    /// Returns the client's guard window. `None` unless the request sets a key and is subject to the restart guard.
     pub(crate) fn guarded(&self) -> Option<Duration> {
         match self.request.action {
             Action::Acquire { guard, .. } => guard,

@@ -1,4 +1,4 @@
-//! Chooses the backup key of a completion mark, the key that records that a scheduled job has run (L7).
+//! Chooses the backup key of a completion mark (L7).
 //!
 //! A mark has an expiry, so a `volatile-*` policy may evict it. `marks.lua` therefore keeps a copy in a backup key without an expiry.
 
@@ -7,14 +7,14 @@ use crate::options::VIEWS_SUFFIX;
 /// The number of backup keys under a key prefix. Each write rewrites a whole backup, so many small ones are cheaper than a few large ones.
 const BACKUPS: u16 = 1_024;
 
-/// Returns the number of the backup key that holds a copy of this record of a job's run (completion mark).
+/// Returns the number of the backup key that holds a copy of this completion mark.
 pub(super) fn backup_number(mark_key: &str) -> u16 {
     let digest = sha1_smol::Sha1::from(mark_key).digest().bytes();
     u16::from_be_bytes([digest[0], digest[1]]) % BACKUPS
 }
 
-/// Returns the key that holds a copy of this record of a job's run (completion mark), in case the original is evicted. Its
-/// suffix keeps earlier versions from listing it as a lock.
+/// Returns the key that holds a copy of this completion mark, in case the original is evicted. Its suffix keeps earlier versions
+/// from listing it as a lock.
 pub(crate) fn backup_key(prefix: &str, mark_key: &str) -> String {
     format!("{prefix}#marks:{}{VIEWS_SUFFIX}", backup_number(mark_key))
 }

@@ -35,23 +35,23 @@ pub(crate) const LOCK: &str = concat!(
     include_str!("marks.lua"),
     include_str!("lock.lua")
 );
-/// Creates or replaces a node's incarnation record, whose ID changes whenever the server may have lost its keys (M1).
+/// Creates or replaces a node's incarnation record (M1).
 pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());
-/// Announces a client's node list on a node, and returns the lists that other clients use (M4).
+/// Registers a client's view on a node, and returns the views of other clients (M4).
 pub(crate) static VIEWS: Script = Script::new(|| include_str!("views.lua").into());
-/// Shortens the expiry of the entries in which clients announce their node lists (M4).
+/// Shortens the expiry of registrations (M4).
 pub(crate) const SHORTEN: &str = include_str!("shorten.lua");
-/// Compare-and-set of the key in which a node stores its node lists and the TTL limit, the membership record (M8).
+/// Compare-and-set of a node's membership record (M8).
 pub(crate) const SWAP: &str = include_str!("swap.lua");
-/// Reads the node lists that running clients have announced.
+/// Reads the registered views.
 pub(crate) const LISTS: &str = include_str!("lists.lua");
 /// Reads locks without taking them (H4).
 pub(crate) const INSPECT: &str = concat!(include_str!("marks.lua"), include_str!("inspect.lua"));
 /// Reads who waits for locks.
 pub(crate) const READ_QUEUES: &str = include_str!("read_queues.lua");
-/// Lists a lock's completion marks, the keys that record the runs of scheduled jobs (L7).
+/// Lists a lock's completion marks (L7).
 pub(crate) const LIST_MARKS: &str = concat!(include_str!("marks.lua"), include_str!("list_marks.lua"));
-/// Deletes a key that records a scheduled job's run, so that the job may run again (L7).
+/// Deletes a completion mark, so that the job may run again (L7).
 pub(crate) const DELETE_MARK: &str = concat!(include_str!("marks.lua"), include_str!("delete_mark.lua"));
 /// One node's side of a change of the node set (N).
 pub(crate) const CHANGE: &str = concat!(include_str!("marks.lua"), include_str!("change.lua"));

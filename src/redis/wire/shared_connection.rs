@@ -26,7 +26,7 @@ pub(crate) struct SharedConnection(Mutex<State>);
 struct State {
     /// While open: the writer, and a guard that stops the reader task when dropped. Once closed: the reason.
     open: Result<(Writer, DropGuard), Fault>,
-    /// Where to forward the replies for each user of the socket (channel), by channel ID.
+    /// Where to forward the replies for each channel, by channel ID.
     channels: BTreeMap<u64, mpsc::UnboundedSender<Result<Value, Fault>>>,
     next_channel_id: u64,
     /// The batches of commands that await replies, oldest first: the channel ID, and the number of missing replies.
@@ -56,7 +56,7 @@ impl SharedConnection {
         shared
     }
 
-    /// Opens a new logical connection (channel) over the shared socket. Fails if the socket is closed.
+    /// Opens a new channel over the shared socket. Fails if the socket is closed.
     pub(crate) fn channel(self: &Arc<Self>) -> Result<Connection, Fault> {
         let mut state = self.state();
         let (sender, replies) = mpsc::unbounded_channel();
@@ -93,7 +93,7 @@ impl SharedConnection {
     }
 }
 
-/// The reader task: forwards each reply to the logical connection (channel) that sent the command, until the socket closes.
+/// The reader task: forwards each reply to the channel that sent the command, until the socket closes.
 async fn forward_replies(shared: Weak<SharedConnection>, mut reader: Reader) {
     poll_fn(|cx| {
         let Some(shared) = shared.upgrade() else {
@@ -120,7 +120,7 @@ impl State {
             .pending
             .front_mut()
             .ok_or_else(|| Fault::protocol("a reply without a request"))?;
-        // Discard the reply if the logical connection (channel) that sent the command has been dropped.
+        // Discard the reply if the channel that sent the command has been dropped.
         if let Some(sender) = self.channels.get(channel) {
             let _ = sender.send(Ok(reply));
         }
@@ -153,7 +153,7 @@ impl State {
     }
 }
 
-/// The sending side of one logical connection (channel) on the shared socket. It keeps that socket open.
+/// The sending side of one channel on the shared socket. It keeps that socket open.
 struct ChannelHandle {
     shared: Arc<SharedConnection>,
     id: u64,

@@ -46,7 +46,7 @@ thread_local! {
     pub(crate) static DIAL: std::cell::RefCell<Option<Dial>> = const { std::cell::RefCell::new(None) };
 }
 
-/// The sending side of a logical connection (channel) on a socket that several hash slots share (`shared_connection.rs`).
+/// The sending side of a channel on a socket that several hash slots share (`shared_connection.rs`).
 pub(crate) trait Channel: Send {
     /// Sends `bytes`, which must hold exactly `commands` complete commands.
     fn send(&self, bytes: &[u8], commands: usize) -> Result<(), Fault>;
@@ -239,7 +239,7 @@ impl Connection {
         ))
     }
 
-    /// Wraps a logical connection (channel) on a socket that several hash slots share.
+    /// Wraps a channel on a socket that several hash slots share.
     pub(crate) fn from_channel(
         channel: Box<dyn Channel>,
         replies: UnboundedReceiver<Result<Value, Fault>>,

@@ -21,10 +21,10 @@
 //! # Ok(()) }
 //! ```
 //!
-//! After a [restart](Mock::restart_all) or a [flush](Mock::flush_all), the nodes grant no locks for a while (the restart guard),
-//! as with real servers. New nodes skip that wait. The periods of [`run_once_per`](crate::LockRequest::run_once_per) go by
-//! [the mock's clock](Mock::now), so a test can sleep through days. Calls that change the node set or its maximum TTL (the guard
-//! window) fail.
+//! After a [restart](Mock::restart_all) or a [flush](Mock::flush_all), the nodes are in their
+//! [restart guard](crate::docs::glossary), as with real servers. New nodes skip that wait. The periods of
+//! [`run_once_per`](crate::LockRequest::run_once_per) go by [the mock's clock](Mock::now), so a test can sleep through days.
+//! Calls that change the node set or its [guard window](crate::docs::glossary) fail.
 
 #[doc(hidden)]
 mod keyspace;
@@ -208,16 +208,16 @@ impl Mock {
         }
     }
 
-    /// [Restarts](NodeSwitch::restart) all nodes with their data. Leases stay held, but the nodes grant no new locks until any
-    /// lock that they might have lost would have expired (the restart guard).
+    /// [Restarts](NodeSwitch::restart) all nodes with their data. Leases stay held, but the nodes grant no new locks during their
+    /// [restart guard](crate::docs::glossary).
     pub fn restart_all(&self) {
         for node in self.nodes() {
             node.restart();
         }
     }
 
-    /// [Flushes](NodeSwitch::flush) all nodes. Leases are lost, and so are the records of which scheduled jobs have run. The
-    /// nodes grant no new locks until the lost locks would have expired (the restart guard).
+    /// [Flushes](NodeSwitch::flush) all nodes. Leases are lost, and so are the [completion marks](crate::docs::glossary). The
+    /// nodes grant no new locks during their [restart guard](crate::docs::glossary).
     pub fn flush_all(&self) {
         for node in self.nodes() {
             node.flush();
@@ -292,13 +292,13 @@ impl NodeSwitch {
     }
 
     /// Restarts the node with all its data, as a server with `appendfsync always`. It confirms renewals at once, but grants no
-    /// new locks for a while (the [restart guard](RedlockBuilder::restart_guard)). A stopped node answers again.
+    /// new locks during its [restart guard](RedlockBuilder::restart_guard). A stopped node answers again.
     pub fn restart(&self) {
         self.0.restart();
     }
 
-    /// Deletes all data of the node, as `FLUSHALL` or a restart without persistence does. The node then grants no locks for a
-    /// while (the [restart guard](RedlockBuilder::restart_guard)). Holders notice with their next renewal.
+    /// Deletes all data of the node, as `FLUSHALL` or a restart without persistence does. The node then grants no locks during
+    /// its [restart guard](RedlockBuilder::restart_guard). Holders notice with their next renewal.
     pub fn flush(&self) {
         self.0.flush();
     }

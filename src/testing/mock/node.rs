@@ -47,8 +47,7 @@ impl Time {
 pub(super) struct MockNode {
     name: Arc<str>,
     time: Time,
-    /// The longest time that a real client may go without checking a node. It is added to the time for which a restarted node
-    /// grants no locks (the restart guard).
+    /// The heartbeat period of a real client, which is added to the restart guard.
     heartbeat_period: Duration,
     clients: Descriptions,
     state: Arc<Mutex<State>>,
@@ -80,7 +79,7 @@ impl MockNode {
         }
     }
 
-    /// Returns the same node, for a client that would check a real node at least once per `heartbeat_period`.
+    /// Returns the same node, for a client with this `heartbeat_period`.
     pub(super) fn for_client(&self, heartbeat_period: Duration) -> MockNode {
         MockNode {
             heartbeat_period,
@@ -88,8 +87,7 @@ impl MockNode {
         }
     }
 
-    /// Deletes all keys, and stores a new ID for the server's data (its incarnation), as a client does when it finds a server
-    /// flushed.
+    /// Deletes all keys, and stores a new incarnation, as a client does when it finds a server flushed.
     pub(super) fn flush(&self) {
         let mut state = lock(&self.state);
         state.flushes += 1;
@@ -116,8 +114,8 @@ impl MockNode {
         self.set_down(false);
     }
 
-    /// Parses the key with the ID of the server's data (its incarnation), which changes on a flush. Unlike real clients, a mock's
-    /// clients see a new ID immediately.
+    /// Parses the incarnation record, which changes on a flush. Unlike real clients, a mock's clients see a new incarnation
+    /// immediately.
     fn incarnation(&self, keyspace: &Keyspace) -> Option<Incarnation> {
         Incarnation::of(keyspace.string(&exchange::record_key())?, self.heartbeat_period)
     }

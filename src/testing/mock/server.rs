@@ -23,8 +23,8 @@ thread_local! {
     static DELETING_MARK: mlua::Result<Runner> = Runner::new(DELETE_MARK);
 }
 
-/// Runs the lock script once for a batch of requests. `incarnation` identifies the data that the client expects the server to
-/// have; if the server's ID differs, the script executes only deletions.
+/// Runs the lock script once for a batch of requests. If the server's [incarnation](crate::docs::glossary) is not `incarnation`,
+/// the script executes only deletions.
 pub fn run(
     keyspace: &mut Keyspace,
     incarnation: &Incarnation,
@@ -70,14 +70,14 @@ pub(super) fn read_queues(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<
     call(&READING_QUEUES, keyspace, &keys, &[]).map(queues::decode)
 }
 
-/// Lists the keys that record which scheduled jobs have run (completion marks) under the lock with this key.
+/// Lists the completion marks under the lock with this key.
 pub(super) fn list_marks(keyspace: &mut Keyspace, key: &str) -> Result<MarkPage, Fault> {
     let args = marks::list_arguments("", 0).map(String::into_bytes);
     marks::page(key, call(&LISTING_MARKS, keyspace, &[key.into()], &args)?)
 }
 
-/// Deletes the key that records that a scheduled job has run. The key prefix is empty: it is only needed to find the backup
-/// copies that protect against eviction, and a mock never evicts.
+/// Deletes a completion mark. The key prefix is empty: it is only needed to find the backup copies that protect against eviction,
+/// and a mock never evicts.
 pub(super) fn delete_mark(keyspace: &mut Keyspace, key: &str, name: &str) -> Result<bool, Fault> {
     let keys = marks::delete_keys("", key, name).map(String::into_bytes);
     marks::was_deleted(&call(&DELETING_MARK, keyspace, &keys, &[])?)

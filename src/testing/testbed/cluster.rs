@@ -56,9 +56,9 @@ pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) 
         }
     }
     if is_durable {
-        // Write each slot's data ID (incarnation record) in advance, so that clients grant locks at once instead of assuming data
-        // loss. Send every record to every master: a master rejects keys of slots that it does not serve, so each ends up on the
-        // right one.
+        // Write each slot's incarnation record in advance, so that clients grant locks at once instead of assuming data loss.
+        // Send every record to every master: a master rejects keys of slots that it does not serve, so each ends up on the right
+        // one.
         for master in masters {
             for tag in TAGS {
                 master.write_incarnation_record(tag).await?;

@@ -179,8 +179,8 @@ impl TestNode {
         }
     }
 
-    /// Writes the key with the ID of the server's data (the incarnation record) for the cluster hash slot of `tag`, so that
-    /// clients do not treat the new server as having lost its data.
+    /// Writes the incarnation record for the cluster hash slot of `tag`, so that clients do not treat the new server as having
+    /// lost its data.
     pub(super) async fn write_incarnation_record(&self, tag: &str) -> Result<(), TestbedError> {
         super::slot::write_incarnation_record(&self.slot.spec, tag, "").await
     }

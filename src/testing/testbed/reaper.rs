@@ -64,7 +64,7 @@ done
 exit 1
 "#;
 
-/// How long a clean-up shell process (a reaper) may take to exit before its whole process group is killed.
+/// How long a reaper may take to exit before its whole process group is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A shell process that cleans up even if this process crashes. Dropping this value makes that process kill its server or remove
@@ -72,16 +72,16 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Reaper {
     child: Child,
-    /// The clean-up process's stdin. Closing this pipe starts the clean-up.
+    /// The reaper's stdin. Closing this pipe starts the clean-up.
     lifeline: Option<ChildStdin>,
-    /// The clean-up process's stdout. `None` once [`Reaper::finish`] has run.
+    /// The reaper's stdout. `None` once [`Reaper::finish`] has run.
     replies: Option<BufReader<ChildStdout>>,
 }
 
 impl Reaper {
-    /// Starts `server` with `arguments` in the folder `cwd`, as the child of a shell process (the reaper) that kills the server
-    /// if this process dies. Returns the reaper, the server's pid, and a pipe with the server's output. That pipe closes when the
-    /// server and all its forks have exited. Blocks until the reaper has forked the server.
+    /// Starts `server` with `arguments` in the folder `cwd`, as the child of a reaper. Returns the reaper, the server's pid, and
+    /// a pipe with the server's output. That pipe closes when the server and all its forks have exited. Blocks until the reaper
+    /// has forked the server.
     pub(crate) fn server(
         server: &Path,
         arguments: &[impl AsRef<OsStr>],
@@ -99,7 +99,7 @@ impl Reaper {
         Ok((reaper, pid, output))
     }
 
-    /// Starts a shell process that removes `folder` when the returned value is dropped or this process dies.
+    /// Starts a reaper that removes `folder` when the returned value is dropped or this process dies.
     pub(crate) fn folder(folder: &Path) -> io::Result<Reaper> {
         let mut command = shell(FOLDER_SCRIPT);
         command.arg(folder).stderr(Stdio::null());
@@ -141,13 +141,13 @@ impl Reaper {
         }
     }
 
-    /// Closes the shell process's stdin, which makes it kill its server or remove its folder. Returns without waiting.
+    /// Closes the reaper's stdin, which makes it kill its server or remove its folder. Returns without waiting.
     pub(crate) fn release(&mut self) {
         self.lifeline = None;
     }
 
-    /// Kills the server or removes the folder, and waits for the shell process that does so to exit. Usually blocks for
-    /// milliseconds, and at most for about two seconds.
+    /// Kills the server or removes the folder, and waits for the reaper to exit. Usually blocks for milliseconds, and at most for
+    /// about two seconds.
     pub(crate) fn end(mut self) -> io::Result<()> {
         self.finish()
     }
@@ -159,8 +159,8 @@ impl Reaper {
         }
         let pid = Pid::from_child(&self.child);
         let began = Instant::now();
-        // Poll without reaping. Until `wait` below reaps the shell process, its pid and process group ID cannot be reused, so
-        // killing the group is safe.
+        // Poll without reaping. Until `wait` below reaps the reaper, its pid and process group ID cannot be reused, so killing
+        // the group is safe.
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         while waitid(WaitId::Pid(pid), peek)?.is_none() && began.elapsed() < EXIT_TIMEOUT {
             thread::sleep(polling::pause(began.elapsed()));

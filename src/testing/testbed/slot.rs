@@ -272,9 +272,8 @@ impl Slot {
     }
 }
 
-/// Writes the incarnation record, the key by which clients detect that a server has lost its data, for a
-/// brand-new server. Without the record, clients would assume data loss and exclude the server for the guard
-/// window (30 s by default). [`Data::Wipe`] deletes the record too, so a wiped server is excluded as in
+/// Writes the incarnation record for a brand-new server. Without the record, clients would assume data loss and exclude the
+/// server for the guard window (30 s by default). [`Data::Wipe`] deletes the record too, so a wiped server is excluded as in
 /// production.
 ///
 /// `tag` is the hash tag for a cluster, and `epoch_suffix` is the `/EPOCH` of a Sentinel group. Both are

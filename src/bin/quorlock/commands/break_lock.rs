@@ -65,13 +65,13 @@ async fn break_counter(redlock: &Redlock, resource: &str, report: &Report) -> Re
     )
 }
 
-/// Deletes the key that records that a scheduled job has run (its completion mark), so that the job can run again.
+/// Deletes a completion mark, so that the job can run again.
 async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Report) -> Result<u8, Failure> {
     let votes = redlock.break_mark(resource, mark).await.map_err(Failure::usage)?;
     let deleted = votes.yes();
     let nodes = votes.iter().count();
-    // The key that records the job as done must be deleted on every node, not only on a quorum: the lock's next holder would copy
-    // a remaining key back to the other nodes.
+    // The completion mark must be deleted on every node, not only on a quorum: the lock's next holder would copy a remaining mark
+    // back to the other nodes.
     let have_all_replied = votes.iter().all(|vote| matches!(vote.answer, Some(Ok(_))));
     let (outcome, summary) = if !have_all_replied {
         let summary = format!(

@@ -67,8 +67,7 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     end
 }
 
-/// Stops managing the lease without releasing it, and prints its handle: the string with which a later process can extend or
-/// release the lock. Releases the lock if the handle cannot be printed.
+/// Detaches the lease, and prints its handle. Releases the lock if the handle cannot be printed.
 async fn detach_and_print(
     redlock: &Redlock,
     lease: Lease,
@@ -197,8 +196,8 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     printed.map(|()| exit::OK)
 }
 
-/// Rejects a handle whose TTL appears to have been altered. Without this check, the client would announce the wrong TTL on the
-/// nodes as the longest TTL that it uses (its guard window).
+/// Rejects a handle whose TTL appears to have been altered. Without this check, the client would register the wrong TTL as its
+/// guard window.
 ///
 /// A lock's keys expire no earlier than one TTL after the owner token was created. The real TTL is therefore at most the token's
 /// age plus the keys' remaining time.
@@ -211,7 +210,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
         return Ok(());
     }
     let observer = nodes::connect(&arguments.existing, Some(handle.resource())).await?;
-    // If the nodes store a maximum TTL for all clients (the guard window), the library itself rejects any longer TTL.
+    // If the nodes store a guard window, the library itself rejects any longer TTL.
     if observer.guard_window().is_some() {
         return Ok(());
     }
@@ -256,8 +255,8 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
 
 pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Failure> {
     let handle = &arguments.lease()?;
-    // Connect as an observer, which does not announce its node list on the servers. That announcement protects clients that
-    // acquire locks, and this client only deletes keys.
+    // Connect as an observer, which does not register. A registration protects clients that acquire locks, and this client only
+    // deletes keys.
     let redlock = connect(builder(&arguments, handle)?.observe()).await?;
     let outcome = redlock.release_detached(handle).await.map_err(Failure::usage)?;
     let code = match outcome {

@@ -66,8 +66,8 @@ async fn identify_all(redlock: &Redlock, waiters: &mut [Waiter]) {
     let _ = timeout(LOOKUPS_TIMEOUT, lookups).await;
 }
 
-/// Fails if any node could not list its completion marks, the keys that record which scheduled jobs have run. A mark on a single
-/// node is enough to skip a run, so a partial list would mislead.
+/// Fails if any node could not list its completion marks. A mark on a single node is enough to skip a run, so a partial list
+/// would mislead.
 fn require_all_listed(node_marks: &[NodeMarks]) -> Result<(), Failure> {
     for NodeMarks { node, marks, .. } in node_marks {
         if let Err(fault) = marks {

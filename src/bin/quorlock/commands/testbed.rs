@@ -20,7 +20,7 @@ use crate::process::job::{Change, Job};
 use crate::process::reaper::Reaper;
 use crate::process::signals::Signals;
 
-/// If this process is killed, a watchdog process (the reaper) sends SIGTERM to the child command, and SIGKILL this much later.
+/// If this process is killed, a reaper sends SIGTERM to the child command, and SIGKILL this much later.
 const KILL_AFTER: Duration = Duration::from_secs(5);
 /// The number of sentinels that `--sentinel` starts.
 const SENTINELS: usize = 3;

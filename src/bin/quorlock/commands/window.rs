@@ -1,8 +1,7 @@
 //! `quorlock window`: shows or sets the guard window that is stored on the nodes, and lists clients that use another
 //! window.
 //!
-//! The guard window is the time for which a node is excluded from granting locks after it may have lost its data. It
-//! must be at least as long as the longest TTL of any client.
+//! The guard window must be at least as long as the longest TTL of any client.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -27,8 +26,7 @@ const MAX_WINDOW_WITHOUT_FORCE: Duration = Duration::from_secs(24 * 3_600);
 /// The JSON has all clients.
 const MAX_CLIENTS_SHOWN: usize = 20;
 
-/// For each client that has announced itself on the nodes, the longest TTL that it allows for (its guard window). `None` for a
-/// client whose version does not report that value.
+/// The guard window of each registered client. `None` for a client whose version does not report that value.
 type ClientWindows = BTreeMap<Arc<str>, Option<Duration>>;
 
 pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Failure> {
@@ -42,7 +40,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
             format_duration(window)
         )));
     }
-    // Changing the stored maximum TTL (the guard window) needs all nodes, so wait for them longer than when only showing it.
+    // Changing the stored guard window needs all nodes, so wait for them longer than when only showing it.
     let grace = match arguments.window {
         Some(_) => existing.nodes.connect_timeout,
         None => nodes::REPORT_CONNECT_GRACE,
@@ -72,8 +70,8 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
             "after the nodes restart, all clients may get no locks for {longest}: that is the TTL or guard window of {client}"
         );
     }
-    // List only the clients whose maximum TTL (guard window) differs from the one stored on the nodes. If none is stored, list
-    // all clients unless they all use the same value.
+    // List only the clients whose guard window differs from the one stored on the nodes. If none is stored, list all clients
+    // unless they all use the same value.
     let agreed = window.or(clients.values().next().copied().flatten());
     if window.is_some() || clients.values().all(|client_window| *client_window == agreed) {
         clients.retain(|_, client_window| *client_window != agreed);
@@ -119,7 +117,7 @@ fn text(window: Option<Duration>, clients: &ClientWindows) -> String {
     text + "\n"
 }
 
-/// Formats each client with its maximum TTL (guard window). `separator` precedes every entry.
+/// Formats each client with its guard window. `separator` precedes every entry.
 fn client_list(clients: &ClientWindows, separator: &str) -> String {
     let mut list = String::new();
     for (client, window) in clients.iter().take(MAX_CLIENTS_SHOWN) {

@@ -1,7 +1,4 @@
 //! Warnings and advice about the restart guard.
-//!
-//! A node that has restarted or been flushed may have lost lock keys. The restart guard excludes such a node
-//! from voting until those locks would have expired.
 
 use quorlock::node::{Fault, guard_advice};
 use quorlock::{NodeConfig, Redlock, split_urls};
@@ -10,8 +7,8 @@ use crate::args::{Command, Nodes};
 use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 
-/// Returns whether `--no-restart-guard` or a node URL disables the restart guard, so that a restarted node grants locks at once.
-/// Invalid URLs are ignored here; they are reported when the client connects.
+/// Returns whether `--no-restart-guard` or a node URL disables the restart guard. Invalid URLs are ignored here; they are
+/// reported when the client connects.
 pub(crate) fn is_off(nodes: &Nodes) -> bool {
     let mut urls = nodes
         .node
@@ -35,8 +32,8 @@ pub(crate) fn warn_if_off(command: &Command, report: &Report) {
     });
 }
 
-/// Returns advice about nodes that grant no locks yet because they are new, restarted or flushed (the restart guard), as a clause
-/// to append to a message. Empty if none of the faults has that cause.
+/// Returns advice about nodes in their restart guard, as a clause to append to a message. Empty if none of the faults has that
+/// cause.
 pub(crate) fn advice<'a>(faults: impl IntoIterator<Item = &'a Fault>, was_used: bool) -> String {
     match guard_advice(faults, was_used) {
         Some(advice) => format!("; {advice}"),

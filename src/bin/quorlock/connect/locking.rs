@@ -11,7 +11,7 @@ use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 
-/// The library's default guard window: how long a node that may have lost its keys is excluded from voting.
+/// The library's default guard window.
 pub(crate) const LIBRARY_DEFAULT_GUARD_WINDOW: Duration = Duration::from_secs(30);
 
 /// How long a subcommand may wait before it gives up on the lock.
@@ -19,8 +19,7 @@ pub(crate) const LIBRARY_DEFAULT_GUARD_WINDOW: Duration = Duration::from_secs(30
 pub(crate) struct WaitLimits {
     /// How long to wait for the lock. `None` means a single attempt.
     pub(crate) wait: Option<Wait>,
-    /// How long to wait for restarted nodes to vote again (the restart guard), before `wait` begins. With
-    /// `None`, that time is deducted from `wait`.
+    /// How long to wait for the restart guard, before `wait` begins. With `None`, that time is deducted from `wait`.
     pub(crate) guard: Option<Wait>,
 }
 
@@ -55,8 +54,7 @@ fn fails_when_refused(lock: &Locking) -> bool {
     wait(lock).wait.is_none() && !lock.is_connect_timeout_given && lock.guard_wait.is_none()
 }
 
-/// Applies the options for the TTL, the longest TTL of any client (guard window), the lifetime of fencing counters, and eviction
-/// to `builder`.
+/// Applies the options for the TTL, the guard window, the lifetime of fencing counters, and eviction to `builder`.
 pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> RedlockBuilder {
     builder = builder.accept_eviction(times.accept_eviction);
     if times.is_ttl_fixed() {
@@ -87,8 +85,7 @@ pub(crate) fn check(resource: &str, lock: &Locking) -> Result<(), Failure> {
     builder.check_resource(resource).map_err(Failure::usage)
 }
 
-/// Warns if the TTL exceeds the guard window, which is how long a node that may have lost its keys is
-/// excluded from voting. Another client could then acquire a lock that is still held.
+/// Warns if the TTL exceeds the guard window. Another client could then acquire a lock that is still held.
 ///
 /// `stored` is the guard window stored on the nodes. That window applies to all clients, so it makes the
 /// warning unnecessary.
@@ -131,7 +128,7 @@ pub(crate) fn wait(lock: &Locking) -> WaitLimits {
     };
     let has_limit = lock.is_wait_given || lock.no_wait;
     let guard = match lock.guard_wait {
-        // The user has set no limit at all, so wait for restarted nodes for as long as it takes.
+        // The user has set no limit at all, so wait for the restart guard for as long as it takes.
         None if !has_limit => Some(Wait::Forever),
         guard_wait => guard_wait,
     };

@@ -92,8 +92,7 @@ pub(crate) fn quorum(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// Returns whether the nodes that satisfy `is_counted` form a quorum in every partition. A partition is an
-/// independent node set that serves a share of the lock names.
+/// Returns whether the nodes that satisfy `is_counted` form a quorum in every partition.
 pub(crate) fn have_quorums(partitions: &[Vec<NodeStatus>], is_counted: impl Fn(&NodeStatus) -> bool) -> bool {
     partitions
         .iter()
@@ -106,7 +105,7 @@ pub(crate) fn builder(nodes: &Nodes, urls: &[String]) -> Result<RedlockBuilder, 
 }
 
 /// Returns one configuration per node. In a Redis Cluster, hash slots act as the nodes: its URL expands to three slots for each
-/// independent node set (partition).
+/// partition.
 pub(crate) fn each(nodes: &Nodes, urls: &[String]) -> Result<Vec<NodeConfig>, Failure> {
     Ok(configs(nodes, urls)?.iter().flat_map(NodeConfig::nodes).collect())
 }
@@ -118,7 +117,7 @@ pub(crate) fn builder_of(nodes: &Nodes, configs: Vec<NodeConfig>) -> RedlockBuil
         tracing::warn!("TLS options are given, but nothing is encrypted: write rediss:// in the nodes' URLs");
     }
     let mut builder = Redlock::builder();
-    // Without `--no-restart-guard`, leave the setting alone, so that a node URL can still disable the wait after node restarts.
+    // Without `--no-restart-guard`, leave the setting alone, so that a node URL can still disable the restart guard.
     if nodes.no_restart_guard {
         builder = builder.restart_guard(false);
     }
@@ -183,8 +182,7 @@ pub(crate) async fn connect_to_any(builder: RedlockBuilder) -> Result<Redlock, F
     }
 }
 
-/// Connects to a quorum of nodes as an observer: a client that inspects locks but acquires none. `resource`
-/// is the lock to inspect, or `None` for all locks.
+/// Connects to a quorum of nodes as an observer. `resource` is the lock to inspect, or `None` for all locks.
 pub(crate) async fn connect(existing: &Existing, resource: Option<&str>) -> Result<Redlock, Failure> {
     let connected = observer(existing, resource)?.connect().await;
     connected.map_err(|error| not_connected(&error))

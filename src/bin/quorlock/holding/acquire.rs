@@ -40,7 +40,7 @@ pub(crate) async fn acquire(
     nested::refuse(redlock, resource, wanted, limits.wait, report, acquiring).await
 }
 
-/// Waits until enough new or restarted nodes grant locks again (their restart guard has ended), and then acquires the lock.
+/// Waits until the restart guard has ended on enough nodes, and then acquires the lock.
 async fn after_the_guard(
     redlock: &Redlock,
     resource: &str,
@@ -53,7 +53,7 @@ async fn after_the_guard(
     let limit = limits.guard.or(wait).map_or(Duration::ZERO, Wait::limit);
     loop {
         ready::wait_out(redlock, resource, limit.saturating_sub(started.elapsed()), report).await?;
-        // Without `--guard-wait`, the time spent waiting for restarted nodes counts against `--wait`.
+        // Without `--guard-wait`, the time spent waiting for the restart guard counts against `--wait`.
         if let (None, Some(Wait::Within(limit))) = (limits.guard, limits.wait) {
             wait = Some(Wait::Within(limit.saturating_sub(started.elapsed())));
         }
@@ -167,7 +167,7 @@ struct ObstacleWatch {
     reported: Obstacle,
     /// The votes of the first attempt, if it found the lock held.
     held: Option<Votes>,
-    /// Whether, at some point in this wait, there was no quorum because restarted nodes granted no locks yet (the restart guard).
+    /// Whether, at some point in this wait, there was no quorum because of the restart guard.
     was_guarded: bool,
 }
 

@@ -15,8 +15,7 @@ use crate::output::report::Report;
 /// How often the countdown is redrawn.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns how much longer there is no quorum because new or restarted nodes grant no locks yet (the restart guard). `None` if
-/// such nodes do not prevent a quorum.
+/// Returns how much longer the restart guard prevents a quorum. `None` if it does not.
 pub(crate) fn remaining(redlock: &Redlock) -> Option<Duration> {
     let remaining = redlock.ready_in()?;
     let has_guarded_node = redlock
@@ -26,15 +25,13 @@ pub(crate) fn remaining(redlock: &Redlock) -> Option<Duration> {
     (has_guarded_node && !remaining.is_zero()).then_some(remaining)
 }
 
-/// Returns the reason to show the user while new or restarted nodes grant no locks yet. `None` if such nodes do not prevent a
-/// quorum.
+/// Returns the reason to show the user while the restart guard prevents a quorum. `None` if it does not.
 pub(crate) fn obstacle(redlock: &Redlock) -> Option<Obstacle> {
     let remaining = remaining(redlock)?;
     Some(Obstacle::Guard(cause(redlock, remaining)))
 }
 
-/// Waits until enough new or restarted nodes grant locks (their restart guard has ended). Fails at once if that takes longer than
-/// `limit`.
+/// Waits until the restart guard has ended on enough nodes. Fails at once if that takes longer than `limit`.
 pub(crate) async fn wait_out(
     redlock: &Redlock,
     resource: &str,
@@ -103,7 +100,7 @@ fn too_long(redlock: &Redlock, resource: &str, remaining: Duration) -> Failure {
     Failure::new(exit::NO_QUORUM, message)
 }
 
-/// Describes how much longer new or restarted nodes grant no locks, and what the user can do about it.
+/// Describes how much longer the restart guard lasts, and what the user can do about it.
 fn cause(redlock: &Redlock, remaining: Duration) -> String {
     let remaining = seconds(remaining);
     format!(

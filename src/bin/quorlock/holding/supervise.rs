@@ -1,8 +1,8 @@
 //! Runs the user's command while a lease is held, and stops the command before the lease expires.
 //!
-//! [`supervise`] forwards signals to the command and watches the lease. If the lease is not renewed in time,
-//! the command gets SIGTERM and then SIGKILL, both before the lease's deadline (see [`Times`]). The reaper, a
-//! separate watchdog process, sends these signals if this process is killed or stalls.
+//! [`supervise`] forwards signals to the command and watches the lease. If the lease is not renewed in time, the command gets
+//! SIGTERM and then SIGKILL, both before the lease's deadline (see [`Times`]). The reaper sends these signals if this process is
+//! killed or stalls.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -94,8 +94,8 @@ impl Times {
         Ok(times)
     }
 
-    /// Recomputes the signal times, and replaces the reaper (the watchdog process), if the lease's TTL differs from the requested
-    /// TTL. This happens when the nodes store a lower maximum TTL for all clients (the guard window).
+    /// Recomputes the signal times, and replaces the reaper, if the lease's TTL differs from the requested TTL. This happens when
+    /// the nodes store a shorter guard window.
     pub(crate) fn fitted(
         self,
         reaper: Reaper,
@@ -163,8 +163,8 @@ pub(crate) async fn start(
     still_held(lease, times).await?;
     orphans::adopt();
     let job = Job::start(&job.command, &environment, job.signal, reaper).await?;
-    // Send the times for SIGTERM and SIGKILL to the watchdog process (the reaper) immediately. Until it has them, it would not
-    // stop the command if this process were suspended.
+    // Send the times for SIGTERM and SIGKILL to the reaper immediately. Until it has them, it would not stop the command if this
+    // process were suspended.
     schedule_reaper(&job, times, Instant::from_std(lease.deadline()));
     Ok(job)
 }
@@ -209,8 +209,7 @@ pub(crate) async fn supervise(
     schedule_reaper(job, times, known_deadline);
     loop {
         let mut is_gone = false;
-        // Check for renewals often enough that the reaper (the watchdog process) gets each new deadline well
-        // before it would signal the command.
+        // Check for renewals often enough that the reaper gets each new deadline well before it would signal the command.
         let next_check = (Instant::now() + times.ttl / 8).min(times.term_at(known_deadline));
         let lost = tokio::select! {
             biased;
@@ -311,8 +310,8 @@ pub(crate) async fn supervise(
     }
 }
 
-/// Schedules the backup signals of the reaper (the watchdog process). They are due slightly after this
-/// process would send its own: SIGTERM by half of `kill_after`, SIGKILL by half of the margin.
+/// Schedules the backup signals of the reaper. They are due slightly after this process would send its own: SIGTERM by half of
+/// `kill_after`, SIGKILL by half of the margin.
 fn schedule_reaper(job: &Job, times: Times, deadline: Instant) {
     job.reaper().schedule(
         Some((times.term_at(deadline) + times.kill_after / 2).into_std()),

@@ -18,8 +18,8 @@ use crate::args::Output;
 use crate::args::variables::LOG;
 use crate::exit::Failure;
 
-/// The log target of the library's warning that restarted nodes may grant locks at once (the restart guard is disabled). That
-/// warning is suppressed, because the CLI prints its own once per process instead of once per client.
+/// The log target of the library's warning that the restart guard is disabled. That warning is suppressed, because the CLI prints
+/// its own once per process instead of once per client.
 const GUARD_OFF_TARGET: &str = "quorlock::guard_off";
 
 /// Its warnings, such as a rollback, are news for each node.
@@ -47,8 +47,8 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
             (false, 0 | 1) if settings_shown => {
                 format!("warn,{OUTAGES},quorlock::redis::link::endpoint=error")
             }
-            // Hide the library's warnings about a lost lease, clients with different node lists, and restarted nodes that grant
-            // no locks yet, because the CLI reports these conditions itself.
+            // Hide the library's warnings about a lost lease, clients with different node lists, and the restart guard, because
+            // the CLI reports these conditions itself.
             (false, 0 | 1) => format!(
                 "warn,{OUTAGES},quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::heartbeat::decide=error"
             ),

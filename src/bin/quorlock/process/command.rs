@@ -53,9 +53,9 @@ fn environment(changes: &[(&str, Option<&str>)]) -> Vec<OsString> {
 
 /// Spawns a process as the leader of a new process group, with no signals blocked.
 ///
-/// This uses `posix_spawnp` because a child of `std::process::Command` inherits the blocked signals. SIGTSTP
-/// would have to be unblocked around the spawn. Ctrl-Z could then suspend this process but not the command,
-/// before the reaper (the watchdog process) has been given the command's pid.
+/// This uses `posix_spawnp` because a child of `std::process::Command` inherits the blocked signals. SIGTSTP would have to be
+/// unblocked around the spawn. Ctrl-Z could then suspend this process but not the command, before the reaper has been given the
+/// command's pid.
 fn spawn_in_new_group(args: &[OsString], environment: &[OsString]) -> io::Result<Pid> {
     let args = c_strings(args)?;
     let environment = c_strings(environment)?;

@@ -20,7 +20,7 @@ use super::signals::with_blocked;
 
 /// The hidden command-line argument that makes this executable run as the Ctrl-C detector.
 const ROLE: &str = "witness";
-/// The exit code with which the helper process (the detector) reports that Ctrl-C was pressed.
+/// The exit code with which the detector reports that Ctrl-C was pressed.
 const SAW_CTRL_C: u8 = 130;
 
 /// If `args` selects the detector role, runs the detector until its stdin is closed and returns its exit

@@ -14,8 +14,7 @@ pub(crate) struct ProcessTree {
     group: Option<Pid>,
     /// The `quorlock` process that started the command, and that adopts the command's orphans.
     parent: Option<Process>,
-    /// The pid of the reaper (the watchdog process). The reaper looks like an adopted orphan, but does not
-    /// belong to the command.
+    /// The pid of the reaper. The reaper looks like an adopted orphan, but does not belong to the command.
     reaper: i32,
     /// The command's start time, in clock ticks since boot.
     start_time: u64,
@@ -217,8 +216,8 @@ impl Process {
             }
             next += 1;
         }
-        // `quorlock` always has at least one child, its watchdog process. Finding no children therefore means that the `children`
-        // files in `/proc` could not be read.
+        // `quorlock` always has at least one child, its reaper. Finding no children therefore means that the `children` files in
+        // `/proc` could not be read.
         let is_alive = Process::read(self.pid).is_some_and(|now| now.id() == self.id() && !now.is_zombie);
         (is_alive && tree.len() > 1).then_some(tree)
     }

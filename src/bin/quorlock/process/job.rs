@@ -77,8 +77,8 @@ pub(crate) enum Ended {
 }
 
 impl Job {
-    /// Starts `command` with `environment` applied. `reaper` is the watchdog process that stops the command if this process dies.
-    /// A value of `None` removes the variable, which may have been inherited from an enclosing `quorlock run`.
+    /// Starts `command` with `environment` applied, watched by `reaper`. A value of `None` removes the variable, which may have
+    /// been inherited from an enclosing `quorlock run`.
     pub(crate) async fn start(
         command: &[OsString],
         environment: &[(&str, Option<&str>)],
@@ -293,8 +293,8 @@ impl Job {
         }
     }
 
-    /// Cleans up after the command has exited: lets the watchdog process (the reaper) exit, and takes the terminal back. Returns
-    /// how this process should exit.
+    /// Cleans up after the command has exited: lets the reaper exit, and takes the terminal back. Returns how this process should
+    /// exit.
     pub(crate) fn finish(&mut self, ended: Ended) -> End {
         self.reaper.dismiss();
         self.reap();

@@ -39,23 +39,22 @@ use tokio::net::unix::pipe;
 use super::group::ProcessTree;
 use crate::exit::{self, Failure};
 
-/// How often the watchdog process checks whether the command's processes have exited, once the main `quorlock` process has died.
+/// How often the reaper checks whether the command's processes have exited, once the main `quorlock` process has died.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How many times the watchdog process sends SIGKILL. A process can fork between the scan of the process tree and the signal, so
-/// a single round may miss the new child.
+/// How many times the reaper sends SIGKILL. A process can fork between the scan of the process tree and the signal, so a single
+/// round may miss the new child.
 const KILL_ROUNDS: usize = 5;
 
-/// The longest that the watchdog process sleeps without reading the clock. This bounds how late it stops the command after the
-/// machine wakes from suspend.
+/// The longest that the reaper sleeps without reading the clock. This bounds how late it stops the command after the machine
+/// wakes from suspend.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The hidden command-line argument that makes this executable run as the watchdog process (the reaper). It is not a clap
-/// subcommand, because completions and manual pages would then list it.
+/// The hidden command-line argument that makes this executable run as the reaper. It is not a clap subcommand, because
+/// completions and manual pages would then list it.
 const ROLE: &str = "guard";
 
-/// If `args` starts this executable as the watchdog process, returns the grace period between SIGTERM and SIGKILL. Otherwise
-/// `None`.
+/// If `args` starts this executable as the reaper, returns the grace period between SIGTERM and SIGKILL. Otherwise `None`.
 pub(crate) fn requested(args: &[OsString]) -> Option<Duration> {
     match args {
         [_, argument, grace] if argument == ROLE => grace.to_str()?.parse().ok().map(Duration::from_millis),
@@ -84,21 +83,20 @@ pub(crate) fn this_program(role: &str) -> io::Result<Command> {
     Ok(command)
 }
 
-/// The parent's handle to a running reaper: a watchdog process that stops the user's command if the parent dies or stalls.
+/// The parent's handle to a running reaper.
 #[derive(Debug)]
 pub(crate) struct Reaper {
     child: Child,
-    /// The watchdog process's stdin.
+    /// The reaper's stdin.
     instructions: pipe::Sender,
-    /// The watchdog process's stdout. It writes one byte when it is ready, and another before each time it signals the command.
+    /// The reaper's stdout. It writes one byte when it is ready, and another before each time it signals the command.
     notifications: pipe::Receiver,
-    /// Whether the watchdog process has reported that it signalled the command.
+    /// Whether the reaper has reported that it signalled the command.
     has_acted: AtomicBool,
 }
 
 impl Reaper {
-    /// Starts the watchdog process. If this process dies, the watchdog sends the command SIGTERM, and SIGKILL at most `grace`
-    /// later.
+    /// Starts the reaper. If this process dies, the reaper sends the command SIGTERM, and SIGKILL at most `grace` later.
     pub(crate) fn start(grace: Duration) -> Result<Reaper, Failure> {
         Reaper::spawn(grace).map_err(start_failure)
     }
@@ -123,7 +121,7 @@ impl Reaper {
         self.child.id()
     }
 
-    /// Waits until the watchdog process has started and is reading instructions.
+    /// Waits until the reaper has started and is reading instructions.
     pub(crate) async fn ready(&mut self) -> Result<(), Failure> {
         self.notifications
             .read_u8()
@@ -132,7 +130,7 @@ impl Reaper {
             .map_err(start_failure)
     }
 
-    /// Sends the watchdog process the process group that it must stop if this process dies or stalls.
+    /// Sends the reaper the process group that it must stop if this process dies or stalls.
     pub(crate) fn watch(&self, group: Pid) {
         self.send_or_warn(format!(
             "group {} {}\n",
@@ -141,8 +139,8 @@ impl Reaper {
         ));
     }
 
-    /// Sets when the watchdog process sends SIGTERM and SIGKILL to the command, replacing any earlier times. `term` is `None` if
-    /// SIGTERM has already been sent.
+    /// Sets when the reaper sends SIGTERM and SIGKILL to the command, replacing any earlier times. `term` is `None` if SIGTERM
+    /// has already been sent.
     pub(crate) fn schedule(&self, term: Option<Instant>, kill: Instant) {
         let term = term.map_or("-".to_owned(), |term| {
             to_shared_clock(term).as_micros().to_string()
@@ -150,7 +148,7 @@ impl Reaper {
         self.send_or_warn(format!("times {term} {}\n", to_shared_clock(kill).as_micros()));
     }
 
-    /// Returns whether the watchdog process has signalled the command because this process stalled past the scheduled time.
+    /// Returns whether the reaper has signalled the command because this process stalled past the scheduled time.
     pub(crate) fn has_acted(&self) -> bool {
         // Read the pipe directly, because tokio may not have seen its readiness event yet.
         if matches!(rustix::io::read(&self.notifications, &mut [0; 8]), Ok(1..)) {
@@ -159,7 +157,7 @@ impl Reaper {
         self.has_acted.load(Relaxed)
     }
 
-    /// Instructs the watchdog process to exit without signalling the command.
+    /// Instructs the reaper to exit without signalling the command.
     pub(crate) fn dismiss(&self) {
         let _ = self.send("done\n"); // fails if the reaper has already exited
     }
@@ -175,8 +173,8 @@ impl Reaper {
         }
     }
 
-    /// Sends one instruction to the watchdog process without blocking. The pipe buffers hundreds of instructions, so it only
-    /// fills up if the watchdog is stopped or dead.
+    /// Sends one instruction to the reaper without blocking. The pipe buffers hundreds of instructions, so it only fills up if
+    /// the reaper is stopped or dead.
     fn send(&self, line: &str) -> io::Result<()> {
         self.instructions.try_write(line.as_bytes()).map(drop)
     }
@@ -185,8 +183,7 @@ impl Reaper {
 impl Drop for Reaper {
     fn drop(&mut self) {
         self.dismiss();
-        // Wait briefly for the watchdog process to exit, and reap it. If it exits later, init reaps it after this process has
-        // exited.
+        // Wait briefly for the reaper to exit, and reap it. If it exits later, init reaps it after this process has exited.
         let deadline = Instant::now() + Duration::from_millis(100);
         while let Ok(None) = self.child.try_wait()
             && Instant::now() < deadline
@@ -226,7 +223,7 @@ pub(crate) fn time(clock: ClockId) -> Duration {
     clock_gettime(clock).try_into().unwrap_or_default()
 }
 
-/// The state of the watchdog process, built from the latest instructions of its parent, the main `quorlock` process.
+/// The state of the reaper, built from the latest instructions of its parent, the main `quorlock` process.
 #[derive(Debug, Default)]
 struct Watchdog {
     /// The command's processes. `None` until the command has started.
@@ -240,21 +237,19 @@ struct Watchdog {
     is_orphaned: bool,
 }
 
-/// What the watchdog process reads from its stdin.
+/// What the reaper reads from its stdin.
 enum Input {
     Line(String),
     /// End of file: the parent has exited.
     Closed,
 }
 
-/// The main function of the watchdog process, which stops the user's command if the main `quorlock` process dies or stalls.
-/// Returns when the watchdog is instructed to exit or has stopped the command.
+/// The main function of the reaper. Returns when the reaper is instructed to exit or has stopped the command.
 pub(crate) fn run(grace: Duration) -> ExitCode {
-    // Change the process name, so that `pkill quorlock` does not also kill this watchdog, which must then stop the user's
-    // command.
+    // Change the process name, so that `pkill quorlock` does not also kill the reaper, which must then stop the user's command.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::set_name(c"lock-guard");
-    // Block all signals: this watchdog must survive a signal sent to every process of a service, such as systemd's SIGTERM.
+    // Block all signals: the reaper must survive a signal sent to every process of a service, such as systemd's SIGTERM.
     let _ = nix::sys::signal::SigSet::all().thread_block();
     let (sender, instructions) = channel();
     let reader = thread::Builder::new().spawn(move || read_stdin(&sender));
@@ -274,8 +269,8 @@ fn read_stdin(sender: &Sender<Input>) {
     let _ = sender.send(Input::Closed);
 }
 
-/// Writes one byte to the parent. The first byte means that this watchdog process is ready; each later byte means that it is
-/// signalling the command.
+/// Writes one byte to the parent. The first byte means that the reaper is ready; each later byte means that it is signalling the
+/// command.
 fn notify_parent() -> io::Result<()> {
     let mut out = stdout().lock();
     out.write_all(b".")?;

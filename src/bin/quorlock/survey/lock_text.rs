@@ -43,8 +43,8 @@ pub(crate) fn text_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
     text
 }
 
-/// Fails if the lock's fencing counter, record of completed jobs (completion mark) or election term is stored in an unknown
-/// format. A script must not mistake an unreadable value for a missing value.
+/// Fails if the lock's fencing counter, completion mark or election term is stored in an unknown format. A script must not
+/// mistake an unreadable value for a missing value.
 pub(crate) fn require_known_format(lock: &Inspection) -> Result<(), Failure> {
     match lock.unknown_format() {
         Some(fault) => Err(Failure::new(exit::NO_QUORUM, fault.to_string())),

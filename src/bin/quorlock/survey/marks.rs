@@ -1,7 +1,6 @@
 //! Formats a lock's completion marks for `quorlock show --marks`.
 //!
-//! A completion mark is a key that records that a scheduled job is done for some period, or how many attempts
-//! the job has had. Each node has its own copy; identical copies are merged into one line.
+//! Each node has its own copy of a mark; identical copies are merged into one line.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,7 +11,7 @@ use serde_json::{Value, json};
 use crate::output::format::{counted, millis, short};
 use crate::output::report::escape_control_characters;
 
-/// A key that records a scheduled job's completion or attempts (a mark), and the number of nodes that have an identical copy.
+/// A completion mark, and the number of nodes that have an identical copy.
 struct Summary<'a> {
     /// The copy that expires last. That expiry is the one that matters, because a copy on a single node is
     /// enough to skip a run.
@@ -20,8 +19,7 @@ struct Summary<'a> {
     nodes: usize,
 }
 
-/// Each node has its own copy of the keys that record scheduled jobs (marks). Merges the copies that agree on name, period and
-/// number of attempts.
+/// Each node has its own copy of a completion mark. Merges the copies that agree on name, period and number of attempts.
 fn summaries(listed: &[NodeMarks]) -> impl Iterator<Item = Summary<'_>> {
     let mut found = BTreeMap::new();
     for mark in listed.iter().flat_map(|node| node.marks.iter().flatten()) {
@@ -48,7 +46,7 @@ fn expires_later(one: &MarkState, other: &MarkState) -> bool {
     }
 }
 
-/// Returns a line of text for each key that records a scheduled job's completion or attempts.
+/// Returns a line of text for each completion mark.
 pub(crate) fn text(listed: &[NodeMarks]) -> String {
     let mut text = String::new();
     for Summary { longest: mark, nodes } in summaries(listed) {
@@ -74,7 +72,7 @@ pub(crate) fn text(listed: &[NodeMarks]) -> String {
     text
 }
 
-/// Returns a JSON array with an object for each key that records a scheduled job's completion or attempts.
+/// Returns a JSON array with an object for each completion mark.
 pub(crate) fn document(listed: &[NodeMarks]) -> Value {
     summaries(listed)
         .map(|Summary { longest: mark, nodes }| {

@@ -17,8 +17,7 @@ use crate::output::format::{millis, short};
 /// The health of one node: one line in the output of `quorlock status`.
 pub(crate) struct Line {
     pub(crate) node: String,
-    /// The index of the node's partition: an independent node set that serves a share of the lock names.
-    /// Always 0 unless a cluster is partitioned.
+    /// The index of the node's partition. Always 0 unless a cluster is partitioned.
     pub(crate) partition: usize,
     pub(crate) up: bool,
     /// Why the node is down, or grants no locks although it is up.
@@ -59,16 +58,15 @@ impl Line {
 
 /// Whether a quorum of nodes can grant locks, now or once restarted nodes may vote again.
 pub(crate) struct Verdict {
-    /// How many nodes must grant a lock: a majority of one node set (partition).
+    /// How many nodes must grant a lock: a majority of one partition.
     quorum: usize,
     partitions: usize,
-    /// How many partitions (independent node sets, each serving a share of the lock names) have no quorum now.
+    /// How many partitions have no quorum now.
     unready_partitions: usize,
     up: usize,
     /// How many nodes can grant locks now.
     pub(crate) ready: usize,
-    /// The time until every independent node set (partition) has a quorum that can grant locks. `None` if waiting will not
-    /// produce a quorum.
+    /// The time until every partition has a quorum that can grant locks. `None` if waiting will not produce a quorum.
     quorum_in: Option<Duration>,
 }
 
@@ -78,8 +76,8 @@ impl Verdict {
             .chunk_by(|one, other| one.partition == other.partition)
             .map(time_until_quorum)
             .collect();
-        // Each partition is an independent node set that needs its own quorum, so take the longest wait. If any partition will
-        // not reach a quorum, the result is `None`.
+        // Each partition needs its own quorum, so take the longest wait. If any partition will not reach a quorum, the result is
+        // `None`.
         let longest = times.iter().copied().reduce(|one, other| Some(one?.max(other?)));
         Verdict {
             quorum: nodes::quorum(lines.len() / times.len().max(1)),

@@ -102,7 +102,7 @@ pub(crate) struct Locks {
     /// The number of nodes whose locks were listed completely. Counted here, because the node set may have
     /// changed since the nodes' health was read.
     read: usize,
-    /// Whether the completely listed nodes form a quorum in every independent node set (partition).
+    /// Whether the completely listed nodes form a quorum in every partition.
     has_read_quorum: bool,
     /// The nodes whose listing is incomplete or may lack lost keys, each with the reason.
     pub(crate) unread: BTreeMap<Arc<str>, String>,
@@ -130,7 +130,7 @@ pub(crate) struct Surveyor {
 type Cached<T> = tokio::sync::Mutex<Option<(Instant, Arc<T>)>>;
 
 impl Surveyor {
-    /// Connects to the nodes as an observer, a client that inspects locks but acquires none. Results are cached for `max_age`.
+    /// Connects to the nodes as an observer. Results are cached for `max_age`.
     pub(crate) async fn start(
         existing: &Existing,
         times: &LockTimes,

@@ -326,7 +326,7 @@ impl NodeConfig {
         self.partitions
     }
 
-    /// Returns the index of the independent node set (partition) that this node belongs to. Always 0 outside a cluster.
+    /// Returns the index of the partition that this node belongs to. Always 0 outside a cluster.
     pub(crate) fn partition(&self) -> usize {
         self.slot.map_or(0, |slot| slot.partition)
     }

@@ -52,7 +52,7 @@ pub(crate) struct Endpoint {
     pub(crate) time: Arc<ServerTime>,
     pub(crate) rules: Rules,
     pub(crate) window: Arc<StoredWindow>,
-    /// The ID of the data (incarnation) that the client last saw at this address, and the local time of that, in microseconds.
+    /// The incarnation that the client last saw at this address, and the local time of that, in microseconds.
     pub(crate) last_used: Mutex<Option<(IncarnationId, i64)>>,
     pub(crate) last_server: Mutex<LastServer>,
     /// Whether `last_server` has a clock lead. Each request asks, and must not pay for the mutex.
@@ -99,8 +99,8 @@ impl Endpoint {
         }
     }
 
-    /// Awaits `poll`, a query for the current master. On a cluster, also checks that the stored number of node sets
-    /// (partitions) equals this client's; otherwise two clients could take the same lock on different nodes (G8).
+    /// Awaits `poll`. On a cluster, also checks that the stored number of partitions equals this client's; otherwise two clients
+    /// could take the same lock on different nodes (G8).
     async fn with_partition_count<T>(
         &self,
         poll: impl Future<Output = Result<T, Fault>>,
@@ -122,7 +122,7 @@ impl Endpoint {
         }
     }
 
-    /// On a cluster, stores over how many node sets (partitions) this client spreads its locks, unless a number is stored already.
+    /// On a cluster, stores this client's partition count, unless a count is stored already.
     pub(crate) async fn store_partition_count(&self) -> Result<(), Fault> {
         match &self.cluster {
             Some(cluster) => cluster.clone().store_partition_count().await,
@@ -134,7 +134,7 @@ impl Endpoint {
         self.rules.heartbeat_period(self.window.seen())
     }
 
-    /// Records that the client has just seen the data with this ID (incarnation) at the node's address.
+    /// Records that the client has just seen this incarnation at the node's address.
     pub(crate) fn record_use(&self, incarnation: IncarnationId) {
         *lock(&self.last_used) = Some((incarnation, self.time.now()));
     }
@@ -173,10 +173,9 @@ impl Endpoint {
         (!is_over).then(|| Duration::from_micros(lead.micros.unsigned_abs()))
     }
 
-    /// Returns whether the address has switched back to a former server, which has missed locks and must not grant any for
-    /// a while. That is so if the server's data, with the ID `incarnation`, is older than the client's last sight of
-    /// different data here, by more than the longest time between heartbeats. The data's `age` and the local time `now` are
-    /// in microseconds.
+    /// Returns whether the address has switched back to a former server, which has missed locks and needs the restart guard. That
+    /// is so if `incarnation` is older than the client's last sight of another incarnation here, by more than the heartbeat
+    /// period. The incarnation's `age` and the local time `now` are in microseconds.
     pub(super) fn is_former_server(&self, incarnation: IncarnationId, age: i64, now: i64) -> bool {
         let period = micros(self.heartbeat_period());
         let Some((used, used_at)) = *lock(&self.last_used) else {

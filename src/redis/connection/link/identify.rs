@@ -1,8 +1,8 @@
 //! Finds out whether a server still has the data that it had before (M1).
 //!
-//! Each node stores an incarnation record: a random ID, and the server process that the record was written under. If the
-//! record is missing, or the process has changed and may have lost writes, the client writes a record with a new ID. The
-//! node then grants no locks until any that it has lost have expired (restart guard).
+//! Each node stores an incarnation record: a random ID, and the server process that the record was written under. If the record
+//! is missing, or the process has changed and may have lost writes, the client writes a record with a new ID. That starts the
+//! restart guard.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::sys::host::random_uuid;
 
 const LOG_TARGET: &str = "quorlock::redis::link::identify";
 
-/// The limit for compare-and-set attempts on the key with the ID of the server's data. Other clients may write it at the same time.
+/// The limit for compare-and-set attempts on the incarnation record. Other clients may write it at the same time.
 const MAX_ATTEMPTS: u32 = 8;
 /// The pattern also matches `no-appendfsync-on-rewrite`.
 const READ_FSYNC: [&str; 3] = ["CONFIG", "GET", "*appendfsync*"];
@@ -49,8 +49,8 @@ pub(super) async fn check_cluster_id(connection: &mut Connection, confirmed: &st
     }
 }
 
-/// Reads the key with the random ID of the server's data (incarnation record). Writes a new ID if the key is missing, if
-/// the server may have lost data since, or if the ID is `rejected`.
+/// Reads the incarnation record. Writes a new ID if the record is missing, if the server may have lost data since, or if the ID
+/// is `rejected`.
 pub(super) async fn identify(
     connection: &mut Connection,
     endpoint: &Endpoint,
@@ -209,22 +209,22 @@ fn new_id(old: Option<&Record>, endpoint: &Endpoint, process: &Process) -> Incar
     }
 }
 
-/// Returns `false` if the stored start time of the server's data cannot tell how long the node must refuse locks: the data
-/// is a copy of another node's, belongs to a server that was out of use, or is dated in the future.
+/// Returns `false` if the incarnation's start cannot tell when the restart guard ends: the data is a copy of another node's,
+/// belongs to a server that was out of use, or is dated in the future.
 fn is_trustworthy(record: &Record, endpoint: &Endpoint, process: &Process, clock: ClockSample) -> bool {
     let is_copy_of_other_node = endpoint
         .run_ids
         .is_taken(endpoint.number, &process.run_id, record.id);
     let age = clock.server_time.saturating_sub(record.began());
     let is_former_server = endpoint.is_former_server(record.id, age, clock.received);
-    // A node refuses locks for a fixed time after its data began. With a start in the future, that could last arbitrarily long.
+    // The restart guard runs from the incarnation's start. With a start in the future, the guard could last arbitrarily long.
     let is_from_future = record.is_dated_after(clock.server_time);
     !is_copy_of_other_node && !is_former_server && !is_from_future
 }
 
 /// The reply of `record.lua`.
 struct Stored {
-    /// The stored ID and start time of the server's data (incarnation record). Empty if the server has none.
+    /// The incarnation record. Empty if the server has none.
     text: String,
     clock: ClockSample,
 }
@@ -245,8 +245,7 @@ fn record_key(endpoint: &Endpoint) -> String {
     format!("{}{RECORD_SUFFIX}", endpoint.prefix)
 }
 
-/// Reads the key with the ID of the server's data. With `arguments`, first replaces its value if that still equals the
-/// first argument.
+/// Reads the incarnation record. With `arguments`, first replaces its value if that still equals the first argument.
 async fn read_or_swap(
     connection: &mut Connection,
     endpoint: &Endpoint,

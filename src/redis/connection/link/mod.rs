@@ -7,7 +7,7 @@
 //! | `endpoint.rs` | how to reach the node, and what all its connections share |
 //! | `identify.rs` | finds out whether the server still has the data that it had before |
 //! | `succession.rs` | asks the old master of a fail-over whether the new one has all its data |
-//! | `window.rs` | the longest allowed TTL (guard window), as stored on the nodes |
+//! | `window.rs` | the guard window, as stored on the nodes |
 //! | `time.rs` | estimates the server's clock |
 
 pub(crate) mod endpoint;
@@ -50,7 +50,7 @@ const LOG_TARGET: &str = "quorlock::redis::link";
 /// The facts about one connection and its server.
 #[derive(Clone)]
 pub(crate) struct Link {
-    /// Assigned by the node's I/O task when it puts the connection to use.
+    /// Assigned by the driver when it puts the connection to use.
     pub(crate) id: ConnectionId,
     /// The IP address that the server's host name resolved to. `None` if the URL has no host name.
     pub(crate) peer: Option<SocketAddr>,
@@ -66,7 +66,7 @@ pub(crate) struct Link {
     warnings: Vec<String>,
 }
 
-/// A connection whose server has passed the checks of role, version and permissions (the probe), and that is not in use yet.
+/// A connection whose server has passed the probe, and that is not in use yet.
 pub(crate) struct Opened {
     pub(crate) link: Link,
     pub(crate) connection: Connection,
@@ -102,9 +102,9 @@ impl Opened {
 impl Link {
     /// Finds the node's server, connects, and probes. Dropping the future closes the socket.
     ///
-    /// If `INFO` shows the same server process as for `previous`, the other checks are skipped. So requests get through
-    /// even where a proxy closes connections within milliseconds. If the ID of the server's data is `rejected`, the server
-    /// gets a new ID, as if it had lost its keys.
+    /// If `INFO` shows the same server process as for `previous`, the other checks are skipped. So requests get through even
+    /// where a proxy closes connections within milliseconds. If the server's incarnation is `rejected`, the server gets a new
+    /// incarnation, as if it had lost its keys.
     pub(crate) async fn open(
         endpoint: &Endpoint,
         previous: Option<&Link>,
@@ -142,8 +142,8 @@ impl Link {
         let mut connection = endpoint.dial(route).await?;
         let info = succession::read_info(&mut connection).await?;
         let (link, clock_sample) = match previous {
-            // A `FLUSHALL` goes unnoticed here. That is safe, because it also deletes the stored ID of the server's data,
-            // which the lock script checks before each vote (M1).
+            // A `FLUSHALL` goes unnoticed here. That is safe, because it also deletes the incarnation record, which the lock
+            // script checks before each vote (M1).
             Some(previous)
                 if previous.is_same_process(&info) && previous.master() == route.master.as_ref() =>
             {
@@ -167,7 +167,7 @@ impl Link {
         })
     }
 
-    /// Checks that the server may vote, and reads or creates the random ID of its data, the incarnation (R1, R2).
+    /// Checks that the server may vote, and reads or creates its incarnation (R1, R2).
     async fn probe(
         connection: &mut Connection,
         info: &Info,
@@ -204,8 +204,8 @@ impl Link {
         let permissions = check_permissions(connection, endpoint, &target).await?;
         target.table = permissions.table;
         let eviction = settings::eviction(info);
-        // Log only the risk that records of finished jobs are evicted. Other data loss is safe for locks, because the node
-        // then grants none for a while. It is not logged, because a job may connect every minute.
+        // Log only the risk that completion marks are evicted. Other data loss is safe for locks, because of the restart guard.
+        // It is not logged, because a job may connect every minute.
         if let Some(finding) = &eviction
             && settings::may_evict_marks(info)
         {
@@ -258,7 +258,7 @@ impl Link {
         }
     }
 
-    /// Returns the ID and the start time of the server's data (incarnation record), as read when the server was probed.
+    /// Returns the incarnation record, as read when the server was probed.
     pub(crate) fn incarnation(&self) -> &Record {
         &self.target.record
     }
@@ -277,8 +277,7 @@ impl Link {
         probe::is_still(info, &self.process)
     }
 
-    /// Returns the error for a node that must not grant locks yet, because it may have lost some (restart guard). `None` if
-    /// that wait is over, or the server's clock is unknown.
+    /// Returns the error for a node in its restart guard. `None` if the guard is over, or the server's clock is unknown.
     pub(crate) fn guard_fault(&self, guard: &Guard, own_window: Option<Duration>) -> Option<Fault> {
         // Use the lower bound of the server's time, so that the wait is never reported as over too early: a caller may make
         // only one attempt afterwards.

@@ -9,8 +9,8 @@ use crate::protocol::set::restart_guard::Window;
 use crate::sys::changes::ChangeCount;
 use crate::sys::mutex::lock;
 
-/// The longest allowed TTL (guard window), as last read and as applied to requests. Both are `None` while no node stores
-/// one. They differ only during a heartbeat.
+/// The guard window, as last read and as applied to requests. Both are `None` while no node stores one. They differ only during a
+/// heartbeat.
 #[derive(Default)]
 pub(crate) struct StoredWindow {
     seen: Mutex<Option<Window>>,
@@ -19,19 +19,18 @@ pub(crate) struct StoredWindow {
 }
 
 impl StoredWindow {
-    /// Returns the longest allowed TTL (guard window) that a heartbeat has last read from the nodes. The time between
-    /// heartbeats follows from it.
+    /// Returns the guard window that a heartbeat has last read from the nodes. The time between heartbeats follows from it.
     pub(crate) fn seen(&self) -> Option<Window> {
         *lock(&self.seen)
     }
 
-    /// Returns the TTL limit (guard window) that applies to requests. It changes only at the end of a heartbeat, after the
-    /// client has renewed its entries on the nodes with a lifetime that suits the new limit.
+    /// Returns the guard window that applies to requests. It changes only at the end of a heartbeat, after the client has renewed
+    /// its registrations with a lifetime that suits the new window.
     pub(crate) fn admitted(&self) -> Option<Window> {
         *lock(&self.admitted)
     }
 
-    /// Records the TTL limit (guard window) that a heartbeat has read from the nodes. Returns whether it has changed.
+    /// Records the guard window that a heartbeat has read from the nodes. Returns whether it has changed.
     pub(crate) fn set_seen(&self, window: Option<Window>) -> bool {
         let previous = std::mem::replace(&mut *lock(&self.seen), window);
         if previous != window {
@@ -40,7 +39,7 @@ impl StoredWindow {
         previous != window
     }
 
-    /// Applies the TTL limit that was read last to requests. Called at the end of a heartbeat.
+    /// Applies the guard window that was read last to requests. Called at the end of a heartbeat.
     pub(crate) fn admit(&self) {
         *lock(&self.admitted) = self.seen();
     }

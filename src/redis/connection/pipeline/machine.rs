@@ -16,7 +16,7 @@ use crate::redis::connection::link::Link;
 use crate::redis::wire::socket::Writer;
 
 impl Pipeline {
-    /// Passes an event to the node's state machine. The node's I/O task (the driver) carries out the resulting actions.
+    /// Passes an event to the node's state machine. The driver carries out the resulting actions.
     pub(crate) fn report(&self, event: Event) {
         self.transition(event, None);
     }
@@ -118,7 +118,7 @@ impl Pipeline {
         }
     }
 
-    /// Returns the state machine's actions that the node's I/O task has not carried out yet.
+    /// Returns the state machine's actions that the driver has not carried out yet.
     pub(crate) fn take_actions(&self) -> Vec<Action> {
         let mut state = self.state();
         state.needs_driver = false;
@@ -140,13 +140,13 @@ impl Pipeline {
         self.epoch.load(SeqCst)
     }
 
-    /// Returns the ID of the server's data (incarnation) as seen on the latest connection, even if that connection is closed.
+    /// Returns the incarnation as seen on the latest connection, even if that connection is closed.
     pub(crate) fn incarnation(&self) -> Option<IncarnationId> {
         self.state().node.incarnation()
     }
 
-    /// Returns the ID of server data (incarnation) that has gone back to an older state, and so may lack locks. The next
-    /// connection must give the server a new ID.
+    /// Returns the incarnation that has gone back to an older state, and so may lack locks. The next connection must give the
+    /// server a new incarnation.
     pub(crate) fn rejected_incarnation(&self) -> Option<IncarnationId> {
         self.state().node.rejected_incarnation()
     }
@@ -194,8 +194,8 @@ impl Pipeline {
         self.time.estimate()
     }
 
-    /// Returns why a connected node would reject an acquire, as far as that is known without sending one. `own_window` is
-    /// the longest TTL that this client waits out after a node's restart, or `None` if it does not wait.
+    /// Returns why a connected node would reject an acquire, as far as that is known without sending one. `own_window` is this
+    /// client's guard window, or `None` if its restart guard is off.
     pub(crate) fn left_out(&self, own_window: Option<Duration>) -> Option<Fault> {
         let state = self.state();
         state.link()?;

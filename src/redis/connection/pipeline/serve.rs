@@ -14,7 +14,7 @@ use crate::protocol::node::event::Event;
 use crate::redis::connection::link::Link;
 use crate::redis::wire::socket::Reader;
 
-/// What the node's I/O task must do next.
+/// What the driver must do next.
 enum Work {
     SendQueued,
     /// The state machine has new actions, or a new timeout.

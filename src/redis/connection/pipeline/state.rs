@@ -48,11 +48,11 @@ pub(super) struct State {
     pub(super) scripted_cells: ScriptedCells,
     pub(super) lost: LostRequests,
 
-    /// Wakes the node's I/O task (the driver).
+    /// Wakes the driver.
     pub(super) driver: Waker,
-    /// The state machine's actions that the node's I/O task has not carried out yet.
+    /// The state machine's actions that the driver has not carried out yet.
     pub(super) actions: Vec<Action>,
-    /// Whether the state machine has changed since the node's I/O task last took its actions and read its timeout.
+    /// Whether the state machine has changed since the driver last took its actions and read its timeout.
     pub(super) needs_driver: bool,
 }
 
@@ -77,7 +77,7 @@ impl State {
         }
     }
 
-    /// Wakes the node's I/O task, so that it carries out these actions and reads the state machine's timeout again.
+    /// Wakes the driver, so that it carries out these actions and reads the state machine's timeout again.
     pub(super) fn call_driver(&mut self, actions: Vec<Action>) {
         self.actions.extend(actions);
         self.needs_driver = true;
@@ -100,19 +100,19 @@ impl State {
             .unwrap_or_else(connection_ended)
     }
 
-    /// Returns an error if the node must not grant locks yet, because it may have lost some (restart guard).
+    /// Returns an error if the node is in its restart guard.
     pub(super) fn guard_fault(&self, own_window: Option<Duration>) -> Option<Fault> {
         self.link()?.guard_fault(&self.node.admission().guard, own_window)
     }
 
-    /// Combines `fault` with the node's refusal of locks after a restart (restart guard), so that the error tells the whole wait.
+    /// Combines `fault` with the node's restart guard, so that the error tells the whole wait.
     pub(super) fn prefer_guard_fault(&self, fault: Fault, own_window: Option<Duration>) -> Fault {
         if self.node.admission().fresh_until.is_none() {
             // No heartbeat has read the guard yet.
             return fault;
         }
         match fault {
-            // The guard lasts longer, and may be the reason why the client has not announced its node list.
+            // The guard lasts longer, and may be the reason why the client has not registered.
             Fault::Unregistered | Fault::Unsettled { .. } => self.guard_fault(own_window).unwrap_or(fault),
             // The kind stays, because the advice for a new node is unsafe here.
             Fault::Replaced { remaining } => {

@@ -61,7 +61,7 @@ pub(crate) fn process(info: &Info, epoch: Option<u64>, is_slot: bool) -> Result<
     }
     let run_id = required(info, "run_id")?;
     let former_master = former_master(info);
-    // Both IDs are later stored on the server, in a value whose fields are separated by spaces (the incarnation record).
+    // Both IDs are later stored in the incarnation record, whose fields are separated by spaces.
     if !is_id(run_id) || !former_master.as_deref().is_none_or(is_id) {
         return Err(Unfit::Unreadable {
             detail: "its run_id or master_replid2 is not an id".into(),
@@ -161,10 +161,10 @@ impl RunIds {
         lock(&self.0).remove(&node);
     }
 
-    /// Returns whether another node, on a different server, has the same random ID in its data (incarnation). Then this
-    /// server's data is a copy of that server's, or the other entry is stale.
+    /// Returns whether another node, on a different server, has the same incarnation. Then this server's data is a copy of that
+    /// server's, or the other entry is stale.
     ///
-    /// The same server under two addresses is not a copy: `check` rejects it, and its ID need not be replaced.
+    /// The same server under two addresses is not a copy: `check` rejects it, and its incarnation need not be replaced.
     pub(crate) fn is_taken(&self, node: usize, run_id: &Arc<str>, incarnation: IncarnationId) -> bool {
         let entries = lock(&self.0);
         let mut others = entries.iter().filter(|(number, _)| **number != node);

@@ -1,7 +1,6 @@
 //! Finds server settings that are allowed but risky: weak persistence, and key eviction.
 //!
-//! The probe checks them on every new connection (R1), and `quorlock doctor` reports them. The main risk is to
-//! completion marks, the long-lived keys which record that a scheduled job has run.
+//! The probe checks them on every new connection (R1), and `quorlock doctor` reports them. The main risk is to completion marks.
 
 use super::finding::Finding;
 use super::info::Info;
@@ -77,8 +76,8 @@ pub(crate) fn check_evictions_are_counted(info: &Info) -> Result<(), Unfit> {
     Ok(())
 }
 
-/// Returns whether the server can evict even keys without an expiry. It could then lose both copies of the record that a
-/// scheduled job has run (completion mark), and the job would run again.
+/// Returns whether the server can evict even keys without an expiry. It could then lose both copies of a completion mark, and the
+/// job would run again.
 pub(crate) fn may_evict_marks(info: &Info) -> bool {
     eviction_policy(info).is_some_and(|policy| !policy.starts_with("volatile-"))
 }

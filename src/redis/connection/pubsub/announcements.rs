@@ -40,7 +40,7 @@ const FAILURES_BEFORE_WARNING: u32 = 6;
 const CANNOT_SUBSCRIBE: &str =
     "cannot subscribe to releases, so waiters poll, and a broken lock is noticed with the next renewal";
 
-/// A handle that adds listeners for one node's pub/sub messages about releases and waiters (announcements).
+/// A handle that adds listeners for one node's announcements.
 pub(crate) struct Announcements {
     orders: mpsc::UnboundedSender<Order>,
     database: u8,

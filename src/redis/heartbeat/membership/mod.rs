@@ -1,7 +1,7 @@
 //! Decides from the replies to a heartbeat which nodes' votes count. Does no I/O (M3 to M6, M8).
 //!
-//! The client registers a *view*: its node list, with the incarnation (the ID of a server's data) that it sees at each address. Another
-//! client's view can differ from it in two ways:
+//! The client registers a *view*: its node list, with the incarnation that it sees at each address. Another client's view can
+//! differ from it in two ways:
 //!
 //! * A *conflict*: the views list different nodes. Their quorums need not overlap, so the later client takes no new locks.
 //! * A *dispute*: the views list the same nodes, but name different incarnations for one address, for example after a DNS change. That
@@ -27,21 +27,21 @@ use crate::redis::scripts::client_info;
 
 const LOG_TARGET: &str = "quorlock::redis::heartbeat::decide";
 
-/// A node's votes count for this share of the heartbeat period (the longest time between heartbeats) after a successful
-/// heartbeat. The rest allows for clocks that run at different rates.
+/// A node's votes count for this share of the heartbeat period after a successful heartbeat. The rest allows for clocks that run
+/// at different rates.
 const FRESH_PERCENT: u32 = 98;
 
 /// What the client remembers about its node set from one heartbeat to the next.
 pub(super) struct Membership {
     rules: Rules,
-    /// The longest allowed TTL (guard window) that the nodes stored when they were last read.
+    /// The guard window that the nodes stored when they were last read.
     window: Option<Window>,
     members: Vec<Member>,
     /// The node list that resulted from the last change of the node set. `None` while the client uses its configured list.
     agreed: Option<Arc<AgreedView>>,
-    /// The other clients' node lists that name the same nodes as this client's, in their stored form.
+    /// The other clients' views that name the same nodes as this client's, in their stored form.
     compatible: BTreeSet<String>,
-    /// Of the other clients' lists with different nodes, the one whose entry expires last. It blocks new locks until then,
+    /// Of the other clients' views with different nodes, the one whose registration expires last. It blocks new locks until then,
     /// even if later heartbeats cannot reach the node that stores it.
     conflict: Option<Conflict>,
     /// From when this client may take locks with a node list that no client has used before. `None` before any node has
@@ -62,20 +62,20 @@ struct Conflict {
 #[derive(Default)]
 struct Member {
     address: Arc<str>,
-    /// The ID of the server's data (incarnation) that this client announces for this node in its heartbeats.
+    /// The incarnation that this client registers for this node in its heartbeats.
     seen: Option<IncarnationId>,
-    /// The ID of the server data (incarnation) whose votes count. Set once this client has announced that ID on all voting nodes.
+    /// The incarnation whose votes count. Set once this client has registered that incarnation on all voting nodes.
     admitted: Option<IncarnationId>,
     last_reply: Option<Uptime>,
     dispute: Option<Dispute>,
     last_registration: Option<LastRegistration>,
 }
 
-/// Other clients use, or have used, a different server or different data (another incarnation) at this node's address.
-/// Counting votes of both could give a lock two holders (M4).
+/// Other clients use, or have used, another incarnation at this node's address. Counting votes of both could give a lock two
+/// holders (M4).
 #[derive(Clone, Copy)]
 struct Dispute {
-    /// The ID of the server data that this client sees at the address.
+    /// The incarnation that this client sees at the address.
     incarnation: IncarnationId,
     /// Until when a lease that the other server at this address granted may be valid.
     replaced_until: Uptime,
@@ -83,7 +83,7 @@ struct Dispute {
     in_use_until: Uptime,
 }
 
-/// When this client last stored its node list on a server, and when that entry expires, both by the server's clock.
+/// When this client last registered on a server, and when that registration expires, both by the server's clock.
 #[derive(Clone, Copy)]
 struct LastRegistration {
     incarnation: IncarnationId,
@@ -100,18 +100,18 @@ pub(super) struct HeartbeatAnswer {
 }
 
 pub(super) struct HeartbeatStart {
-    /// The node list to announce on the nodes, with the ID of each server's data.
+    /// The view to register.
     pub(super) view: View,
-    /// Whether to read the other clients' node lists before announcing this one, because the client is new or has found a
-    /// list with different nodes.
+    /// Whether to read the other clients' views before registering this one, because the client is new or has found a view with
+    /// different nodes.
     pub(super) must_read_first: bool,
-    /// Whether the previous heartbeat began longer ago than heartbeats may be apart, which means that this process was paused.
+    /// Whether the previous heartbeat began more than a heartbeat period ago, which means that this process was paused.
     pub(super) was_paused: bool,
 }
 
 pub(super) enum Decision {
     Admit(IncarnationId, Admission),
-    /// The server is at its memory limit, and cannot store the client's node list for the first time, so its votes do not count.
+    /// The server is at its memory limit, and cannot store the client's first registration, so its votes do not count.
     OutOfMemory,
 }
 
@@ -159,15 +159,15 @@ impl Membership {
         self.agreed = agreed;
     }
 
-    /// Begins a heartbeat. `connected` has each connected node's index, and the ID of its data (incarnation).
+    /// Begins a heartbeat. `connected` has each connected node's index and incarnation.
     pub(super) fn begin(
         &mut self,
         now: Uptime,
         connected: impl Iterator<Item = (usize, IncarnationId)>,
     ) -> HeartbeatStart {
         let period = self.period();
-        // Stop announcing the data ID (incarnation) of an unreachable node. If another server has taken over its address,
-        // the stale ID would keep other clients from counting that server's votes.
+        // Stop registering the incarnation of an unreachable node. If another server has taken over its address, the stale
+        // incarnation would keep other clients from counting that server's votes.
         for member in &mut self.members {
             if member.has_expired(now, period) {
                 member.seen = None;
@@ -210,7 +210,7 @@ impl Membership {
         self.compatible.iter().cloned().collect()
     }
 
-    /// Adopts and returns the strictest TTL limit (guard window) that the nodes store. If all have lost it, keeps the previous one.
+    /// Adopts and returns the strictest guard window that the nodes store. If all have lost it, keeps the previous one.
     pub(super) fn adopt_window(&mut self, answers: &[HeartbeatAnswer]) -> Option<Window> {
         let stored = answers
             .iter()
@@ -219,8 +219,8 @@ impl Membership {
         self.window
     }
 
-    /// Returns for each answer what its node should store about its node lists (membership record), and the times that
-    /// decide how long the node must refuse locks, its restart guard (M2, M8).
+    /// Returns for each answer the membership record that its node should store, and the times that decide the node's restart
+    /// guard (M2, M8).
     pub(super) fn records_and_guards(
         &self,
         view: &View,
@@ -242,8 +242,8 @@ impl Membership {
                 set_is_in_use,
                 guard: self.rules.window(self.window) + self.period(),
             });
-            // Copy the TTL limit (guard window) to a node that lacks it only if all nodes are known to form one node set.
-            // The list of a client that only observes may mix nodes of two sets.
+            // Copy the guard window to a node that lacks it only if all nodes are known to form one node set. The list of a
+            // client that only observes may mix nodes of two sets.
             if (registers && self.conflict.is_none()) || view.is_agreed {
                 record.window = record.window.or(self.window);
             }
@@ -259,8 +259,8 @@ impl Membership {
     }
 
     /// Returns whether no quorum is possible yet, because too many nodes were until recently used by clients with a different
-    /// list of nodes, and must refuse locks for a while. This client then delays storing its own list on the nodes: clients
-    /// that find a conflicting list take no locks, so the other clients would be stopped for no gain.
+    /// list of nodes, and are in their restart guard. This client then delays its registration: clients that find a conflicting
+    /// list take no locks, so the other clients would be stopped for no gain.
     pub(super) fn waits_for_joining_nodes(&self, view: &View, answers: &[HeartbeatAnswer]) -> bool {
         let Some(window) = self.rules.guard(self.window) else {
             return false;
@@ -301,8 +301,8 @@ impl Membership {
         self.conflict.is_some()
     }
 
-    /// Of the other clients' lists with different nodes, returns the one whose entry expires last. Collects the harmless
-    /// lists in `compatible`.
+    /// Of the other clients' views with different nodes, returns the one whose registration expires last. Collects the harmless
+    /// views in `compatible`.
     fn find_conflict(&mut self, now: Uptime, view: &View, answers: &[HeartbeatAnswer]) -> Option<Conflict> {
         self.compatible.clear();
         let mut latest: Option<Conflict> = None;
@@ -371,8 +371,8 @@ impl Membership {
         let should_be_registered =
             registers && conflict.is_none() && !self.waits_for_joining_nodes(view, answers);
         let period = self.period();
-        // Add the longest time between heartbeats, so that the wait for a never-used node list cannot end before the next
-        // heartbeat has checked for conflicts again.
+        // Add the heartbeat period, so that the wait for a never-used node list cannot end before the next heartbeat has checked
+        // for conflicts again.
         let settles_at = match self.first_use_in(now) {
             Some(wait) if registers => Some(now + wait + period),
             _ => None,
@@ -383,7 +383,7 @@ impl Membership {
             let registered = &answer.registered;
             let incarnation = answer.incarnation;
             let member = &mut self.members[answer.number];
-            // Another client wrote at the same time, so this client's node list was not stored. The previous heartbeat's
+            // Another client wrote at the same time, so this client's registration was not stored. The previous heartbeat's
             // decision about the node stays in effect.
             if should_be_registered && !registered.is_final() {
                 continue;
@@ -392,8 +392,8 @@ impl Membership {
                 decisions.push((answer.number, Decision::OutOfMemory));
                 continue;
             }
-            // A new or restarted server votes only once this client has announced the server's data ID (incarnation) on
-            // every voting node, so that other clients can see which server it uses (M6).
+            // A new or restarted server votes only once this client has registered the server's incarnation on every voting node,
+            // so that other clients can see which server it uses (M6).
             if conflict.is_none() && has_all_replies && (registered.added || !registers) {
                 member.admitted = Some(incarnation);
             }
@@ -432,8 +432,8 @@ impl Membership {
         })
     }
 
-    /// Returns `false` if the entry that this client's previous heartbeat wrote is missing or older, although it has not
-    /// expired. The node's data has then gone back to an older state, and may lack locks. Also remembers the new entry,
+    /// Returns `false` if the registration that this client's previous heartbeat wrote is missing or older, although it has not
+    /// expired. The node's data has then gone back to an older state, and may lack locks. Also remembers the new registration,
     /// which must last for `lifetime`.
     pub(super) fn has_kept_registration(
         &mut self,
@@ -444,8 +444,8 @@ impl Membership {
     ) -> bool {
         let member = &mut self.members[number];
         let now_millis = registered.node.now / 1_000;
-        // If the server has evicted keys, a missing entry does not show that its data went back in time. Evictions are
-        // handled separately: they also make the node refuse locks for a while.
+        // If the server has evicted keys, a missing registration does not show that its data went back in time. Evictions are
+        // handled separately: they also start the restart guard.
         let has_evicted = registered.node.evictions.is_some_and(|evictions| evictions > 0);
         let was_lost = member.last_registration.is_some_and(|last| {
             last.incarnation == incarnation
@@ -471,8 +471,8 @@ impl Member {
             .is_none_or(|last_reply| now.since(last_reply) > period)
     }
 
-    /// Records that other clients use another server at this node's address, which keeps the votes of the server with the
-    /// data ID `incarnation` from counting. Never shortens an earlier such period for the same ID.
+    /// Records that other clients use another server at this node's address, which keeps the votes of `incarnation` from
+    /// counting. Never shortens an earlier such period for the same incarnation.
     fn record_dispute(&mut self, incarnation: IncarnationId, replaced_until: Uptime, in_use_until: Uptime) {
         let mut dispute = Dispute {
             incarnation,
@@ -493,8 +493,8 @@ fn other_views(answers: &[HeartbeatAnswer]) -> impl Iterator<Item = &OtherView> 
     answers.iter().flat_map(|answer| &answer.registered.others)
 }
 
-/// Returns the other clients' lists of the same nodes, each with the addresses at which that client sees different server
-/// data (another incarnation) than this client.
+/// Returns the other clients' views of the same nodes, each with the addresses at which that client sees another incarnation than
+/// this client.
 fn disputing_views<'a>(view: &View, answers: &'a [HeartbeatAnswer]) -> Vec<(&'a OtherView, Vec<Arc<str>>)> {
     other_views(answers)
         .filter_map(|other| match view.compare(&other.view) {

@@ -5,7 +5,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const PERIOD: Duration = Duration::from_secs(5);
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 
-/// A client of the nodes a, b and c, whose data has the IDs (incarnations) 0, 1 and 2.
+/// A client of the nodes a, b and c, which have the incarnations 0, 1 and 2.
 struct Client {
     membership: Membership,
     now: Uptime,
@@ -75,7 +75,7 @@ impl Client {
         self.beat([answer]).pop().map(|(_, admission)| admission)
     }
 
-    /// Asserts that the node's grants are rejected for the reason `why` until the other client's node list expires, ten
+    /// Asserts that the node's grants are rejected for the reason `why` until the other client's registration expires, ten
     /// seconds later. Only this node answers meanwhile.
     fn assert_rejected_until_list_expires(&mut self, number: usize, why: &str) {
         for _ in 0..3 {
@@ -91,7 +91,7 @@ fn incarnation(number: usize) -> IncarnationId {
     IncarnationId::from(number as u128)
 }
 
-/// Returns the answer of a node that has stored this client's node list.
+/// Returns the answer of a node that has stored this client's registration.
 fn answer(number: usize) -> HeartbeatAnswer {
     HeartbeatAnswer {
         number,
@@ -117,7 +117,7 @@ fn answer(number: usize) -> HeartbeatAnswer {
     }
 }
 
-/// Adds another client's node list to the answer. That entry expires in ten seconds.
+/// Adds another client's registration to the answer. It expires in ten seconds.
 fn beside(mut answer: HeartbeatAnswer, list: &[(usize, &str)]) -> HeartbeatAnswer {
     let node = |(id, address): &(usize, &str)| (Some(incarnation(*id)), Arc::from(*address));
     let view = View::new(list.iter().map(node));
@@ -167,7 +167,7 @@ fn dispute_ends_with_its_incarnation() {
     let other = [(7, "a"), (1, "b"), (2, "c")];
     client.now = client.now + SECOND;
     client.beat([answer(0), beside(answer(1), &other)]);
-    // Node a now has the data ID that the other client saw there, and the other client's list is gone.
+    // Node a now has the incarnation that the other client saw there, and the other client's registration is gone.
     let replaced = |number| HeartbeatAnswer {
         incarnation: if number == 0 {
             incarnation(7)
@@ -256,6 +256,6 @@ fn lost_registration_reveals_a_rollback() {
     assert!(!remembers(0, 1_000, 3_000));
     // The entry that was written at 3 s has expired by 13 s, so it may be missing.
     assert!(remembers(0, 0, 13_000));
-    // A server with another data ID (incarnation) never had this client's entry.
+    // A server with another incarnation never had this client's registration.
     assert!(remembers(7, 0, 14_000));
 }

@@ -82,8 +82,7 @@ fn parse(text: &str) -> Result<NodeUrl, String> {
     })
 }
 
-/// Removes the parameter `restart_guard` (whether a restarted node waits before it grants locks), and returns its value.
-/// The parameter is valid with every scheme.
+/// Removes the parameter `restart_guard`, and returns its value. The parameter is valid with every scheme.
 fn take_restart_guard(url: &mut Url) -> Result<Option<bool>, String> {
     // Split the raw query, so that the other parameters keep their exact bytes: decoding turns '+' into a space, which
     // is wrong for a sentinel's password.

@@ -2,17 +2,16 @@
 
 use fred::types::config::Config;
 
-/// The limit for `?partitions=`, the number of independent node sets on a cluster. Each has its own heartbeats, so more
-/// would put a noticeable load on the cluster.
+/// The limit for `?partitions=`. Each partition has its own heartbeats, so more would put a noticeable load on the cluster.
 pub(crate) const MAX_PARTITIONS: usize = 64;
 
 /// A parsed node URL.
 pub(crate) struct NodeUrl {
     pub(crate) config: Config,
     pub(crate) sentinel_login: Login,
-    /// The number of independent node sets over which a cluster's locks are spread. 1 for other nodes.
+    /// A cluster's partition count. 1 for other nodes.
     pub(crate) partitions: usize,
-    /// Whether the node waits after a restart before it grants locks. `None` if the URL has no parameter `restart_guard`.
+    /// Whether the restart guard is on. `None` if the URL has no parameter `restart_guard`.
     pub(crate) restart_guard: Option<bool>,
 }
 

@@ -46,18 +46,15 @@ use tally::VoteCounter;
 
 /// How long to wait for requests in flight after a signal has interrupted a measurement.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The minimum time for measuring round trips in one partition (one of a Redis Cluster's independent node sets). It is long
-/// enough to measure each of the partition's nodes once.
+/// The minimum time for measuring round trips in one partition. It is long enough to measure each of the partition's nodes once.
 const MIN_DURATION_PER_PARTITION: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(crate) struct Results {
     pub(crate) plan: Arc<Plan>,
-    /// The results for each node. If a Redis Cluster is split into independent node sets (partitions), the nodes are grouped by
-    /// set.
+    /// The results for each node, grouped by partition.
     pub(crate) nodes: Vec<MeasuredNode>,
-    /// The number of partitions: independent node sets in a cluster, which divide the lock names among them. Otherwise
-    /// 1.
+    /// The number of partitions. 1 outside a cluster.
     pub(crate) partitions: usize,
     /// The results of the load measurements: uncontended ones by increasing number of tasks, then the contended
     /// hand-over.
@@ -202,8 +199,8 @@ async fn with_nodes(
 
 /// Applies the settings that all of the benchmark's clients share.
 fn configure(builder: RedlockBuilder, args: &Bench) -> RedlockBuilder {
-    // The lock names are random, so no other client competes for them. There is thus no need to wait for restarted nodes (the
-    // restart guard), or to announce this client's node list on the servers (registration).
+    // The lock names are random, so no other client competes for them. There is thus no need for the restart guard or a
+    // registration.
     builder
         .restart_guard(false)
         .unregistered()
@@ -232,8 +229,8 @@ async fn measure(
 ) {
     let plan = results.plan.clone();
     report_progress(&plan, 1, "round trips", report);
-    // Measure one of a cluster's independent node sets (partitions) at a time, to limit open connections: each node gets its own
-    // client, and in a cluster each client connects to all masters.
+    // Measure one partition at a time, to limit open connections: each node gets its own client, and in a cluster each client
+    // connects to all masters.
     let size = results.nodes_per_lock();
     let length = plan.args.duration / results.partitions as u32;
     let length = length.max(MIN_DURATION_PER_PARTITION.min(plan.args.duration));

@@ -58,8 +58,7 @@ impl Plan {
         })
     }
 
-    /// Caps the locks' TTL at the longest TTL that the nodes allow (the stored guard window), because the library rejects longer
-    /// TTLs.
+    /// Caps the locks' TTL at the stored guard window, because the library rejects longer TTLs.
     pub(crate) fn limit_ttl(&mut self, guard_window: Option<Duration>) {
         self.lock_ttl = self.lock_ttl.min(guard_window.unwrap_or(Duration::MAX));
         self.request_timeout = self.request_timeout.min(self.lock_ttl / 2);

@@ -13,8 +13,8 @@ pub(super) struct Health(pub(super) Redlock);
 
 impl Routes for Health {
     async fn get(&self, request: Request<Incoming>) -> Answer {
-        // The status comes from the client's periodic background checks of the nodes (heartbeats). No request is sent here, so an
-        // unresponsive node cannot make the health check time out.
+        // The status comes from the client's heartbeats. No request is sent here, so an unresponsive node cannot make the health
+        // check time out.
         let (status, text) = if request.uri().path() != "/healthz" {
             (StatusCode::NOT_FOUND, "not found: the only path is /healthz\n")
         } else if self.0.ready_in().is_some() {

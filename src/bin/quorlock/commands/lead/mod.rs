@@ -101,8 +101,7 @@ impl Candidate<'_> {
     /// its own, a signal stops this process, or the command cannot be terminated.
     async fn serve(&self, signals: &mut Signals) -> Result<End, Failure> {
         loop {
-            // The reaper is a helper process that kills the child command if this process dies. Start it now, so that
-            // its start-up overlaps with the campaign.
+            // Start the reaper now, so that its start-up overlaps with the campaign.
             let reaper = Reaper::start(self.times.kill_after)?;
             let leadership = match signals
                 .or(nested::refuse(
@@ -158,8 +157,7 @@ impl Candidate<'_> {
 
     /// Campaigns until this process is elected, and meanwhile logs each change of leader.
     async fn stand_by(&self) -> Result<Leadership, Failure> {
-        // A restarted node grants no locks for a while (the restart guard), so wait until enough nodes grant locks again. An
-        // error is ignored, because the campaign retries anyway.
+        // Wait until the restart guard has ended on enough nodes. An error is ignored, because the campaign retries anyway.
         let _ = ready::wait_out(self.redlock, self.name, Duration::MAX, self.report).await;
 
         tokio::select! {

@@ -58,7 +58,7 @@ fn node_document(node: &SurveyedNode) -> Value {
     json!({"node": &*node.address, "version": node.version, "reason": fault.map(Fault::kind), "trouble": fault.map(Fault::to_string)})
 }
 
-/// Formats the current node list (the view), the state of each node, and advice if a change is unfinished.
+/// Formats the current view, the state of each node, and advice if a change is unfinished.
 pub(super) fn text(survey: &Survey) -> String {
     let view = survey.view();
     let pinned = if view.is_pinned() { ", pinned" } else { "" };

@@ -36,8 +36,8 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
     let (registrations, survey) =
         tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
     let mut registrations = registrations.map_err(Failure::usage)?;
-    // Also report nodes whose metadata has an unknown format or belongs to another configuration. The node lists that clients
-    // have announced on such a node (their registrations) may have been read incompletely.
+    // Also report nodes whose metadata has an unknown format or belongs to another configuration. The registrations on such a
+    // node may have been read incompletely.
     for node in survey.nodes() {
         if let Some(
             fault @ (Fault::UnknownFormat { .. }
@@ -72,8 +72,7 @@ fn exit_code(registrations: &Registrations, node_count: usize) -> u8 {
     exit::OK
 }
 
-/// Returns whether a node is set up for a different number of partitions (independent node sets in one Redis Cluster) than this
-/// client's URL specifies.
+/// Returns whether a node is set up for a different number of partitions than this client's URL specifies.
 fn has_other_partitions(registrations: &Registrations) -> bool {
     registrations
         .faults

@@ -22,9 +22,8 @@ pub(super) fn grace(arguments: &Run, is_once: bool) -> Option<Duration> {
     let lock = &arguments.lock;
     // If another node has a stale key, the slow node has the deciding vote, and there is no time for a second attempt.
     let has_short_wait = lock.no_wait || matches!(lock.wait, Wait::Within(limit) if limit < LONG_WAIT);
-    // The slow node may be the only one with the key that records that this scheduled job has already run. It may also be the
-    // only one to show that another client uses a different node list. If the wait after node restarts (the restart guard) is
-    // disabled, nothing else waits for that reply (M8).
+    // The slow node may be the only one with the job's completion mark. It may also be the only one to show that another client
+    // uses a different node list. If the restart guard is disabled, nothing else waits for that reply (M8).
     let may_know_more = is_once || guard::is_off(&arguments.nodes);
     // With `--min-hold`, the lock stays held after this process exits, so nobody could set the key on the slow node later.
     let has_min_hold = !arguments.min_hold.is_zero();

@@ -92,8 +92,7 @@ async fn with_nodes(
         report,
     );
     let late = latecomers::of(&redlock);
-    // The reaper is a helper process that kills the child command if this process dies. Start it now, so that its
-    // start-up overlaps with the acquire.
+    // Start the reaper now, so that its start-up overlaps with the acquire.
     let reaper = Reaper::start(times.kill_after)?;
     let lease = match signals.or(lock(arguments, &redlock, report)).await {
         Ok(Ok(lease)) => lease,
@@ -185,7 +184,7 @@ async fn connect(arguments: &Run, urls: &[String], is_once: bool) -> Result<Redl
         command::client_name("run", &arguments.job.command),
     )?;
     if arguments.testbed {
-        // These temporary servers were started for this run and cannot have lost any locks, so skip the usual wait for new nodes.
+        // These temporary servers were started for this run and cannot have lost any locks, so skip the restart guard.
         builder = builder.restart_guard(false);
     }
     if let Some(max_hold) = arguments.max_hold {

@@ -1,8 +1,7 @@
 //! `run --once-per` and `--once-for`: runs a scheduled job only once across all hosts.
 //!
-//! An occurrence is one scheduled execution of the job, identified by a time period or by a key. While holding the
-//! lock, this module checks the nodes for the occurrence's completion mark, a key that records success. If there is no
-//! mark, it runs the command, and writes the mark when the command exits with 0.
+//! While holding the lock, this module checks the nodes for the occurrence's completion mark. If there is no mark, it runs the
+//! command, and writes the mark when the command exits with 0.
 
 use std::time::{Duration, SystemTime};
 
@@ -19,9 +18,9 @@ use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
-/// The delay before retrying a failed write of the key that records that the job has run (the completion mark).
+/// The delay before retrying a failed write of the completion mark.
 const MARK_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long to keep retrying the write of the key that records that the job has run (the completion mark).
+/// How long to keep retrying the write of the completion mark.
 const MARK_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of `--remember`.
 const DEFAULT_REMEMBER: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -30,15 +29,14 @@ const SECONDS_PER_MONTH: u64 = 2_630_016;
 /// The length of "1year" in a parsed duration: 365.25 days.
 const SECONDS_PER_YEAR: u64 = 31_557_600;
 
-/// One run of a scheduled job: the period or key that the run is for (its occurrence), and the time at which this process started
-/// it.
+/// One run of a scheduled job: its occurrence, and the time at which this process started it.
 pub(crate) struct ScheduledRun {
     pub(crate) occurrence: Occurrence,
     started: SystemTime,
 }
 
 impl ScheduledRun {
-    /// Validates the options, and determines the period or key that this run is for. Returns `None` without `--once-per` or
+    /// Validates the options, and determines the occurrence that this run is for. Returns `None` without `--once-per` or
     /// `--once-for`.
     ///
     /// The period is determined by this host's clock, because the host's scheduler uses the same clock to start the job.
@@ -78,8 +76,8 @@ impl ScheduledRun {
         Ok(Some(ScheduledRun { occurrence, started }))
     }
 
-    /// Runs `command` unless the job has already succeeded for this period or key. If the command exits with 0, records that
-    /// success on the nodes. `skip_code` is the exit code for a skipped command (`--conflict-exit-code`).
+    /// Runs `command` unless the job has already succeeded for this occurrence. If the command exits with 0, writes the
+    /// completion mark. `skip_code` is the exit code for a skipped command (`--conflict-exit-code`).
     pub(crate) async fn run(
         &self,
         lease: &Lease,
@@ -138,7 +136,7 @@ impl ScheduledRun {
         }
     }
 
-    /// Asks the nodes whether the job still needs to run for this period or key. Warns if this run may have been assigned to the
+    /// Asks the nodes whether the job still needs to run for this occurrence. Warns if this run may have been assigned to the
     /// wrong period, for example because of clock skew or a different time zone.
     async fn begin(&self, lease: &Lease, report: &Report) -> Result<Standing, PeriodError> {
         let resource = lease.resource();
@@ -159,8 +157,8 @@ impl ScheduledRun {
         Ok(standing)
     }
 
-    /// Writes the key that records that the job has run (the completion mark). Retries until [`MARK_RETRY_TIMEOUT`] has passed,
-    /// the lease ends, or a termination signal arrives.
+    /// Writes the completion mark. Retries until [`MARK_RETRY_TIMEOUT`] has passed, the lease ends, or a termination signal
+    /// arrives.
     ///
     /// On giving up, reports the first error, which is the most likely to show the cause, and returns a pending SIGINT or SIGQUIT
     /// if there is one. Returns `None` on success.

@@ -66,8 +66,7 @@ pub(crate) enum Event<'a> {
     Broken {
         lease: &'a LeaseHandle,
     },
-    /// This process stalled, so the reaper (the watchdog process) stopped the command before the lease could
-    /// expire.
+    /// This process stalled, so the reaper stopped the command before the lease could expire.
     Stalled {
         resource: &'a str,
     },
@@ -91,8 +90,7 @@ pub(crate) enum Event<'a> {
         /// problem.
         is_unnoticed: bool,
     },
-    /// The command succeeded, but the completion mark, the key that records the period as done, could not be
-    /// written to a quorum of nodes.
+    /// The command succeeded, but the completion mark could not be written to a quorum of nodes.
     NotMarked {
         resource: &'a str,
         occurrence: &'a Occurrence,
@@ -138,8 +136,7 @@ pub(crate) enum Obstacle {
     Held(Votes, Option<Holder>, Option<usize>, Option<Duration>),
     /// Too few nodes are available for a quorum. Contains a human-readable reason.
     NoQuorum(String),
-    /// Too many nodes are in the restart guard, during which a node that may have lost keys does not vote.
-    /// Contains the complete message.
+    /// Too many nodes are in the restart guard. Contains the complete message.
     Guard(String),
 }
 
