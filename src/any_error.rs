@@ -57,7 +57,7 @@ pub enum Error {
     /// A lease was not extended.
     #[error(transparent)]
     Extend(ExtendError),
-    /// A lease that was handed over by its handle (a detached lease) could not be resumed.
+    /// A [detached lease](crate::DetachedLease) could not be resumed.
     #[error(transparent)]
     Attach(AttachError),
     /// The nodes could not report or record whether scheduled work is done.
@@ -78,10 +78,10 @@ pub enum Error {
     /// A string is not a valid handle of a detached lease.
     #[error(transparent)]
     NotAHandle(#[from] NotAHandle),
-    /// The nodes could not be declared new, so they still wait as after a restart before they grant locks.
+    /// The nodes could not be declared new, so their [restart guard](crate::docs::glossary) still applies.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// The limit on all clients' TTLs (guard window) was not stored on the nodes.
+    /// The [guard window](crate::docs::glossary) was not stored on the nodes.
     #[error(transparent)]
     Window(#[from] WindowError),
     /// The set of nodes was not changed.

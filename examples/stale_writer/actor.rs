@@ -1,4 +1,4 @@
-//! A worker process, seen by the one that directs it: what it does is told, checked, and held up where that is wanted.
+//! Directs a worker process: prints and checks each of its steps, and pauses it on request.
 
 use std::error::Error;
 use std::io::Write;
@@ -28,7 +28,7 @@ pub(crate) struct Actor {
 }
 
 impl Actor {
-    /// Starts it; `command` is this program as a worker.
+    /// Starts the worker; `command` runs this program in that role.
     pub(crate) fn start(
         name: &'static str,
         since: Instant,
@@ -45,7 +45,7 @@ impl Actor {
         })
     }
 
-    /// It gets the lock, reads this balance, finds the lease held, and waits in front of the write. Returns its token, 0 for none.
+    /// Expects the worker to get the lock, read this balance, and wait before its write. Returns its token, or 0 without one.
     pub(crate) async fn comes_to_the_write(&mut self, balance: &str) -> Result<u64, Box<dyn Error>> {
         let token = self.next("holds").await?.parse()?;
         match token {
@@ -64,7 +64,7 @@ impl Actor {
         Ok(token)
     }
 
-    /// It writes this balance, which the store answers so; then it releases the lock, with this outcome.
+    /// Expects the worker to write this balance, get this answer from the store, and release the lock with this outcome.
     pub(crate) async fn writes(
         &mut self,
         balance: &str,
@@ -80,13 +80,13 @@ impl Actor {
         Ok(())
     }
 
-    /// Lets it write as soon as it runs.
+    /// Lets the worker write as soon as it runs.
     pub(crate) fn let_write(&mut self) -> Result<(), Box<dyn Error>> {
         let gate = self.child.stdin.as_mut().ok_or("no pipe")?;
         Ok(gate.write_all(b"go\n")?)
     }
 
-    /// Stops it; returns when none of its threads runs any more.
+    /// Stops the worker, and returns when all of its threads have stopped.
     pub(crate) fn stop(&self) -> Result<(), Box<dyn Error>> {
         self.signal(Signal::STOP)?;
         let look = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
@@ -96,12 +96,12 @@ impl Actor {
         }
     }
 
-    /// Lets it go on after a stop.
+    /// Resumes the stopped worker.
     pub(crate) fn resume(&self) -> Result<(), Box<dyn Error>> {
         self.signal(Signal::CONT)
     }
 
-    /// It ends, and all went well.
+    /// Expects the worker to exit successfully.
     pub(crate) async fn ends(mut self) -> Result<(), Box<dyn Error>> {
         match timeout(PATIENCE, self.lines.next_line()).await?? {
             Some(line) => Err(format!("{}: {line:?} instead of its end", self.name).into()),
@@ -122,7 +122,7 @@ impl Actor {
         }
     }
 
-    /// What it says about this event, which must be the next.
+    /// Returns the worker's report of this event, which must be its next one.
     async fn next(&mut self, event: &str) -> Result<String, Box<dyn Error>> {
         let line = timeout(PATIENCE, self.lines.next_line())
             .await

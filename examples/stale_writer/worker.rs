@@ -1,4 +1,4 @@
-//! A worker: deposits 100 into an account, under the lock. What any service would do, and it tells each step on a line.
+//! A worker: deposits 100 into an account under the lock, as any service would, and prints a line for each step.
 
 use std::error::Error;
 use std::time::Duration;
@@ -12,8 +12,7 @@ use crate::{ACCOUNT, DEPOSIT, TTL};
 
 /// Until the deposit is made: takes the lock, reads, checks, writes, releases.
 pub(crate) async fn work(nodes: &str, store: &str, fencing: bool) -> Result<(), Box<dyn Error>> {
-    // Stopped, it would not see its pipes close. So the kernel kills it when the demonstration ends, in whatever way; to be exact,
-    // when the thread that started it does: the main one.
+    // A stopped worker would not see its pipes close. So the kernel kills it when the demonstration's main thread ends.
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
 
@@ -43,7 +42,7 @@ pub(crate) async fn work(nodes: &str, store: &str, fencing: bool) -> Result<(), 
     Ok(())
 }
 
-/// One try. False if it has to be made again under a new lease.
+/// Makes one attempt. Returns false if the deposit must be repeated under a new lease.
 async fn deposit(
     lease: &LeaseHandle,
     token: Option<FencingToken>,
@@ -58,7 +57,7 @@ async fn deposit(
         return Ok(false);
     }
     println!("checked held");
-    // Here it may be stopped, as any process may be anywhere, for any time. The gate only sees to it that it is here.
+    // A process can be paused anywhere, for any time. The gate only makes sure that the pause happens here.
     gate.next_line().await?.ok_or("the demonstration has ended")?;
     let written = store.write(token, balance + DEPOSIT).await?;
     println!("wrote {}", balance + DEPOSIT);

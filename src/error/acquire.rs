@@ -29,15 +29,15 @@ pub enum AcquireError {
         attempts: u32,
         /// The total duration of the attempts.
         waited: Duration,
-        /// The holder. `None` if no quorum of nodes has the same owner token, or if that token comes from quorlock 0.1 or another
-        /// library. The holder's description is looked up in the background. After a single attempt, it may not be known yet: see
-        /// [`Redlock::identify`](crate::Redlock::identify).
+        /// The holder. `None` if no quorum of nodes has the same [owner token](crate::docs::glossary), or if that token has
+        /// another format, such as another library's. The holder's description is looked up in the background. After a single
+        /// attempt, it may not be known yet: see [`Redlock::identify`](crate::Redlock::identify).
         holder: Option<Holder>,
         /// The nodes' answers to the last attempt.
         votes: Votes,
     },
-    /// Too few nodes voted, because of an outage, or because new or restarted nodes grant no locks yet (the [restart
-    /// guard](crate::RedlockBuilder::restart_guard)). The lock may be free or held. This is never reported as `Held`.
+    /// Too few nodes voted, because of an outage or the [restart guard](crate::RedlockBuilder::restart_guard). The lock may be
+    /// free or held. This is never reported as `Held`.
     #[error(
         "{}{resource:?} was not locked, because too few nodes voted ({}): {}{}",
         .votes.causes(), describe_attempts(*.attempts, *.waited), .votes.counts(), restart_guard_advice(.votes)
@@ -114,7 +114,7 @@ pub enum AcquireError {
     /// [`Redlock::shutdown`](crate::Redlock::shutdown) was called.
     #[error("this Redlock was shut down and takes no more locks: connect a new one")]
     ShutDown,
-    /// The tokio runtime that the manager was connected on has ended.
+    /// The tokio runtime that the client was connected on has ended.
     #[error(
         "the tokio runtime that this Redlock was connected on has ended, and the connections with it: connect on a runtime \
          that lives as long as locks are taken, or set own_thread(true) on the builder"
@@ -159,7 +159,7 @@ impl AcquireError {
     }
 
     /// Returns whether the same call may succeed later. `false` if a setting is invalid, the name is used as both a
-    /// lock and a semaphore, the manager has ended, or the scope's lease is lost.
+    /// lock and a semaphore, the client has ended, or the scope's lease is lost.
     pub fn is_retryable(&self) -> bool {
         !matches!(
             self,
@@ -209,8 +209,7 @@ fn describe_attempts(attempts: u32, waited: Duration) -> String {
     format!("{attempts} attempt{plural} in {}", short(waited))
 }
 
-/// Returns advice to append to the message if the quorum is missing because new or restarted nodes grant no locks yet
-/// (restart guard), and not because of an outage.
+/// Returns advice to append to the message if the quorum is missing because of the restart guard, and not because of an outage.
 fn restart_guard_advice(votes: &Votes) -> String {
     match guard_advice(votes.iter().filter_map(NodeVote::fault), votes.was_used) {
         Some(advice) if !votes.out_of_reach() => {

@@ -34,15 +34,15 @@ pub enum ExtendError {
     InAsyncCode,
 }
 
-/// A lease that was handed over by its handle (a detached lease) could not be resumed.
+/// A [detached lease](crate::DetachedLease) could not be resumed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AttachError {
-    /// The lock's name or TTL is invalid for this manager. Nothing was sent.
+    /// The lock's name or TTL is invalid for this client. Nothing was sent.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// No quorum of nodes confirmed that the lease still holds the lock. The call can be retried until the TTL has
-    /// passed. After a crash, the restart guard may last longer than the lock: the message then says so.
+    /// passed. After a crash, the [restart guard](crate::docs::glossary) may last longer than the lock: the message then says so.
     #[error(
         "{}no quorum confirmed that the lock is still held ({}): {}",
         .votes.causes(), .votes.counts(),
@@ -69,7 +69,7 @@ pub enum AttachError {
         /// The handle's token.
         token: FencingToken,
     },
-    /// The manager was connected to [`observe`](crate::RedlockBuilder::observe). Nothing was sent.
+    /// The client was connected to [`observe`](crate::RedlockBuilder::observe). Nothing was sent.
     #[error(
         "this client is connected only to observe, and holds no locks: attach with a client that is built without observe()"
     )]

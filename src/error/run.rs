@@ -11,7 +11,7 @@ use crate::node::votes::Votes;
 #[non_exhaustive]
 pub enum PeriodError {
     /// Fewer than a quorum of nodes confirmed that this lease holds the lock. Only such nodes can read or write the
-    /// completion mark, the key that records that the work is done.
+    /// [completion mark](crate::docs::glossary).
     #[error(
         "{}no quorum of nodes confirms that this lease holds the lock, so the record of whether this period's work is \
          done could not be read or written: {}",
@@ -21,7 +21,8 @@ pub enum PeriodError {
         /// The nodes' answers.
         votes: Votes,
     },
-    /// A node has a completion mark in a format that this version cannot read, so the work may already be done.
+    /// A node has a [completion mark](crate::docs::glossary) in a format that this version cannot read, so the work may already
+    /// be done.
     #[error(
         "a node's record of completed work has a format that this version cannot read, so the work may be done \
          already; upgrade this client: {votes}"

@@ -11,8 +11,7 @@ use super::suffixes::reserved_for;
 use crate::protocol::group::MAX_PERMITS;
 use crate::protocol::set::restart_guard::heartbeat_period;
 
-/// Describes the downside of allowing TTLs of this length (guard window), for the messages that advise raising that
-/// limit.
+/// Describes the downside of a guard window of this length, for the messages that advise raising it.
 fn cost_of_window(window: Duration) -> String {
     let guard = window.saturating_add(heartbeat_period(window));
     format!("With that window, a node grants no locks for {guard:?} after each restart")
@@ -76,8 +75,8 @@ pub enum ConfigError {
         /// The given value.
         ttl: Duration,
     },
-    /// The TTL is longer than the manager's default TTL and its guard window, the time for which a restarted node
-    /// grants no locks. A node that has lost the lock could grant it again while it is still held.
+    /// The TTL is longer than the client's default TTL and its [guard window](crate::docs::glossary). A node that has lost the
+    /// lock could grant it again while it is still held.
     #[error(
         "a TTL of {ttl:?} is longer than the guard window of {window:?} (how long a restarted node waits before it \
          grants locks), so a restarted node could give the lock to a second holder: let the watchdog renew the lease, \
@@ -87,10 +86,10 @@ pub enum ConfigError {
     TtlBeyondGuard {
         /// The given value.
         ttl: Duration,
-        /// The longest allowed TTL: the guard window, or the manager's default TTL if that is longer.
+        /// The longest allowed TTL: the guard window, or the client's default TTL if that is longer.
         window: Duration,
     },
-    /// The TTL is longer than the limit that the nodes store for all clients (guard window).
+    /// The TTL is longer than the [guard window](crate::docs::glossary) that the nodes store.
     #[error(
         "a TTL of {ttl:?} is longer than the set's guard window of {window:?} (how long a restarted node waits before \
          it grants locks): use a shorter TTL, which is renewed while the holder lives, or raise the window (quorlock \
@@ -104,8 +103,7 @@ pub enum ConfigError {
         /// The longest allowed TTL, as stored on the nodes.
         window: Duration,
     },
-    /// A request's TTL was shortened to the longest that clients may use (guard window), but the call relies on the
-    /// full TTL.
+    /// A request's TTL was shortened to the [guard window](crate::docs::glossary), but the call relies on the full TTL.
     #[error(
         "{relying} relies on the TTL of {ttl:?}, which was shortened to {window:?}, because no TTL may exceed the \
          guard window (how long a restarted node waits before it grants locks): set a window of {ttl:?} for all \
@@ -142,7 +140,7 @@ pub enum ConfigError {
         /// The drift over that TTL.
         drift: Duration,
     },
-    /// The request timeout ([`node_budget`](crate::LockRequest::node_budget)) is out of bounds.
+    /// The [`node_budget`](crate::LockRequest::node_budget) is out of bounds.
     #[error(
         "a node budget of {budget:?} is out of bounds: this timeout for each request to a node must be more than \
          zero, and less than the TTL of {ttl:?}"
@@ -184,7 +182,7 @@ pub enum ConfigError {
         /// The given value.
         length: Duration,
     },
-    /// The time for which fencing counters are kept (counter retention) is out of bounds.
+    /// The [`counter_retention`](crate::LockRequest::counter_retention) is out of bounds.
     #[error(
         "a counter retention of {retention:?} is out of bounds: keep fencing counters for at least {least:?} (ten \
          times the TTL, or 5 s if that is more), and at most 3650 days, or forever (Duration::MAX)"
@@ -195,7 +193,7 @@ pub enum ConfigError {
         /// The shortest retention: ten TTLs, or 5 s if that is more.
         least: Duration,
     },
-    /// The guard window, which limits TTLs and sets how long a restarted node grants no locks, is out of bounds.
+    /// The [guard window](crate::docs::glossary) is out of bounds.
     #[error(
         "a guard window of {window:?} is out of bounds: use at most 365 days, even if the restart guard is off"
     )]

@@ -15,8 +15,7 @@ use crate::sys::metrics::Label;
 
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
-/// The default guard window: how long a restarted node waits before it grants locks (R2). A longer default TTL widens
-/// it.
+/// The default guard window (R2). A longer default TTL widens it.
 pub(crate) const DEFAULT_GUARD_WINDOW: Duration = DEFAULT_TTL;
 
 /// How long an acquire keeps trying.
@@ -30,13 +29,13 @@ pub(crate) enum Wait {
     Forever,
 }
 
-/// The unvalidated options of one request, or a manager's defaults for its requests.
+/// The unvalidated options of one request, or a client's defaults for its requests.
 #[derive(Clone, Debug)]
 pub(crate) struct LockOptions {
-    /// The requested TTL. `None` means [`DEFAULT_TTL`], or the longest allowed TTL (guard window) if that is shorter.
+    /// The requested TTL. `None` means [`DEFAULT_TTL`], or the guard window if that is shorter.
     pub(crate) ttl: Option<Duration>,
-    /// Whether a `ttl` above the allowed maximum (guard window) is shortened instead of rejected, provided that the
-    /// watchdog renews the lease. False for a manager's default TTL, and for the TTL of a detached lease.
+    /// Whether a `ttl` above the guard window is shortened instead of rejected, provided that the watchdog renews the lease.
+    /// False for a client's default TTL, and for the TTL of a detached lease.
     pub(crate) may_shorten_ttl: bool,
     /// How long the caller expects to hold the lock. A TTL is derived from it, and replaces `ttl`.
     pub(crate) expected_hold: Option<Duration>,
@@ -60,17 +59,15 @@ pub(crate) struct LockOptions {
     pub(crate) fencing: bool,
     pub(crate) retention: Option<Duration>,
     pub(crate) restart_guard: bool,
-    /// The user's limit on TTLs, which is also how long a restarted node grants no locks. `None` means the value stored
-    /// on the nodes, or else [`DEFAULT_GUARD_WINDOW`].
+    /// The user's guard window. `None` means the value stored on the nodes, or else [`DEFAULT_GUARD_WINDOW`].
     pub(crate) guard_window: Option<Duration>,
-    /// The longest TTL allowed, which is the effective guard window. A node that may have lost its keys grants no locks
-    /// for at least this long, so that every lock that it lost has expired.
+    /// The effective guard window.
     pub(crate) longest_ttl: Duration,
     /// Whether `longest_ttl` was read from the nodes, and not taken from this client's settings (M8).
     pub(crate) is_window_stored: bool,
     pub(crate) backoff: Backoff,
-    /// Whether the manager is read-only (an observer). It does not announce its node list on the nodes, so other
-    /// clients could not detect a conflicting list, and it must not hold locks.
+    /// Whether the client is an observer. An observer has no registration, so other clients could not detect a conflicting list,
+    /// and it must not hold locks.
     pub(crate) only_observes: bool,
     /// The label for metrics and log events.
     pub(crate) label: Label,
@@ -111,8 +108,8 @@ impl Default for LockOptions {
 }
 
 impl LockOptions {
-    /// Returns these options as a manager's defaults. A default TTL above the TTL limit (guard window) raises that
-    /// limit for all requests, because the manager's other locks may live that long.
+    /// Returns these options as a client's defaults. A default TTL above the guard window widens the window for all requests,
+    /// because the client's other locks may live that long.
     pub(crate) fn into_manager_defaults(self) -> LockOptions {
         LockOptions {
             longest_ttl: self.own_window().max(self.ttl()),
@@ -120,8 +117,7 @@ impl LockOptions {
         }
     }
 
-    /// Applies the TTL limit that is stored on the nodes (guard window), if there is one. It limits every TTL,
-    /// including a longer default TTL.
+    /// Applies the guard window that the nodes store, if there is one. It limits every TTL, including a longer default TTL.
     pub(crate) fn under(self, stored: Option<Window>) -> LockOptions {
         LockOptions {
             longest_ttl: stored.map_or(self.longest_ttl, |stored| stored.shortest),
@@ -130,14 +126,12 @@ impl LockOptions {
         }
     }
 
-    /// Returns the TTL limit (guard window) configured on this client, ignoring its default TTL and any limit stored on
-    /// the nodes.
+    /// Returns the guard window configured on this client, ignoring its default TTL and any window stored on the nodes.
     pub(crate) fn own_window(&self) -> Duration {
         self.guard_window.unwrap_or(DEFAULT_GUARD_WINDOW)
     }
 
-    /// Returns how long a node that may have lost its keys must wait before it grants locks. `None` if the restart
-    /// guard is off.
+    /// Returns the length of the restart guard. `None` if the guard is off.
     pub(crate) fn guard(&self) -> Option<Duration> {
         let window = self.longest_ttl.max(self.guard_window.unwrap_or_default());
         self.restart_guard.then_some(window)

@@ -12,7 +12,7 @@ use crate::sys::metrics::Label;
 pub(crate) struct LockSettings {
     /// The TTL that is set on the nodes, in whole milliseconds.
     pub(crate) ttl: Duration,
-    /// The TTL that the request asked for, if it was shortened to the longest allowed TTL (guard window).
+    /// The TTL that the request asked for, if it was shortened to the guard window.
     pub(crate) requested_ttl: Option<Duration>,
     /// The TTL minus the allowance for clock drift. A lease's deadline is this long after the start of the attempt that
     /// acquired or renewed it (A5).
@@ -33,8 +33,7 @@ pub(crate) struct LockSettings {
     pub(crate) retention: Option<Duration>,
     /// Whether the fencing counter is a cell of the nodes' table. False if the user has chosen a retention, which needs a key (F7).
     pub(crate) counts_in_table: bool,
-    /// How long a node that may have lost its keys must wait before it grants locks (R2). `None` if the restart guard
-    /// is off.
+    /// The length of the restart guard (R2). `None` if the guard is off.
     pub(crate) guard: Option<Duration>,
     /// When the caller got the lease, as an offset from the start of the successful attempt. Hold times are measured
     /// from then. `None` if the hold time is not recorded: the lease is provisional, unused or detached.
@@ -57,8 +56,8 @@ impl LockSettings {
         }
     }
 
-    /// Fails if the TTL was shortened to the longest allowed TTL (guard window). `relying` names the feature that needs
-    /// the full TTL, for the error message.
+    /// Fails if the TTL was shortened to the guard window. `relying` names the feature that needs the full TTL, for the error
+    /// message.
     pub(crate) fn check_full_ttl(&self, relying: &'static str) -> Result<(), ConfigError> {
         match self.requested_ttl {
             Some(ttl) => Err(ConfigError::ShortenedTtl {

@@ -5,24 +5,21 @@ pub(crate) const COUNTER_SUFFIX: &str = "#fence";
 /// Follows the key prefix to name a node's table of fencing counters. It contains the table's format number, and ends in `#views`,
 /// which older versions reserve. `src/redis/scripts/counter.lua` has the same text.
 pub(crate) const TABLE_SUFFIX: &str = "#counters:1#views";
-/// Follows the key prefix to name a node's incarnation record, whose random ID changes whenever the node may have lost
-/// its keys.
+/// Follows the key prefix to name a node's incarnation record.
 pub(crate) const RECORD_SUFFIX: &str = "#node";
-/// Follows the key prefix to name the key in which clients announce their node lists, so that conflicting lists are
-/// detected.
+/// Follows the key prefix to name the key with the clients' registrations.
 pub(crate) const VIEWS_SUFFIX: &str = "#views";
-/// Follows the key prefix to name the key that records which node lists a node has joined, its evictions, and the TTL
-/// limit. The suffix ends in `#views`, which older versions reserve, so that they do not list the key as a lock.
+/// Follows the key prefix to name the key that records which views a node has joined, its evictions, and the guard window. The
+/// suffix ends in `#views`, which older versions reserve, so that they do not list the key as a lock.
 pub(crate) const SET_SUFFIX: &str = "#set#views";
 /// Follows the key prefix to name the key that records which process is the master of a group or a slot.
 pub(crate) const MASTER_SUFFIX: &str = "#master#views";
-/// Suffix of the keys that store over how many independent node sets (partitions) a cluster's locks are spread. It
-/// follows the key prefix and a hash tag, which selects one of a few fixed hash slots.
+/// Suffix of the keys that store a cluster's number of partitions. It follows the key prefix and a hash tag, which selects one of
+/// a few fixed hash slots.
 pub(crate) const PARTITIONS_SUFFIX: &str = "#partitions#views";
 /// Suffix of the key with a client's description: its name, host and process ID.
 pub(crate) const CLIENT_SUFFIX: &str = "#client";
-/// Suffix of a completion mark, the key that records until when a resource's scheduled work is done. `lock.lua` has the
-/// same text.
+/// Suffix of a completion mark. `lock.lua` has the same text.
 pub(crate) const DONE_SUFFIX: &str = "#done";
 /// Suffix of the key with an election leader's term. `lock.lua` has the same text.
 pub(crate) const TERM_SUFFIX: &str = "#term";

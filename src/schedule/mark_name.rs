@@ -1,5 +1,4 @@
-//! The names under which operators list and delete a lock's completion marks, which record the scheduled work that is
-//! done (L7).
+//! The names under which operators list and delete a lock's completion marks (L7).
 //!
 //! The mark for periods of fixed length is named `period` (L5). Any other mark is named by the distinguishing part of
 //! its Redis key, such as `day:3` or `for:monday`.
@@ -11,13 +10,11 @@ use super::period::{self, DoneMark};
 
 const PERIOD: &str = "period";
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
-/// The characters that are percent-encoded in the name of a scheduled job's completion record (mark). Encoding `#`
-/// prevents a name from addressing another lock's key. `%` is left alone, because names from a listing are already
-/// encoded.
+/// The characters that are percent-encoded in a mark's name. Encoding `#` prevents a name from addressing another lock's key. `%`
+/// is left alone, because names from a listing are already encoded.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'#');
 
-/// Converts the name of a scheduled job's completion record (mark) to the part of its Redis key between the lock's key
-/// and the final `#done`.
+/// Converts a mark's name to the part of its Redis key between the lock's key and the final `#done`.
 pub(crate) fn to_infix(name: &str) -> String {
     if name == PERIOD {
         return String::new();
@@ -25,8 +22,7 @@ pub(crate) fn to_infix(name: &str) -> String {
     format!("#{}#done", utf8_percent_encode(name, ESCAPED))
 }
 
-/// Converts the middle part of a completion record's Redis key back to the name that operators see. The inverse of
-/// [`to_infix`].
+/// Converts the middle part of a mark's Redis key back to the name that operators see. The inverse of [`to_infix`].
 pub(crate) fn from_infix(infix: &str) -> Option<&str> {
     if infix.is_empty() {
         return Some(PERIOD);
@@ -34,8 +30,8 @@ pub(crate) fn from_infix(infix: &str) -> Option<&str> {
     infix.strip_prefix('#')?.strip_suffix("#done")
 }
 
-/// Decodes the stored record of a scheduled job's run (completion mark) for display. Returns the scheduler's key or the
-/// period that the mark refers to, and how far the work has got. `None` if the name is not of a known kind.
+/// Decodes a completion mark for display. Returns the scheduler's key or the period that the mark refers to, and how far the work
+/// has got. `None` if the name is not of a known kind.
 pub(crate) fn describe(name: &str, mark: DoneMark) -> Option<(String, Progress)> {
     if name == PERIOD {
         return Some((time(mark.end_ms.checked_sub(mark.length_ms)?)?, Progress::Done));

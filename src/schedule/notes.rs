@@ -13,15 +13,14 @@ use super::period::DoneMark;
 /// period whose number is equal modulo `SLOTS`.
 const MAX_ZONE_DIFFERENCE: Duration = Duration::from_secs(2 * 24 * 3_600);
 
-/// A value that a host stores on the nodes so that other hosts can detect a wrong time zone or clock, and its key.
+/// A note and its key.
 pub(crate) struct Note {
     pub(crate) key: Arc<MarkKey>,
     pub(crate) value: DoneMark,
 }
 
 impl Occurrence {
-    /// Returns a value to store on the nodes, from which other hosts learn when this period begins in this host's time
-    /// zone. `None` unless this is a calendar period.
+    /// Returns the note that tells when this period begins in this host's time zone. `None` unless this is a calendar period.
     pub(crate) fn zone_note(&self) -> Option<Note> {
         let (_, start) = self.nearby.iter().find(|(number, _)| *number == self.number)?;
         let seconds = start.duration_since(UNIX_EPOCH).ok()?.as_secs();
@@ -39,8 +38,8 @@ impl Occurrence {
         (!by.is_zero() && by <= MAX_ZONE_DIFFERENCE).then_some(Doubt::Zone { by })
     }
 
-    /// Returns the value that a host stores to warn other hosts when it starts this period's work too early by the
-    /// nodes' clocks. `None` for a run that is identified by a name instead of a period.
+    /// Returns the note that a host stores when it starts this period's work too early by the nodes' clocks. `None` for a named
+    /// occurrence.
     pub(crate) fn early_note(&self) -> Option<Note> {
         self.note("early", self.mark(Progress::Done).end_ms)
     }

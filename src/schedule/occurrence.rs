@@ -12,11 +12,11 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::period::{DoneMark, MAX_PERIOD, MIN_PERIOD, Period};
 
-/// The records of a job's runs (completion marks) in consecutive periods rotate through this many keys. This bounds the
-/// number of keys per job, however long the records live.
+/// The completion marks of consecutive periods rotate through this many keys. This bounds the number of keys per job, however
+/// long the marks live.
 pub(super) const SLOTS: u64 = 8;
-/// The record of a run (completion mark) is stored as `occurrence number * STEPS + progress`, where the progress is the
-/// number of attempts begun, or [`DONE`].
+/// A completion mark is stored as `occurrence number * STEPS + progress`, where the progress is the number of attempts begun, or
+/// [`DONE`].
 const STEPS: u64 = 1_000;
 const DONE: u64 = STEPS - 1;
 /// The characters that are percent-encoded in a scheduler's key, so that different pairs of lock name and key never
@@ -45,13 +45,13 @@ pub struct Occurrence {
     pub(super) number: u64,
     /// For a calendar period: the number and start time of this period and of its neighbours, in this host's time zone.
     pub(super) nearby: Vec<(u64, SystemTime)>,
-    /// The TTL of the key that records this run's attempts and completion.
+    /// The TTL of the completion mark.
     pub(crate) life: Duration,
     /// The maximum number of attempts across all processes. `None` if there is no limit.
     pub(crate) attempts: Option<NonZeroU8>,
 }
 
-/// Identifies the Redis key that records the attempts and completion of one scheduled run (completion mark).
+/// Identifies the Redis key of an [`Occurrence`]'s completion mark.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct MarkKey {
     /// The part of the Redis key between the lock's key and the final `#done`. It also ends with `#done`, which lock
@@ -59,7 +59,7 @@ pub(crate) struct MarkKey {
     pub(crate) infix: String,
 }
 
-/// How far one run of a scheduled job has got, as recorded on the nodes.
+/// How far the work of an [`Occurrence`] has got, as recorded on the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Progress {
     /// The work is not done, and this many attempts have begun.
@@ -148,8 +148,8 @@ pub enum Doubt {
 }
 
 impl Occurrence {
-    /// Returns the occurrence that a scheduler calls `key`, such as its scheduled time or the number of a pipeline. No
-    /// clock plays a part. Nodes keep the record that it has run for `remember`; after that, the same key counts as
+    /// Returns the occurrence that a scheduler calls `key`, such as its scheduled time or the number of a pipeline. No clock
+    /// plays a part. Nodes keep its [completion mark](crate::docs::glossary) for `remember`; after that, the same key counts as
     /// new.
     ///
     /// # Errors
@@ -196,8 +196,7 @@ impl Occurrence {
             kind: Some(kind.into()),
             number,
             nearby: Vec::new(),
-            // Two period lengths keep the record that the job has run until the end of the next period, even if it is
-            // set at the very start of this one.
+            // Two period lengths keep the mark until the end of the next period, even if it is set at the very start of this one.
             life: 2 * span.1.duration_since(span.0).unwrap_or_default().max(MIN_PERIOD),
             attempts: None,
         }
@@ -211,14 +210,12 @@ impl Occurrence {
         self
     }
 
-    /// Returns the start of the period, such as a day, in which the job is to run once. `None` if the run has a
-    /// [name](Occurrence::named) instead of a period.
+    /// Returns the start of the period. `None` for a [named](Occurrence::named) occurrence.
     pub fn start(&self) -> Option<SystemTime> {
         self.span.map(|(start, _)| start)
     }
 
-    /// Returns the first moment after the period in which the job is to run once. `None` if the run has a
-    /// [name](Occurrence::named) instead of a period.
+    /// Returns the first moment after the period. `None` for a [named](Occurrence::named) occurrence.
     pub fn end(&self) -> Option<SystemTime> {
         self.span.map(|(_, end)| end)
     }
@@ -266,8 +263,8 @@ impl Occurrence {
         MAX_BOUNDARY_MARGIN.min(self.life / 40)
     }
 
-    /// Encodes `progress` as the value that the nodes store (completion mark). It reuses the format for periods of
-    /// fixed length, so that every version of quorlock copies the value when the node set is changed.
+    /// Encodes `progress` as a completion mark. It reuses the format for periods of fixed length, so that every version of
+    /// quorlock copies the value when the node set is changed.
     pub(crate) fn mark(&self, progress: Progress) -> DoneMark {
         let step = match progress {
             Progress::Attempts(attempts) => attempts.into(),
@@ -279,8 +276,8 @@ impl Occurrence {
         }
     }
 
-    /// Decodes this run's progress from the value that the nodes store (completion mark). A missing value, or one left
-    /// in the same key by another period, counts as zero attempts.
+    /// Decodes this occurrence's progress from a completion mark. A missing mark, or one left in the same key by another period,
+    /// counts as zero attempts.
     pub(crate) fn progress(&self, mark: Option<DoneMark>) -> Progress {
         match mark.map(split_progress) {
             Some((number, progress)) if number == self.number => progress,
@@ -304,7 +301,7 @@ fn key_problem(key: &str) -> Option<&'static str> {
     }
 }
 
-/// Decodes the stored record of a run (completion mark) into the occurrence's number and its progress.
+/// Decodes a completion mark into the occurrence's number and its progress.
 pub(super) fn split_progress(mark: DoneMark) -> (u64, Progress) {
     let progress = match mark.end_ms % STEPS {
         DONE => Progress::Done,
@@ -325,8 +322,8 @@ impl From<Period> for Occurrence {
     }
 }
 
-/// Writes the label of this run of a scheduled job, in one of three forms: the text given to [`Occurrence::named`]; a calendar period
-/// such as `2027-03-14`, `2027-W10`, `2027-03` or `2027`; or the start of a period of fixed length.
+/// Writes the occurrence's label, in one of three forms: the text given to [`Occurrence::named`]; a calendar period such as
+/// `2027-03-14`, `2027-W10`, `2027-03` or `2027`; or the start of a period of fixed length.
 impl fmt::Display for Occurrence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.label)

@@ -85,8 +85,8 @@ impl Period {
         }
     }
 
-    /// Returns the latest record of a finished period (completion mark) of this length that is accepted at `now`. That
-    /// is the next period's, because the clock of the client that wrote it may be slightly ahead.
+    /// Returns the latest completion mark of this length that is accepted at `now`. That is the next period's, because the clock
+    /// of the client that wrote it may be slightly ahead.
     pub(crate) fn latest_plausible_mark(&self, now: SystemTime) -> DoneMark {
         let DoneMark { end_ms, length_ms } = self.or_later(now).mark();
         DoneMark {
@@ -95,8 +95,8 @@ impl Period {
         }
     }
 
-    /// Returns whether `mark`, the stored record of the last finished period, shows that this period or a later one is
-    /// done. A mark for another period length, or too far ahead of `now`, does not count.
+    /// Returns whether `mark` shows that this period or a later one is done. A mark for another period length, or too far ahead
+    /// of `now`, does not count.
     pub(crate) fn is_done_by(&self, mark: DoneMark, now: SystemTime) -> bool {
         let first = self.mark();
         let last = self.latest_plausible_mark(now);
@@ -105,15 +105,15 @@ impl Period {
 }
 
 impl DoneMark {
-    /// Returns whether this record of a finished period has a valid period length, and is at most one period ahead of
-    /// `now`. A later record must come from a wrong clock.
+    /// Returns whether this mark has a valid period length, and is at most one period ahead of `now`. A later mark must come from
+    /// a wrong clock.
     pub(crate) fn is_plausible(&self, now: SystemTime) -> bool {
         let current = Period::containing(now, Duration::from_millis(self.length_ms));
         current.is_some_and(|current| self.end_ms <= current.latest_plausible_mark(now).end_ms)
     }
 
-    /// Returns the TTL of the key that records the period as done. The key outlives its period by one more period, and
-    /// by at least an hour, because a process that started during the period may still be waiting for the lock.
+    /// Returns the TTL of the completion mark. The mark outlives its period by one more period, and by at least an hour, because
+    /// a process that started during the period may still be waiting for the lock.
     pub(crate) fn ttl(&self, now: SystemTime) -> Duration {
         let length = Duration::from_millis(self.length_ms);
         let left = since_1970(self.end_ms).duration_since(now).unwrap_or_default();

@@ -84,7 +84,8 @@ impl Lease {
         self.handle.loss_if_ended()
     }
 
-    /// Keeps the lock for a full TTL from now: see [`LeaseHandle::extend`]. Not needed with the watchdog.
+    /// Keeps the lock for a full TTL from now: see [`LeaseHandle::extend`]. Not needed with the
+    /// [watchdog](crate::LockRequest::watchdog).
     ///
     /// # Errors
     /// As there, and [`ExtendError::InAsyncCode`].
@@ -131,7 +132,8 @@ impl MultiLease {
         self.leases().iter().find_map(LeaseHandle::loss_if_ended)
     }
 
-    /// Keeps all locks for a full TTL from now: see [`MultiLeaseHandle::extend`]. Not needed with the watchdog.
+    /// Keeps all locks for a full TTL from now: see [`MultiLeaseHandle::extend`]. Not needed with the
+    /// [watchdog](crate::LockRequest::watchdog).
     ///
     /// # Errors
     /// As there, and [`ExtendError::InAsyncCode`].

@@ -21,6 +21,9 @@ use crate::sys::timer::sleep_until;
 
 /// Chooses one leader among all candidates with the same name: the holder of the lock of that name.
 ///
+/// The [promises](crate::docs::guarantees#the-promises) of a lock hold for an election. Like any holder, a leader may be paused
+/// beyond its term, so send the [term](Leadership::term) with each write.
+///
 /// ```no_run
 /// # use std::sync::Arc;
 /// # async fn schedule(_: &[String], _: quorlock::FencingToken) {}
@@ -41,8 +44,8 @@ pub struct Election {
 impl Redlock {
     /// Returns the election with this name, which must be valid for a [`lock`](Self::lock).
     ///
-    /// A leader always has a watchdog and a fencing token, and no maximum hold, whatever the manager's defaults are. An election ignores
-    /// any [`Scope`](crate::Scope).
+    /// A leader always has a [watchdog](crate::LockRequest::watchdog) and a fencing token, and no maximum hold, whatever the
+    /// client's defaults are. An election ignores any [`Scope`](crate::Scope).
     #[track_caller]
     pub fn election(&self, name: impl AsRef<str>) -> Election {
         let mut request = self.lock(name).forever().watchdog(true).fencing(true);
@@ -243,9 +246,11 @@ impl Election {
     /// [`Unknown`](ElectionState::Unknown) until the nodes have been read once. That first read always notifies the
     /// receiver.
     ///
-    /// The nodes publish changes over pub/sub, and are also polled every second. A renewal updates the value without
-    /// notifying the receiver. A term that lasts only a few round trips may be missed. The channel closes when the
-    /// manager is shut down, or dropped with its elections.
+    /// The nodes publish changes over pub/sub, and are also polled every second. A renewal updates the value without notifying
+    /// the receiver. The channel closes when the client is shut down, or dropped with its elections.
+    ///
+    /// Use the value only for display and routing, because it may be out of date. An observer may miss a term that lasts only a
+    /// few round trips, or that passes while the observer reaches no quorum.
     ///
     /// Each call starts a task that ends with the last receiver: call it once, and clone the receiver.
     ///

@@ -1,5 +1,4 @@
-//! Implements `quorlock init`: checks that no client has ever used the nodes, and then lets them grant locks without the usual wait
-//! for new or restarted nodes, the restart guard (M2).
+//! Implements `quorlock init`: checks that no client has ever used the nodes, and then ends their restart guard (M2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +38,7 @@ pub enum InitError {
 
 impl Redlock {
     /// Lets new nodes grant locks at once, without the [restart guard](crate::RedlockBuilder::restart_guard). Connected clients
-    /// follow with their next heartbeat.
+    /// follow with their next [heartbeat](crate::docs::glossary).
     ///
     /// **For operators only: never call it at start-up.** Emptied nodes look like new ones, and a lock that they have forgotten would
     /// get a second holder. The Redis user needs the right `+scan`.
@@ -67,7 +66,7 @@ impl Redlock {
     /// Cancel safe.
     pub async fn check_new(&self) -> Result<(), InitError> {
         let first = self.unused_nodes().await?;
-        // Emptied nodes look new until the running clients have announced themselves there again. Each client does so periodically,
+        // Emptied nodes look new until the running clients have registered there again. Each client does so with its heartbeat,
         // at least every `MAX_HEARTBEAT_PERIOD`, so wait that long and check again.
         let youngest = first.iter().map(|node| node.age).min().unwrap_or_default();
         if youngest >= MAX_HEARTBEAT_PERIOD {
@@ -112,8 +111,8 @@ impl Redlock {
 struct NodeUse {
     name: Arc<str>,
     incarnation: IncarnationId,
-    /// The time since the node was first used, or last restarted or lost its data. Running clients have had that long to announce
-    /// themselves on it.
+    /// The time since the node was first used, or last restarted or lost its data. Running clients have had that long to
+    /// register.
     age: Duration,
     sign: Option<String>,
 }
@@ -136,8 +135,8 @@ async fn read_use(node: Arc<dyn Node>, pattern: String, guard: Option<Duration>)
     })
 }
 
-/// Returns evidence of use from the metadata that clients store on the node. A client that has only connected while the new node
-/// was not yet granting locks (restart guard) does not count.
+/// Returns evidence of use from the metadata that clients store on the node. A client that has only connected during the new
+/// node's restart guard does not count.
 async fn sign_in_records(
     node: &dyn Node,
     state: &Agreement,

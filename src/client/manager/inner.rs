@@ -15,7 +15,7 @@ use crate::options::LockOptions;
 use crate::sys::running_calls::{End, RunningCalls};
 
 tokio::task_local! {
-    /// The scopes that the current future has entered with `Scope::enter`, each with its manager. The innermost scope
+    /// The scopes that the current future has entered with `Scope::enter`, each with its client. The innermost scope
     /// is last.
     static INSTALLED: Vec<(Arc<Inner>, ScopeLeases)>;
 }
@@ -23,12 +23,12 @@ tokio::task_local! {
 pub(super) struct Inner {
     pub(super) prefix: String,
     defaults: LockOptions,
-    /// The context of the node set (partition) that was connected first. Used for whatever does not depend on a resource, such as
-    /// the runtime, the clock and the shutdown signal.
+    /// The context of the partition that was connected first. Used for whatever does not depend on a resource, such as the
+    /// runtime, the clock and the shutdown signal.
     pub(super) context: Context,
     pub(super) partitions: Partitions,
     pub(super) acquires: Arc<Acquires>,
-    /// Cancels `context.closed` when the last clone of the manager is dropped, which stops the background tasks.
+    /// Cancels `context.closed` when the last clone of the client is dropped, which stops the background tasks.
     _close_on_drop: DropGuard,
 }
 
@@ -75,13 +75,12 @@ impl Inner {
         }
     }
 
-    /// Returns the default options for a request. The caller must still apply the limit on TTLs (guard window) that the resource's
-    /// nodes store.
+    /// Returns the default options for a request. The caller must still apply the guard window that the resource's nodes store.
     pub(super) fn defaults(&self) -> LockOptions {
         self.defaults.clone()
     }
 
-    /// Waits until the node set that serves the resource (its partition) is connected, and returns an inspector for its nodes.
+    /// Waits until the resource's partition is connected, and returns an inspector for its nodes.
     pub(super) async fn inspector_of(&self, resource: &str) -> Inspector {
         self.inspector(self.partitions.connected(resource).await)
     }
@@ -95,14 +94,14 @@ impl Inner {
         }
     }
 
-    /// Awaits `work`. Lock requests that `work` makes through this manager use `scope`.
+    /// Awaits `work`. Lock requests that `work` makes through this client use `scope`.
     pub(super) async fn install_scope<W: Future>(self: Arc<Self>, scope: ScopeLeases, work: W) -> W::Output {
         let mut installed = INSTALLED.try_with(Vec::clone).unwrap_or_default();
         installed.push((self, scope));
         INSTALLED.scope(installed, work).await
     }
 
-    /// Returns the innermost scope of this manager that the current future has entered, if any.
+    /// Returns the innermost scope of this client that the current future has entered, if any.
     pub(super) fn installed_scope(self: &Arc<Self>) -> Option<ScopeLeases> {
         let innermost = INSTALLED.try_with(|installed| {
             let (_, scope) = installed

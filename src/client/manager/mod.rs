@@ -1,7 +1,7 @@
-//! The manager, [`Redlock`]: the library's entry point. It owns the connections to one node set, and creates lock
+//! The client, [`Redlock`]: the library's entry point. It owns the connections to one node set, and creates lock
 //! requests.
 //!
-//! * `builder/`: configures a manager, and connects it.
+//! * `builder/`: configures a client, and connects it.
 //! * `request/`: [`LockRequest`], which holds the settings of one acquire and starts it.
 //! * `scope.rs`: re-entrant locks.
 //! * `election.rs`: leader election on top of a lock.
@@ -9,9 +9,9 @@
 //! * `shutdown.rs`: ends the client.
 //! * `operate.rs`: inspects, lists and breaks locks, and attaches detached leases.
 //! * `init.rs`: declares the nodes new, so that they grant locks without waiting for the restart guard.
-//! * `window.rs`: reads and stores the guard window, the time that a restarted node must wait.
-//! * `inner.rs`: the state that a manager's clones and requests share.
-//! * `partitions.rs`: the manager's node sets, one for each partition of a cluster.
+//! * `window.rs`: reads and stores the guard window.
+//! * `inner.rs`: the state that a client's clones and requests share.
+//! * `partitions.rs`: the client's node sets, one for each partition of a cluster.
 
 pub(crate) mod builder;
 pub(crate) mod election;
@@ -38,14 +38,14 @@ use inner::Inner;
 use partitions::Partitions;
 pub use request::{LockRequest, One, Several};
 
-/// A set of independent Redis or Valkey masters that hold locks.
+/// The client. It takes locks on a quorum of Redis or Valkey nodes.
 ///
 /// Create one per process and clone it freely. Clones share one connection per node. A second connection per node
 /// carries pub/sub notifications when they are needed: for instance while a task waits for another process, or a lease
 /// [listens for a break](Self::break_lock).
 ///
-/// The manager runs on the tokio runtime that it was connected on. Locks may be taken from other runtimes, and without one. Once the
-/// manager's runtime ends, leases cannot be extended, and calls return an error. A manager with its
+/// The client runs on the tokio runtime that it was connected on. Locks may be taken from other runtimes, and without one. Once the
+/// client's runtime ends, leases cannot be extended, and calls return an error. A client with its
 /// [`own_thread`](crate::RedlockBuilder::own_thread) depends on no runtime.
 #[derive(Clone)]
 pub struct Redlock {
@@ -59,8 +59,8 @@ pub struct NodeStatus {
     pub name: Arc<str>,
     /// Whether the node is connected and may vote.
     pub state: NodeState,
-    /// Why the node grants no new locks although it is up, given this manager's TTL and guard window. `None` if it
-    /// grants locks.
+    /// Why the node grants no new locks although it is up, given this client's TTL and [guard window](crate::docs::glossary).
+    /// `None` if it grants locks.
     ///
     /// The cause is a recent restart or eviction, in which the node may have lost locks
     /// ([`Fault::Restarted`](crate::node::Fault::Restarted), [`Fault::Evicted`](crate::node::Fault::Evicted)), or a disagreement
@@ -99,9 +99,18 @@ impl Redlock {
     /// # }
     /// ```
     ///
-    /// Give all clients the same limit. Otherwise the largest limit applies, and a client that sees a different limit
-    /// logs a warning. While a name is held as a semaphore, a lock on it fails with
+    /// # Limits
+    /// Give all clients the same limit. Otherwise the largest limit applies, and a client that sees a different limit logs a
+    /// warning. So a limit can change during a rolling update. While a name is held as a semaphore, a lock on it fails with
     /// [`OtherKind`](crate::AcquireError::OtherKind), and the reverse.
+    ///
+    /// Take one permit at a time: tasks that each hold a permit and wait for a second one can deadlock.
+    ///
+    /// Each permit has one holder, under the same [assumptions](crate::docs::guarantees#the-assumptions) as a lock. Tokens rise
+    /// across all leases of a name, but two permits that may be held together can have equal tokens.
+    ///
+    /// A client's waiting tasks get one permit in each round trip, so short holds on distant nodes leave permits idle. A node
+    /// that is out of memory does not renew a permit, and does not release one while other permits are held.
     #[track_caller]
     pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
         let mut request = self.lock(name);
@@ -111,6 +120,9 @@ impl Redlock {
 
     /// Returns a request to lock 1 to [`MAX_RESOURCES`](crate::MAX_RESOURCES) resources, all or none. Their order does not matter,
     /// and duplicates count once. Each is the same lock that [`lock`](Self::lock) takes.
+    ///
+    /// The [promises](crate::docs::guarantees#the-promises) of a lock hold for each resource. The request does not deadlock,
+    /// unless the caller holds other locks. While the request waits, it may hold some of its resources.
     ///
     /// ```no_run
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
@@ -131,14 +143,14 @@ impl Redlock {
         self.partitions().concat()
     }
 
-    /// Returns the [`nodes`](Self::nodes) of each [partition](crate::docs::deployments#partitions) that this manager
+    /// Returns the [`nodes`](Self::nodes) of each [partition](crate::docs::reference::deployments#partitions) that this client
     /// [is connected to](crate::RedlockBuilder::for_resources). A lock needs a quorum of its own partition. Nodes that are not a
     /// cluster's slots are one partition.
     pub fn partitions(&self) -> Vec<Vec<NodeStatus>> {
         self.health().partitions
     }
 
-    /// Returns a watch channel with the node set that this manager uses. The manager detects a [change](crate::change)
+    /// Returns a watch channel with the node set that this client uses. The client detects a [change](crate::change)
     /// with its next request, or within five seconds if it is idle. On a cluster, the channel has the nodes of one
     /// partition, and never changes.
     pub fn watch_nodes(&self) -> watch::Receiver<Arc<AgreedView>> {

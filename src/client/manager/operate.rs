@@ -20,12 +20,12 @@ use crate::schedule::occurrence::Occurrence;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
 
-/// How long a node may take to answer an administrative request, such as storing the longest allowed TTL.
+/// How long a node may take to answer an administrative request, such as storing the guard window.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Redlock {
-    /// Sends a request to every node of every node set (partition). Returns all answers, or the name and fault of the first node in
-    /// the list that failed.
+    /// Sends a request to every node of every partition. Returns all answers, or the name and fault of the first node in the list
+    /// that failed.
     pub(super) async fn ask_all_nodes<T>(
         &self,
         ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
@@ -136,9 +136,10 @@ impl Redlock {
     /// Takes a lock away from its holder: deletes the key on each node where it holds the token `owner`, as returned by
     /// [`inspect`](Self::inspect). The keys of any other holder are not touched.
     ///
-    /// A lease with a watchdog ends as [`Gone`](crate::LossReason::Gone). If its TTL exceeds 3 s and its client may subscribe, it
-    /// listens for a break from one second after its acquire. Any other lease learns of the break with its next renewal. A holder that
-    /// hangs does not notice, and may write when it wakes up: only a store that checks fencing tokens refuses that.
+    /// A lease with a [watchdog](crate::LockRequest::watchdog) ends as [`Gone`](crate::LossReason::Gone). If its TTL exceeds 3 s
+    /// and its client may subscribe, it listens for a break from one second after its acquire. Any other lease learns of the
+    /// break with its next renewal. A holder that hangs does not notice, and may write when it wakes up: only a store that checks
+    /// fencing tokens refuses that.
     ///
     /// Returns each node's answer, after two seconds at most: [`Released`](crate::node::Reply::Released) if it deleted
     /// the key, [`Missing`](crate::node::Reply::Missing), or [`Foreign`](crate::node::Reply::Foreign) for another
@@ -180,9 +181,9 @@ impl Redlock {
         Ok(inspector.break_counter(key).await)
     }
 
-    /// Lists each node's completion marks, the keys that record the progress of a lock's
-    /// [scheduled work](crate::LockRequest::run_once): the periods and keys that are done, or have been attempted. Changes nothing.
-    /// Needs the ACL permission `+scan`, and scans all keys of each node.
+    /// Lists each node's [completion marks](crate::docs::glossary) for a lock's [scheduled work](crate::LockRequest::run_once):
+    /// the periods and keys that are done, or have been attempted. Changes nothing. Needs the ACL permission `+scan`, and scans
+    /// all keys of each node.
     ///
     /// # Errors
     /// [`ConfigError`] if the name is invalid.
@@ -260,8 +261,8 @@ impl Redlock {
     ///
     /// # Errors
     /// [`AttachError::Lost`] if the lease has lost the lock; [`AttachError::NoQuorum`] if too few nodes answered.
-    /// [`AttachError::NotIssued`] if the handle's token is too large; [`AttachError::Config`] if its TTL is longer than this manager
-    /// [allows](crate::LockRequest::ttl); [`AttachError::Observer`] if this manager only observes.
+    /// [`AttachError::NotIssued`] if the handle's token is too large; [`AttachError::Config`] if its TTL is longer than this client
+    /// [allows](crate::LockRequest::ttl); [`AttachError::Observer`] if this client only observes.
     ///
     /// # Cancel safety
     /// Cancel safe, but the nodes may already have extended the lock.
@@ -278,13 +279,13 @@ impl Redlock {
     }
 
     /// Releases a lease that was [detached](Lease::detach), here or in another process. The handle's TTL and fencing token are ignored.
-    /// Nodes that fail are retried for this manager's default TTL.
+    /// Nodes that fail are retried for this client's default TTL.
     ///
-    /// If the set has [changed](crate::change) to nodes that this manager may not connect to, nothing is deleted, and the outcome is
+    /// If the set has [changed](crate::change) to nodes that this client may not connect to, nothing is deleted, and the outcome is
     /// [`Uncertain`](ReleaseOutcome::Uncertain).
     ///
     /// # Errors
-    /// [`ConfigError`] if its name is invalid for this manager.
+    /// [`ConfigError`] if its name is invalid for this client.
     ///
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
@@ -297,7 +298,7 @@ impl Redlock {
         Ok(outcome)
     }
 
-    /// Validates a detached lease's name and options, and waits until the node set that serves it (its partition) is connected.
+    /// Validates a detached lease's name and options, and waits until its partition is connected.
     async fn prepare_attach<'a>(
         &'a self,
         detached: &'a DetachedLease,
@@ -327,8 +328,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn identify(&self, holder: Holder) -> Holder {
-        // A client stores its name, host and process ID only on the node sets (partitions) that it uses, so query every connected
-        // partition.
+        // A client stores its name, host and process ID only on the partitions that it uses, so query every connected partition.
         let partitions = self.inner.partitions.started();
         let lookups: Vec<_> = partitions
             .map(|partition| partition.clients.identify(holder.clone()))

@@ -1,4 +1,4 @@
-//! The node sets of one manager.
+//! The node sets of one client.
 //!
 //! On a Redis Cluster, locks can be spread over several partitions by a hash of the resource name. Each partition is an
 //! independent node set with its own quorum (G7). Any other deployment has exactly one partition.
@@ -12,7 +12,7 @@ use crate::lock::waiting::Queues;
 use crate::options::LockOptions;
 use crate::redis::partition_of;
 
-/// One node set, with the manager's state for it: pending key deletions, queues of waiters, and cached client
+/// One node set, with the client's state for it: pending key deletions, queues of waiters, and cached client
 /// descriptions.
 pub(super) struct Partition {
     pub(super) context: Context,
@@ -32,13 +32,12 @@ impl Partition {
         }
     }
 
-    /// Limits `options` to the longest TTL that these nodes allow (their stored guard window).
+    /// Limits `options` to the guard window that these nodes store.
     pub(super) fn under_window(&self, options: LockOptions) -> LockOptions {
         options.under(self.context.set.connector.window())
     }
 
-    /// Waits until the background deletions of lock keys are done, and then withdraws the entry in which this client announces its
-    /// node list on the servers (registration).
+    /// Waits until the background deletions of lock keys are done, and then withdraws this client's registration.
     pub(super) async fn shut_down(&self) {
         self.cleanup.finished().await;
         self.context.set.connector.leave().await;
@@ -49,8 +48,8 @@ impl Partition {
 pub(super) type StartPartition = Box<dyn Fn(usize) -> Context + Send + Sync>;
 
 pub(super) struct Partitions {
-    /// The independent node sets. Each connected one costs periodic requests to its nodes, so a set that was not needed at startup
-    /// is connected on first use.
+    /// The client's partitions. Each connected partition costs heartbeats, so one that was not needed at startup is connected on
+    /// first use.
     all: Box<[OnceLock<Partition>]>,
     start: StartPartition,
     prefix: String,
@@ -85,12 +84,12 @@ impl Partitions {
         )
     }
 
-    /// Returns the node set (partition) that serves a resource. It may still be [connecting](Context::connected).
+    /// Returns the partition that serves a resource. It may still be [connecting](Context::connected).
     pub(super) fn of(&self, resource: &str) -> &Partition {
         self.get(partition_of(resource, self.all.len()))
     }
 
-    /// Returns the node set (partition) that serves a resource, once it is connected.
+    /// Returns the partition that serves a resource, once it is connected.
     pub(super) async fn connected(&self, resource: &str) -> &Partition {
         let partition = self.of(resource);
         partition.context.connected().await;

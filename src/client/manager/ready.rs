@@ -21,7 +21,7 @@ use crate::protocol::timeouts::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotReady {
-    /// The time for which new or restarted nodes grant no locks (restart guard) lasts longer than the limit.
+    /// The [restart guard](crate::docs::glossary) lasts longer than the limit.
     #[error(
         "the nodes grant no locks for another {}, because they are new, restarted or emptied (restart guard): {advice}",
         short(*remaining)
@@ -49,9 +49,9 @@ pub enum NotReady {
     InAsyncCode,
 }
 
-/// The health of all node sets (partitions) that a client is connected to.
+/// The health of all partitions that a client is connected to.
 pub(super) struct ClientHealth {
-    /// The nodes of each independent node set (partition), in the form that users see.
+    /// The nodes of each partition, in the form that users see.
     pub(super) partitions: Vec<Vec<NodeStatus>>,
     snapshots: Vec<Health>,
 }
@@ -67,8 +67,7 @@ impl ClientHealth {
         self.ready_in() == Some(Duration::ZERO) || !nodes.any(|node| node.is_recovering)
     }
 
-    /// Returns the time until each node set (partition) has a quorum that grants locks. `None` if waiting alone will not achieve
-    /// that.
+    /// Returns the time until each partition has a quorum that grants locks. `None` if waiting alone will not achieve that.
     fn ready_in(&self) -> Option<Duration> {
         let mut longest = Duration::ZERO;
         for nodes in &self.partitions {
@@ -172,16 +171,16 @@ impl Redlock {
         }
     }
 
-    /// Waits, for `limit` at most, while some nodes grant no locks yet after a restart (restart guard) and others are still
-    /// connecting. The latter might complete a quorum without the restarted nodes.
+    /// Waits, for `limit` at most, while some nodes are under the restart guard and others are still connecting. The latter might
+    /// complete a quorum without the restarted nodes.
     ///
     /// # Cancel safety
     /// Cancel safe.
     #[doc(hidden)]
     pub async fn wait_for_late_nodes(&self, limit: Duration) {
         let started = Instant::now();
-        // A node that is connected but has not yet stored this client's node list cannot vote. It is awaited only briefly, because
-        // storing the list may never succeed.
+        // A node that is connected but lacks this client's registration cannot vote. It is awaited only briefly, because
+        // registering may never succeed.
         self.wait_for_health(limit.min(REGISTRATION_TIMEOUT), |health| {
             !awaits_node(health, |node| {
                 is_connecting(node) || node.left_out == Some(Fault::Unregistered)
@@ -249,8 +248,8 @@ impl Redlock {
     }
 }
 
-/// Returns whether a quorum is missing and some node grants no locks yet after a restart (restart guard), while a node that
-/// `is_late` might still complete one.
+/// Returns whether a quorum is missing and some node is under the restart guard, while a node that `is_late` might still complete
+/// one.
 fn awaits_node(health: &ClientHealth, is_late: impl Fn(&NodeStatus) -> bool) -> bool {
     let has_guarded_node = health
         .nodes()

@@ -10,6 +10,8 @@ use crate::lock::acquire::reentry::ScopeLeases;
 /// If the scope holds a resource, a request for it gets a *nested* lease at once. The lock is released when the last of its leases
 /// ends, in any order. So tasks that share a scope do not exclude each other; different scopes do, also in one process.
 ///
+/// The [promises](crate::docs::guarantees#the-promises) of a lock hold for each resource, with the whole scope as its holder.
+///
 /// Nested leases share their fencing token and deadline, and are lost together. While a lost lease exists, requests for
 /// its resource fail with [`ScopeLost`](crate::AcquireError::ScopeLost). Until the lock is released, it has the longest
 /// TTL that any nested lease requested, and a watchdog if any of them requested one. A request with a longer TTL or a
@@ -45,7 +47,7 @@ impl Redlock {
         }
     }
 
-    /// Returns the innermost scope of this manager that the calling future has [entered](Scope::enter); `None` if there is none.
+    /// Returns the innermost scope of this client that the calling future has [entered](Scope::enter); `None` if there is none.
     pub fn current_scope(&self) -> Option<Scope> {
         Some(Scope {
             leases: self.inner.installed_scope()?,
@@ -76,7 +78,7 @@ impl Scope {
         self.bind(self.redlock.lock_all(resources))
     }
 
-    /// Installs this scope for `work`: within it, [`Redlock::lock`] and [`Redlock::lock_all`] of the same manager use this scope.
+    /// Installs this scope for `work`: within it, [`Redlock::lock`] and [`Redlock::lock_all`] of the same client use this scope.
     ///
     /// A spawned task does not inherit the scope. Pass it on: `tokio::spawn(scope.enter(work))`.
     ///

@@ -1,4 +1,4 @@
-//! Reads and changes the guard window that the nodes store. It limits every client's TTL, and sets the length of the restart guard (M8).
+//! Reads and changes the guard window that the nodes store (M8).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::node::{Admin, Agreement, Fault, Node};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 
-/// Why the guard window (the longest TTL that clients may use) was not stored on all nodes.
+/// Why the [guard window](crate::docs::glossary) was not stored on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WindowError {
@@ -40,7 +40,7 @@ pub enum WindowError {
         /// The addresses in the latest such list.
         list: Vec<Arc<str>>,
     },
-    /// A client may hold locks for longer than the new window. The time for which restarted nodes grant no locks was not shortened.
+    /// A client may hold locks for longer than the new window. The [restart guard](crate::docs::glossary) was not shortened.
     #[error(
         "a client may hold locks for another {}, which is longer than this window: stop the clients, wait that long, and try again",
         humantime::format_duration(Duration::from_secs(remaining.as_secs() + 1))
@@ -53,16 +53,17 @@ pub enum WindowError {
 }
 
 impl Redlock {
-    /// Returns the longest allowed TTL (guard window) that the nodes store; the shortest, if they disagree. `None` if they, or the
-    /// nodes of one partition, store none: each client then uses its own [setting](crate::RedlockBuilder::guard_window).
+    /// Returns the [guard window](crate::docs::glossary) that the nodes store; the shortest, if they disagree. `None` if they, or
+    /// the nodes of one partition, store none: each client then uses its own [setting](crate::RedlockBuilder::guard_window).
     pub fn guard_window(&self) -> Option<Duration> {
         let partitions = self.inner.partitions.started();
         let stored = partitions.map(|partition| Some(partition.context.set.connector.window()?.shortest));
         stored.min().flatten()
     }
 
-    /// Stores the guard window on all nodes, in whole milliseconds. Within five seconds, each client excludes restarted nodes for that
-    /// long, and refuses longer TTLs. For operators: use a manager that [observes](crate::RedlockBuilder::observe).
+    /// Stores the [guard window](crate::docs::glossary) on all nodes, in whole milliseconds. Within five seconds, each client
+    /// excludes restarted nodes for that long, and refuses longer TTLs. For operators: use a client that
+    /// [observes](crate::RedlockBuilder::observe).
     ///
     /// # Errors
     /// [`WindowError`] if a node does not answer, or a client may hold locks for longer than `window`.
@@ -73,9 +74,9 @@ impl Redlock {
         self.store_window(window, false).await
     }
 
-    /// As `set_guard_window`, but also shortens the entries (registrations) in which clients with a longer window announce how long
-    /// their locks may last. **Only if no lock is held for longer than the new window**: such a lock could get a second holder.
-    /// Nodes that answer shorten them even if the call fails.
+    /// As `set_guard_window`, but also shortens the [registrations](crate::docs::glossary) of clients with a longer window.
+    /// **Only if no lock is held for longer than the new window**: such a lock could get a second holder. Nodes that answer
+    /// shorten the registrations even if the call fails.
     ///
     /// # Errors
     /// [`WindowError`] unless all nodes answer.
@@ -90,12 +91,12 @@ impl Redlock {
         if !(MIN_TTL..=MAX_TTL).contains(&window) {
             return Err(WindowError::OutOfBounds { window });
         }
-        // Each client keeps an entry on the nodes that outlasts its leases (registration). Under the new limit on TTLs, such an
-        // entry lasts at most that limit plus the interval at which the client refreshes it.
+        // A client's registration outlasts its leases. Under the new window, it lasts at most that window plus a heartbeat
+        // period.
         let longest = window + heartbeat_period(window);
         if is_forced {
-            // Shorten the clients' entries first, even if a dead node then fails this call. Replacing that node may have to wait
-            // until those entries have expired.
+            // Shorten the registrations first, even if a dead node then fails this call. Replacing that node may have to wait
+            // until they have expired.
             self.shorten_registrations(longest).await?;
         }
         let states = self.read_states().await?;
@@ -139,8 +140,8 @@ impl Redlock {
         Ok(())
     }
 
-    /// Fails if a restarted node will grant no locks for longer than `longest` (restart guard). The restart may have erased the
-    /// entry that shows that a client still holds a long lease, so lowering the limit on TTLs is not yet known to be safe.
+    /// Fails if a node's restart guard lasts longer than `longest`. The restart may have erased the registration of a client that
+    /// still holds a long lease, so a shorter guard window is not yet known to be safe.
     fn check_guards(&self, longest: Duration) -> Result<(), WindowError> {
         let guards = self
             .nodes()
@@ -185,8 +186,8 @@ fn longest_registration(states: &[Agreement]) -> Duration {
         .unwrap_or_default()
 }
 
-/// Fails if a client's entry on the nodes (registration) expires later than `longest` from now. Such an entry outlasts the client's
-/// leases, so the client may hold a lease that is longer than the new limit on TTLs.
+/// Fails if a registration expires later than `longest` from now. A registration outlasts its client's leases, so that client may
+/// hold a lease that is longer than the new guard window.
 fn check_registrations(states: &[Agreement], longest: Duration) -> Result<(), WindowError> {
     let remaining = longest_registration(states);
     if remaining > longest {

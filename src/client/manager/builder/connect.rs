@@ -1,4 +1,4 @@
-//! Turns a builder into a manager, or into a `Proposer`, which changes the node set.
+//! Turns a builder into a client, or into a `Proposer`, which changes the node set.
 //!
 //! Every way to connect goes through `start`, which validates the settings and opens the connections in the background.
 //! The public methods differ only in how they wait for a quorum. Simulations pass their own nodes instead.
@@ -32,7 +32,7 @@ use crate::sys::clock::Clock;
 use crate::sys::metrics;
 use crate::sys::runtime::{Runtime, Unfit};
 
-/// Resolves once every independent node set (partition) that is connected at startup has a quorum, or has failed to get one.
+/// Resolves once every partition that is connected at startup has a quorum, or has failed to get one.
 type QuorumWait = BoxFuture<'static, Result<(), ConnectError>>;
 
 impl RedlockBuilder {
@@ -102,7 +102,7 @@ impl RedlockBuilder {
         Ok((redlock, quorum.await.err()))
     }
 
-    /// Returns a manager at once, and connects in the background: for a service that must start while Redis is down. Call it within a
+    /// Returns a client at once, and connects in the background: for a service that must start while Redis is down. Call it within a
     /// tokio runtime, unless the client has its [`own_thread`](Self::own_thread).
     ///
     /// The first calls wait until a quorum is up, or until so many nodes have refused the connection that no quorum is
@@ -110,7 +110,7 @@ impl RedlockBuilder {
     /// calls' own limits. If no quorum comes up, a warning is logged. Acquires then fail with
     /// [`AcquireError::NoQuorum`] until enough nodes are reachable.
     ///
-    /// A request that is made before any node has answered cannot know the guard window that the nodes
+    /// A request that is made before any node has answered cannot know the [guard window](crate::docs::glossary) that the nodes
     /// [store](Redlock::set_guard_window). If they store one, give the builder the same [`guard_window`](Self::guard_window).
     ///
     /// # Errors
@@ -141,8 +141,8 @@ impl RedlockBuilder {
         outage_limit(ttl, self.nodes.iter().flatten().any(NodeConfig::fails_over))
     }
 
-    /// Validates the settings, and starts connecting in the background. Returns the manager, and a future that waits
-    /// for a quorum. The manager's calls are blocked until that future has completed or is dropped.
+    /// Validates the settings, and starts connecting in the background. Returns the client, and a future that waits
+    /// for a quorum. The client's calls are blocked until that future has completed or is dropped.
     fn start(mut self) -> Result<(Redlock, QuorumWait), ConnectError> {
         metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
         if let Some(in_memory) = self.in_memory.take() {
@@ -176,8 +176,7 @@ impl RedlockBuilder {
             clock: Clock::new(self.slept),
             closed: CancellationToken::new(),
         };
-        // A cluster may spread its locks over several node sets (partitions). Connect now to those of the resources given to
-        // `for_resources`, or to all if none were given.
+        // Connect now to the partitions of the resources given to `for_resources`, or to all if none were given.
         let named: BTreeSet<_> = self
             .first_resources
             .iter()
@@ -232,8 +231,7 @@ impl RedlockBuilder {
         let builder = self.observe();
         let runtime = builder.runtime(Runtime::current_with_io)?;
         let (mut books, settings) = builder.node_settings()?;
-        // Only clusters have several independent node sets (partitions), and a cluster's node set cannot be changed. So the first
-        // partition is enough.
+        // Only clusters have several partitions, and a cluster's node set cannot be changed. So the first partition is enough.
         let book = books.swap_remove(0);
         let shared = SharedBySlots::new(&book, &settings);
         let own_list = book.own_list();
@@ -273,8 +271,7 @@ impl RedlockBuilder {
         ))
     }
 
-    /// Validates all settings. Returns the node addresses of each independent node set (partition), and the connection settings
-    /// that they share.
+    /// Validates all settings. Returns the node addresses of each partition, and the connection settings that they share.
     pub(crate) fn node_settings(&self) -> Result<(Vec<AddressBook>, Settings), ConfigError> {
         let timeout = self.connect_timeout;
         if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {

@@ -1,4 +1,4 @@
-//! Opens the connections to one partition's nodes, either when the manager connects or when it first uses that
+//! Opens the connections to one partition's nodes, either when the client connects or when it first uses that
 //! partition.
 
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use crate::redis::{AddressBook, RedisConnector, Settings, SharedBySlots};
 use crate::sys::clock::Clock;
 use crate::sys::runtime::Runtime;
 
-/// The addresses and settings that a manager keeps in order to connect to any of its partitions.
+/// The addresses and settings that a client keeps in order to connect to any of its partitions.
 pub(super) struct Dialler {
-    /// The node addresses of each partition: one of the independent node sets over which a cluster spreads its locks.
+    /// The node addresses of each partition.
     pub(super) books: Vec<AddressBook>,
     pub(super) settings: Settings,
     pub(super) shared: SharedBySlots,
@@ -68,8 +68,7 @@ impl Dialler {
         (set, quorum)
     }
 
-    /// Starts connecting to one of a cluster's node sets (partition) on its first use. `first` is the context of the manager's
-    /// first partition.
+    /// Starts connecting to a partition on its first use. `first` is the context of the client's first partition.
     ///
     /// A failure to connect is not reported here: the requests to that partition fail with the nodes' faults.
     pub(super) fn dial_later(&self, partition: usize, first: &Context) -> Context {

@@ -1,5 +1,5 @@
-//! Configures a builder from the same `QUORLOCK_*` environment variables that the CLI reads, so that a service and the
-//! CLI use the same locks.
+//! Configures a builder from some of the `QUORLOCK_*` environment variables that the CLI reads, so that a service and the CLI use
+//! the same locks.
 
 use std::ffi::OsString;
 use std::num::NonZeroU32;
@@ -22,8 +22,8 @@ const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
 const DEFAULT_ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
 
 impl RedlockBuilder {
-    /// Returns a builder with the settings in the CLI's environment variables. Later calls of the builder's methods
-    /// override them, except that further nodes are added to those of `QUORLOCK_NODES`.
+    /// Returns a builder with the settings in the following environment variables, which the CLI reads too. Later calls of the
+    /// builder's methods override them, except that further nodes are added to those of `QUORLOCK_NODES`.
     ///
     /// | variable | sets |
     /// |---|---|
@@ -43,9 +43,9 @@ impl RedlockBuilder {
     /// Values are written as for the CLI: a switch is `1`, `true`, `yes` or `on`, or the opposite, and a duration is `30s` or `2m`.
     /// An empty variable counts as not set. TLS files are read now, which blocks.
     ///
-    /// Nothing else is read: neither the CLI's configuration file, nor the options of a request, such as `QUORLOCK_TTL` and
-    /// `QUORLOCK_WAIT`. **If the file sets a key prefix or a guard window, set its variable, too.** `QUORLOCK_CREDENTIALS_COMMAND` is
-    /// refused, because the library starts no programs.
+    /// Nothing else is read: neither the CLI's configuration file, nor `QUORLOCK_NAME` and `QUORLOCK_CONNECT_GRACE`, nor the
+    /// options of a request, such as `QUORLOCK_TTL` and `QUORLOCK_WAIT`. **If the file sets a key prefix or a guard window, set
+    /// its variable, too.** `QUORLOCK_CREDENTIALS_COMMAND` is refused, because the library starts no programs.
     ///
     /// [`connect`](Self::connect) reports a missing or invalid variable, as [`ConfigError::Variable`].
     ///
@@ -89,8 +89,7 @@ impl Environment<'_> {
         if let Some(timeout) = self.duration("QUORLOCK_CONNECT_TIMEOUT")? {
             builder = builder.connect_timeout(timeout);
         }
-        // The restart guard keeps a restarted node from granting locks for a while. If the variable is off, do not call
-        // `restart_guard(true)`: that would conflict with URLs that have `restart_guard=off`.
+        // If the variable is off, do not call `restart_guard(true)`: that would conflict with URLs that have `restart_guard=off`.
         if self.is_on("QUORLOCK_NO_RESTART_GUARD")? {
             builder = builder.restart_guard(false);
         }

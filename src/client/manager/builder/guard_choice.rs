@@ -1,9 +1,8 @@
 //! Decides whether the restart guard is on, from `RedlockBuilder::restart_guard` and the URLs' `restart_guard`
 //! parameter.
 //!
-//! The guard keeps a node that may have lost its keys from granting locks until those locks have expired. It is one
-//! setting for the whole client, because a single unguarded node can complete a quorum for a second holder. So URLs
-//! turn the guard off only if all of them do, and a contradiction is an error.
+//! The guard is one setting for the whole client, because a single unguarded node can complete a quorum for a second holder. So
+//! URLs turn the guard off only if all of them do, and a contradiction is an error.
 
 use super::RedlockBuilder;
 use crate::options::ConfigError;
@@ -15,8 +14,7 @@ impl RedlockBuilder {
         self.defaults.restart_guard
     }
 
-    /// Recomputes whether restarted nodes must wait before they grant locks (restart guard). Call it whenever a node is added or
-    /// the setting changes.
+    /// Recomputes whether the restart guard is on. Call it whenever a node is added or the setting changes.
     pub(super) fn with_guard_decided(mut self) -> Self {
         let mut nodes = self.nodes.iter().flatten().peekable();
         // A mock ignores URLs.
@@ -29,8 +27,8 @@ impl RedlockBuilder {
     /// Fails if a URL's `restart_guard` parameter contradicts the builder's setting or another URL. The URLs of spare nodes are
     /// checked too, because an operator can add those nodes to the node set later.
     pub(super) fn check_guard_choice(&self) -> Result<(), ConfigError> {
-        // A benchmark client uses lock names of its own, so it is safe whether or not restarted nodes wait before they grant locks
-        // (restart guard), whatever the URLs specify.
+        // A benchmark client uses lock names of its own, so it is safe with or without the restart guard, whatever the URLs
+        // specify.
         if self.participation == Participation::Alone {
             return Ok(());
         }
@@ -59,8 +57,7 @@ impl RedlockBuilder {
         Ok(())
     }
 
-    /// Logs a warning if restarted nodes may grant locks at once (the restart guard is off). Inspect-only clients and benchmark
-    /// clients are exempt, because they compete for no locks.
+    /// Logs a warning if the restart guard is off. Observers and benchmark clients are exempt, because they compete for no locks.
     pub(super) fn warn_if_unguarded(&self) {
         if !self.has_restart_guard() && self.participation == Participation::Full {
             tracing::warn!(

@@ -1,6 +1,6 @@
-//! [`RedlockBuilder`]: collects the nodes and the default settings of a manager.
+//! [`RedlockBuilder`]: collects the nodes and the default settings of a client.
 //!
-//! * `connect.rs`: validates the settings, and creates the manager.
+//! * `connect.rs`: validates the settings, and creates the client.
 //! * `dialler.rs`: opens the connections to one partition's nodes.
 //! * `quorum_wait.rs`: waits until a quorum of them is connected.
 //! * `guard_choice.rs`: decides from the builder and the URLs whether the restart guard is on.
@@ -46,8 +46,7 @@ pub struct RedlockBuilder {
     nodes: Vec<Result<NodeConfig, ConfigError>>,
     spare_nodes: Vec<Result<NodeConfig, ConfigError>>,
     follows_changes: bool,
-    /// On a cluster with several node sets (partitions), only those that serve these resources are connected at startup. If empty,
-    /// all are.
+    /// On a cluster with several partitions, only those that serve these resources are connected at startup. If empty, all are.
     pub(crate) first_resources: Vec<String>,
     accepts_eviction: bool,
     /// The argument of `restart_guard`, if it was called. `defaults.restart_guard` has the effective value, which also
@@ -65,7 +64,7 @@ pub struct RedlockBuilder {
     is_anonymous: bool,
     has_own_thread: bool,
     owners: Option<crate::lock::context::Owners>,
-    /// If set, the manager uses the in-memory nodes of a mock, and `nodes` is ignored.
+    /// If set, the client uses the in-memory nodes of a mock, and `nodes` is ignored.
     pub(crate) in_memory: Option<InMemory>,
 }
 
@@ -207,22 +206,22 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets the grace period for which [`connect`](Self::connect) waits for the remaining nodes once a quorum is
-    /// connected. Default 250 ms. A grace period of 100 ms or less ends at the latest 100 ms after the first node has
-    /// connected, and is extended on a slow network. With the restart guard, the first client to use a list of nodes
-    /// waits longer.
+    /// Sets the grace period for which [`connect`](Self::connect) waits for the remaining nodes once a quorum is connected.
+    /// Default 250 ms. A grace period of 100 ms or less ends at the latest 100 ms after the first node has connected, and is
+    /// extended on a slow network. With the [restart guard](Self::restart_guard), the first client to use a list of nodes waits
+    /// longer.
     ///
-    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as down
-    /// for the first calls. So `connect` does not report if that node is misconfigured, [`run_once`](crate::LockRequest::run_once)
-    /// does not see its keys that record finished work, and it gets a lock's key only with the first
-    /// [renewal](crate::LeaseHandle::extend).
+    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as
+    /// down for the first calls. So `connect` does not report if that node is misconfigured,
+    /// [`run_once`](crate::LockRequest::run_once) does not see its [completion marks](crate::docs::glossary), and it gets a
+    /// lock's key only with the first [renewal](crate::LeaseHandle::extend).
     pub fn connect_grace(mut self, grace: Duration) -> Self {
         self.connect_grace = grace;
         self
     }
 
-    /// Names the resources that this manager will lock. On a cluster with
-    /// [partitions](crate::docs::deployments#partitions), it then connects to their partitions only, instead of all.
+    /// Names the resources that this client will lock. On a cluster with
+    /// [partitions](crate::docs::reference::deployments#partitions), it then connects to their partitions only, instead of all.
     /// That saves a short-lived client most of its startup time.
     ///
     /// Other resources work, too: the first call for another partition connects to it, which may add the
@@ -374,8 +373,8 @@ impl RedlockBuilder {
         self.with_guard_decided()
     }
 
-    /// Sets how long the [restart guard](Self::restart_guard) excludes a node. The interval of the client's periodic node checks is
-    /// added to that time: a sixth of the window, from 0.5 to 5 s. Default 30 s. The manager widens the window to its default
+    /// Sets how long the [restart guard](Self::restart_guard) excludes a node. The [heartbeat](crate::docs::glossary) period is
+    /// added to that time: a sixth of the window, from 0.5 to 5 s. Default 30 s. The client widens the window to its default
     /// [`ttl`](Self::ttl), if that is longer.
     ///
     /// The window must cover the longest TTL that *any* client uses on these nodes. A request's TTL beyond the widened window is
@@ -416,10 +415,10 @@ impl RedlockBuilder {
         self
     }
 
-    /// Connects only to inspect nodes and locks, and to break locks. The manager acquires no locks. Its list of nodes is not
-    /// announced on the servers, so it cannot conflict with other clients' lists. If it is the first client to connect to a node,
-    /// it still writes the key that identifies the node's data. That starts the time for which a new node grants no locks (restart
-    /// guard).
+    /// Connects only to inspect nodes and locks, and to break locks. The client acquires no locks. It stores no
+    /// [registration](crate::docs::glossary), so its list of nodes cannot conflict with other clients' lists. If it is the first
+    /// client to connect to a node, it still writes the node's [incarnation](crate::docs::glossary), which starts the
+    /// [restart guard](Self::restart_guard).
     pub fn observe(mut self) -> Self {
         self.participation = Participation::Observer;
         self.defaults.only_observes = true;

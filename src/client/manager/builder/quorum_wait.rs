@@ -32,8 +32,8 @@ pub(super) async fn wait_for_quorum(
         grace_deadline: None,
         outlasts_fail_over: set.fails_over && !settings.connect_within.is_zero(),
     };
-    // `connect` does not wait until restarted nodes grant locks again (restart guard), hence zero. `Some` still makes it wait for
-    // the short check, on the first use of a node list, that no other client uses these servers with a different list.
+    // `connect` does not wait for the restart guard, hence zero. `Some` still makes it wait for the short check, on the first use
+    // of a node list, that no other client uses these servers with a different list.
     let guard = settings.rules.is_guarded.then_some(Duration::ZERO);
     loop {
         let health = Health::of(set, nodes, guard);
@@ -141,8 +141,8 @@ impl QuorumWait<'_> {
             .map_or(self.deadline, |grace| grace.min(self.deadline))
     }
 
-    /// Returns how long slow nodes are awaited after a quorum is ready. Zero for a short grace period, because the client's first
-    /// check of its nodes (heartbeat) has already waited that long for slow nodes.
+    /// Returns how long slow nodes are awaited after a quorum is ready. Zero for a short grace period, because the first
+    /// heartbeat has already waited that long for slow nodes.
     fn grace(&self) -> Duration {
         if self.settings.grace > FIRST_HEARTBEAT_DELAY {
             self.settings.grace

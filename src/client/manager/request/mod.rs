@@ -1,7 +1,6 @@
-//! [`LockRequest`]: a builder for one acquire, whose settings override the manager's defaults.
+//! [`LockRequest`]: a builder for one acquire, whose settings override the client's defaults.
 //!
-//! This file has the settings. `one.rs` acquires a single lock, and `several.rs` a multi-lock (several resources, all
-//! or none).
+//! This file has the settings. `one.rs` acquires a single lock, and `several.rs` a multi-lock.
 
 pub(crate) mod one;
 pub(crate) mod several;
@@ -20,7 +19,7 @@ use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::waiting::{QueueId, Retry, outage_limit};
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
 
-/// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the manager's.
+/// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the client's.
 ///
 /// Awaiting it is the same as awaiting [`acquire`](LockRequest::acquire).
 #[derive(Clone, Debug)]
@@ -79,20 +78,20 @@ impl<R> LockRequest<R> {
     /// Sets the [`ttl`](Self::ttl) to three times `hold`, plus two seconds. `hold` is how long the work usually takes. Use it with
     /// [`watchdog(false)`](Self::watchdog), where the TTL must cover all of the work.
     ///
-    /// The TTL is cut to the longest that the manager allows. If the work would take 80 % of that, the acquire fails with
+    /// The TTL is cut to the longest that the client allows. If the work would take 80 % of that, the acquire fails with
     /// [`ConfigError::ExpectedHold`].
     pub fn expected_hold(mut self, hold: Duration) -> Self {
         self.options.expected_hold = Some(hold);
         self
     }
 
-    /// Chooses the TTL from this manager's recent holds with the same [`label`](Self::label), as
+    /// Chooses the TTL from this client's recent holds with the same [`label`](Self::label), as
     /// [`expected_hold`](Self::expected_hold) does for their 99th percentile. Without a label, or with fewer than 20 holds, the
     /// request's own TTL applies. An `expected_hold` stays a lower bound.
     ///
     /// The percentile is rounded up to a power of two of milliseconds; a hold loses half of its weight with every 500 later ones.
     /// The TTL is at least 3 s, and at least 100 times the 99th percentile of an attempt's duration. It is at most the longest that
-    /// the manager allows. Without the watchdog, a rare hold that is much longer than the others loses its lease.
+    /// the client allows. Without the watchdog, a rare hold that is much longer than the others loses its lease.
     pub fn ttl_from_history(mut self) -> Self {
         self.options.uses_history = true;
         self
@@ -109,9 +108,8 @@ impl<R> LockRequest<R> {
 
     /// Keeps trying for this time, with a last attempt at its end. Default 10 s.
     ///
-    /// The last attempt may exceed the limit by one request timeout ([`node_budget`](Self::node_budget)), or by two if
-    /// the fencing token needs a second round trip. Add two more if this process was paused, or while nodes are
-    /// joining.
+    /// The last attempt may exceed the limit by one [`node_budget`](Self::node_budget), or by two if the fencing token needs a
+    /// second round trip. Add two more if this process was paused, or while nodes are joining.
     pub fn within(mut self, limit: Duration) -> Self {
         self.options.wait = Wait::Within(limit);
         self.asks_to_wait = !limit.is_zero();
@@ -181,9 +179,9 @@ impl<R> LockRequest<R> {
     /// Gives the resource a fencing counter in a key of its own, and sets how long each node keeps that key after its last grant: at
     /// least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it forever: one small key for each resource that was ever locked.
     ///
-    /// By default, resources share a table of counters that never expires, which is faster and leaves no key behind. Set a retention if
-    /// clients of 0.2.1 or earlier lock the same resource, and the order of tokens must not depend on clocks. A Redis user without the
-    /// right `+bitfield` always counts in keys, by default for 24 hours, or ten TTLs if that is longer.
+    /// By default, resources share a table of counters that never expires, which is faster and leaves no key behind. An
+    /// [upgrade](crate::docs::reference::upgrading) may need a retention. A Redis user without the right `+bitfield` always
+    /// counts in keys, by default for 24 hours, or ten TTLs if that is longer.
     ///
     /// After a counter key has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within
     /// this time.
@@ -209,8 +207,7 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Validates the request's options against the longest TTL that these nodes allow (guard window). Logs a warning, once for each
-    /// label, if that shortens the TTL.
+    /// Validates the request's options against the guard window. Logs a warning, once for each label, if that shortens the TTL.
     pub(super) fn settings(&self, partition: &Partition) -> Result<LockSettings, ConfigError> {
         let mut options = self.options.clone();
         if options.uses_history {
@@ -231,7 +228,7 @@ impl<R> LockRequest<R> {
         Ok(settings)
     }
 
-    /// Returns the scope (the holder of re-entrant locks) that this request belongs to, if any.
+    /// Returns the scope that this request belongs to, if any.
     pub(super) fn scope(&self) -> Option<ScopeLeases> {
         self.scope.clone().or_else(|| self.redlock.installed_scope())
     }

@@ -17,9 +17,9 @@ use crate::schedule::period::Period;
 const LOG_TARGET: &str = "quorlock::manager::request::one";
 
 impl LockRequest<One> {
-    /// Requests the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer
-    /// alone. Any request that is not shared is a writer. Readers queue behind a waiting writer, and go before later
-    /// writers, so neither side starves.
+    /// Requests the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer alone.
+    /// Any request that is not shared is a writer. Readers queue behind a waiting writer, and go before later writers, so neither
+    /// side starves. A client's waiting readers enter together.
     ///
     /// ```no_run
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
@@ -30,6 +30,15 @@ impl LockRequest<One> {
     /// A reader has a [`read_token`](LeaseHandle::read_token), and no fencing token. Take nested locks through a
     /// [`Scope`](crate::Scope): it grants a nested read lock at once, and rejects a nested write lock with
     /// [`ConfigError::Upgrade`]. Without a scope, either request may end up waiting for its own caller.
+    ///
+    /// # Limits
+    /// A writer is never valid beside another lease, under the same [assumptions](crate::docs::guarantees#the-assumptions) as any
+    /// lock. Tokens rise across all leases of a name, but two readers that may hold together can have equal tokens.
+    ///
+    /// A waiting writer holds up new readers until the last of the current readers has left, and for two seconds if the writer
+    /// dies. Writers of other libraries wait for readers but keep no new ones out, so readers can starve them.
+    ///
+    /// A node that is out of memory does not renew a reader's lease, and does not release it while other readers hold the lock.
     pub fn shared(mut self) -> Self {
         self.options.is_shared = true;
         self
@@ -45,13 +54,13 @@ impl LockRequest<One> {
 
     /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
-    /// Waiters get the lock in the order of their arrival, also across processes. Of one manager's waiters, only the oldest asks the
+    /// Waiters get the lock in the order of their arrival, also across processes. Of one client's waiters, only the oldest asks the
     /// nodes, so `attempts` in an error counts only that acquire's attempts. The nodes notify waiters of releases, so waiters do not
     /// poll.
     ///
     /// # Errors
     /// [`AcquireError::Held`] if the lock is held, [`AcquireError::NoQuorum`] if too few nodes vote: both have every node's
-    /// answer. [`AcquireError::RuntimeEnded`] if the manager's runtime has ended.
+    /// answer. [`AcquireError::RuntimeEnded`] if the client's runtime has ended.
     ///
     /// # Cancel safety
     /// Cancel safe at any point: keys that were set on nodes are deleted in the background.
@@ -67,7 +76,7 @@ impl LockRequest<One> {
         Ok(leases.remove(0))
     }
 
-    /// Waits until the node set that serves the resource (its partition) is connected, and builds the acquire.
+    /// Waits until the resource's partition is connected, and builds the acquire.
     async fn prepared(&self) -> Result<Acquire, ConfigError> {
         let partition = self.redlock.partitions.connected(&self.resources.0).await;
         self.prepare(&self.resources.0, partition, self.settings(partition)?)
@@ -80,8 +89,8 @@ impl LockRequest<One> {
         self.redlock.acquires.of_one.run(acquiring).await?
     }
 
-    /// Acquires the lock in a single attempt. The result normally arrives after one round trip, and within one request
-    /// timeout ([`node_budget`](Self::node_budget)).
+    /// Acquires the lock in a single attempt. The result normally arrives after one round trip, and within one
+    /// [`node_budget`](Self::node_budget).
     ///
     /// Each of these may add one timeout: a second round trip for the fencing token; a node that fails during that
     /// round trip; leftover keys of an earlier attempt, which are deleted first. If this process was paused, the client
@@ -262,7 +271,7 @@ impl LockRequest<One> {
     }
 
     /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two: the work's own error, or a
-    /// [`RunError`] converted into it.
+    /// [`RunError`] converted into it. Unlike [`try_acquire`](Self::try_acquire), this call waits for the lock.
     ///
     /// Each `?` converts an error, so the compiler cannot infer the work's error type (E0282, E0283). Name it in the last line of the work:
     ///

@@ -1,4 +1,4 @@
-//! The ways to execute a request for a multi-lock, which locks several resources, all or none.
+//! The ways to execute a request for a multi-lock.
 
 use futures_util::future::BoxFuture;
 
@@ -42,8 +42,8 @@ impl LockRequest<Several> {
             .filter(|other| !std::ptr::eq(**other, partitions[0]))
         {
             partition.context.connected().await;
-            // The resources may be on different node sets (partitions), each with its own limit on TTLs. All locks use the same
-            // settings, so take those with the shortest TTL.
+            // The resources may be on different partitions, each with its own guard window. All locks use the same settings, so
+            // take those with the shortest TTL.
             settings = std::cmp::min_by_key(settings, self.settings(partition)?, |settings| settings.ttl);
         }
         let parts: Result<_, _> = names
