@@ -1,4 +1,4 @@
-//! The scripts and commands of `docs/reference/tool/recipes.md`.
+//! The scripts and commands of `docs/reference/tool/recipes.md`, `docs/tool.md` and `docs/production.md`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -14,9 +14,16 @@ use crate::one_node;
 use crate::support::ports::nowhere;
 use crate::support::{Group, Running, eventually, finish, free, holder, json, text, with, with_tool_on_path};
 
-/// Returns the document's block of this language that contains `text`.
+const RECIPES: &str = include_str!("../../docs/reference/tool/recipes.md");
+const GUIDE: &str = include_str!("../../docs/tool.md");
+const PRODUCTION: &str = include_str!("../../docs/production.md");
+
+/// Returns the recipes' block of this language that contains `text`.
 pub(crate) fn block(language: &str, text: &str) -> String {
-    let document = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/tool/recipes.md")).unwrap();
+    block_in(RECIPES, language, text)
+}
+
+fn block_in(document: &str, language: &str, text: &str) -> String {
     let blocks: Vec<&str> = document
         .split(&format!("```{language}\n"))
         .skip(1)
@@ -49,10 +56,10 @@ async fn of_three_hosts_one_runs_the_scheduled_job() {
     let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
     let urls = testbed.urls();
     executable(&folder, "report.sh", "echo ran >> runs");
-    let config = block("toml", "nodes");
+    let config = block_in(GUIDE, "toml", "nodes");
     let (start, _) = config.split_once('[').unwrap();
     fs::write(folder.path().join("config.toml"), format!("{start}{urls:?}\n")).unwrap();
-    let line = block("crontab", "nightly-report");
+    let line = block_in(GUIDE, "crontab", "nightly-report");
     let (_, command) = line.split_once("* * *").unwrap();
     let command = command
         .replace("/usr/local/bin/quorlock", "quorlock")
@@ -221,7 +228,10 @@ async fn nodes_are_restarted_one_at_a_time() {
     let mut holder = start("exec quorlock run job -- sh -c 'echo held; cat'");
     assert_eq!(holder.line().await, "held");
     let restart = "restart() { echo \"$1\"; read answer; }\n";
-    let script = format!("{restart}{}echo done", block("sh", "# rolling-restart"));
+    let script = format!(
+        "{restart}{}echo done",
+        block_in(PRODUCTION, "sh", "# rolling-restart")
+    );
     let mut rolling = start(&script);
     for node in testbed.nodes() {
         assert_eq!(rolling.line().await, node.url());
@@ -358,7 +368,7 @@ async fn a_rolling_restart_without_the_variable_fails() {
     let (folder, testbed) = (tempfile::tempdir().unwrap(), one_node().await);
     let file = folder.path().join("config.toml");
     fs::write(&file, format!("nodes = {:?}", testbed.urls())).unwrap();
-    let mut rolling = sh(&[], &folder, &block("sh", "# rolling-restart"));
+    let mut rolling = sh(&[], &folder, &block_in(PRODUCTION, "sh", "# rolling-restart"));
     rolling.env_remove("QUORLOCK_NODES").env("QUORLOCK_CONFIG", file);
     let output = finish(rolling).await;
     assert!(!output.status.success() && text(&output.stderr).contains("QUORLOCK_NODES"));

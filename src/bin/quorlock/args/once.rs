@@ -7,7 +7,7 @@ use clap::Args;
 use quorlock::CalendarUnit;
 use quorlock::typed::{self, duration};
 
-/// Identifies the occurrence of a scheduled job (a time period or a key), and limits the attempts to run it.
+/// Identifies the occurrence of a scheduled job, and limits the attempts to run it.
 #[derive(Debug, Args)]
 pub(crate) struct Once {
     /// Run the command only if no run that started in the current period has ended with code 0. PERIOD is a calendar day, week, month

@@ -106,7 +106,8 @@ pub(crate) struct Break {
     #[arg(long, conflicts_with = "counter")]
     pub(crate) now: bool,
     /// Reset the lock's counters of fencing tokens that are ten years or more ahead of the nodes' clocks. No client takes a token from
-    /// such a counter, so it blocks the lock, and all names that share the counter. The lock's keys and other counters stay
+    /// such a counter, so it blocks the lock, and all names that share the counter. The lock's keys and other counters stay.
+    /// Does not ask. Resetting a shared counter needs the right +bitfield
     #[arg(long, conflicts_with = "owner")]
     pub(crate) counter: bool,
     /// Delete this mark of --once-per or --once-for, as `quorlock show --marks` names it, so that its job can run again. The lock's

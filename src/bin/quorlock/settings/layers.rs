@@ -70,7 +70,7 @@ pub(super) fn merge<'a>(
     Ok(merged)
 }
 
-/// An option that a source with higher precedence (a higher layer) has set, and that may override settings from lower layers.
+/// An option that a higher layer has set, and that may override settings from lower layers.
 struct Override<'a> {
     option: &'a Arg,
     /// `false` for a flag that is set to `false`. Such a flag does not conflict with other options.
@@ -132,10 +132,10 @@ fn without_overridden<'a>(
     Ok(kept)
 }
 
-/// Returns whether the option is `--no-restart-guard`, which lets restarted nodes grant locks without the usual wait.
+/// Returns whether the option is `--no-restart-guard`.
 ///
-/// On the command line, this flag conflicts with `--guard-window`, which sets the length of that wait. From the environment or
-/// the configuration file it does not, so that a CI job can disable the wait for production scripts that set its length.
+/// On the command line, this flag conflicts with `--guard-window`. From the environment or the configuration file it does not, so
+/// that a CI job can disable the restart guard for production scripts that set a guard window.
 fn is_no_restart_guard(option: &Arg) -> bool {
     option.get_id() == "no_restart_guard"
 }

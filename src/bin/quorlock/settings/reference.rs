@@ -1,38 +1,24 @@
 //! A test that generates `docs/reference/tool/options.md` from the definitions in `args/`, and checks that the committed page is
 //! up to date. `make options` rewrites the page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::{env, fs};
 
-use clap::{Arg, Command};
+use clap::Arg;
 
 use super::definition;
 use super::setting::file_key;
-use crate::exit;
 
 const PAGE_HEADER: &str = "\
-# Options and exit codes
+# Options
 
-`make options` generates this page. It has the first sentence about each option; `quorlock COMMAND --help` has the rest.
+`quorlock COMMAND --help` describes all options. Those below can also come from [a variable or the configuration file](settings.md).
+A key has the name of its option: `ttl` sets `--ttl`. `make options` generates this page.
 
-| option | commands | meaning | default |
+| key | variable | meaning | default |
 |---|---|---|---|
 ";
-
-/// Formats an option's long name, value name and short name as Markdown.
-fn syntax(option: &Arg) -> String {
-    let value = if option.get_action().takes_values() {
-        option.get_value_names().and_then(<[_]>::first)
-    } else {
-        None
-    };
-    let long = option.get_long().map(|long| format!("--{long}"));
-    let words = [long, value.map(ToString::to_string)];
-    let short = option.get_short().map(|short| format!(", `-{short}`"));
-    let words = words.into_iter().flatten().collect::<Vec<_>>().join(" ");
-    format!("`{words}`{}", short.unwrap_or_default())
-}
 
 /// Puts backticks around the words that Markdown or rustdoc would interpret as markup.
 fn escape_markup(text: &str) -> String {
@@ -66,48 +52,20 @@ fn meaning(option: &Arg) -> String {
     )
 }
 
-/// Returns the table cell that lists `commands`, or "all but ..." if that form names fewer commands.
-fn commands_cell(commands: &[&str], cli: &Command) -> String {
-    let all = cli.get_subcommands().map(Command::get_name);
-    let others: Vec<&str> = all.filter(|name| !commands.contains(name)).collect();
-    match others.len() {
-        0 => "all".to_owned(),
-        few if few < commands.len() => format!("all but {}", others.join(", ")),
-        _ => commands.join(", "),
-    }
-}
-
 fn page() -> String {
-    let mut cli = definition::with_variables().disable_help_subcommand(true);
+    let mut cli = definition::with_variables();
     cli.build();
-    let mut options: BTreeMap<(String, String), Vec<&str>> = BTreeMap::new();
-    let mut settings = BTreeSet::new();
-    for command in cli.get_subcommands() {
-        for option in command.get_arguments().filter(|option| !option.is_hide_set()) {
-            if option.get_long().is_some_and(|long| long != "help") {
-                let commands = options.entry((syntax(option), meaning(option))).or_default();
-                commands.push(command.get_name());
-            }
-            if let Some(variable) = option.get_env() {
-                let key = file_key(option).map_or("none".to_owned(), |key| format!("`{key}`"));
-                settings.insert(format!(
-                    "| {key} | `{}` | {} |\n",
-                    variable.display(),
-                    syntax(option)
-                ));
-            }
+    let mut rows = BTreeMap::new();
+    for option in cli.get_subcommands().flat_map(clap::Command::get_arguments) {
+        if let (Some(key), Some(variable)) = (file_key(option), option.get_env()) {
+            let row = format!("| `{key}` | `{}` | {} |\n", variable.display(), meaning(option));
+            // Subcommands word some options differently. The page has the words of the first, which is `run`.
+            rows.entry(key).or_insert(row);
         }
     }
     let mut page = PAGE_HEADER.to_owned();
-    for ((option, meaning), commands) in options {
-        page += &format!("| {option} | {} | {meaning} |\n", commands_cell(&commands, &cli));
-    }
-    page += "\n## Keys and variables\n\n| key in the file | variable | option |\n|---|---|---|\n";
-    page.extend(settings);
-    let codes = exit::help::RUN.trim_start_matches("Exit codes:\n");
-    page + &format!(
-        "\n## Exit codes\n\nThese are the codes of `run`. The `--help` of each command lists its own.\n\n```text\n{codes}\n```\n"
-    )
+    page.extend(rows.into_values());
+    page
 }
 
 #[test]
