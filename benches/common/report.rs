@@ -1,4 +1,7 @@
 //! The report of a benchmark: everything as JSON, and small tables in Markdown.
+//!
+//! A ratio of medians (p50) varies by 0.1 to 0.2 between runs, and a ratio of p99s by more. `scripts/bench` chooses the tables
+//! for the pages by their titles.
 
 use std::fs;
 

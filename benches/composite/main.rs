@@ -1,6 +1,15 @@
 //! Speed of sets of resources, elections, readers and permits, on five local masters.
 //!
 //! `cargo bench -p quorlock-benches --bench composite -- [--json FILE] [--charts FOLDER]`
+//!
+//! The masters run with `appendfsync no`, and the restart guard is off. *Busy* is the share of the time in which the permits are
+//! held.
+//!
+//! * Readers and permits cost more as their number grows, because each update rewrites all entries.
+//! * The 50 philosophers keep all cores busy. They start together, and so form chains in which each waits for a neighbour's meal.
+//!   The longest wait follows the longest chain, and varies by a factor of two to three between runs.
+//! * The clients of the permits share one thread.
+//! * A resignation takes two round trips: the release, and the successor's acquire.
 
 #[path = "../common/mod.rs"]
 mod common;

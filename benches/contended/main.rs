@@ -4,6 +4,17 @@
 //! [--part PART]... [--processes N]... [--waiters N]...`
 //!
 //! `docs/reference/benchmarks/README.md` describes the method. The output is Markdown; progress goes to the error output.
+//!
+//! Waiters take the same lock repeatedly. Each holds it for a 1 ms sleep, which takes about 2 ms on tokio's timer, and asks again
+//! immediately or 5 ms later. Two simultaneous holders fail the benchmark. No server waits for a disk, and the restart guard is
+//! off.
+//!
+//! * *Wait* is capped by the length of a round. *Grants of one* counts a single waiter's grants, so 0 means starvation.
+//! * rslock tries three times by default, and *tuned* 10,000 times, up to 10 ms apart.
+//! * Commands are counted with `MONITOR`, which slows the servers, and so lowers the rate of a contender that polls.
+//! * PostgreSQL is one server. *Blocking* is `pg_advisory_lock`, and *polling* is `pg_try_advisory_lock` every 10 ms.
+//! * Single hand-overs are timed between two waiters: of four locks at once between processes, and of one lock within a process.
+//!   Between processes, quorlock and the floor need two round trips.
 
 mod arguments;
 mod bench;

@@ -13,7 +13,7 @@ pub(crate) struct Quorlock(Redlock);
 impl Contender for Quorlock {
     type Held = Lease;
 
-    /// One manager for all waiters. Without the restart guard, because the servers have just started.
+    /// One client for all waiters. Without the restart guard, because the servers have just started.
     async fn connect(
         who: ContenderKind,
         addresses: &Addresses,

@@ -2,7 +2,26 @@
 //!
 //! `cargo bench -p quorlock-benches --bench fleet -- [--load LOAD]... [--only NAME]... [--seconds N] [--rounds N]`
 //!
-//! `docs/reference/benchmarks/fleet.md` describes the method and all arguments. The output is Markdown; progress goes to the error output.
+//! `docs/reference/benchmarks/fleet.md` has the results. The output is Markdown; progress goes to the error output.
+//!
+//! Each task takes a random name, holds it for a 5 ms sleep, and asks again at once. The sleep takes about 6 ms on tokio's timer.
+//! Two simultaneous holders of a name fail the benchmark.
+//!
+//! quorlock has its defaults, except for no restart guard and a time limit of 60 s. rslock makes 10,000 attempts, up to 10 ms
+//! apart. PostgreSQL is one server on a Unix socket, with a session for each task. No server waits for a disk.
+//!
+//! | argument | meaning |
+//! |---|---|
+//! | `--load LOAD` | `colliding`, `one-name`, a number of clients on one name, or `CLIENTS,TASKS,NAMES`; may be repeated |
+//! | `--only NAME` | `quorlock`, `rslock` or `postgres`; may be repeated |
+//! | `--seconds N`, `--warm-up N` | the seconds of a turn's measurement, and of its warm-up |
+//! | `--rounds N` | the rounds of every load |
+//! | `--hold MS` | how long a task holds its lock; with 0, the task only yields |
+//! | `--acquires N` | one turn of N acquires without a warm-up, so that two builds do the same work |
+//! | `--json FILE`, `--charts FOLDER` | where to write all figures, and the chart |
+//! | `--quick` | shows that the benchmark runs; the figures mean nothing |
+//!
+//! For 1,000 clients, the benchmark raises its limit of open files to 15,500. It refuses to start if `ulimit -Hn` is lower.
 
 mod arguments;
 mod chart;

@@ -1,4 +1,16 @@
 //! A table for colliding names, and a table for one name.
+//!
+//! * *Wait* includes acquires that failed, and the time so far of those that still wait at the end. It is capped by the length of
+//!   the turn.
+//! * *x 8 clients* is the ratio to the same contender's rate with eight clients.
+//! * *Failed* counts the acquires that returned an error, in all rounds and their warm-ups.
+//! * *Server's us* is one server's CPU time for a grant, with the clients' heartbeats. It is the mean of the masters' main
+//!   threads, or the sum of PostgreSQL's sessions, and needs Linux.
+//! * *Replicated bytes* is the growth of a master's `master_repl_offset` for a grant: what each replica would receive, published
+//!   messages included. The masters keep a replication backlog, but have no replicas. PostgreSQL does not replicate advisory
+//!   locks.
+//!
+//! A dash means that there was no grant to divide by, or that the server gave no figure within 2 s.
 
 use serde_json::json;
 

@@ -1,4 +1,10 @@
 //! One contender under one load: connect, warm up, measure, stop.
+//!
+//! Once all clients have connected, the tasks warm up for 0.5 s, and are measured for 2 s. The measurement grows to what a fair
+//! lock needs to serve every task once: 7.5 s for 1,000 clients. The warm-up grows to twice that, because all clients arrive and
+//! subscribe at once, which keeps their one thread busy for seconds. The largest load has one round, and the others have three.
+//! Another thread ends the turn on time, even if the contender has collapsed. If the clients need more than a minute to connect,
+//! their row is left out and reported as a failure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -1,6 +1,10 @@
 //! What a lock costs the busiest server of a cluster, and a client, as shards and partitions grow.
 //!
 //! `cargo bench -p quorlock-benches --bench partitions -- [--json FILE]`
+//!
+//! One machine cannot show the rate of twelve servers, so the benchmark divides each server's CPU time by the number of locks.
+//! One client runs 64 tasks per shard, with its defaults, after `quorlock init`, and every name is new. The servers have no
+//! replicas and no append-only file. An idle client's memory is the growth of its anonymous pages while it connects.
 
 mod client;
 #[path = "../common/mod.rs"]

@@ -1,6 +1,9 @@
 //! Costs that grow with a fleet: listing many locks, and the heartbeats of many idle clients.
 //!
-//! `cargo bench -p quorlock-benches --bench scale -- [--json FILE]`. `docs/reference/benchmarks/fleet.md` describes the method.
+//! `cargo bench -p quorlock-benches --bench scale -- [--json FILE]`. `docs/reference/benchmarks/fleet.md` has the results.
+//!
+//! The benchmark lists 100,000 held locks on five masters, beside a bare `SCAN` of all five. It then connects 1,000 clients that
+//! take no lock, and reads one server's processor time and traffic for 20 s.
 
 #[path = "../common/mod.rs"]
 mod common;

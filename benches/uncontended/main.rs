@@ -3,6 +3,9 @@
 //! `cargo bench -p quorlock-benches --bench uncontended -- [--quick] [--only PART] [--server PROGRAM]... [--json FILE] [--charts FOLDER]`
 //!
 //! `docs/reference/benchmarks/README.md` describes the method.
+//!
+//! The feature `metrics` is off. *x first* is the ratio to 3 nodes, or to 1 lock held. `--quick` only shows that the benchmark
+//! runs, and a wrong name after `--only` lists the parts.
 
 mod all_contenders;
 mod charts;

@@ -7,6 +7,20 @@
 //! | `deployments.rs` | the rows of a Sentinel group and of a cluster |
 //! | `table.rs` | collects the rounds, and reports their medians |
 //! | `keys.rs` | the keys that released locks leave behind |
+//!
+//! * The *time of a pair* is the mean. *CPU time* includes the kernel's share, and all threads.
+//! * A *1 ms network* delays each direction by 0.5 ms.
+//! * *Grants and raises by the script* count a node's part in second rounds, and the acquires that it did not grant by plain
+//!   commands alone.
+//! * With one task, a node runs four commands for an acquire, and rslock's runs one. Only a batch shares the other three.
+//! * With many tasks, both cores are busy, and the five servers take two thirds of that time. So the ratio of throughputs is
+//!   lower than where each server has a machine of its own and the client is the limit.
+//! * The *Sentinel group* has a master, a replica and three sentinels. rslock connects directly to that master. Neither client
+//!   waits for the replica.
+//! * The *cluster* has three shards without replicas, one for each voting slot. rslock cannot use a cluster, so it runs on three
+//!   independent masters.
+//! * The keys that stay are the node's records, its table of counters, and a registration for each recent client. That of `init`
+//!   may expire between the two counts.
 
 mod deployments;
 mod keys;
