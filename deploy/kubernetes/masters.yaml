@@ -1,4 +1,5 @@
 # Five independent masters. They need the Secret `quorlock`, with the key `password`: see docs/reference/kubernetes.md.
+# For clients in other namespaces, add the namespace to each host in the ConfigMap, and to the probe's NODE.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -3,7 +3,7 @@
 #
 #   cluster-prestop.sh [PORT]
 #
-# docs/reference/kubernetes.md has the variables.
+# common.sh lists the variables.
 set -eu
 port=${1:-6379}
 # shellcheck source-path=SCRIPTDIR source=common.sh

@@ -1,5 +1,10 @@
 # shellcheck shell=sh
 # What both stop hooks need. They set `port`, that of the local server.
+#
+#   REDISCLI_AUTH   the servers' password
+#   SENTINEL_AUTH   the sentinels' password, if it differs; empty for none
+#   REDIS_CLI       the client with its options, such as `redis-cli --tls --cacert /tls/ca.crt`
+#   QUORLOCK_NODES  if set, the hook runs `quorlock status` after the fail-over, so the container needs the tool
 
 : "${REDIS_CLI:=$(command -v redis-cli || command -v valkey-cli)}"
 

@@ -3,7 +3,7 @@
 #
 #   sentinel-prestop.sh NAME [PORT [SENTINEL_PORT [SENTINEL_HOST]]]
 #
-# docs/reference/kubernetes.md has the variables. Valkey's COORDINATED is not used, because it can leave the old master paused, which
+# common.sh lists the variables. Valkey's COORDINATED is not used, because it can leave the old master paused, which
 # then gives no proof.
 set -eu
 name=${1:?the name under which the sentinels monitor the master}

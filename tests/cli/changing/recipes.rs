@@ -81,7 +81,7 @@ async fn a_pinned_set_is_upgraded_by_a_rolling_restart() {
     // The script names the node, and waits until this test has restarted it.
     let restart =
         "n=0; restart() { echo \"restart $1\"; until [ -e $n ]; do sleep 0.1; done; n=$((n + 1)); }";
-    let (_, rest) = include_str!("../../../docs/reference/tool/recipes.md")
+    let (_, rest) = include_str!("../../../docs/production.md")
         .split_once("# rolling-restart\n")
         .unwrap();
     let (rolling_restart, _) = rest.split_once("```").unwrap();
