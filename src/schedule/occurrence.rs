@@ -253,6 +253,8 @@ impl Occurrence {
     pub(crate) fn excessive_lead(&self, here: SystemTime, there: SystemTime) -> Option<Duration> {
         let (start, end) = self.span?;
         let lead = here.duration_since(there).ok()?;
+        // With a smaller lead, the run is nearer to its own scheduled time than to the previous one. So nodes that are a few
+        // minutes behind do not stop a daily job. A caller that names a period in its own future does so on purpose.
         let max_lead = MIN_PERIOD.max(end.duration_since(start).ok()? / 2);
         (there < start && start <= here && lead > max_lead).then_some(Duration::from_secs(lead.as_secs()))
     }

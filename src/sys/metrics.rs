@@ -186,6 +186,7 @@ pub(crate) fn lost(label: Label, reason: &'static str) {
     );
 }
 
+/// A lost lease counts as `already_gone` if it is released, and as no release if it is dropped.
 pub(crate) fn released(label: Label, outcome: &'static str) {
     count(
         "quorlock_releases_total",

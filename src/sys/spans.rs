@@ -9,6 +9,9 @@ use tracing::{Span, debug_span, info_span};
 use super::metrics::Label;
 
 /// Returns the span of an acquire, from the call until it succeeds or fails.
+///
+/// `lock_all` has one `acquire`, and an `attempt` and a `hold` for each resource. A nested lease has no spans. Metrics count
+/// alike.
 pub(crate) fn acquire(resource: &str, label: Label) -> Span {
     info_span!(target: "quorlock::acquire", "acquire", resource, label, outcome = Empty, attempts = Empty, wait_ms = Empty)
 }

@@ -51,6 +51,7 @@ impl Redlock {
     ///
     /// # Cancel safety
     /// Some nodes may keep their guard.
+    // Never shorten the wait for registrations (M8): a server without connections may have a holder that is about to reconnect.
     pub async fn declare_new(&self) -> Result<(), InitError> {
         self.check_new().await?;
         let declared = self.ask_all_nodes(|node| node.maintenance().declare_new()).await;

@@ -367,5 +367,8 @@ fn every_code_is_documented() {
         .into_iter()
         .filter(|code| !document.contains(&format!("`{code}`")))
         .collect();
-    assert!(missing.is_empty(), "docs/reference/tool/doctor.md lacks {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "docs/reference/tool/doctor.md lacks {missing:?}"
+    );
 }

@@ -28,6 +28,7 @@ use crate::sys::timer::sleep_until;
 const MAX_OPTIMISTIC_ROUNDS: u32 = 2;
 
 /// One call to acquire a multi-lock.
+// With n tasks, a hold time of h and r resources in total, the worst wait is of the order of n^r x h.
 pub(crate) struct AcquireAll {
     context: Context,
     /// One acquire for each resource, sorted by key.

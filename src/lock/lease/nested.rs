@@ -14,6 +14,7 @@ use crate::sys::clock::Moment;
 impl SharedLease {
     /// Extends the keys for a re-entrant request for a lock that is already held. Sends nothing unless the request has a longer TTL
     /// or a minimum hold.
+    /// Later renewals use the longer TTL even if this fails, because some nodes may have applied it (S2).
     pub(crate) async fn lengthen(self: &Arc<Self>, wanted: &LockSettings) -> Result<(), ExtendError> {
         if wanted.ttl <= self.ttl() && wanted.min_hold.is_zero() {
             return Ok(());

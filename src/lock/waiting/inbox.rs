@@ -27,6 +27,7 @@ struct Open {
     until: Instant,
     state: InboxState,
     /// The nodes that have counted a test message since the subscription last changed.
+    /// A proxy may count no subscribers, so only these nodes drop an entry whose wake-up reaches nobody (W5).
     counted: BTreeSet<usize>,
 }
 

@@ -9,6 +9,7 @@ use crate::redis::scripts::table::TableAccess;
 use crate::redis::wire::resp::{self, Value};
 
 /// Runs `script` with `keys`, followed by the `optional` keys and the table of counters as far as the user may declare them.
+/// Keys that a script finds itself, such as a lock's marks, cannot be declared.
 pub(super) async fn eval(
     pipeline: &Pipeline,
     script: &str,

@@ -149,6 +149,7 @@ impl Mock {
 
     /// Returns the date and time of the nodes and their clients. It begins at the system's time, and follows tokio's clock. Give it to
     /// code that asks a calendar for today's period.
+    /// A test of periods should first sleep until `Period::containing(mock.now(), length)` has ended, to start at a boundary.
     pub fn now(&self) -> SystemTime {
         self.time.now()
     }

@@ -134,6 +134,7 @@ async fn warning_shared_by_nodes_is_printed_once() {
 #[tokio::test]
 async fn status_reports_guarded_nodes() {
     let testbed = Testbed::builder().nodes(3).arg("appendonly", "no");
+    let testbed = testbed.arg("maxmemory-policy", "volatile-lru");
     let testbed = testbed.start().await.unwrap();
     let urls = testbed.urls();
     let output = finish(with(&urls, &["status"])).await;
@@ -150,7 +151,8 @@ async fn status_reports_guarded_nodes() {
         shown.contains("3 of 3 nodes up, 2 needed: NO QUORUM YET: 0 of them grant locks now"),
         "{shown}"
     );
-    let warnings = Vec::from_iter(shown.lines().filter(|line| line.contains("appendonly is off")));
+    assert!(!shown.contains("appendonly"), "{shown}");
+    let warnings = Vec::from_iter(shown.lines().filter(|line| line.contains("maxmemory-policy is")));
     assert_eq!(warnings.len(), 1, "{shown}");
     for node in testbed.nodes() {
         assert!(warnings[0].contains(&node.addr().to_string()), "{shown}");

@@ -14,7 +14,7 @@ fn documented_snippets_match_tested_code() {
             let name = path.file_name().unwrap().to_str().unwrap();
             let text = fs::read_to_string(&path).unwrap();
             let is_shown = page.contains(&format!("```{kind}\n{text}```"));
-            let is_linked = page.contains(&format!("](../examples/stores/{name})"));
+            let is_linked = page.contains(&format!("](../../examples/stores/{name})"));
             assert!(
                 is_shown || is_linked,
                 "docs/reference/stores.md neither shows {name} as it is nor links to it"

@@ -56,6 +56,7 @@ pub(super) fn holders_of_permits(semaphore: &Inspection, limit: usize) -> Vec<Cl
 }
 
 /// The name includes the limit, because a waiter with a larger one has further permits to hope for.
+/// A resource name of over 980 bytes makes this name too long for a lock, so its deadlocks go unnoticed.
 fn marker_name(resource: &str, limit: usize, holder: ClientId) -> String {
     // A hash tag keeps the marker in the semaphore's partition of a cluster.
     if resource.contains('{') {

@@ -56,6 +56,7 @@ fn environment(changes: &[(&str, Option<&str>)]) -> Vec<OsString> {
 /// This uses `posix_spawnp` because a child of `std::process::Command` inherits the blocked signals. SIGTSTP would have to be
 /// unblocked around the spawn. Ctrl-Z could then suspend this process but not the command, before the reaper has been given the
 /// command's pid.
+/// A Ctrl-Z during the spawn may stop only the new process. This process then waits until that one gets SIGCONT.
 fn spawn_in_new_group(args: &[OsString], environment: &[OsString]) -> io::Result<Pid> {
     let args = c_strings(args)?;
     let environment = c_strings(environment)?;

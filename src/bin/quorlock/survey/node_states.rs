@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use quorlock::node::{Fault, Unfit};
-use quorlock::{NodeStatus, Redlock};
+use quorlock::{Finding, NodeStatus, Redlock};
 use serde_json::{Value, json};
 
 use crate::connect::{guard, nodes};
@@ -30,6 +30,13 @@ pub(crate) struct Line {
 }
 
 impl Line {
+    /// Returns the warnings for the text. Those about persistence are left to the JSON and to `doctor`.
+    fn shown_warnings(&self) -> impl Iterator<Item = &String> {
+        self.warnings
+            .iter()
+            .filter(|warning| !Finding::is_about_persistence(warning))
+    }
+
     /// Describes the node's state, such as `up` or the reason why it is down.
     pub(crate) fn words(&self) -> String {
         match (self.up, &self.fault) {
@@ -218,7 +225,7 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
     // once.
     let mut nodes_by_warning: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for line in lines {
-        for warning in &line.warnings {
+        for warning in line.shown_warnings() {
             nodes_by_warning.entry(warning).or_default().push(&line.node);
         }
     }
@@ -227,7 +234,7 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
             let _ = write!(text, "partition {}, ", line.partition);
         }
         let _ = writeln!(text, "{}: {}", line.node, line.words());
-        for warning in &line.warnings {
+        for warning in line.shown_warnings() {
             if verdict.partitions == 1 && nodes_by_warning[warning.as_str()].len() == 1 {
                 let _ = writeln!(text, "  warning: {warning}");
             }
@@ -239,7 +246,7 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
         }
     }
     if verdict.partitions > 1 {
-        for warning in nodes::merge_slot_warnings(lines.iter().flat_map(|line| &line.warnings)) {
+        for warning in nodes::merge_slot_warnings(lines.iter().flat_map(Line::shown_warnings)) {
             let _ = writeln!(text, "warning: {warning}");
         }
     }

@@ -167,6 +167,7 @@ async fn attempt(
 }
 
 /// Connects to the process that `master` names. Only servers are asked that the new master or the discovery peers have named.
+/// Reuses the new master's credentials, because their provider may be slow.
 async fn find_old_master(
     endpoint: &Endpoint,
     new_master: &Info,

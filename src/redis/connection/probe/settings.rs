@@ -39,6 +39,15 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
     }
 }
 
+impl Finding {
+    /// Returns whether a node's warning is about persistence, which locks do not need. The public warnings are only text.
+    pub fn is_about_persistence(warning: &str) -> bool {
+        ["appendonly ", "appendfsync ", "no-appendfsync-on-rewrite "]
+            .iter()
+            .any(|setting| warning.starts_with(setting))
+    }
+}
+
 /// Returns partial durability, with a warning that explains it.
 fn partial(code: &'static str, seen: String, advice: &str) -> (Durability, Option<Finding>) {
     (Durability::Partial, Some(Finding::warning(code, seen, advice)))
