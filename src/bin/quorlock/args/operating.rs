@@ -13,7 +13,7 @@ use crate::exit;
 /// Writes a key that expires to each node, to see whether the node accepts writes, and deletes it.
 ///
 /// Exits with 0 if a quorum of nodes gives locks; with 69 if not, or not yet (restart guard); with 78 if any node may not vote,
-/// even if there is a quorum. After a quorum has answered, the other nodes get a quarter of a second more.
+/// even if there is a quorum. After a quorum has answered, the other nodes get two seconds more.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::STATUS)]
 pub(crate) struct Status {
