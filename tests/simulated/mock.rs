@@ -145,3 +145,16 @@ async fn daily_work_runs_once_per_simulated_day() {
     }
     assert!(!log.text().contains("in doubt"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn work_gets_nearly_all_of_a_short_max_hold() {
+    let mock = Mock::new();
+    let redlock = mock.connect().await.unwrap();
+    for (millis, is_done) in [(230, true), (250, false)] {
+        let request = redlock.lock("job").max_hold(Duration::from_millis(250));
+        let outcome = request
+            .run(async |_| sleep(Duration::from_millis(millis)).await)
+            .await;
+        assert_eq!(outcome.is_ok(), is_done, "{outcome:?}");
+    }
+}

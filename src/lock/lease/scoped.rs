@@ -123,5 +123,6 @@ pub(super) async fn grace_period_begins(lease: &SharedLease) -> Lost {
 
 /// Returns how long before the lease's deadline the work is cancelled.
 fn cancel_lead(lease: &SharedLease) -> Duration {
-    (lease.ttl() / 100).max(MIN_CANCEL_LEAD)
+    let settings = lease.settings();
+    (settings.cap_at_max_hold(settings.ttl) / 100).max(MIN_CANCEL_LEAD)
 }
