@@ -152,6 +152,10 @@ async fn acquire_on_other_incarnation(nodes: usize) -> (Testbed, Redlock, Result
         let testbed = Testbed::start(nodes).await.unwrap();
         let (redlock, emptied) = (first_client(&testbed).await, &testbed.nodes()[0]);
         tell(emptied, &["FLUSHALL"]).await;
+        if nodes > 1 {
+            // Keeps the client from reconnecting. A renewal would then rightly repair the key (E4).
+            tell(emptied, &["ACL", "SETUSER", "default", "-info"]).await;
+        }
         let outcome = redlock.lock("job").try_acquire().await;
         let was_set = logged(emptied, "SET", "job").await > 0;
         was_set.then_some((testbed, redlock, outcome))
