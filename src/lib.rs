@@ -7,7 +7,7 @@
 //!     redlock.ready().await?;
 //!     let request = redlock.lock("invoice:42");
 //!     request.run(async |lease| println!("token {:?}", lease.fencing_token())).await?;
-//!     redlock.shutdown_within(std::time::Duration::from_secs(5)).await;
+//!     redlock.drain(std::time::Duration::from_secs(5)).await?;
 //!     Ok(())
 //! }
 //! ```
