@@ -148,7 +148,7 @@ async fn daily_work_runs_once_per_simulated_day() {
 
 #[tokio::test(start_paused = true)]
 async fn work_gets_nearly_all_of_a_short_max_hold() {
-    let mock = Mock::new();
+    let mock = seeded_mock();
     let redlock = mock.connect().await.unwrap();
     for (millis, is_done) in [(230, true), (250, false)] {
         let request = redlock.lock("job").max_hold(Duration::from_millis(250));
