@@ -77,6 +77,7 @@ pub(crate) async fn leftovers(leases: usize) {
 
 /// Counts locks: all other keys have a `#`. A slow node may have missed some acquires, so the number of counters is not known.
 async fn locks(node: &TestNode) -> usize {
-    let count = b"return redis.call('DBSIZE') - #redis.call('KEYS', '*#*')";
+    // `DBSIZE` would include counters that have expired, but that the server has not removed yet.
+    let count = b"return #redis.call('KEYS', '*') - #redis.call('KEYS', '*#*')";
     ask(&node.url(), &[b"EVAL", count, b"0"]).await.unwrap()
 }
