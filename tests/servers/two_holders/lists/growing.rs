@@ -5,7 +5,7 @@ use quorlock::testbed::{Data, Testbed};
 
 use super::tells_both_lists;
 use crate::two_holders::{Client, Holders, all_up, short, wide};
-use common::eventually;
+use common::{PATIENCE, eventually};
 
 /// Changes from the first three of five servers to `list`.
 async fn change_to(list: &[usize]) {
@@ -15,6 +15,8 @@ async fn change_to(list: &[usize]) {
     }
     let old = testbed.urls()[..3].to_vec();
     let new: Vec<_> = list.iter().map(|&node| testbed.nodes()[node].url()).collect();
+    // Lists that differ only in a node that is still connecting look the same (M4).
+    let on_all = |urls: &[String]| wide(urls).connect_grace(PATIENCE);
     let holders = Holders::default();
     let (mut clients, mut handles) = (Vec::new(), Vec::new());
     for _ in 0..2 {
@@ -28,7 +30,7 @@ async fn change_to(list: &[usize]) {
     let mut changed = Client::new("the new list", || short(&new));
     while let Some(client) = clients.pop() {
         // The new list is refused while an old client runs. A wide window gives the first heartbeat time to find that out.
-        let mut early = Client::new("the new list, too early", || wide(&new));
+        let mut early = Client::new("the new list, too early", || on_all(&new));
         let attempt = early.try_acquire("job", &holders).await;
         let error = attempt.expect_err("the new list was accepted while a client of the old list runs");
         assert!(tells_both_lists(&error, [&old, &new]), "{error}");
@@ -36,7 +38,7 @@ async fn change_to(list: &[usize]) {
     }
     changed.succeed("job", &holders).await;
     // From now on, the old list is refused.
-    let mut left_over = Client::new("the old list, once more", || wide(&old));
+    let mut left_over = Client::new("the old list, once more", || on_all(&old));
     let attempt = left_over.try_acquire("job", &holders).await;
     let error = attempt.expect_err("the old list was accepted while a client of the new list runs");
     assert!(tells_both_lists(&error, [&old, &new]), "{error}");
