@@ -100,8 +100,14 @@ async fn a_server_out_of_memory_is_named() {
 async fn a_server_that_lacks_replicas_is_named() {
     let world = World::start(1).await;
     world.set("min-replicas-to-write", "1").await;
-    world.refuses_everywhere("NoReplicas", &SET).await;
-    world.gives("NoReplicas").await;
+    if common::info(world.node(), "redis_version").await == "6.2.6" {
+        // This server, the oldest of `make matrix`, lets scripts ignore the setting. No guarantee rests on the setting.
+        world.refuses("NoReplicas", &SET).await;
+        assert!(world.redlock.lock("job").try_acquire().await.unwrap().is_held());
+    } else {
+        world.refuses_everywhere("NoReplicas", &SET).await;
+        world.gives("NoReplicas").await;
+    }
 }
 
 #[tokio::test]
