@@ -29,22 +29,22 @@ impl ShiftedServer {
     }
 
     async fn set(&self, seconds: i64) {
-        let before = self.time().await;
+        let before = self.time().await.unwrap();
         let node = &self.testbed.nodes()[0];
         let previous = shifted(node) / 1_000_000;
         shift(node, seconds * 1_000_000);
-        // Valkey 9.1 reads the clock only now and then.
+        // Valkey 9.1 reads the clock only now and then. Redis 8.8 updates its statistics for seconds after a step of decades.
         eventually("the server's clock has moved", || async {
-            let moved = self.time().await - before;
-            (moved - (seconds - previous)).abs() < 20
+            let moved = self.time().await.map(|time| time - before);
+            moved.is_some_and(|moved| (moved - (seconds - previous)).abs() < 20)
         })
         .await;
     }
 
-    /// Returns the server's time in seconds.
-    async fn time(&self) -> i64 {
+    /// Returns the server's time in seconds, if the server answers.
+    async fn time(&self) -> Option<i64> {
         let answer = self.testbed.nodes()[0].command(&["EVAL", "return redis.call('TIME')[1]", "0"]);
-        answer.await.unwrap().as_str().unwrap().parse().unwrap()
+        Some(answer.await.ok()?.as_str().unwrap().parse().unwrap())
     }
 }
 
