@@ -463,7 +463,7 @@ impl Queue {
     fn head_is_overdue_at(&self) -> Option<Instant> {
         match self.head {
             HeadState::Woken(at) => Some(at + 2 * self.turn()),
-            HeadState::Asking(_, at) if self.waiters.len() > 1 => {
+            HeadState::Asking(_, at) if self.waiters.len() > 1 || self.is_listening() => {
                 Some(at + self.id.request_timeout + 2 * self.turn())
             }
             _ => None,
@@ -477,6 +477,8 @@ impl Queue {
         }
         self.head = HeadState::Asleep;
         self.waiters.wake_all(Role::InLine, Role::Absent);
+        // Other clients would leave gaps that nobody uses. The next refusal brings the subscription back.
+        self.outsiders.stop_listening();
         self.schedule.ask_by(now);
         self.schedule.pause_until(now + RESPONSE_TIME);
     }

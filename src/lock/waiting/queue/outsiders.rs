@@ -133,6 +133,11 @@ impl Outsiders {
         self.listener.take_if(|listener| now >= listener.until);
     }
 
+    pub(super) fn stop_listening(&mut self) {
+        self.listens_at = None;
+        self.listener = None;
+    }
+
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         self.listens_at
     }

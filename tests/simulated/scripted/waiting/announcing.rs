@@ -303,6 +303,32 @@ async fn a_process_without_waiters_unsubscribes() {
     assert!(servers.iter().all(|server| server.listeners() == 0));
 }
 
+/// Other clients would leave gaps for its subscription (W8). The polling stops before, during and after an attempt.
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_is_not_polled_leaves_the_channel_and_goes_on_later() {
+    for polled_for in (500..500 + 12 * ONE_WAY).step_by(ONE_WAY as usize).chain([700]) {
+        let servers = servers(3);
+        let (holder, waiter) = (manager(&servers), manager(&servers));
+        let lease = holder.lock("job").acquire().await.unwrap();
+        let mut waiting = Box::pin(waiter.lock("job").forever().acquire());
+        assert!(timeout(ms(polled_for), &mut waiting).await.is_err());
+        let _ = lease.release().await;
+        sleep(ms(5_000)).await;
+        // Only the inbox is left.
+        assert!(
+            servers.iter().all(|server| server.listeners() == 1),
+            "{polled_for}"
+        );
+        timeout(ms(1_000), waiting)
+            .await
+            .unwrap()
+            .unwrap()
+            .extend()
+            .await
+            .unwrap();
+    }
+}
+
 /// After one wait, the process only acquires the lock when it is free.
 #[tokio::test(start_paused = true)]
 async fn a_process_unsubscribes_some_time_after_its_last_wait() {
