@@ -118,6 +118,5 @@ pub(super) struct Unsupported;
 impl Admin for Unsupported {}
 
 pub(super) fn unsupported<T: Send + 'static>() -> BoxFuture<'static, Result<T, Fault>> {
-    let message = "this node cannot be inspected".into();
-    ready(Err(Fault::Server { message })).boxed()
+    ready(Err(Fault::not_inspectable())).boxed()
 }

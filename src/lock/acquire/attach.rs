@@ -21,7 +21,7 @@ use crate::lock::lease::{DetachedLease, Lease, release};
 use crate::lock::round::{Round, may_retry};
 use crate::lock::waiting::{QueueId, Queues};
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{Counter, Fault, KeyValue, NodeState, Nodes, Reply};
+use crate::node::{Counter, Fault, KeyValue, Node, NodeState, Nodes, Reply};
 use crate::options::{LockSettings, MAX_TTL};
 use crate::protocol::fencing::credible;
 use crate::protocol::quorum::{HoldVerdict, Vote};
@@ -204,28 +204,40 @@ impl Attach<'_> {
             return Ok(());
         };
         let time = nodes.time();
+        let mut votes: Vec<NodeVote> = votes.iter().cloned().collect();
         let mut reads = FuturesUnordered::new();
-        for (node, vote) in nodes.iter().zip(votes.iter()) {
+        for (number, (node, vote)) in nodes.iter().zip(&votes).enumerate() {
             if vote.answer == Some(Ok(Reply::Extended)) {
-                reads.push(node.inspect(Arc::from([self.key.clone()])));
+                reads.push(async move { (number, self.read_counter(node.as_ref()).await) });
             }
         }
-        let check = async {
-            let mut has_read_all = true;
-            while let Some(read) = reads.next().await {
-                has_read_all &= read.is_ok();
-                let counter = read.ok().and_then(|states| states.first()?.counter);
-                if token.get() <= largest_issued(counter, time) {
-                    return Some(true);
+        let mut has_read_all = true;
+        while let Some((number, read)) = reads.next().await {
+            match read {
+                Ok(counter) if token.get() <= largest_issued(counter, time) => return Ok(()),
+                Ok(_) => {}
+                Err(fault) => {
+                    has_read_all = false;
+                    votes[number].answer = Some(Err(fault));
                 }
             }
-            has_read_all.then_some(false)
-        };
-        let is_issued = timeout(&self.context.runtime, self.settings.node_budget, check).await;
-        match is_issued.flatten() {
-            Some(true) => Ok(()),
-            Some(false) => Err(AttachError::NotIssued { token }),
-            None => Err(AttachError::NoQuorum { votes }),
+        }
+        if has_read_all {
+            return Err(AttachError::NotIssued { token });
+        }
+        let votes = Votes::of_lists(votes, nodes.lists());
+        Err(AttachError::NoQuorum { votes })
+    }
+
+    async fn read_counter(&self, node: &dyn Node) -> Result<Option<Counter>, Fault> {
+        let after = self.settings.node_budget;
+        let read = node.inspect(Arc::from([self.key.clone()]));
+        match timeout(&self.context.runtime, after, read).await {
+            Some(Ok(states)) => Ok(states.first().and_then(|state| state.counter)),
+            // No retry would help, so the clocks alone limit the token.
+            Some(Err(fault)) if fault == Fault::not_inspectable() => Ok(None),
+            Some(Err(fault)) => Err(fault),
+            None => Err(Fault::Timeout { after }),
         }
     }
 

@@ -271,6 +271,12 @@ impl Fault {
         Fault::ConnectionLost { reason }
     }
 
+    /// Returns the fault of a custom node that implements no reads.
+    pub(crate) fn not_inspectable() -> Fault {
+        let message = "this node cannot be inspected".into();
+        Fault::Server { message }
+    }
+
     pub(crate) fn protocol(detail: impl Into<Arc<str>>) -> Fault {
         Fault::Protocol {
             detail: detail.into(),

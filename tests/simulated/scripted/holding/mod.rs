@@ -1,5 +1,6 @@
 //! Tests of a lease while it is held.
 
+mod attaching;
 pub(crate) mod breaking;
 pub(crate) mod healing;
 pub(crate) mod jumps;
