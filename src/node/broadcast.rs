@@ -220,7 +220,7 @@ impl Responder {
 impl Drop for Responder {
     fn drop(&mut self) {
         if !self.is_answered && !self.is_abandoned() {
-            self.finish(Err(Fault::connection_lost("the connection has ended")));
+            self.finish(Err(Fault::connection_ended()));
         }
     }
 }

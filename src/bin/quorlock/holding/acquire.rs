@@ -117,7 +117,7 @@ async fn report_obstacle(redlock: &Redlock, resource: &str, first: Obstacle, rep
         why: first,
         report,
     };
-    if let Obstacle::Held(_, holder, ahead, _) = &mut notice.why
+    if let Obstacle::Held { holder, ahead, .. } = &mut notice.why
         && !report.is_quiet()
     {
         let identifying = async { Some(redlock.identify(holder.clone()?).await) };
@@ -179,7 +179,7 @@ enum Change {
 impl ObstacleWatch {
     fn new(first: Obstacle) -> ObstacleWatch {
         let held = match &first {
-            Obstacle::Held(votes, ..) => Some(votes.clone()),
+            Obstacle::Held { votes, .. } => Some(votes.clone()),
             Obstacle::NoQuorum(_) | Obstacle::Guard(_) => None,
         };
         ObstacleWatch {
@@ -205,7 +205,12 @@ impl ObstacleWatch {
             (Some(obstacle), _) => obstacle,
             // A quorum is reachable again, so report the lock as held. Omit the holder and the expiry, because another client may
             // hold the lock by now.
-            (None, Some(votes)) if !self.was_guarded => Obstacle::Held(votes.clone(), None, None, None),
+            (None, Some(votes)) if !self.was_guarded => Obstacle::Held {
+                votes: votes.clone(),
+                holder: None,
+                ahead: None,
+                remaining: None,
+            },
             // The first attempt saw no holder, or a restart may have erased that holder's keys. There is nothing to report until
             // the next attempt.
             (None, _) => return None,
@@ -237,12 +242,12 @@ fn missing_quorum(redlock: &Redlock) -> Option<String> {
 /// Returns the reason to wait after this error. `None` if waiting cannot help.
 fn obstacle(error: &AcquireError) -> Option<Obstacle> {
     match error {
-        AcquireError::Held { votes, holder, .. } => Some(Obstacle::Held(
-            votes.clone(),
-            holder.clone(),
-            None,
-            votes.longest_remaining(),
-        )),
+        AcquireError::Held { votes, holder, .. } => Some(Obstacle::Held {
+            votes: votes.clone(),
+            holder: holder.clone(),
+            ahead: None,
+            remaining: votes.longest_remaining(),
+        }),
         AcquireError::NoQuorum { votes, .. } | AcquireError::TooLate { votes, .. } => {
             Some(Obstacle::NoQuorum(votes.to_string()))
         }

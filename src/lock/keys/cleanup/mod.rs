@@ -36,7 +36,7 @@ pub(crate) struct Cleanup(Arc<Shared>);
 struct Shared {
     context: Context,
     table: KeyTable,
-    jobs: TaskTracker,
+    unfinished: TaskTracker,
     /// The time by which every accepted key has expired, and its last deletion has been answered or has timed out.
     all_gone_by: Mutex<Instant>,
     workers: Mutex<Vec<Arc<WorkerHandle>>>,
@@ -46,7 +46,7 @@ struct Shared {
 #[derive(Debug)]
 struct WorkerHandle {
     node: Arc<dyn Node>,
-    jobs: mpsc::UnboundedSender<Leftover>,
+    leftovers: mpsc::UnboundedSender<Leftover>,
     /// Limits the number of deletions in flight that callers send themselves.
     direct_sends: Arc<Semaphore>,
     /// Set while deletions on this node fail. The task then sends only one at a time.
@@ -60,13 +60,13 @@ pub(crate) fn can_enter_runtime() -> bool {
 
 impl WorkerHandle {
     fn spawn(node: &Arc<dyn Node>, runtime: &Runtime) -> Arc<WorkerHandle> {
-        let (jobs, receiver) = mpsc::unbounded_channel();
+        let (leftovers, receiver) = mpsc::unbounded_channel();
         let worker = CleanupWorker::new(node.clone());
         let is_failing = worker.is_failing.clone();
         runtime.spawn_supervised(worker.run(receiver));
         Arc::new(WorkerHandle {
             node: node.clone(),
-            jobs,
+            leftovers,
             direct_sends: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
             is_failing,
         })
@@ -83,7 +83,7 @@ impl Cleanup {
         Cleanup(Arc::new(Shared {
             context,
             table: KeyTable::default(),
-            jobs: TaskTracker::new(),
+            unfinished: TaskTracker::new(),
             all_gone_by: Mutex::new(Instant::now()),
             workers: Mutex::new(workers),
         }))
@@ -128,14 +128,14 @@ impl Cleanup {
             leftover.unblock_waiter();
         }
         // This fails if the task has ended with its runtime.
-        let _ = worker.jobs.send(leftover);
+        let _ = worker.leftovers.send(leftover);
     }
 
     /// Makes [`finished`](Self::finished) wait until the token is dropped, or until a deletion that is sent at `last_sent` has timed out.
     pub(crate) fn postpone_finish(&self, last_sent: Instant) -> TaskTrackerToken {
         let mut all_gone_by = lock(&self.0.all_gone_by);
         *all_gone_by = all_gone_by.max(last_sent + REQUEST_TIMEOUT);
-        self.0.jobs.token()
+        self.0.unfinished.token()
     }
 
     /// Returns whether the node has yet to confirm a deletion of this owner token.
@@ -175,12 +175,12 @@ impl Cleanup {
     /// Waits until every accepted key is confirmed as deleted or has expired. A timer bounds the wait, so it also ends if the clean-up
     /// tasks are not being polled.
     pub(crate) async fn finished(&self) {
-        self.0.jobs.close();
+        self.0.unfinished.close();
         loop {
             let all_gone_by = *lock(&self.0.all_gone_by);
             tokio::select! {
                 biased;
-                () = self.0.jobs.wait() => return,
+                () = self.0.unfinished.wait() => return,
                 () = sleep_until(&self.0.context.runtime, all_gone_by) => {}
             }
             if *lock(&self.0.all_gone_by) == all_gone_by {

@@ -271,6 +271,10 @@ impl Fault {
         Fault::ConnectionLost { reason }
     }
 
+    pub(crate) fn connection_ended() -> Fault {
+        Fault::connection_lost("the connection has ended")
+    }
+
     /// Returns the fault of a custom node that implements no reads.
     pub(crate) fn not_inspectable() -> Fault {
         let message = "this node cannot be inspected".into();

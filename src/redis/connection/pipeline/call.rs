@@ -151,7 +151,3 @@ pub(super) fn fail_all(requests: Vec<PendingRequest>, fault: &Fault) {
         request.responder.answer(Err(fault.clone()));
     }
 }
-
-pub(super) fn connection_ended() -> Fault {
-    Fault::connection_lost("the connection has ended")
-}

@@ -42,7 +42,7 @@ use crate::redis::wire::resp::Value;
 use crate::sys::changes::ChangeCount;
 use crate::sys::metrics::NodeMeter;
 use crate::sys::mutex::lock;
-use call::{PendingRequest, Route, connection_ended};
+use call::{PendingRequest, Route};
 use state::State;
 use votes::VoteGate;
 
@@ -149,7 +149,11 @@ impl Pipeline {
         let receivers = self.state().send_commands(link, commands);
         let mut replies = Vec::with_capacity(receivers.len());
         for receiver in receivers {
-            replies.push(receiver.await.unwrap_or_else(|_| Err(connection_ended()))?);
+            replies.push(
+                receiver
+                    .await
+                    .unwrap_or_else(|_| Err(Fault::connection_ended()))?,
+            );
         }
         Ok(replies)
     }
@@ -162,7 +166,7 @@ impl Pipeline {
     /// Sends one plain command over the current connection, and waits for its reply.
     pub(crate) async fn ask_one(&self, command: BytesMut) -> Result<Value, Fault> {
         let mut replies = self.ask(&self.connected()?, &[command]).await?;
-        replies.pop().ok_or_else(connection_ended)
+        replies.pop().ok_or_else(Fault::connection_ended)
     }
 
     /// Returns a number that changes whenever the order of requests is lost: the connection was replaced, or a request was resent.

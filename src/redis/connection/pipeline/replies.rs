@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use tokio::time::Instant;
 
 use super::Pipeline;
-use super::call::{PendingRequest, Route, Sent, connection_ended, fail_all, items};
+use super::call::{PendingRequest, Route, Sent, fail_all, items};
 use crate::node::keys::KeyMachine;
 use crate::node::{Answer, Fault, Reply, Request, Unfit};
 use crate::protocol::node::event::Event;
@@ -121,7 +121,7 @@ impl Pipeline {
         if !state.is_current(link) {
             state.lost.insert_call(&requests);
             drop(state);
-            fail_all(requests, &connection_ended());
+            fail_all(requests, &Fault::connection_ended());
         } else if !requests.is_empty() {
             self.send(&mut state, requests, false);
         }
@@ -283,7 +283,7 @@ impl Pipeline {
         if !state.is_current(link) {
             state.lost.insert_call(&requests);
             drop(state);
-            return fail_all(requests, &connection_ended());
+            return fail_all(requests, &Fault::connection_ended());
         }
         // These requests are now behind later ones. A new generation tells callers that they cannot rely on the order (A6).
         self.generation.fetch_add(1, SeqCst);

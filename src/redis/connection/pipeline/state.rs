@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 
 use super::abandoned::LostRequests;
-use super::call::{InFlight, PendingRequest, Sent, connection_ended};
+use super::call::{InFlight, PendingRequest, Sent};
 use super::scripted_cells::ScriptedCells;
 use crate::node::Fault;
 use crate::protocol::node::event::Action;
@@ -97,7 +97,7 @@ impl State {
         self.node
             .offline_fault()
             .cloned()
-            .unwrap_or_else(connection_ended)
+            .unwrap_or_else(Fault::connection_ended)
     }
 
     /// Returns an error if the node is in its restart guard.

@@ -1,4 +1,4 @@
-//! The task that keeps one node's subscriptions alive, so that waiters hear at once when a lock is released (W2).
+//! The task that keeps one node's subscriptions alive, so that waiters hear at once when a lock is released (W5).
 //!
 //! It has a connection of its own, because on the connection for locks any publisher could delay replies (T5). That connection opens for
 //! the first listener, and closes some time after the last listener has left.

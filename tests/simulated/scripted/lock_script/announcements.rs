@@ -1,4 +1,4 @@
-//! Tests of announcements: the messages that the lock script publishes, and how subscribers decode them (W2).
+//! Tests of announcements: the messages that the lock script publishes, and how subscribers decode them (W8).
 
 use quorlock::simulation::lock_script::Announcement;
 use quorlock::simulation::{Place, Sender, StatusEvent, StatusNotice, Successor, Turn, WaitNotice, WaiterId};

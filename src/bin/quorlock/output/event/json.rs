@@ -15,7 +15,12 @@ impl Event<'_> {
     pub(crate) fn json(&self) -> Value {
         match self {
             Event::Waiting { resource, why } => match why {
-                Obstacle::Held(votes, holder, ahead, remaining) => {
+                Obstacle::Held {
+                    votes,
+                    holder,
+                    ahead,
+                    remaining,
+                } => {
                     let remaining = remaining.map(millis);
                     json!({
                         "event": "waiting", "resource": resource, "reason": "held", "nodes": nodes(votes),

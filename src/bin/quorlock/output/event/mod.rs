@@ -132,8 +132,14 @@ pub(crate) enum Event<'a> {
 /// Why a lock cannot be acquired yet.
 #[derive(Clone, Debug)]
 pub(crate) enum Obstacle {
-    /// Another client holds the lock. With the holder, the number of waiters ahead, and the time until the expiry, if they are known.
-    Held(Votes, Option<Holder>, Option<usize>, Option<Duration>),
+    /// Another client holds the lock.
+    Held {
+        votes: Votes,
+        holder: Option<Holder>,
+        /// The number of older waiters.
+        ahead: Option<usize>,
+        remaining: Option<Duration>,
+    },
     /// Too few nodes are available for a quorum. Contains a human-readable reason.
     NoQuorum(String),
     /// Too many nodes are in the restart guard. Contains the complete message.

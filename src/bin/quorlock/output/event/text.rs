@@ -15,7 +15,12 @@ impl Event<'_> {
     pub(crate) fn lines(&self) -> Vec<String> {
         let line = match self {
             Event::Waiting { resource, why } => match why {
-                Obstacle::Held(votes, holder, ahead, remaining) => {
+                Obstacle::Held {
+                    votes,
+                    holder,
+                    ahead,
+                    remaining,
+                } => {
                     let ahead = ahead_suffix(*ahead);
                     if let Some(why) = votes.group_refusal() {
                         return vec![format!("waiting: {resource}: {why}{ahead}")];
