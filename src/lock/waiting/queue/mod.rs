@@ -403,6 +403,8 @@ impl Queue {
         self.messages
             .extend(entries.map(QueueChange::Leave).map(Message::Queue));
         if self.head_is_overdue_at().is_some_and(|at| at <= now) {
+            // Other clients would leave gaps that nobody uses. A later refusal brings the subscription back.
+            self.outsiders.stop_listening();
             self.pass_over_head(now);
         }
         self.wake_head_if_due(now);
@@ -473,12 +475,14 @@ impl Queue {
     /// Wakes all tasks, and keeps those in line that respond. Many may be kept unpolled together, for example in a paused stream.
     fn pass_over_head(&mut self, now: Instant) {
         if let HeadState::Asking(position, _) = self.head {
+            if self.waiters.len() == 1 {
+                // The attempt may only be slow, and delays no other task.
+                return;
+            }
             self.waiters.set_role(position, Role::Asking);
         }
         self.head = HeadState::Asleep;
         self.waiters.wake_all(Role::InLine, Role::Absent);
-        // Other clients would leave gaps that nobody uses. The next refusal brings the subscription back.
-        self.outsiders.stop_listening();
         self.schedule.ask_by(now);
         self.schedule.pause_until(now + RESPONSE_TIME);
     }
