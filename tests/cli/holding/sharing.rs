@@ -193,6 +193,31 @@ async fn a_nested_run_never_waits_for_its_caller() {
 }
 
 #[tokio::test]
+async fn a_nested_reader_overtakes_a_writer_if_the_holders_are_unknown() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let (urls, nodes) = (&testbed.urls(), testbed.nodes());
+    let script = "echo held; cat; \"$0\" run -s --no-wait x -- true; echo $?";
+    let tool = env!("CARGO_BIN_EXE_quorlock");
+    let mut outer = Running::start(with(urls, &["run", "-s", "x", "--", "sh", "-c", script, tool]));
+    assert_eq!(outer.line().await, "held");
+    let group = async |node: usize| common::tell(&nodes[node], &["GET", "quorlock:x"]).await;
+    eventually("both nodes have the reader", async || {
+        group(0).await.as_str().is_some() && group(1).await.as_str().is_some()
+    })
+    .await;
+
+    // One node has the reader and a writer's reservation, one has nothing, and the third is dead.
+    nodes[2].kill().await.unwrap();
+    let group = group(0).await;
+    let expires = &group.as_str().unwrap().split(":r:").nth(1).unwrap()[..13];
+    let reservation = format!(" 01a2b0ad-4eb6-7b36-8f77-383c002b56a5:w:{expires}");
+    common::tell(&nodes[0], &["APPEND", "quorlock:x", &reservation]).await;
+    common::tell(&nodes[1], &["DEL", "quorlock:x"]).await;
+    outer.close_input();
+    assert_eq!(outer.line().await, "0");
+}
+
+#[tokio::test]
 async fn wrong_options_are_refused_before_connecting() {
     for (options, part) in [
         ("--permits 0", "1 to 256"),

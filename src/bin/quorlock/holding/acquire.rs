@@ -28,7 +28,7 @@ pub(crate) async fn acquire(
     lock: &Locking,
     report: &Report,
 ) -> Result<Lease, Failure> {
-    if lock.shared && nested::is_inside_shared_lock(redlock, resource).await {
+    if lock.shared && nested::may_be_inside_shared_lock(redlock, resource).await {
         request = request.overtaking();
     }
     let limits = locking::wait(lock);

@@ -1,7 +1,8 @@
 //! Detects self-deadlock in nested invocations, such as `quorlock run a -- quorlock run a -- ...`.
 //!
 //! Each `quorlock` adds its client ID to the environment variable [`HOLDERS`] of the command that it runs. An
-//! inner `quorlock` compares those IDs with the lock's current holders.
+//! inner `quorlock` compares those IDs with the lock's current holders. The holders are read once, so a deadlock
+//! goes unnoticed if too few nodes answer at that moment.
 
 use std::time::Duration;
 
@@ -122,11 +123,14 @@ async fn detect_permit_deadlock(
     None
 }
 
-/// Returns whether an enclosing `quorlock` holds the lock in shared mode. If so, this process must be allowed
+/// Returns whether an enclosing `quorlock` may hold the lock in shared mode. If so, this process must be allowed
 /// to overtake a waiting writer: the writer waits for the enclosing process, which waits for this process.
-pub(crate) async fn is_inside_shared_lock(redlock: &Redlock, resource: &str) -> bool {
+pub(crate) async fn may_be_inside_shared_lock(redlock: &Redlock, resource: &str) -> bool {
     let enclosing = EnclosingHolds::read(redlock, resource).await;
-    enclosing.is_some_and(|enclosing| enclosing.shares.contains(&Share::Reader))
+    // If the holders are unknown, overtaking can only delay a writer, whereas waiting can deadlock.
+    enclosing.is_some_and(|enclosing| {
+        enclosing.lock.status == LockStatus::Unknown || enclosing.shares.contains(&Share::Reader)
+    })
 }
 
 /// What the enclosing `quorlock` processes hold of one lock.
