@@ -1,7 +1,8 @@
-//! Chooses the faults: at most two of the five nodes are affected at a time, unless a majority is flushed.
+//! Chooses the nodes' distances and the faults: at most two of the five nodes are affected at a time, unless a majority is flushed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use quorlock::testbed::{TestNode, Testbed};
@@ -16,6 +17,8 @@ use crate::chaos::workers::{PROCESSES, Workers};
 use crate::chaos::{FOREIGN, NODES, SPARE};
 
 const AT_A_TIME: usize = 2;
+/// The range of each node's usual delay in each direction, in milliseconds. The longest round trip is half of a request's timeout.
+const DISTANCES: [RangeInclusive<u64>; NODES] = [0..=0, 0..=2, 2..=6, 6..=14, 14..=25];
 /// After this time, a node that lost its counters has got them from the others, and counters from a clock that was ahead are in
 /// the past.
 const RELEARN_TIME: Duration = Duration::from_secs(1).saturating_add(STEP);
@@ -33,6 +36,8 @@ pub(crate) struct Injector<'a> {
     workers: &'a mut Workers,
     model: FaultModel,
     random: fastrand::Rng,
+    /// Each node's usual delay in each direction. It applies to nodes that have a proxy.
+    distances: [Duration; NODES],
     /// Each fault once, in a random order; then again.
     pending: VecDeque<Fault>,
     /// The nodes that are affected, and until when.
@@ -51,11 +56,21 @@ pub(crate) struct Injector<'a> {
 
 impl<'a> Injector<'a> {
     pub(crate) fn new(testbed: &'a Testbed, workers: &'a mut Workers, model: FaultModel, seed: u64) -> Self {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut distances = DISTANCES.map(|range| Duration::from_millis(random.u64(range)));
+        random.shuffle(&mut distances);
+        for (node, distance) in testbed.nodes().iter().zip(distances) {
+            if let Some(proxy) = node.proxy() {
+                proxy.delay(distance);
+                println!("{} is {distance:?} away", node.url());
+            }
+        }
         Injector {
             testbed,
             workers,
             model,
-            random: fastrand::Rng::with_seed(seed),
+            random,
+            distances,
             pending: VecDeque::new(),
             broken: BTreeMap::new(),
             stopped: None,
@@ -269,7 +284,7 @@ impl<'a> Injector<'a> {
 
     async fn repair(&mut self, number: usize, fault: Fault, undo: Undo) {
         let from = now();
-        node_faults::repair(self.node(number), fault, undo).await;
+        node_faults::repair(self.node(number), fault, undo, self.distances[number]).await;
         self.note(fault, true, Target::Node(number), from);
         if fault.shift().is_some_and(|shift| shift > 0) {
             self.ahead = Some(Instant::now());
@@ -284,11 +299,14 @@ impl<'a> Injector<'a> {
     }
 
     /// Repairs everything, each fault when it is due: some nodes must not come back earlier. The nodes vote as soon as their
-    /// guard ends.
+    /// guard ends. They also become equally near, so that a trial can wait for a grant from each: no verdict waits for a far node.
     pub(crate) async fn repair_all(&mut self) {
         while let Some(next) = self.next_repair() {
             sleep_until(next.into()).await;
             self.repair_what_is_due(Instant::now()).await;
+        }
+        for proxy in self.testbed.nodes().iter().filter_map(TestNode::proxy) {
+            proxy.delay(Duration::ZERO);
         }
     }
 

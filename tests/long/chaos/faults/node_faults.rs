@@ -130,7 +130,8 @@ pub(crate) async fn inject(node: &TestNode, fault: Fault, other: &TestNode) -> U
     Undo::Nothing
 }
 
-pub(crate) async fn repair(node: &TestNode, fault: Fault, undo: Undo) {
+/// Ends a fault. `distance` is the node's usual delay in each direction.
+pub(crate) async fn repair(node: &TestNode, fault: Fault, undo: Undo, distance: Duration) {
     match fault {
         Fault::Killed | Fault::VolumesSwapped => node.restart(Data::Keep).await.unwrap(),
         Fault::Emptied => node.restart(Data::Wipe).await.unwrap(),
@@ -150,7 +151,7 @@ pub(crate) async fn repair(node: &TestNode, fault: Fault, undo: Undo) {
         }
         Fault::Stopped | Fault::CountersLost => node.resume().unwrap(),
         Fault::CutOff | Fault::Silent | Fault::RequestsHeld | Fault::AnswersHeld => proxy(node).heal(),
-        Fault::Slowed => proxy(node).delay(Duration::ZERO),
+        Fault::Slowed => proxy(node).delay(distance),
         Fault::OutOfMemory => tell(node, &["CONFIG", "SET", "maxmemory", "0"]).await,
         Fault::ReadOnly => tell(node, &["REPLICAOF", "NO", "ONE"]).await,
         Fault::ReplicaFlipped => {
