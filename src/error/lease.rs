@@ -132,6 +132,9 @@ pub enum LossReason {
         /// The names of the nodes whose clocks jumped.
         nodes: Vec<Arc<str>>,
     },
+    /// This client has released the lock through the same [handle](crate::DetachedLease), or has dropped another lease that it
+    /// had attached with that handle. The kind is `gone`.
+    Released,
 }
 
 impl LossReason {
@@ -148,7 +151,7 @@ impl LossReason {
     pub fn kind(&self) -> &'static str {
         match self {
             LossReason::Expired { .. } => "not_renewed",
-            LossReason::Gone(_) => "gone",
+            LossReason::Gone(_) | LossReason::Released => "gone",
             LossReason::MaxHold => "max_hold",
             LossReason::Suspended { .. } => "suspended",
             LossReason::ClockPutForward { .. } => "clock_put_forward",
@@ -183,6 +186,9 @@ impl fmt::Display for LossReason {
                     nodes.join(", ")
                 )
             }
+            LossReason::Released => f.write_str(
+                "this client has released it, or has dropped a lease with the same handle (detach keeps a lock held)",
+            ),
             LossReason::MaxHold => f.write_str("it was held for the longest time allowed (max_hold)"),
         }
     }

@@ -257,7 +257,8 @@ impl Redlock {
     /// Before this call returns, the key is set again on any node that has lost it. A node that hangs delays the call
     /// by about half a second.
     ///
-    /// Attach a lease in one process at a time. If two processes attach it, both hold the lock.
+    /// Attach a lease in one process at a time. If two processes attach it, both hold the lock. Dropping the lease releases
+    /// the lock, so the handle is of no use afterwards, even if the release is not confirmed.
     ///
     /// # Errors
     /// [`AttachError::Lost`] if the lease has lost the lock; [`AttachError::NoQuorum`] if too few nodes answered.

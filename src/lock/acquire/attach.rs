@@ -67,6 +67,9 @@ impl Attach<'_> {
             .max_until
             .and_then(|until| clock.now().checked_add(self.time_to(until)));
         self.check_max_hold(max_until)?;
+        // Keeps the row in the table, so that a release during the attach leaves its mark there.
+        let own = self.keys();
+        self.check_not_released(&own)?;
         let Extended { mut keys, mut round } = self.extend().await;
         if round.tally().standing() == HoldVerdict::Unclear
             && !round.tally().needs_copies()
@@ -90,7 +93,10 @@ impl Attach<'_> {
             let repairs = repair_missing(
                 &self.detached.resource,
                 &mut round,
-                |_, node| (clock.now() < valid_until).then(|| keys.repair(node, &settings)),
+                |_, node| {
+                    (clock.now() < valid_until && !own.row().is_given_up())
+                        .then(|| keys.repair(node, &settings))
+                },
                 |_, _| (),
             );
             timeout(&context.runtime, max_wait, join(repairs, name)).await;
@@ -101,6 +107,7 @@ impl Attach<'_> {
                 Extended { keys, round } = self.extend().await;
             }
         }
+        self.check_not_released(&own)?;
         let mut votes = round.votes();
         match round.tally().standing() {
             HoldVerdict::Confirmed => {}
@@ -174,6 +181,14 @@ impl Attach<'_> {
         timeout(&self.context.runtime, self.settings.node_budget, compare).await;
         // Only the members decide: during a change of the node set, the new nodes can still get a copy of the key (N9).
         nodes.lists().members().filter(|node| may_confirm[*node]).count() < votes.quorum()
+    }
+
+    /// Fails if this client has begun to delete the keys. Such a deletion may arrive at any time, however many nodes still have the key.
+    fn check_not_released(&self, keys: &Keys) -> Result<(), Lost> {
+        if keys.row().is_given_up() {
+            return Err(self.lost(LossReason::Released));
+        }
+        Ok(())
     }
 
     fn check_max_hold(&self, max_until: Option<Moment>) -> Result<(), Lost> {

@@ -19,6 +19,7 @@ use crate::error::{ExtendError, LossReason, Lost};
 use crate::lock::context::Context;
 use crate::lock::keys::claim::Claim;
 use crate::lock::round::Round;
+use crate::node::keys::Dependent;
 use crate::node::votes::Votes;
 use crate::node::{Nodes, OwnerToken, Request};
 use crate::options::LockSettings;
@@ -111,10 +112,19 @@ impl NodeView for Nodes {
     }
 }
 
+impl Dependent for SharedLease {
+    fn keys_given_up(&self) {
+        let has_ended = self.lock().has_ended();
+        if !has_ended {
+            self.lose(LossReason::Released);
+        }
+    }
+}
+
 impl SharedLease {
     pub(crate) fn new(resource: Arc<str>, settings: LockSettings, grant: Grant) -> Arc<SharedLease> {
         let keys = grant.claim.keys();
-        let (context, nodes) = (keys.context().clone(), keys.nodes().clone());
+        let (context, nodes, row) = (keys.context().clone(), keys.nodes().clone(), keys.row().clone());
         let counters = HeldCounters {
             _clock: context.clock.count_lease(),
             _gauge: GaugeGuard::lease(settings.label),
@@ -145,6 +155,7 @@ impl SharedLease {
             expected_loss: SetOnce::new(),
             context,
         });
+        row.add_dependent(Arc::<SharedLease>::downgrade(&lease));
         // A node's clock may have jumped during the acquire.
         drop(lease.lock_current());
         lease

@@ -27,6 +27,12 @@ pub(crate) type PerNode<T> = SmallVec<[T; 5]>;
 /// Writes a deletion on a connection that is no longer read (A12).
 pub(crate) type AbandonedConnection = dyn Fn(&Request) + Send + Sync;
 
+/// A lease that rests on a row's keys. With a detached lease's handle, a client can have several for one row (H6).
+pub(crate) trait Dependent: Send + Sync {
+    /// Called before the first deletion is sent.
+    fn keys_given_up(&self);
+}
+
 /// The keys of a multi-lock share an owner token (C1), so the lock's key is needed, too.
 type RowId = (OwnerToken, Arc<str>);
 
@@ -59,6 +65,7 @@ impl KeyTable {
             state: Mutex::new(RowState {
                 keys: PerNode::new(),
                 abandoned: Vec::new(),
+                dependents: SmallVec::new(),
                 expired_at: now,
                 keep_until: None,
                 deletion: None,
@@ -86,6 +93,7 @@ pub(crate) struct KeyRow {
 pub(crate) struct RowState {
     keys: PerNode<(NodeId, KeyMachine)>,
     abandoned: Vec<(NodeId, Weak<AbandonedConnection>)>,
+    dependents: SmallVec<[Weak<dyn Dependent>; 1]>,
     /// When the keys will have expired, on every node that executed the requests within their timeouts.
     pub(crate) expired_at: Instant,
     /// The end of the minimum hold, once the keys are given up (L4).
@@ -148,10 +156,30 @@ impl KeyRow {
         self.is_given_up.load(Acquire)
     }
 
-    /// Cancels the acquires that are not sent yet. Call this before the first deletion, so that no acquire follows that deletion.
-    pub(crate) fn give_up(&self, keep_until: Option<Instant>) {
+    /// Registers a lease, and tells it at once if the keys are given up already.
+    pub(crate) fn add_dependent(&self, lease: Weak<dyn Dependent>) {
         let mut state = self.lock();
+        state.dependents.retain(|other| other.strong_count() > 0);
+        state.dependents.push(lease);
+        drop(state);
+        if self.is_given_up() {
+            self.tell_dependents();
+        }
+    }
+
+    fn tell_dependents(&self) {
+        let dependents = self.lock().dependents.clone();
+        for lease in dependents.iter().filter_map(Weak::upgrade) {
+            lease.keys_given_up();
+        }
+    }
+
+    /// Cancels the acquires that are not sent yet, and ends the leases on these keys. Call this before the first deletion, so that no
+    /// acquire follows that deletion, and no lease outlasts it.
+    pub(crate) fn give_up(&self, keep_until: Option<Instant>) {
         self.is_given_up.store(true, Release);
+        self.tell_dependents();
+        let mut state = self.lock();
         state.keep_until = keep_until;
         for (_, key) in &mut state.keys {
             key.give_up();

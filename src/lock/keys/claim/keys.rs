@@ -84,6 +84,10 @@ impl Keys {
         self.row.key()
     }
 
+    pub(crate) fn row(&self) -> &Arc<KeyRow> {
+        &self.row
+    }
+
     pub(crate) fn owner(&self) -> OwnerToken {
         self.row.owner()
     }
