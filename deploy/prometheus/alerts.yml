@@ -24,7 +24,7 @@ groups:
             work that does not stop when its lease is lost.
       - alert: QuorlockAcquiresFail
         expr: >-
-          sum by (job, instance) (rate(quorlock_acquires_total{outcome=~"no_quorum|other_nodes|too_late"}[5m]))
+          sum by (job, instance) (rate(quorlock_acquires_total{outcome=~"no_quorum|undecided|other_nodes|too_late"}[5m]))
           / sum by (job, instance) (rate(quorlock_acquires_total[5m])) > 0.1
         for: 2m
         labels: {severity: page}

@@ -19,8 +19,7 @@ pub enum AcquireError {
     /// A setting or the resource's name is invalid. Nothing was sent.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A quorum of nodes answered, and the lock is held. Also returned if several clients competed for the lock, and
-    /// none won a quorum in this attempt.
+    /// The lock is held: a quorum of nodes has the same holder's key.
     #[error("{resource:?} is already held{} ({}): {votes}", by_holder(.holder), describe_attempts(*.attempts, *.waited))]
     Held {
         /// The requested resource.
@@ -29,7 +28,7 @@ pub enum AcquireError {
         attempts: u32,
         /// The total duration of the attempts.
         waited: Duration,
-        /// The holder. `None` if no quorum of nodes has the same [owner token](crate::docs::glossary), or if that token has
+        /// The holder. `None` if there are several, or if the [owner token](crate::docs::glossary) has
         /// another format, such as another library's. The holder's description is looked up in the background. After a single
         /// attempt, it may not be known yet: see [`Redlock::identify`](crate::Redlock::identify).
         holder: Option<Holder>,
@@ -43,6 +42,25 @@ pub enum AcquireError {
         .votes.causes(), describe_attempts(*.attempts, *.waited), .votes.counts(), restart_guard_advice(.votes)
     )]
     NoQuorum {
+        /// The requested resource.
+        resource: Arc<str>,
+        /// The number of attempts.
+        attempts: u32,
+        /// The total duration of the attempts.
+        waited: Duration,
+        /// The nodes' answers to the last attempt.
+        votes: Votes,
+    },
+    /// A quorum of nodes answered, but their votes stayed split for a whole request timeout. The lock may be free, so work that
+    /// must be done needs a retry. The usual cause is a node that is down, together with a key that a dead client has left on
+    /// another node. That key expires within its TTL.
+    #[error(
+        "{}{resource:?} was not locked, and may be free: the votes stayed split, so that nobody has a quorum of the nodes \
+         that answer ({}); try again: {}",
+        .votes.causes(), describe_attempts(*.attempts, *.waited), .votes.counts()
+    )]
+    #[non_exhaustive]
+    Undecided {
         /// The requested resource.
         resource: Arc<str>,
         /// The number of attempts.
@@ -134,15 +152,16 @@ impl From<End> for AcquireError {
 impl AcquireError {
     /// The [`kind`](Self::kind)s of the errors that are neither contention nor the caller's mistake. Metrics declare
     /// these as label values.
-    pub(crate) const OF_NODES: [&str; 3] = ["no_quorum", "other_nodes", "too_late"];
+    pub(crate) const OF_NODES: [&str; 4] = ["no_quorum", "undecided", "other_nodes", "too_late"];
 
-    /// Returns the error's name, for logs and programs: `held`, `no_quorum`, `other_nodes`, `too_late`, `config`, `scope_lost`,
-    /// `other_kind`, `too_many_readers`, `shut_down` or `runtime_ended`.
+    /// Returns the error's name, for logs and programs: `held`, `no_quorum`, `undecided`, `other_nodes`, `too_late`, `config`,
+    /// `scope_lost`, `other_kind`, `too_many_readers`, `shut_down` or `runtime_ended`.
     pub fn kind(&self) -> &'static str {
         match self {
             AcquireError::Config(_) => "config",
             AcquireError::Held { .. } => "held",
             AcquireError::NoQuorum { .. } => "no_quorum",
+            AcquireError::Undecided { .. } => "undecided",
             AcquireError::OtherNodes { .. } => "other_nodes",
             AcquireError::TooLate { .. } => "too_late",
             AcquireError::ScopeLost(_) => "scope_lost",
@@ -176,6 +195,7 @@ impl AcquireError {
         match self {
             AcquireError::Held { attempts, waited, .. }
             | AcquireError::NoQuorum { attempts, waited, .. }
+            | AcquireError::Undecided { attempts, waited, .. }
             | AcquireError::OtherNodes { attempts, waited, .. }
             | AcquireError::TooLate { attempts, waited, .. } => Some((*attempts, *waited)),
             AcquireError::Config(_)
@@ -187,11 +207,12 @@ impl AcquireError {
         }
     }
 
-    /// Returns the nodes' answers to the last attempt; `None` unless the error is `Held`, `NoQuorum` or `TooLate`.
+    /// Returns the nodes' answers to the last attempt; `None` unless the error is `Held`, `NoQuorum`, `Undecided` or `TooLate`.
     pub fn votes(&self) -> Option<&Votes> {
         match self {
             AcquireError::Held { votes, .. }
             | AcquireError::NoQuorum { votes, .. }
+            | AcquireError::Undecided { votes, .. }
             | AcquireError::TooLate { votes, .. } => Some(votes),
             AcquireError::Config(_)
             | AcquireError::OtherNodes { .. }

@@ -40,12 +40,18 @@ pub(crate) struct AttemptFailure {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailureKind {
-    /// A quorum of nodes replied, but too few granted the lock.
+    /// A quorum of nodes has refused for the same holder.
     Held,
+    /// A quorum of nodes replied, but shows no holder. The lock may be free.
+    Split,
+    /// The votes have stayed split for the whole request timeout.
+    Undecided,
     /// Too few nodes replied.
     NoQuorum,
     /// Blocked by this client's keys from an earlier attempt or lease. A quorum is possible once the nodes have deleted them (A6).
     BlockedByOwnKeys,
+    /// The same, and the nodes fail to delete those keys.
+    OwnKeysRemain,
     /// Blocked by a reader that this client is already releasing. There may or may not be other readers.
     BlockedByOwnReader,
     /// The grants took longer than the lease would have been valid.
@@ -55,15 +61,27 @@ pub(crate) enum FailureKind {
 }
 
 impl FailureKind {
+    /// Returns whether other contenders were in the way.
     pub(crate) fn is_held(self) -> bool {
-        matches!(self, FailureKind::Held | FailureKind::BlockedByOwnReader)
+        matches!(
+            self,
+            FailureKind::Held | FailureKind::Split | FailureKind::Undecided | FailureKind::BlockedByOwnReader
+        )
+    }
+
+    /// Returns whether only keys that no holder has were in the way, so that the caller's answer needs another attempt.
+    pub(crate) fn is_split(self) -> bool {
+        matches!(self, FailureKind::Split | FailureKind::BlockedByOwnKeys)
     }
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            FailureKind::Held | FailureKind::BlockedByOwnReader => "held",
+            FailureKind::Held
+            | FailureKind::Split
+            | FailureKind::Undecided
+            | FailureKind::BlockedByOwnReader => "held",
             FailureKind::NoQuorum => "no_quorum",
-            FailureKind::BlockedByOwnKeys => "own_leftovers",
+            FailureKind::BlockedByOwnKeys | FailureKind::OwnKeysRemain => "own_leftovers",
             FailureKind::TooLate => "too_late",
             FailureKind::ClocksJumped => "clocks_moved",
         }
@@ -107,9 +125,10 @@ impl AttemptFailure {
         self.kind.is_held()
     }
 
-    /// Returns whether the lock may be free, and merely kept for older waiters. A caller must not be told that such a lock is held.
-    pub(crate) fn is_out_of_turn(&self) -> bool {
-        self.places.iter().flatten().any(|place| place.is_free)
+    /// Returns whether the lock may be free: the votes are split, or the lock is merely kept for older waiters. A caller must not be
+    /// told that such a lock is held.
+    pub(crate) fn is_inconclusive(&self) -> bool {
+        self.kind.is_split() || self.places.iter().flatten().any(|place| place.is_free)
     }
 
     /// Returns `false` if the failure is an outage: so many nodes have failed that no quorum is left.

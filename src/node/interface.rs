@@ -44,6 +44,12 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
         Some(responder)
     }
 
+    /// Returns how many requests may be in flight to this node. A distant node needs more.
+    #[doc(hidden)]
+    fn capacity(&self) -> usize {
+        256
+    }
+
     /// Holds requests back until the returned value is dropped, and then sends them together. `None` if the node cannot batch.
     fn batch(&self) -> Option<Box<dyn Send + '_>> {
         None

@@ -1,21 +1,10 @@
 //! Resolves split votes, in which several contenders each hold the lock's key on some nodes and none has a quorum (W3).
 //!
-//! A node that rejects an acquire returns the owner token in its key. So every contender sees all votes, and computes
-//! the same winner. The winner keeps its keys and retries on the other nodes, while the losers delete theirs. If
-//! contenders see different votes, or the winner crashes, only time is lost: a lock still needs a quorum of grants.
+//! A node that rejects an acquire returns the owner token in its key. The contender with the smallest token keeps its keys and
+//! retries on the other nodes, while the losers delete theirs. The number of votes plays no part, because contenders that reach
+//! different nodes would count differently, and each could take itself for the winner.
 
 use super::quorum::quorum;
-
-/// The contender to which a node has granted the lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum VoteOwner<T> {
-    /// The node granted this attempt.
-    Ours,
-    /// The node holds the key of the contender with this owner token.
-    Theirs(T),
-    /// The node has not replied, has failed, or its key does not belong to a contender.
-    Unclaimed,
-}
 
 /// Returns the highest vote count and the owner token that has it. A tie goes to the smallest token. `None` if there
 /// are no votes.
@@ -35,29 +24,13 @@ pub(crate) fn holder<T: Ord + Copy>(tokens: Vec<T>, nodes: usize) -> Option<T> {
         .map(|(_, token)| token)
 }
 
-/// Returns whether the contender with the owner token `ours` wins a split vote, and so keeps its keys and retries. The
-/// contender with the most votes wins, and a tie goes to the smallest token.
-pub(crate) fn wins_tie_break<T: Ord + Copy>(ours: T, ballots: &[VoteOwner<T>]) -> bool {
-    let nodes = ballots.len();
-    let tokens: Vec<T> = ballots
-        .iter()
-        .filter_map(|ballot| match ballot {
-            VoteOwner::Ours => Some(ours),
-            VoteOwner::Theirs(token) => Some(*token),
-            VoteOwner::Unclaimed => None,
-        })
-        .collect();
-    // The contenders together hold fewer nodes than a quorum, so the winner could not get the lock anyway.
-    if tokens.len() < quorum(nodes) {
-        return false;
-    }
-    // A token with a quorum needs no tie-break: it holds the lock.
-    first(tokens).is_some_and(|(votes, token)| token == ours && votes < quorum(nodes))
+/// Returns whether a contender that has some grants keeps them, and retries. `rivals` are the owner tokens on the other nodes.
+pub(crate) fn wins_tie_break<T: Ord>(ours: T, mut rivals: impl Iterator<Item = T>) -> bool {
+    rivals.all(|rival| ours < rival)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::VoteOwner::{Ours, Theirs, Unclaimed};
     use super::*;
 
     /// Returns all ways to spread the votes of `nodes` nodes over contenders, numbered from 1; 0 is none.
@@ -69,33 +42,14 @@ mod tests {
         })
     }
 
-    /// Returns the votes from the point of view of one contender.
-    fn seen_by(contender: u32, spread: &[u32]) -> Vec<VoteOwner<u32>> {
-        let ballot = |holder: &u32| match *holder {
-            0 => Unclaimed,
-            holder if holder == contender => Ours,
-            holder => Theirs(holder),
-        };
-        spread.iter().map(ballot).collect()
-    }
-
     #[test]
     fn split_vote_has_exactly_one_winner() {
-        for nodes in 1..=5 {
-            for spread in spreads(nodes, 4) {
-                let winners: Vec<u32> = (1..=4)
-                    .filter(|contender| wins_tie_break(*contender, &seen_by(*contender, &spread)))
-                    .collect();
-                let votes = |contender: u32| spread.iter().filter(|holder| **holder == contender).count();
-                let most = (1..=4).map(votes).max().unwrap();
-                let taken = spread.iter().filter(|holder| **holder != 0).count();
-                if most >= quorum(nodes as usize) || taken < quorum(nodes as usize) {
-                    assert!(winners.is_empty(), "{spread:?}");
-                } else {
-                    let expected = (1..=4).find(|contender| votes(*contender) == most).unwrap();
-                    assert_eq!(winners, [expected], "{spread:?}");
-                }
-            }
+        for spread in spreads(5, 4) {
+            let contenders = || spread.iter().copied().filter(|holder| *holder != 0);
+            let wins = |ours: &u32| wins_tie_break(*ours, contenders().filter(|rival| rival != ours));
+            let mut winners: Vec<u32> = contenders().filter(wins).collect();
+            winners.dedup();
+            assert_eq!(winners, Vec::from_iter(contenders().min()), "{spread:?}");
         }
     }
 
@@ -108,13 +62,6 @@ mod tests {
                 let expected = (1..=3).find(|contender| votes(*contender) >= quorum(nodes as usize));
                 assert_eq!(holder(tokens, nodes as usize), expected, "{spread:?}");
             }
-        }
-    }
-
-    #[test]
-    fn attempt_without_votes_never_wins() {
-        for spread in spreads(5, 3) {
-            assert!(!wins_tie_break(9, &seen_by(9, &spread)), "{spread:?}");
         }
     }
 }

@@ -27,8 +27,8 @@ pub(crate) const STABLE_CONNECTION_AGE: Duration = Duration::from_millis(500);
 pub(crate) const MIN_SILENCE: Duration = Duration::from_millis(50);
 /// A connection is suspect after this long without a reply at the latest: a second connection is cheap, and a lease cannot wait.
 pub(crate) const MAX_SILENCE: Duration = Duration::from_millis(500);
-/// How long a connection that has stopped replying stays in use while a replacement is opened. Afterwards the node is
-/// down, and requests fail fast.
+/// A connection that has stopped replying stays in use for at least this long while a replacement is opened, and then for as long as its
+/// silence is within a request's timeout. Afterwards the node is down, and requests fail fast. Also the time between two replacements.
 pub(crate) const REPLACEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 // Acquires without the script (A10).

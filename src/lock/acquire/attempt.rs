@@ -86,9 +86,10 @@ impl Acquire {
     pub(super) async fn is_transient(&self, failure: &AttemptFailure) -> bool {
         match failure.kind {
             // The next attempt accounts for the clock jumps, and is executed after the deletion of this client's leftover keys.
-            FailureKind::ClocksJumped | FailureKind::BlockedByOwnKeys | FailureKind::BlockedByOwnReader => {
-                true
-            }
+            FailureKind::ClocksJumped
+            | FailureKind::BlockedByOwnKeys
+            | FailureKind::OwnKeysRemain
+            | FailureKind::BlockedByOwnReader => true,
             FailureKind::NoQuorum => {
                 let (votes, max_wait) = (&failure.votes, self.settings.node_budget);
                 if self.settings.guard.is_none() && wait_for_emptied(votes, max_wait, &self.context).await {
@@ -96,7 +97,7 @@ impl Acquire {
                 }
                 may_retry(votes, max_wait, &self.context).await
             }
-            FailureKind::Held | FailureKind::TooLate => false,
+            FailureKind::Held | FailureKind::Split | FailureKind::Undecided | FailureKind::TooLate => false,
         }
     }
 
@@ -132,7 +133,7 @@ impl Acquire {
             queue,
             settings,
         );
-        if split_vote::verdict(&mut claim).await != Verdict::Won {
+        if split_vote::verdict(&mut claim, self.decides_by).await != Verdict::Won {
             // More replies may be needed to distinguish a held lock from unreachable nodes. A quorum of replies is enough (R5).
             claim.round.settle(|tally| tally.responsive().is_some()).await;
             if claim.entry().is_some() && claim.round.tally().responsive() == Some(true) {
@@ -160,7 +161,7 @@ impl Acquire {
         }
         if settings.fencing && token.is_none() {
             let kind = if votes.responsive() {
-                FailureKind::Held
+                FailureKind::Split
             } else {
                 FailureKind::NoQuorum
             };
@@ -222,15 +223,21 @@ impl Acquire {
     fn explain_refusal(&self, claim: &PendingClaim) -> AttemptFailure {
         let round = &claim.round;
         let mut votes = round.votes();
-        let is_blocked_by_own_keys = votes.mark_own_leftovers(|node, owner| {
-            self.cleanup.delete_again(&round.nodes()[node], &self.key, owner)
+        let is_responsive = votes.responsive();
+        let mut own_keys_remain = false;
+        let mut without_own_keys = votes.clone();
+        let is_blocked_by_own_keys = without_own_keys.mark_own_leftovers(|number, owner| {
+            let node = &round.nodes()[number];
+            let is_own = self.cleanup.delete_again(node, &self.key, owner);
+            own_keys_remain |= is_own && self.cleanup.is_failing(node);
+            is_own
         });
         let barrier = claim.barrier();
+        // A node names only one of its readers. Even if this client is already deleting that entry, others may hold the lock.
         let is_held_by_readers = barrier == Some(Barrier::Readers);
-        if is_held_by_readers {
-            // A node names only one of its readers. Even if that one is an entry that this client is already deleting, others may
-            // hold the lock, so keep the refusals.
-            votes = round.votes();
+        // A node whose deletions succeed is not faulty, however many of this client's tasks compete.
+        if own_keys_remain && !is_held_by_readers {
+            votes = without_own_keys;
         }
         // Far back in a queue that moves, the holder will have changed before any error names it.
         let is_far_back = round
@@ -245,14 +252,19 @@ impl Acquire {
         if let Some(holder) = votes.holder().filter(|holder| !(is_far_back && is_new(holder))) {
             self.clients.look_up(holder);
         }
-        let kind = if is_blocked_by_own_keys && is_held_by_readers && votes.responsive() {
+        let has_holder = split_vote::shows_holder(round) || barrier.is_some_and(Barrier::is_final);
+        let kind = if is_blocked_by_own_keys && is_held_by_readers && has_holder {
             FailureKind::BlockedByOwnReader
+        } else if is_blocked_by_own_keys && own_keys_remain {
+            FailureKind::OwnKeysRemain
         } else if is_blocked_by_own_keys {
             FailureKind::BlockedByOwnKeys
-        } else if votes.responsive() {
+        } else if !is_responsive {
+            FailureKind::NoQuorum
+        } else if has_holder {
             FailureKind::Held
         } else {
-            FailureKind::NoQuorum
+            FailureKind::Split
         };
         if kind.is_held() {
             votes.set_barrier(barrier);

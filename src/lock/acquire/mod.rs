@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `attempt.rs` | one attempt, from the request to the lease |
 //! | `split_vote.rs` | waits for the attempt's verdict, and breaks ties between contenders |
+//! | `undecided.rs` | waits for the outcome of a split vote before the caller is told "held" |
 //! | `certify.rs` | agrees on the attempt's fencing token |
 //! | `queued.rs` | makes attempts whenever the queue allows one |
 //! | `several.rs` | acquires a multi-lock: several resources, all or nothing |
@@ -19,6 +20,7 @@ mod queued;
 pub(crate) mod reentry;
 pub(crate) mod several;
 mod split_vote;
+mod undecided;
 
 use std::sync::Arc;
 
@@ -32,7 +34,7 @@ use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::holders::Clients;
 use crate::lock::keys::cleanup::Cleanup;
 use crate::lock::lease::Lease;
-use crate::lock::waiting::{Attempt, QueueId, Queues, Retry};
+use crate::lock::waiting::{QueueId, Queues, Retry};
 use crate::node::{Holder, OwnerToken};
 use crate::options::LockSettings;
 use crate::protocol::group::Barrier;
@@ -53,6 +55,8 @@ pub(crate) struct Acquire {
     pub(crate) queue_id: QueueId,
     pub(crate) settings: LockSettings,
     pub(crate) retry: Retry,
+    /// Set for the last attempt: until when a split vote may take to resolve (W3).
+    pub(crate) decides_by: Option<Instant>,
     /// The caller's `tracing` span, which becomes the parent of the lease's span.
     pub(crate) caller: Span,
 }
@@ -75,7 +79,7 @@ impl Acquire {
 
     /// Makes a single attempt, without joining this process's queue.
     async fn once(&mut self) -> Result<Lease, AcquireError> {
-        let failure = match self.attempt(Attempt::default()).await {
+        let failure = match self.last_attempt().await {
             Ok(lease) => return Ok(lease),
             Err(failure) => failure,
         };
@@ -155,7 +159,15 @@ impl Acquire {
                 holder: holder.and_then(|token| self.holder(token)),
                 votes,
             },
-            FailureKind::NoQuorum | FailureKind::BlockedByOwnKeys => AcquireError::NoQuorum {
+            FailureKind::Split | FailureKind::Undecided | FailureKind::BlockedByOwnKeys => {
+                AcquireError::Undecided {
+                    resource,
+                    attempts,
+                    waited,
+                    votes,
+                }
+            }
+            FailureKind::NoQuorum | FailureKind::OwnKeysRemain => AcquireError::NoQuorum {
                 resource,
                 attempts,
                 waited,

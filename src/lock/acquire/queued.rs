@@ -17,7 +17,7 @@ impl Acquire {
             let attempt = self.queues.attempt_without_place(&self.queue_id, &self.retry);
             match Box::pin(self.attempt_in_order(attempt)).await {
                 Ok(lease) => return Ok(lease),
-                Err(failure) if failure.is_out_of_turn() => self.contended(),
+                Err(failure) if failure.is_inconclusive() => self.contended(),
                 Err(failure) => drop(self.record_failure(failure)?),
             }
         }
@@ -85,7 +85,7 @@ impl Acquire {
         let gives_up = self.next_attempt(&failure).is_none();
         ticket.share(&failure, &self.retry);
         // If the time is up and the lock may be free, a final attempt follows.
-        if gives_up && !(self.retry.is_over() && failure.is_out_of_turn()) {
+        if gives_up && !(self.retry.is_over() && failure.is_inconclusive()) {
             return Err(self.failed(failure));
         }
         let refusal = Refusal::of(&failure, |holder| self.clients.uses_queue(holder));
@@ -103,7 +103,7 @@ impl Acquire {
         if let Some(shared) = ticket.time_out(&self.retry, self.settings.node_budget).await {
             return Err(self.failed(shared.failure_now()));
         }
-        let failure = match self.attempt(Attempt::default()).await {
+        let failure = match self.last_attempt().await {
             Ok(lease) => return Ok(lease),
             Err(failure) => failure,
         };

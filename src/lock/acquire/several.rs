@@ -146,8 +146,30 @@ impl AcquireAll {
         if self.retry.is_over() { None } else { busy }
     }
 
-    /// Makes one attempt for all missing resources, and a second one if the first failed for a transient reason.
+    /// Makes one attempt for all missing resources. If the time is up, a split vote must not be the result (W3).
     async fn attempt(&mut self) -> Result<(), PartFailure> {
+        let mut splits = 0;
+        let decides_by = Instant::now() + self.settings.node_budget;
+        loop {
+            self.decide_by_if_last(decides_by);
+            let Err((part, failure)) = self.attempt_with_retry().await else {
+                return Ok(());
+            };
+            self.decide_by_if_last(decides_by);
+            let outcome = self.parts[part].await_outcome(failure, splits).await;
+            outcome.map_err(|failure| (part, failure))?;
+            splits += 1;
+        }
+    }
+
+    fn decide_by_if_last(&mut self, end: Instant) {
+        for part in &mut self.parts {
+            part.decides_by = self.retry.is_over().then_some(end);
+        }
+    }
+
+    /// Makes one attempt for all missing resources, and a second one if the first failed for a transient reason.
+    async fn attempt_with_retry(&mut self) -> Result<(), PartFailure> {
         for part in &mut self.parts {
             part.retry = self.retry.clone();
         }

@@ -3,13 +3,16 @@
 //! Each contender sees in the replies which owner holds which node, and applies the same tie-break to them. The losers delete their keys,
 //! and the winner asks those nodes again.
 
+use std::time::Duration;
+
 use tokio::time::Instant;
 
 use crate::lock::keys::claim::PendingClaim;
 use crate::lock::round::Round;
-use crate::node::{Answer, OwnerToken, Reply};
-use crate::protocol::quorum::Verdict;
-use crate::protocol::tie_break::{VoteOwner, wins_tie_break};
+use crate::node::{Answer, Detail, OwnerToken, Reply};
+use crate::protocol::group::Barrier;
+use crate::protocol::quorum::{Verdict, quorum};
+use crate::protocol::tie_break::{self, wins_tie_break};
 
 /// If only nodes that have not replied could decide a vote that is split between contenders, an attempt waits for them for its
 /// request timeout divided by this.
@@ -17,41 +20,100 @@ const STALEMATE_DIVISOR: u32 = 10;
 /// A node that does not reply while a split vote depends on it is marked as unresponsive for this many times the length of that
 /// wait.
 const UNRESPONSIVE_FACTOR: u32 = 10;
-/// How often the contender that wins the tie-break of a split vote may ask the other nodes again within one attempt.
+/// How often the winner of the tie-break asks the other nodes again, unless the attempt is its caller's last.
 const MAX_TIE_BREAKS: u32 = 3;
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+
+/// Who is in the way of an attempt on one node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rival {
+    Owner(OwnerToken),
+    /// Readers, or a writer that waits for them. A node names only one of them.
+    Group,
+    /// Another library, whose values cannot be told apart.
+    Unknown,
+}
 
 /// Waits for the verdict on an attempt (A4). If this contender wins the tie-break of a split vote, it keeps its grants and asks the other
-/// nodes again, within the same request timeout.
+/// nodes again, within the same request timeout. For a caller's last attempt, that goes on until `decides_by`.
 ///
 /// Cancel safe: keys that were set are deleted when `claim` is dropped.
-pub(super) async fn verdict(claim: &mut PendingClaim) -> Verdict {
-    for tie_breaks in 0.. {
-        let verdict = verdict_or_stalemate(&mut claim.round).await;
-        if verdict == Verdict::Won || tie_breaks == MAX_TIE_BREAKS || !is_tie_break_winner(claim) {
+pub(super) async fn verdict(claim: &mut PendingClaim, decides_by: Option<Instant>) -> Verdict {
+    let mut tie_breaks = 0;
+    loop {
+        let verdict = verdict_or_stalemate(&mut claim.round, decides_by.is_some()).await;
+        if verdict == Verdict::Won || !is_tie_break_winner(claim) {
             return verdict;
         }
+        let has_other_permit = matches!(claim.barrier(), Some(Barrier::Permit { next_free: Some(_) }));
+        let insists = !has_other_permit && decides_by.is_some_and(|end| Instant::now() < end);
         let attempt = &mut claim.round;
-        // The losers get their replies at about the same time as this client, and their deletions take half a round trip to reach the
-        // nodes. Asking any later than that would let a new contender in.
-        if !attempt.repeat_after(attempt.round_trip() / 2, is_held).await {
+        let pause = match tie_breaks {
+            // The losers get their replies at about the same time as this client, and their deletions take half a round trip to reach
+            // the nodes. Asking any later than that would let a new contender in.
+            ..MAX_TIE_BREAKS => attempt.round_trip() / 2,
+            _ if insists => pause(attempt.round_trip(), attempt.started.elapsed()),
+            _ => return verdict,
+        };
+        if !attempt.repeat_after(pause, is_held).await {
             return verdict;
         }
+        tie_breaks += 1;
     }
-    Verdict::Lost
+}
+
+/// Returns the time between two requests of a contender whose split vote has lasted for `elapsed`.
+pub(super) fn pause(round_trip: Duration, elapsed: Duration) -> Duration {
+    MIN_PAUSE.max(round_trip / 2).max(elapsed / 4)
+}
+
+/// Returns whether a quorum of the members has refused the attempt for the same rival, which therefore has the lock.
+pub(super) fn shows_holder(attempt: &Round) -> bool {
+    let members = attempt.nodes().lists().members();
+    let rivals = members.clone().filter_map(|node| rival(attempt, node));
+    tie_break::holder(rivals.collect(), members.len()).is_some()
+}
+
+/// Returns whether the nodes that have not answered could still show a holder.
+fn may_show_holder(attempt: &Round) -> bool {
+    let members = attempt.nodes().lists().members();
+    let rivals = members.clone().filter_map(|node| rival(attempt, node));
+    let most = tie_break::first(rivals.collect()).map_or(0, |(votes, _)| votes);
+    most + attempt.tally().members.pending() >= quorum(members.len())
+}
+
+fn rival(attempt: &Round, node: usize) -> Option<Rival> {
+    let Reply::Held { holder, .. } = attempt.reply(node)? else {
+        return None;
+    };
+    Some(match attempt.detail(node) {
+        Some(Detail::Refused(Some(Barrier::Readers | Barrier::Reservation), _)) => Rival::Group,
+        _ => holder.map_or(Rival::Unknown, Rival::Owner),
+    })
 }
 
 /// Waits for the verdict, but returns [`Verdict::Pending`] early if the grants are split and only nodes that have not replied could decide.
 /// Otherwise two contenders would both wait for the same hung node until their timeouts, and neither would win.
-async fn verdict_or_stalemate(attempt: &mut Round) -> Verdict {
-    match attempt.verdict_or_contest().await {
-        // Boxed, so that this rare case does not make every attempt's future larger.
-        Verdict::Pending => Box::pin(await_deciding_nodes(attempt)).await,
-        verdict => verdict,
+async fn verdict_or_stalemate(attempt: &mut Round, is_last: bool) -> Verdict {
+    let verdict = attempt.verdict_or_contest().await;
+    if is_decided(attempt, is_last) {
+        return verdict;
+    }
+    // Boxed, so that this rare case does not make every attempt's future larger.
+    Box::pin(await_deciding_nodes(attempt, is_last)).await
+}
+
+/// A caller's last attempt must also tell a holder from a split vote.
+fn is_decided(attempt: &Round, is_last: bool) -> bool {
+    match attempt.tally().verdict() {
+        Verdict::Pending => false,
+        Verdict::Lost if is_last => shows_holder(attempt) || !may_show_holder(attempt),
+        Verdict::Lost | Verdict::Won => true,
     }
 }
 
 /// Gives the nodes that could decide a split vote a short time to reply.
-async fn await_deciding_nodes(attempt: &mut Round) -> Verdict {
+async fn await_deciding_nodes(attempt: &mut Round, is_last: bool) -> Verdict {
     let (stalemate_wait, end) = (
         attempt.timeout / STALEMATE_DIVISOR,
         attempt.started + attempt.timeout,
@@ -60,13 +122,14 @@ async fn await_deciding_nodes(attempt: &mut Round) -> Verdict {
     tokio::pin!(stalemate);
     loop {
         let verdict = attempt.tally().verdict();
-        if verdict != Verdict::Pending || attempt.only_unresponsive_are_left() {
+        if is_decided(attempt, is_last) || attempt.only_unresponsive_are_left() {
             return verdict;
         }
         // Another library's client takes no part in the tie-break, so only the remaining nodes can decide.
-        if attempt
-            .asked()
-            .any(|node| is_refusal_by_other_library(attempt, node))
+        if verdict == Verdict::Pending
+            && attempt
+                .asked()
+                .any(|node| is_refusal_by_other_library(attempt, node))
         {
             return attempt.verdict().await;
         }
@@ -88,21 +151,33 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
     if claim.entry().is_some_and(|entry| entry.kind.limit().is_none()) {
         return false;
     }
-    let members = claim.round.nodes().lists().members();
-    let ballots: Vec<_> = members.map(|node| ballot(claim, node)).collect();
-    wins_tie_break(claim.owner(), &ballots)
-}
-
-/// Returns which contender has the key on this node.
-fn ballot(claim: &PendingClaim, node: usize) -> VoteOwner<OwnerToken> {
-    match claim.round.reply(node) {
-        Some(Reply::Granted { .. }) => VoteOwner::Ours,
-        // A leftover key that this client is deleting does not belong to a contender.
-        Some(Reply::Held {
-            holder: Some(holder), ..
-        }) if !claim.is_deleting(node, holder) => VoteOwner::Theirs(holder),
-        _ => VoteOwner::Unclaimed,
+    let attempt = &claim.round;
+    let members = attempt.nodes().lists().members();
+    let has_grant = members
+        .clone()
+        .any(|node| attempt.reply(node).is_some_and(|reply| reply.is_grant()));
+    let is_contested =
+        attempt.tally().members.is_contested() && attempt.tally().members.verdict() != Verdict::Won;
+    if !has_grant || !is_contested || shows_holder(attempt) || claim.barrier().is_some_and(Barrier::is_final)
+    {
+        return false;
     }
+    let mut rivals = Vec::new();
+    for node in members {
+        match attempt.reply(node) {
+            // A new attempt follows the deletion of this client's leftover key (A6).
+            Some(Reply::Held {
+                holder: Some(holder), ..
+            }) if claim.is_deleting(node, holder) => return false,
+            Some(Reply::Held {
+                holder: Some(holder), ..
+            }) => rivals.push(holder),
+            // Another library gives its keys up, and the queue decides for itself. Only a new attempt shows when.
+            Some(Reply::Held { holder: None, .. }) => return false,
+            _ => {}
+        }
+    }
+    wins_tie_break(claim.owner(), rivals.into_iter())
 }
 
 /// Returns whether the node refused because the key holds something other than an owner token of this library.

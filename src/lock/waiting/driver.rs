@@ -146,7 +146,10 @@ impl SharedQueue {
             ),
         };
         let mut round = Round::start(&context.nodes(), &request, REQUEST_TIMEOUT, context);
-        let (shared, unfinished) = (self.clone(), cleanup.postpone_finish(round.started));
+        let (shared, unfinished) = (
+            self.clone(),
+            cleanup.postpone_finish(round.started + round.timeout),
+        );
         context.runtime.spawn(async move {
             round.settle(|tally| tally.responsive().is_some()).await;
             for node in round.asked() {

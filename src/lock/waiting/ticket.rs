@@ -137,7 +137,7 @@ impl Ticket {
         let max_age = if is_head { Duration::ZERO } else { FAILURE_LIFE };
         let end = retry.end()?;
         let is_current =
-            |shared: &Arc<SharedFailure>| shared.at + max_age >= end && !shared.failure.is_out_of_turn();
+            |shared: &Arc<SharedFailure>| shared.at + max_age >= end && !shared.failure.is_inconclusive();
         let outcome = poll_fn(|cx| {
             self.shared.update(|state, _| {
                 let failure = state.failure.clone().filter(is_current);

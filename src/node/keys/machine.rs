@@ -5,7 +5,7 @@
 //!
 //! | rule | methods |
 //! |---|---|
-//! | A6: a key that may exist is deleted | `needs_deletion`, `give_up`, `deletion_answered` |
+//! | A6: a key that may exist is deleted | `needs_deletion`, `write_cancelled`, `give_up`, `deletion_answered` |
 //! | A7, A8: a request is resent once | `resend`, [`answer_after_resend`] |
 //! | A9: a write has a deadline | `write_sent`, `write_answered` |
 //! | A10: a key that fails its checks is deleted | `undo_sent`, `undo_answered` |
@@ -33,6 +33,7 @@ pub struct KeyMachine {
     /// `None` unless a write is open.
     horizon: Option<Horizon>,
     is_resent: bool,
+    has_cancelled_write: bool,
     is_unchecked: bool,
     /// Whether a write without checks may still set the key, even after a deletion.
     has_lost_checks: bool,
@@ -114,10 +115,25 @@ impl KeyMachine {
             self.may_exist = true;
             self.has_granted_acquire |= is_acquire;
         }
+        self.close_write();
+    }
+
+    /// Records that a write has left its queue without being sent.
+    pub(crate) fn write_cancelled(&mut self) {
+        self.has_cancelled_write = true;
+        self.close_write();
+    }
+
+    fn close_write(&mut self) {
         self.open_writes = self.open_writes.saturating_sub(1);
         if self.open_writes == 0 {
             self.horizon = None;
         }
+    }
+
+    /// Returns whether a write was cancelled, and no other write can have set the key.
+    pub(crate) fn was_never_written(&self) -> bool {
+        self.has_cancelled_write && !self.may_exist && self.open_writes == 0 && !self.is_unchecked
     }
 
     /// Returns whether a write may be resent on a new connection. The first copy stays open.

@@ -2,6 +2,7 @@
 
 use super::admission::Admission;
 use super::fault::Fault;
+use super::uptime::Uptime;
 use crate::protocol::set::incarnation::IncarnationId;
 
 /// Identifies one connection to a node, so that a late event about a closed connection does not affect its successor.
@@ -32,6 +33,8 @@ pub(crate) enum Event {
     ConnectionBroken(Fault),
     /// A request on the current connection has waited too long for its reply.
     ReplyOverdue,
+    /// The overdue reply is still within a request's timeout until this time.
+    ReplyAwaited(Uptime),
     /// A reply has arrived on the current connection.
     Replied {
         /// Whether it is a successful reply to lock requests, rather than an error or the reply to a heartbeat.

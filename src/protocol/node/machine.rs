@@ -120,6 +120,8 @@ struct Connection {
     /// Whether this connection replaced one that never replied after its probe.
     follows_hang: bool,
     liveness: Liveness,
+    /// Until when an overdue reply would still be of use. The connection is not given up before.
+    awaited_until: Uptime,
     /// The earliest time for the next replacement, so that a slow server does not get a new connection for each request.
     replaceable_from: Uptime,
     /// Why the server must be probed again. The connection is closed as soon as the replies that have arrived are read.
@@ -132,7 +134,8 @@ enum Liveness {
     Responsive,
     /// A reply is overdue, but the previous replacement attempt was too recent for another.
     Suspect,
-    /// A reply is overdue. The node goes down at `deadline`, unless a reply arrives or a second connection opens first.
+    /// A reply is overdue. The node goes down at `deadline`, unless a reply arrives, a second connection opens, or the reply is
+    /// still awaited.
     Replacing {
         deadline: Uptime,
         is_connecting: bool,
@@ -182,6 +185,11 @@ impl NodeMachine {
             Event::AddressChanged(probed) => self.on_address_changed(probed, now, &mut actions),
             Event::ConnectionBroken(fault) => self.close(fault, now, &mut actions),
             Event::ReplyOverdue => self.on_reply_overdue(now, &mut actions),
+            Event::ReplyAwaited(until) => {
+                if let Phase::Connected(connection) = &mut self.phase {
+                    connection.awaited_until = until;
+                }
+            }
             Event::Replied { served_locks } => self.on_reply(served_locks, &mut actions),
             Event::MasterChanged(id) | Event::ServerChanged(id) => {
                 self.mark_stale(id, Fault::server_changed())
@@ -328,6 +336,7 @@ impl NodeMachine {
             has_served_locks: false,
             follows_hang,
             liveness: Liveness::Responsive,
+            awaited_until: now,
             replaceable_from: now,
             stale: is_rejected.then(Fault::server_changed),
         });
@@ -359,6 +368,7 @@ impl NodeMachine {
             actions.push(Action::CancelConnect);
         }
         connection.liveness = Liveness::Responsive;
+        connection.awaited_until = connection.opened;
         connection.has_replied = true;
         connection.has_served_locks |= served_locks;
     }
@@ -389,6 +399,9 @@ impl NodeMachine {
         }
         match connection.liveness {
             Liveness::Suspect => connection.start_replacement(now, actions),
+            Liveness::Replacing { deadline, .. } if deadline <= now && now < connection.awaited_until => {
+                connection.keep_replacing(now, actions);
+            }
             Liveness::Replacing {
                 deadline,
                 is_connecting,
@@ -583,14 +596,22 @@ impl Connection {
         if now < self.replaceable_from {
             return;
         }
+        self.replace_until(now + REPLACEMENT_TIMEOUT, actions);
+    }
+
+    /// The server may only be slow, so the connection stays in use. Repeats the replacement if that has failed.
+    fn keep_replacing(&mut self, now: Uptime, actions: &mut Vec<Action>) {
+        self.replace_until(self.awaited_until.min(now + REPLACEMENT_TIMEOUT), actions);
+    }
+
+    fn replace_until(&mut self, deadline: Uptime, actions: &mut Vec<Action>) {
         // If two connections in a row hang after the probe, the server is at fault, and a third would hang as well (R3).
         let is_connecting = self.has_replied || !self.follows_hang;
-        if is_connecting {
+        if is_connecting && !self.is_being_replaced() {
             actions.push(Action::Connect {
                 may_skip_probe: false,
             });
         }
-        let deadline = now + REPLACEMENT_TIMEOUT;
         self.replaceable_from = deadline;
         self.liveness = Liveness::Replacing {
             deadline,

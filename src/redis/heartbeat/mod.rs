@@ -8,12 +8,14 @@
 //! |---|---|
 //! | `mod.rs` | the schedule of the heartbeats, their I/O on all nodes, and operators' changes to what they store |
 //! | `membership/` | decides from the replies, without I/O |
+//! | `patience.rs` | how long a heartbeat waits for slow nodes |
 //! | `register.rs` | the commands that a heartbeat sends to one node |
 //! | `succession.rs` | stores what the proof of a planned fail-over needs |
 //! | `availability.rs` | logs when locks stop and return, on one node or on the whole set |
 
 mod availability;
 mod membership;
+mod patience;
 pub(crate) mod register;
 mod succession;
 
@@ -22,9 +24,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, ready};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -45,9 +47,11 @@ use crate::redis::config::settings::Settings;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::link::time::UptimeClock;
 use crate::redis::connection::link::window::StoredWindow;
+use crate::sys::millis;
 use crate::sys::mutex::lock;
 use availability::{Availability, Guarded, log_guarded};
 use membership::{Decision, HeartbeatAnswer, HeartbeatStart, Membership};
+use patience::Patience;
 use register::{Mode, Registered, Registration, date_back};
 
 const LOG_TARGET: &str = "quorlock::redis::heartbeat::beat";
@@ -58,7 +62,7 @@ const FAIL_OVER_LOG_TARGET: &str = "quorlock::redis::link";
 const MAX_TIMES_CUT_SHORT: u32 = 2;
 /// The limit for attempts of a step that another client's concurrent write can invalidate.
 const MAX_ATTEMPTS: u32 = 4;
-/// The interval of an idle client, with the longest heartbeat period. If a node hangs, its connection is given up a second later (T4),
+/// The interval of an idle client, with the longest heartbeat period. If a node hangs, the heartbeat goes on without it a second later,
 /// just before the other nodes' votes would expire.
 const IDLE_INTERVAL_MILLIS: Range<u64> = 3_750..3_850;
 /// How soon an idle client returns to the regular interval.
@@ -109,6 +113,7 @@ struct Recipients {
     roster: Arc<Roster>,
     /// The connection of each node, in the order of `roster.nodes`. `None` if the node is not connected.
     links: Vec<Option<Arc<Link>>>,
+    patience: Patience,
 }
 
 impl Recipients {
@@ -149,13 +154,15 @@ impl Heartbeat {
         let clock = &self.uptime.clock;
         let mut seen_jumps = clock.jumps().count();
         let mut availability = Availability::default();
+        let mut previous = None;
         loop {
             let started = Instant::now();
+            let patience = Patience::new(self.period(), started, previous.replace(started));
             let in_progress = self.in_progress.lock().await;
             // Leases outlive a shutdown. While they do, keep registering, so that no client with other nodes takes the same
             // locks.
             let is_needed = !self.closed.is_cancelled() || clock.has_leases();
-            let must_retry = is_needed && self.beat(&set).await;
+            let must_retry = is_needed && self.beat(&set, patience).await;
             drop(in_progress);
             let roster = self.roster();
             let guard = self.rules.guard(self.window.seen());
@@ -204,7 +211,7 @@ impl Heartbeat {
         let mut withdrawals = Vec::new();
         for node in &roster.nodes {
             let withdrawal = register::shorten(node, Duration::ZERO, Some(self.client.id));
-            withdrawals.push(timeout(self.reply_timeout(), withdrawal));
+            withdrawals.push(timeout(self.write_timeout(), withdrawal));
         }
         join_all(withdrawals).await;
     }
@@ -274,8 +281,8 @@ impl Heartbeat {
         self.rules.heartbeat_period(self.window.seen())
     }
 
-    /// Returns how long a node may take to reply. A slower node misses this heartbeat.
-    fn reply_timeout(&self) -> Duration {
+    /// Returns how long the client waits for a write that no vote depends on. A slower node still executes the write.
+    fn write_timeout(&self) -> Duration {
         MIN_HEARTBEAT_TIMEOUT.max(self.period() / 4)
     }
 
@@ -391,11 +398,15 @@ impl Heartbeat {
 
     /// Runs one heartbeat. Returns whether it must be repeated soon, because other clients' concurrent writes kept a node from
     /// storing this client's registration.
-    async fn beat(&self, set: &Weak<NodeSet>) -> bool {
+    async fn beat(&self, set: &Weak<NodeSet>, patience: Patience) -> bool {
         let started = self.uptime.now();
         let roster = self.roster();
         let links = roster.nodes.iter().map(|node| node.pipeline.link()).collect();
-        let recipients = Recipients { roster, links };
+        let recipients = Recipients {
+            roster,
+            links,
+            patience,
+        };
         let roster = &recipients.roster;
         let mut connected = Vec::new();
         for (number, link) in recipients.links.iter().enumerate() {
@@ -462,10 +473,11 @@ impl Heartbeat {
         let mut answers = Vec::new();
         for _ in 0..MAX_ATTEMPTS {
             let registration = self.registration(mode, &start.view);
+            let timed_out = SetOnce::new();
             let requests = numbers
                 .iter()
-                .map(|number| self.ask(recipients, *number, &registration, start.was_paused));
-            answers = self.collect(requests.collect(), &recipients.roster).await;
+                .map(|number| self.ask(recipients, *number, &registration, start.was_paused, &timed_out));
+            answers = self.collect(requests.collect(), recipients, &timed_out).await;
             answers.sort_unstable_by_key(|answer| answer.number);
             if let Some(set) = set.upgrade() {
                 set.learn_from(&stored_views(&answers));
@@ -502,31 +514,42 @@ impl Heartbeat {
         Some(answers)
     }
 
-    /// Waits for the nodes' answers.
+    /// Waits for the nodes' answers. Ends the remaining requests by storing their timeout in `timed_out`.
     ///
     /// Until a quorum votes, a short-lived client leaves slow nodes to the next heartbeat, as if they had connected later (M6).
     async fn collect<T>(
         &self,
         mut requests: FuturesUnordered<impl Future<Output = Option<T>>>,
-        roster: &Roster,
+        recipients: &Recipients,
+        timed_out: &SetOnce<Duration>,
     ) -> Vec<T> {
+        let (roster, quorum) = (&recipients.roster, quorum(recipients.roster.nodes.len()));
         let is_hasty = self.connect_grace <= FIRST_HEARTBEAT_DELAY
             && !self.has_beaten.load(Relaxed)
             && self.times_cut_short.load(Relaxed) < MAX_TIMES_CUT_SHORT;
-        let (started, mut answers) = (Instant::now(), Vec::new());
+        let (started, mut answers, mut others_took) = (Instant::now(), Vec::new(), Duration::ZERO);
         while !requests.is_empty() {
-            let answer = if is_hasty && !answers.is_empty() {
-                timeout(FIRST_HEARTBEAT_DELAY.max(2 * started.elapsed()), requests.next()).await
-            } else {
-                Ok(requests.next().await)
-            };
-            if let Ok(answer) = answer {
+            let is_needed = answers.len() < quorum && answers.len() + requests.len() >= quorum;
+            let limit = recipients.patience.timeout(started, is_needed, others_took);
+            let mut wakes_at = started + limit;
+            if is_hasty && !answers.is_empty() {
+                wakes_at = wakes_at.min(Instant::now() + FIRST_HEARTBEAT_DELAY.max(2 * started.elapsed()));
+            }
+            if let Ok(answer) = timeout_at(wakes_at, requests.next()).await {
+                if is_needed {
+                    others_took = started.elapsed();
+                }
                 answers.extend(answer.flatten());
                 continue;
             }
+            if started.elapsed() >= limit {
+                let _ = timed_out.set(Duration::from_millis(millis(limit)));
+                answers.extend(requests.filter_map(ready).collect::<Vec<T>>().await);
+                break;
+            }
             // Nodes that have connected since this heartbeat began count, too.
             let connected = roster.nodes.iter().filter(|node| node.is_connected()).count();
-            if connected >= quorum(roster.nodes.len()) + requests.len() {
+            if connected >= quorum + requests.len() {
                 self.times_cut_short.fetch_add(1, Relaxed);
                 self.trigger();
                 break;
@@ -547,23 +570,32 @@ impl Heartbeat {
         number: usize,
         registration: &Registration,
         was_paused: bool,
+        timed_out: &SetOnce<Duration>,
     ) -> Option<HeartbeatAnswer> {
         let (node, link) = recipients.get(number)?;
         let name = &**node.address();
-        let after = self.reply_timeout();
-        let mut silence = Fault::Timeout { after };
-        let replies = timeout(after, async {
+        let mut is_registered = false;
+        let replies = async {
             tokio::try_join!(
                 confirm_master(node, link),
                 async {
                     let registered = self.register_on(node, link, registration, was_paused).await?;
-                    silence = Fault::disconnected("no answer from the servers that confirm its master");
+                    is_registered = true;
                     Ok(registered)
                 },
                 async { Ok(succession::read_cluster_info(node, link).await) }
             )
-        });
-        let (registered, cluster_info) = match replies.await.unwrap_or(Err(silence)) {
+        };
+        let replies = unless_timed_out(replies, timed_out)
+            .await
+            .unwrap_or_else(|after| {
+                Err(if is_registered {
+                    Fault::disconnected("no answer from the servers that confirm its master")
+                } else {
+                    Fault::Timeout { after }
+                })
+            });
+        let (registered, cluster_info) = match replies {
             Ok(((), registered, cluster_info)) => (registered, cluster_info),
             Err(fault) => {
                 tracing::debug!(target: LOG_TARGET, node = name, %fault, "heartbeat failed: the client is not registered on this node");
@@ -678,12 +710,13 @@ impl Heartbeat {
         let read = self.registration(Mode::Read, view);
         for _ in 0..MAX_ATTEMPTS {
             let records = lock(&self.membership).records_and_guards(view, answers);
+            let timed_out = SetOnce::new();
             let updates = FuturesUnordered::new();
             for (answer, (record, _)) in answers.iter_mut().zip(records) {
                 let update = self.update_record(recipients, answer, record, &read);
-                updates.push(async { timeout(self.reply_timeout(), update).await.ok()?.ok() });
+                updates.push(async { unless_timed_out(update, &timed_out).await.ok()?.ok() });
             }
-            let outcomes = self.collect(updates, &recipients.roster).await;
+            let outcomes = self.collect(updates, recipients, &timed_out).await;
             if !outcomes.contains(&Update::LostRace) {
                 break;
             }
@@ -763,7 +796,7 @@ impl Heartbeat {
             expected,
             new: new.encode(),
         };
-        let installed = timeout(self.reply_timeout(), node.clone().agreement(Some(swap))).await;
+        let installed = timeout(self.write_timeout(), node.clone().agreement(Some(swap))).await;
         if let Ok(Err(fault)) = installed {
             tracing::debug!(target: LOG_TARGET, node = &**node.address(), %fault, "the agreed node list could not be stored on this node");
         }
@@ -775,6 +808,18 @@ enum Update {
     Stored,
     /// Another client has written the record first, so the update must be computed again.
     LostRace,
+}
+
+/// Awaits `replies`, or returns the timeout that is stored first.
+async fn unless_timed_out<T>(
+    replies: impl Future<Output = T>,
+    timed_out: &SetOnce<Duration>,
+) -> Result<T, Duration> {
+    tokio::select! {
+        biased;
+        replies = replies => Ok(replies),
+        after = timed_out.wait() => Err(*after),
+    }
 }
 
 /// Asks the sentinels or cluster masters again, and fails unless they still name the server behind `link` as the master.

@@ -126,6 +126,10 @@ impl Node for RedisNode {
         None
     }
 
+    fn capacity(&self) -> usize {
+        self.handle.pipeline.capacity()
+    }
+
     fn batch(&self) -> Option<Box<dyn Send + '_>> {
         Some(Box::new(self.handle.pipeline.batch()))
     }

@@ -104,6 +104,12 @@ impl Ledger {
         }
     }
 
+    /// Returns the size of the recorded requests to this node.
+    pub(super) fn bytes_sent_to(&self, node: usize) -> usize {
+        let traffic = self.traffic.iter().filter(|it| it.node == node);
+        traffic.map(|it| it.requests.len()).sum()
+    }
+
     pub(super) fn has(&self, event: &str) -> bool {
         self.log.iter().any(|(_, logged, _)| *logged == event)
     }

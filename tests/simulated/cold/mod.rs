@@ -14,6 +14,7 @@
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
 //! | `busy/` | a scenario with long-running clients under network and clock faults, with and without membership changes |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
+//! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
 //! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
 //! | `queue/` | many waiters for one lock: their cost, their order, and idle time under faults |
@@ -42,6 +43,7 @@ mod replay;
 mod scenes;
 mod seeds;
 mod server;
+mod slow_nodes;
 mod subscriptions;
 mod wire;
 mod world;

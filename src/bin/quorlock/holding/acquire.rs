@@ -248,9 +248,9 @@ fn obstacle(error: &AcquireError) -> Option<Obstacle> {
             ahead: None,
             remaining: votes.longest_remaining(),
         }),
-        AcquireError::NoQuorum { votes, .. } | AcquireError::TooLate { votes, .. } => {
-            Some(Obstacle::NoQuorum(votes.to_string()))
-        }
+        AcquireError::NoQuorum { votes, .. }
+        | AcquireError::Undecided { votes, .. }
+        | AcquireError::TooLate { votes, .. } => Some(Obstacle::NoQuorum(votes.to_string())),
         AcquireError::OtherNodes { conflict, .. } => Some(Obstacle::NoQuorum(conflict.to_string())),
         _ => None,
     }

@@ -256,6 +256,7 @@ impl<R> LockRequest<R> {
                 self.options.backoff,
                 outage_limit(settings.ttl, fails_over),
             ),
+            decides_by: None,
             caller: Span::current(),
         })
     }

@@ -54,13 +54,7 @@ impl Deletion {
     pub(super) async fn release(self: Box<Self>) -> ReleaseResult {
         let (keys, observer) = (&self.keys, self.observer.clone());
         let mut release = Release {
-            round: Round::new(
-                &keys.nodes,
-                self.request.clone(),
-                None,
-                keys.release_timeout,
-                &keys.context,
-            ),
+            round: keys.round(self.request.clone(), keys.release_timeout),
             deletion: Some(self),
         };
         let round = &mut release.round;
@@ -99,7 +93,10 @@ impl Deletion {
             return;
         }
         let expired_at = self.keys.row.lock().expired_at;
-        let unfinished = self.keys.cleanup.postpone_finish(expired_at.max(sent));
+        let unfinished = self
+            .keys
+            .cleanup
+            .postpone_finish(expired_at.max(sent) + round.timeout);
         unanswered.when_answered(move |mut unanswered| {
             while let Some((number, answer)) = unanswered.take(0, None) {
                 self.accept(number, &answer, None, sent);
@@ -148,7 +145,13 @@ impl Deletion {
         latch: Option<Arc<FreedLatch>>,
     ) {
         let (keys, node) = (&self.keys, &self.keys.nodes[number]);
-        let mut leftover = Leftover::new(&keys.row, NodeId::of(node), &self.request, keys.ttl);
+        let mut leftover = Leftover::new(
+            &keys.row,
+            NodeId::of(node),
+            &self.request,
+            keys.ttl,
+            keys.release_timeout,
+        );
         leftover.in_flight = in_flight.map(Box::new);
         leftover.latch = latch;
         leftover.observer = self.observer.clone();

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -12,6 +11,9 @@ use crate::node::keys::{KeyRow, NodeId};
 use crate::node::{Outstanding, Request};
 use crate::sys::metrics::GaugeGuard;
 
+/// The shortest timeout of a background deletion. It is generous, because no caller waits for the reply.
+pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Marks the key as a leftover, in the table and in the gauge, until it is dropped.
 pub(in crate::lock::keys) struct Leftover {
     pub(super) row: Arc<KeyRow>,
@@ -19,6 +21,8 @@ pub(in crate::lock::keys) struct Leftover {
     pub(super) request: Arc<Request>,
     /// When the key will have expired, even if no deletion succeeds.
     pub(super) expired_at: Instant,
+    /// The timeout of each deletion.
+    pub(super) timeout: Duration,
     /// Holds back the next local waiter until the deletion is queued on the connection.
     pub(crate) latch: Option<Arc<FreedLatch>>,
     /// The local waiters, which are told the reply.
@@ -30,14 +34,20 @@ pub(in crate::lock::keys) struct Leftover {
     /// Whether the deletion was already deferred for a plain `SET`.
     pub(super) has_awaited_plain_set: bool,
     /// Held while a deletion that the caller sent itself is in flight.
-    pub(super) permit: Option<OwnedSemaphorePermit>,
+    pub(super) direct_send: Option<Arc<()>>,
     _gauge: GaugeGuard,
     /// Delays the shutdown. Declared last, so that the gauge has fallen by then.
     pub(super) unfinished: Option<TaskTrackerToken>,
 }
 
 impl Leftover {
-    pub(crate) fn new(row: &Arc<KeyRow>, node: NodeId, deletion: &Request, ttl: Duration) -> Leftover {
+    pub(crate) fn new(
+        row: &Arc<KeyRow>,
+        node: NodeId,
+        deletion: &Request,
+        ttl: Duration,
+        timeout: Duration,
+    ) -> Leftover {
         let gauge = GaugeGuard::leftover();
         let mut state = row.lock();
         let shared = state.deletion.take().filter(|known| **known == *deletion);
@@ -51,12 +61,13 @@ impl Leftover {
             node,
             request,
             expired_at: last_write.map_or(state.expired_at, |last| state.expired_at.max(last + ttl)),
+            timeout: timeout.max(MIN_TIMEOUT),
             latch: None,
             observer: None,
             in_flight: None,
             was_sent: false,
             has_awaited_plain_set: false,
-            permit: None,
+            direct_send: None,
             unfinished: None,
             _gauge: gauge,
         }
@@ -114,7 +125,13 @@ mod tests {
     fn discarded_deletion_unblocks_the_waiter() {
         let waiters = Arc::new(Waiters::default());
         let row = KeyTable::default().open("job".into(), 1.into(), Instant::now());
-        let mut leftover = Leftover::new(&row, NodeId::of(&row), &row.silent_deletion(), Duration::ZERO);
+        let mut leftover = Leftover::new(
+            &row,
+            NodeId::of(&row),
+            &row.silent_deletion(),
+            Duration::ZERO,
+            MIN_TIMEOUT,
+        );
         leftover.latch = Some(FreedLatch::new(waiters.clone(), 1));
         drop(leftover);
         assert!(waiters.0.load(Relaxed));

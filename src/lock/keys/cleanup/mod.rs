@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -24,8 +24,9 @@ use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
 pub(super) use leftover::Leftover;
+use leftover::MIN_TIMEOUT;
 pub(super) use worker::deletion_answered;
-use worker::{CleanupWorker, MAX_IN_FLIGHT, REQUEST_TIMEOUT, send};
+use worker::{CleanupWorker, max_in_flight, send};
 
 /// Accepts keys to delete, and lets a shutdown wait until all of them are gone.
 #[derive(Clone, Debug)]
@@ -47,8 +48,8 @@ struct Shared {
 struct WorkerHandle {
     node: Arc<dyn Node>,
     leftovers: mpsc::UnboundedSender<Leftover>,
-    /// Limits the number of deletions in flight that callers send themselves.
-    direct_sends: Arc<Semaphore>,
+    /// Has a clone for each deletion in flight that a caller has sent itself.
+    direct_sends: Arc<()>,
     /// Set while deletions on this node fail. The task then sends only one at a time.
     is_failing: Arc<AtomicBool>,
 }
@@ -67,7 +68,7 @@ impl WorkerHandle {
         Arc::new(WorkerHandle {
             node: node.clone(),
             leftovers,
-            direct_sends: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
+            direct_sends: Arc::default(),
             is_failing,
         })
     }
@@ -114,16 +115,18 @@ impl Cleanup {
     /// same task is then executed after the deletion.
     pub(super) fn delete(&self, node: &Arc<dyn Node>, mut leftover: Leftover) {
         let worker = self.worker(node);
-        leftover.unfinished = Some(self.postpone_finish(leftover.expired_at.max(Instant::now())));
+        let last_sent = leftover.expired_at.max(Instant::now());
+        leftover.unfinished = Some(self.postpone_finish(last_sent + leftover.timeout));
+        let has_room = Arc::strong_count(&worker.direct_sends) <= max_in_flight(node);
         if worker.is_failing.load(Relaxed) {
             leftover.forget_waiters();
-        } else if leftover.in_flight.is_none() && can_enter_runtime() {
-            leftover.permit = worker.direct_sends.clone().try_acquire_owned().ok();
-        }
-        if leftover.permit.is_some() {
+        } else if leftover.in_flight.is_none() && has_room && can_enter_runtime() {
+            leftover.direct_send = Some(worker.direct_sends.clone());
             // A user's `Node::call` may panic. If this thread is already unwinding, a second panic would abort the process.
             let runtime = &self.0.context.runtime;
-            let sent = catch_unwind(AssertUnwindSafe(|| send(node, &leftover.request, runtime)));
+            let sent = catch_unwind(AssertUnwindSafe(|| {
+                send(node, &leftover.row, &leftover.request, leftover.timeout, runtime)
+            }));
             leftover.in_flight = sent.ok().map(Box::new);
             leftover.unblock_waiter();
         }
@@ -131,10 +134,10 @@ impl Cleanup {
         let _ = worker.leftovers.send(leftover);
     }
 
-    /// Makes [`finished`](Self::finished) wait until the token is dropped, or until a deletion that is sent at `last_sent` has timed out.
-    pub(crate) fn postpone_finish(&self, last_sent: Instant) -> TaskTrackerToken {
+    /// Makes [`finished`](Self::finished) wait until the token is dropped, but not beyond `end`.
+    pub(crate) fn postpone_finish(&self, end: Instant) -> TaskTrackerToken {
         let mut all_gone_by = lock(&self.0.all_gone_by);
-        *all_gone_by = all_gone_by.max(last_sent + REQUEST_TIMEOUT);
+        *all_gone_by = all_gone_by.max(end);
         self.0.unfinished.token()
     }
 
@@ -143,16 +146,23 @@ impl Cleanup {
         self.unconfirmed_deletion(node, key, owner).is_some()
     }
 
+    /// Returns whether the last deletion on this node has failed.
+    pub(crate) fn is_failing(&self, node: &Arc<dyn Node>) -> bool {
+        self.worker(node).is_failing.load(Relaxed)
+    }
+
     /// Resends an unconfirmed deletion of this owner token at once, so that this client's next request is executed after it. Returns
     /// whether there was such a deletion, or one has just been confirmed.
     pub(crate) fn delete_again(&self, node: &Arc<dyn Node>, key: &Arc<str>, owner: OwnerToken) -> bool {
+        let Some(row) = self.0.table.find(key, owner) else {
+            return false;
+        };
         let Some(request) = self.unconfirmed_deletion(node, key, owner) else {
-            let row = self.0.table.find(key, owner);
-            return row.is_some_and(|row| row.lock().on(NodeId::of(node)).was_deleted_late);
+            return row.lock().on(NodeId::of(node)).was_deleted_late;
         };
         // The reply is ignored: the next acquire shows whether the key is gone.
-        let (_, deletion) = send(node, &request, &self.0.context.runtime);
-        self.0.context.in_background(REQUEST_TIMEOUT, deletion);
+        let (_, deletion) = send(node, &row, &request, MIN_TIMEOUT, &self.0.context.runtime);
+        self.0.context.in_background(MIN_TIMEOUT, deletion);
         true
     }
 

@@ -20,16 +20,13 @@ use crate::protocol::backoff::Backoff;
 
 const LOG_TARGET: &str = "quorlock::keys::cleanup::worker";
 
-/// The timeout of a background deletion. It is generous, because no caller waits for the reply.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of deletions in flight to a healthy node.
-pub(super) const MAX_IN_FLIGHT: usize = 128;
-
+/// How many rows that were deleted late stay in the table.
+const RECENT_ROWS: usize = 128;
 /// How long the clean-up waits for a plain `SET` on an abandoned connection, once the node answers on a new one (A12).
 const PLAIN_SET_DELAY: Duration = Duration::from_secs(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The maximum number of deletions queued for a failing node. Beyond that, the oldest keys are left to expire.
+/// The maximum number of deletions queued for a node. Beyond that, the oldest keys are left to expire.
 const MAX_QUEUED: usize = 100_000;
 
 /// The backoff state of a node whose last deletion failed.
@@ -109,7 +106,7 @@ impl CleanupWorker {
     /// Returns how many deletions may be in flight.
     fn max_in_flight(&self, now: Instant) -> usize {
         match self.outage {
-            None => MAX_IN_FLIGHT,
+            None => max_in_flight(&self.node),
             Some(outage) if outage.retry_at <= now => 1,
             Some(_) => 0,
         }
@@ -133,7 +130,7 @@ impl CleanupWorker {
             Ok(reply) => self.handle_reply(&mut leftover, *reply),
             Err(fault) if step == NextStep::Retry => return self.handle_fault(leftover, fault),
             Err(_) => {
-                leftover.permit = None;
+                leftover.direct_send = None;
                 self.end_outage();
             }
         }
@@ -162,12 +159,12 @@ impl CleanupWorker {
     fn handle_reply(&mut self, leftover: &mut Leftover, reply: Reply) {
         let (reply, detail) = reply.normalize();
         self.end_outage();
-        let was_sent_by_caller = leftover.permit.take().is_some();
+        let was_sent_by_caller = leftover.direct_send.take().is_some();
         let is_deleted =
             matches!(reply, Reply::Released { .. }) && leftover.request.action.keeps_for().is_none();
         if is_deleted && !was_sent_by_caller {
             leftover.row.lock().on(leftover.node).was_deleted_late = true;
-            self.recent_rows.truncate(MAX_IN_FLIGHT - 1);
+            self.recent_rows.truncate(RECENT_ROWS - 1);
             self.recent_rows.push_front(leftover.row.clone());
         }
         if let Some(observer) = leftover.observer.take() {
@@ -209,13 +206,10 @@ impl CleanupWorker {
     }
 
     fn enqueue(&mut self, mut leftover: Leftover) {
-        leftover.permit = None;
-        if self.outage.is_none() {
-            // A healthy node drains the queue, so it needs no limit.
-            self.queued.push_back(leftover);
-            return;
+        leftover.direct_send = None;
+        if self.outage.is_some() {
+            leftover.forget_waiters();
         }
-        leftover.forget_waiters();
         self.queued.push_back(leftover);
         let excess = self.queued.len().saturating_sub(MAX_QUEUED);
         self.queued.drain(..excess);
@@ -227,23 +221,40 @@ async fn delete(node: Arc<dyn Node>, mut leftover: Leftover) -> (Leftover, Insta
     leftover.was_sent = true;
     let (sent, deletion) = match leftover.in_flight.take() {
         Some(in_flight) => *in_flight,
-        None => send(&node, &leftover.request, &Handle::current()),
+        None => send(
+            &node,
+            &leftover.row,
+            &leftover.request,
+            leftover.timeout,
+            &Handle::current(),
+        ),
     };
     leftover.unblock_waiter();
-    let answer = match timeout(REQUEST_TIMEOUT, deletion).await {
+    let answer = match timeout(leftover.timeout, deletion).await {
         Ok((_, answer)) => answer,
         Err(_) => Err(Fault::Timeout {
-            after: REQUEST_TIMEOUT,
+            after: leftover.timeout,
         }),
     };
     (leftover, sent, answer)
 }
 
+/// Returns how many deletions may be in flight to a healthy node. The other half of its capacity is for acquires.
+pub(super) fn max_in_flight(node: &Arc<dyn Node>) -> usize {
+    node.capacity() / 2
+}
+
 /// Sends a deletion, and also returns the time just before.
-pub(super) fn send(node: &Arc<dyn Node>, request: &Request, runtime: &Handle) -> (Instant, Outstanding) {
+pub(super) fn send(
+    node: &Arc<dyn Node>,
+    row: &Arc<KeyRow>,
+    request: &Request,
+    timeout: Duration,
+    runtime: &Handle,
+) -> (Instant, Outstanding) {
     let now = Instant::now();
-    let mut deletion = Outstanding::of(Broadcast::new(request.clone(), None, 1));
-    deletion.submit(0, node, now, REQUEST_TIMEOUT, runtime);
+    let mut deletion = Outstanding::of(Broadcast::new(request.clone(), Some(row.clone()), 1));
+    deletion.submit(0, node, now, timeout, runtime);
     (now, deletion)
 }
 

@@ -125,7 +125,8 @@ pub enum Fault {
     /// does not count. Nothing was sent, or only a request that needs no vote.
     #[error(
         "this client's list of nodes is not registered there yet, so the node's vote does not count until the next \
-         heartbeat succeeds"
+         heartbeat succeeds (for safety, a node must answer within half a heartbeat period, which is 2.5 s at most, \
+         whatever the request timeout)"
     )]
     Unregistered,
     /// Other clients use another list of nodes, so this client takes no locks.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::node::keys::{KeyRow, NodeId};
+use crate::node::keys::{KeyMachine, KeyRow, NodeId};
 use crate::node::{Action, Broadcast, Fault, QueueChange, ReleaseKind, Request, Responder};
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
@@ -77,6 +77,26 @@ impl PendingRequest {
     /// Returns whether the caller has dropped its future. An abandoned request is not sent if it is still queued (T3).
     pub(super) fn is_abandoned(&self) -> bool {
         self.responder.is_abandoned()
+    }
+
+    /// Drops an abandoned request that was never written.
+    pub(super) fn cancel(self) {
+        if self.request().is_write() {
+            self.responder.update_key(KeyMachine::write_cancelled);
+        }
+    }
+
+    /// Returns whether this is the deletion of a key whose acquire was cancelled (A6).
+    ///
+    /// The node may have the owner's entry in the lock's queue, from an earlier attempt. An entry that stays costs only a turn, so its
+    /// removal is given up if the connection has a backlog.
+    pub(super) fn is_needless_deletion(&self) -> bool {
+        let (request, responder) = (self.request(), &self.responder);
+        let Some(row) = responder.broadcast.row.as_ref().filter(|_| request.is_deletion()) else {
+            return false;
+        };
+        row.lock().on(responder.node).was_never_written()
+            && (request.queue.is_none() || responder.made.elapsed() > responder.timeout / 2)
     }
 
     /// Returns whether this is the release of a lease, and not the clean-up of an attempt.

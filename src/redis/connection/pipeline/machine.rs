@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::Pipeline;
 use super::abandoned::{LostRequests, abandon};
 use super::call::{Route, Sent};
-use crate::node::{Fault, NodeState};
+use crate::node::{Fault, NodeState, Reply};
 use crate::protocol::node::event::{Action, Event};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::connection::link::Link;
@@ -35,6 +35,13 @@ impl Pipeline {
         let now = Instant::now();
         let has_stopped = matches!(event, Event::Stopped(_));
         let is_heartbeat = matches!(event, Event::HeartbeatSucceeded(..));
+        if matches!(event, Event::Timeout)
+            && state.node.is_suspect()
+            && let Some(until) = state.reply_awaited_until(self.votes.endpoint.heartbeat_period())
+        {
+            let awaited = Event::ReplyAwaited(self.time.uptime(until));
+            state.node.handle(awaited, self.time.uptime(now));
+        }
         let actions = state.node.handle(event, self.time.uptime(now));
         self.epoch.store(state.node.epoch(), SeqCst);
         for action in &actions {
@@ -85,6 +92,8 @@ impl Pipeline {
             }
         }
         if is_heartbeat && state.socket.is_some() {
+            self.batches.store(state.window.batches(), SeqCst);
+            state.window.age();
             for deletion in state.lost.heartbeat_succeeded(now) {
                 state.enqueue(deletion);
             }
@@ -98,8 +107,12 @@ impl Pipeline {
         state.call_driver(actions);
         let status = state.node.status().clone();
         let is_up = state.socket.is_some() && matches!(status, NodeState::Up { .. });
+        let needless = std::mem::take(&mut state.needless);
         drop(state);
 
+        for deletion in needless {
+            deletion.answer(Ok(Reply::Missing));
+        }
         match status {
             NodeState::Connecting => {}
             NodeState::Up { .. } => self.meter.up(true),

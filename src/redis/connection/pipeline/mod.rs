@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `mod.rs` | accepts requests |
 //! | `send.rs` | writes a batch, as a script call and plain commands |
+//! | `window.rs` | how many batches may be in flight |
 //! | `scripted_cells.rs` | the locks that go straight to the script |
 //! | `serve.rs` | the driver's loop: reads replies, sends the queue, and notices silence |
 //! | `replies.rs` | hands each reply to its caller, or repeats the request |
@@ -27,8 +28,9 @@ mod send;
 mod serve;
 mod state;
 pub(crate) mod votes;
+mod window;
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio_util::bytes::BytesMut;
@@ -45,6 +47,7 @@ use crate::sys::mutex::lock;
 use call::{PendingRequest, Route};
 use state::State;
 use votes::VoteGate;
+use window::{MAX_BATCH_SIZE, MIN_BATCHES};
 
 pub(crate) struct Pipeline {
     state: Mutex<State>,
@@ -53,6 +56,8 @@ pub(crate) struct Pipeline {
     /// A copy of the state machine's counter that rises when earlier votes become void, so that counting a vote needs no
     /// mutex. Written only while `state` is locked.
     epoch: AtomicU64,
+    /// A copy of the window's number of batches, as of the last heartbeat.
+    batches: AtomicUsize,
     /// Signals to the waiters of the whole node set that this node's health may have changed.
     health_changes: Arc<ChangeCount>,
     time: Arc<ServerTime>,
@@ -72,6 +77,7 @@ impl Pipeline {
             state: Mutex::new(State::new(node)),
             generation: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
+            batches: AtomicUsize::new(MIN_BATCHES),
             health_changes,
             meter: NodeMeter::new(time.node()),
             time,
@@ -172,6 +178,11 @@ impl Pipeline {
     /// Returns a number that changes whenever the order of requests is lost: the connection was replaced, or a request was resent.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(SeqCst)
+    }
+
+    /// Returns how many requests may be in flight.
+    pub(crate) fn capacity(&self) -> usize {
+        self.batches.load(SeqCst) * MAX_BATCH_SIZE
     }
 
     pub(crate) fn time(&self) -> &Arc<ServerTime> {

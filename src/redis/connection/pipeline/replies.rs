@@ -26,6 +26,9 @@ impl Pipeline {
             let mut state = self.state();
             state.last_reply = now;
             let oldest = state.in_flight.pop_front();
+            if let Some(oldest) = &oldest {
+                state.window.observe(now - oldest.sent);
+            }
             let is_call = oldest
                 .as_ref()
                 .is_some_and(|oldest| !matches!(oldest.kind, Sent::Command(_)));

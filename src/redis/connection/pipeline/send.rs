@@ -7,26 +7,24 @@ use tokio::time::Instant;
 use super::Pipeline;
 use super::call::{InFlight, PendingRequest, Route, Sent, items};
 use super::state::{MIN_PRUNE_LENGTH, State};
+use super::window::MAX_BATCH_SIZE;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::plain::{self, evictions};
 use crate::redis::scripts::lock::{self, Target};
 use crate::redis::scripts::table::TableAccess;
 
-/// The maximum number of requests in one batch. It keeps a script call well below a millisecond of the server's time.
-const MAX_BATCH_SIZE: usize = 128;
 /// An acquire goes without the script only if its timeout covers this many round trips: its own, the script's, and a margin.
 const MIN_ROUND_TRIPS: u32 = 4;
 /// A reply is late after this part of a request's timeout: 50 ms by default.
 const LATE_DIVISOR: u32 = 60;
 
 impl Pipeline {
-    /// Sends the oldest queued requests as one batch, and skips those whose callers have given up.
+    /// Sends the oldest queued requests as one batch, and skips those that nobody needs.
     pub(super) fn send_queued(&self, state: &mut State) {
         let mut requests = Vec::with_capacity(state.queue.len().min(MAX_BATCH_SIZE));
         while requests.len() < MAX_BATCH_SIZE {
             match state.queue.pop_front() {
-                Some(request) if request.is_abandoned() => {}
-                Some(request) => requests.push(request),
+                Some(request) => requests.extend(state.if_needed(request)),
                 None => {
                     state.prune_at = MIN_PRUNE_LENGTH;
                     break;

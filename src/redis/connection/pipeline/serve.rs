@@ -9,7 +9,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Pipeline;
 use super::state::State;
-use crate::node::Fault;
+use crate::node::{Fault, Reply};
 use crate::protocol::node::event::Event;
 use crate::redis::connection::link::Link;
 use crate::redis::wire::socket::Reader;
@@ -63,6 +63,14 @@ impl Pipeline {
         let mut state = self.state();
         if !state.driver.will_wake(cx.waker()) {
             state.driver = cx.waker().clone();
+        }
+        if !state.needless.is_empty() {
+            let needless = std::mem::take(&mut state.needless);
+            drop(state);
+            for deletion in needless {
+                deletion.answer(Ok(Reply::Missing));
+            }
+            state = self.state();
         }
         state.flush();
         if let Some(fault) = state.write_error.take() {

@@ -12,7 +12,8 @@ use tokio_util::bytes::BytesMut;
 use super::abandoned::LostRequests;
 use super::call::{InFlight, PendingRequest, Sent};
 use super::scripted_cells::ScriptedCells;
-use crate::node::Fault;
+use super::window::{MIN_BATCHES, Window};
+use crate::node::{Fault, Responder};
 use crate::protocol::node::event::Action;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::connection::link::Link;
@@ -21,8 +22,6 @@ use crate::redis::wire::socket::Writer;
 
 /// A shorter queue is not searched for abandoned requests.
 pub(super) const MIN_PRUNE_LENGTH: usize = 1_024;
-/// The maximum number of batches in flight. Allowing more would only make each batch smaller.
-const MAX_BATCHES_IN_FLIGHT: usize = 2;
 
 pub(super) struct State {
     pub(super) node: NodeMachine,
@@ -32,6 +31,8 @@ pub(super) struct State {
     pub(super) write_error: Option<Fault>,
 
     pub(super) queue: VecDeque<PendingRequest>,
+    /// Deletions that were taken off the queue because there is no key. The driver answers them, outside of the mutex.
+    pub(super) needless: Vec<Responder>,
     /// The queue length at which abandoned requests are removed next.
     pub(super) prune_at: usize,
     /// The number of callers that are still adding requests to a batch. The queue is held back meanwhile.
@@ -40,6 +41,7 @@ pub(super) struct State {
     pub(super) is_batching: bool,
     /// In the order in which they were sent, which is also the order of their replies.
     pub(super) in_flight: VecDeque<InFlight>,
+    pub(super) window: Window,
     /// When the last reply arrived, or else when the connection was opened.
     pub(super) last_reply: Instant,
     /// When the driver's timer for overdue replies fires. `None` if that timer is not armed.
@@ -63,6 +65,8 @@ impl State {
             socket: None,
             write_error: None,
             queue: VecDeque::new(),
+            needless: Vec::new(),
+            window: Window::default(),
             prune_at: MIN_PRUNE_LENGTH,
             open_batches: 0,
             is_batching: false,
@@ -129,7 +133,10 @@ impl State {
     /// Returns whether a request may bypass the queue. One single request may be in flight, so that a release need not wait for a
     /// slow node's reply to the acquire.
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_batching && self.queue.is_empty() && self.may_send()
+        !self.is_batching
+            && self.queue.is_empty()
+            && self.open_batches == 0
+            && self.batches_in_flight() < MIN_BATCHES
     }
 
     pub(super) fn may_send(&self) -> bool {
@@ -137,13 +144,36 @@ impl State {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.in_flight.iter().filter(|sent| sent.ends_batch).count() < MAX_BATCHES_IN_FLIGHT
+        let in_flight = self.batches_in_flight();
+        in_flight < MIN_BATCHES || in_flight < self.window.batches()
+    }
+
+    fn batches_in_flight(&self) -> usize {
+        self.in_flight.iter().filter(|sent| sent.ends_batch).count()
+    }
+
+    /// Returns a request from the queue, unless nobody needs it to be sent (T3).
+    pub(super) fn if_needed(&mut self, request: PendingRequest) -> Option<PendingRequest> {
+        if request.is_abandoned() {
+            request.cancel();
+            return None;
+        }
+        if !request.is_needless_deletion() {
+            return Some(request);
+        }
+        self.needless.push(request.responder);
+        self.driver.wake_by_ref();
+        None
     }
 
     pub(super) fn enqueue(&mut self, request: PendingRequest) {
         // While a node hangs, callers time out and leave their requests behind. Pruning bounds the queue's memory.
         if self.queue.len() >= self.prune_at {
-            self.queue.retain(|request| !request.is_abandoned());
+            let queue = std::mem::take(&mut self.queue);
+            self.queue = queue
+                .into_iter()
+                .filter_map(|request| self.if_needed(request))
+                .collect();
             self.prune_at = MIN_PRUNE_LENGTH.max(2 * self.queue.len());
         }
         self.queue.push_back(request);
@@ -190,6 +220,22 @@ impl State {
             .iter()
             .map(|sent| self.last_reply.max(sent.sent) + sent.max_silence)
             .min()
+    }
+
+    /// Returns until when a caller can use the reply of a silent server: the silence's start, plus the longest timeout. Heartbeats and
+    /// other commands have this `command_timeout`.
+    pub(super) fn reply_awaited_until(&self, command_timeout: Duration) -> Option<Instant> {
+        let silent_since = self.last_reply.max(self.in_flight.front()?.sent);
+        let in_flight = self.in_flight.iter().filter_map(|sent| match &sent.kind {
+            Sent::Script { requests, .. } | Sent::Plain(requests) => {
+                requests.iter().map(PendingRequest::timeout).max()
+            }
+            Sent::Command(_) => Some(command_timeout),
+        });
+        let longest = in_flight
+            .chain(self.queue.iter().map(PendingRequest::timeout))
+            .max()?;
+        Some(silent_since + longest)
     }
 
     /// Writes as much as the socket accepts without blocking. The driver's task writes the rest.

@@ -1,5 +1,6 @@
 //! Tests of a single attempt: its outcome, how early that is decided, and the clean-up of its keys.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,8 @@ use crate::scripted::runs::{one_in, size};
 
 const TTL: Duration = ms(10_000);
 const BUDGET: Duration = ms(1_000);
+/// The last attempt begins when the timeout ends, and may give a hung node a tenth of a timeout.
+const UNDECIDED_AFTER: RangeInclusive<Duration> = BUDGET..=ms(1_110);
 
 fn held() -> Answer {
     Ok(Reply::Held {
@@ -76,11 +79,12 @@ fn worlds(nodes: usize) -> impl Iterator<Item = Vec<Behaviour>> {
 enum End {
     Won,
     Held,
+    Undecided,
     NoQuorum,
 }
 
 /// Returns the expected outcome, its time, and the nodes that have replied by then. Replies come in `order`, one each millisecond, until
-/// the rest cannot change the outcome. A failed attempt is reported as "held" only if a quorum replied.
+/// the rest cannot change the outcome. A failed attempt is reported as "held" only if a quorum has refused it.
 fn expected(world: &[Behaviour], order: &[usize]) -> (End, Duration, Vec<usize>) {
     let quorum = world.len() / 2 + 1;
     let (mut yes, mut no, mut faults) = (0, 0, 0);
@@ -97,18 +101,16 @@ fn expected(world: &[Behaviour], order: &[usize]) -> (End, Duration, Vec<usize>)
         if yes >= quorum {
             return (End::Won, at, heard);
         }
-        if yes + world.len() - heard.len() < quorum {
-            if yes + no >= quorum {
-                return (End::Held, at, heard);
-            }
-            if world.len() - faults < quorum {
-                return (End::NoQuorum, at, heard);
-            }
+        if no >= quorum {
+            return (End::Held, at, heard);
+        }
+        if world.len() - faults < quorum {
+            return (End::NoQuorum, at, heard);
         }
     }
     // When the request times out, nodes that have not replied count as failed.
     let end = if yes + no >= quorum {
-        End::Held
+        End::Undecided
     } else {
         End::NoQuorum
     };
@@ -119,6 +121,7 @@ fn end_of(outcome: &Result<Lease, AcquireError>) -> End {
     match outcome {
         Ok(_) => End::Won,
         Err(AcquireError::Held { .. }) => End::Held,
+        Err(AcquireError::Undecided { .. }) => End::Undecided,
         Err(AcquireError::NoQuorum { .. }) => End::NoQuorum,
         Err(other) => panic!("{other}"),
     }
@@ -164,6 +167,9 @@ async fn check(world: &[Behaviour], order: &[usize]) {
     let started = Instant::now();
     let outcome = attempt(&redlock).await;
     let (end, after, heard) = expected(world, order);
+    if end == End::Undecided {
+        return check_undecided(world, &nodes, redlock, outcome, started).await;
+    }
     let seen = (end_of(&outcome), started.elapsed());
     assert_eq!(seen, (end, after), "{world:?} in order {order:?}");
     drop(outcome);
@@ -184,6 +190,34 @@ async fn check(world: &[Behaviour], order: &[usize]) {
             releases,
             "{world:?} in order {order:?}: node {number}"
         );
+    }
+}
+
+/// A split vote is repeated for a whole request timeout, and each of its attempts is cleaned up.
+async fn check_undecided(
+    world: &[Behaviour],
+    nodes: &[Arc<ScriptedNode>],
+    redlock: Redlock,
+    outcome: Result<Lease, AcquireError>,
+    started: Instant,
+) {
+    assert_eq!(end_of(&outcome), End::Undecided, "{world:?}");
+    assert!(
+        UNDECIDED_AFTER.contains(&started.elapsed()),
+        "{world:?}: {:?}",
+        started.elapsed()
+    );
+    redlock.shutdown().await;
+    assert!(
+        started.elapsed() < TTL,
+        "{world:?}: the clean-up waited for the expiry"
+    );
+    for (node, _) in nodes.iter().zip(world).filter(|(_, does)| does.may_hold()) {
+        let calls = node.calls();
+        for acquire in calls.iter().filter(|call| call.is_acquire()) {
+            let last = calls.iter().rfind(|call| call.owner == acquire.owner);
+            assert!(last.unwrap().is_release(), "{world:?}");
+        }
     }
 }
 
@@ -246,16 +280,22 @@ async fn hung_minority_adds_no_delay() {
             // quorum".
             let answered = granted + count(Behaviour::Hold);
             let failed = world.len() - answered - silent;
-            let lost_for_sure = granted + silent < quorum;
-            let known = answered >= quorum || world.len() - failed < quorum;
-            let at_once = granted >= quorum || (lost_for_sure && known);
-            let expected = if at_once { Duration::ZERO } else { BUDGET };
-            assert_eq!(started.elapsed(), expected, "{world:?}");
-            let end = match granted >= quorum {
-                true => End::Won,
-                false if answered >= quorum => End::Held,
-                false => End::NoQuorum,
+            let (end, took) = if granted >= quorum {
+                (End::Won, Duration::ZERO..=Duration::ZERO)
+            } else if count(Behaviour::Hold) >= quorum {
+                (End::Held, Duration::ZERO..=Duration::ZERO)
+            } else if answered >= quorum {
+                (End::Undecided, UNDECIDED_AFTER)
+            } else if world.len() - failed < quorum {
+                (End::NoQuorum, Duration::ZERO..=Duration::ZERO)
+            } else {
+                (End::NoQuorum, BUDGET..=BUDGET)
             };
+            assert!(
+                took.contains(&started.elapsed()),
+                "{world:?}: {:?}",
+                started.elapsed()
+            );
             assert_eq!(end_of(&outcome), end, "{world:?}");
         }
     }

@@ -139,7 +139,7 @@ async fn a_node_that_does_not_answer_a_raise_does_not_count() {
 #[tokio::test(start_paused = true)]
 async fn uncertified_token_fails_and_is_cleaned_up() {
     let too_low = Ok(Reply::Raised { counter: token(6) });
-    for (answer, held) in [
+    for (answer, has_quorum_answered) in [
         (at_once(Ok(Reply::Missing)), true),
         (at_once(Ok(Reply::Foreign)), true),
         (at_once(gone()), false),
@@ -152,8 +152,8 @@ async fn uncertified_token_fails_and_is_cleaned_up() {
         let manager = redlock(&nodes, Redlock::builder());
         let error = attempt(&manager).await.unwrap_err();
         match &error {
-            AcquireError::Held { .. } => assert!(held, "{answer:?}: {error}"),
-            AcquireError::NoQuorum { .. } => assert!(!held, "{answer:?}: {error}"),
+            AcquireError::Undecided { .. } => assert!(has_quorum_answered, "{answer:?}: {error}"),
+            AcquireError::NoQuorum { .. } => assert!(!has_quorum_answered, "{answer:?}: {error}"),
             other => panic!("{other}"),
         }
         let votes = error.votes().unwrap();

@@ -1,9 +1,10 @@
 //! Tests of split votes, in which several contenders have grants but none has a quorum (W3).
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorlock::simulation::{Action, OwnerToken, Reply};
+use quorlock::simulation::{Action, Fault, OwnerToken, Reply};
 use quorlock::{AcquireError, Redlock};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -124,4 +125,31 @@ async fn tie_break_winner_counts_from_its_first_request() {
     );
     // The TTL less 1 % and 2 ms for clock drift.
     assert_eq!(lease.deadline(), (started + ms(9_898)).into_std());
+}
+
+/// One node is down. A rival has the second, and this client's deletion is on its way to the third.
+#[tokio::test(start_paused = true)]
+async fn own_key_that_is_being_deleted_makes_no_outage() {
+    let (own, rival) = (OwnerToken::from(1), OwnerToken::from(u128::MAX));
+    let started = Instant::now();
+    let nodes = scripted_nodes(3, move |node, action| {
+        let held = |holder| {
+            let (remaining, holder) = (Some(ms(10_000)), Some(holder));
+            Plan::Answer(ms(1), Ok(Reply::Held { remaining, holder }))
+        };
+        match (node, action) {
+            (2, _) => Plan::Answer(ms(0), Err(Fault::Loading)),
+            (1, Action::Release { .. }) => Plan::Answer(ms(500), Ok(yes(action))),
+            (1, Action::Acquire { .. }) if (ms(10)..ms(50)).contains(&started.elapsed()) => held(own),
+            (_, Action::Acquire { .. }) if started.elapsed() >= ms(10) => held(rival),
+            _ => Plan::Answer(ms(1), Ok(yes(action))),
+        }
+    });
+    let tokens = AtomicU64::new(1);
+    let builder = Redlock::builder().simulated_owner_tokens(move || tokens.fetch_add(1, Relaxed).into());
+    let manager = redlock(&nodes, builder);
+    drop(manager.lock("job").try_acquire().await.unwrap());
+    sleep(ms(10)).await;
+    let error = manager.lock("job").try_acquire().await.unwrap_err();
+    assert!(error.is_held(), "{error}");
 }

@@ -75,7 +75,7 @@ impl Failures {
     pub(crate) fn acquire(&mut self, error: &AcquireError) {
         let kind = match error {
             AcquireError::Held { .. } => "held",
-            AcquireError::NoQuorum { .. } => "no_quorum",
+            AcquireError::NoQuorum { .. } | AcquireError::Undecided { .. } => "no_quorum",
             AcquireError::TooLate { .. } => "too_late",
             _ => "other",
         };

@@ -1,0 +1,58 @@
+//! How many batches may be in flight on a connection (T2).
+//!
+//! Few batches in flight make each batch large, which saves the server's time. But a connection carries only that many batches in a
+//! round trip, so a distant node needs more.
+
+use std::time::Duration;
+
+/// The maximum number of requests in one batch. It keeps a script call well below a millisecond of the server's time.
+pub(super) const MAX_BATCH_SIZE: usize = 128;
+/// One batch is executed while the next one is on its way.
+pub(super) const MIN_BATCHES: usize = 2;
+const MAX_BATCHES: usize = 256;
+/// A round trip adds one batch for each such time, which allows 32,000 requests a second at any distance.
+const TIME_PER_BATCH: Duration = Duration::from_millis(4);
+
+/// Follows the shortest recent round trip, which shows the distance. Longer ones also include the wait for a busy server.
+#[derive(Default)]
+pub(super) struct Window {
+    /// The shortest round trip before the last heartbeat, and the shortest since.
+    shortest: [Option<Duration>; 2],
+}
+
+impl Window {
+    pub(super) fn observe(&mut self, round_trip: Duration) {
+        let current = &mut self.shortest[1];
+        *current = Some(current.map_or(round_trip, |shortest| shortest.min(round_trip)));
+    }
+
+    /// Forgets the older round trips, because the distance may change. Called at each heartbeat.
+    pub(super) fn age(&mut self) {
+        self.shortest = [self.shortest[1], None];
+    }
+
+    pub(super) fn batches(&self) -> usize {
+        let round_trip = self.shortest.into_iter().flatten().min().unwrap_or_default();
+        let for_distance = round_trip.div_duration_f32(TIME_PER_BATCH) as usize;
+        MIN_BATCHES.saturating_add(for_distance).min(MAX_BATCHES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follows_the_distance_and_ignores_slow_replies() {
+        let mut window = Window::default();
+        for millis in [1, 900] {
+            window.observe(Duration::from_millis(millis));
+        }
+        assert_eq!(window.batches(), MIN_BATCHES);
+        for _ in 0..2 {
+            window.age();
+            window.observe(Duration::from_millis(302));
+        }
+        assert_eq!(window.batches(), 77);
+    }
+}

@@ -1,0 +1,224 @@
+//! Directed runs with nodes that are far away, slow or down.
+
+use std::cell::{Cell, RefCell};
+use std::future::pending;
+use std::rc::Rc;
+
+use futures_util::future::join_all;
+use quorlock::{LockRequest, Redlock};
+use tokio::time::sleep;
+
+use super::latency::Latency;
+use super::process::{Host, ms};
+use super::run_once;
+use super::world::World;
+
+const NODES: [usize; 3] = [0, 1, 2];
+/// By then, a client has connected, and has found out which nodes are down.
+const CONNECTED: u64 = 6_000;
+
+type Request = fn(&Redlock) -> LockRequest;
+
+async fn sleep_until(host: &Host, time: u64) {
+    sleep(ms(time - host.now())).await;
+}
+
+/// Each client has these one-way latencies, and makes one attempt at the same time. Returns the sorted outcomes.
+fn simultaneous_attempts(world: &mut World, clients: &[[u64; 3]], request: Request) -> Vec<&'static str> {
+    let (outcomes, asks_at) = (Rc::new(RefCell::new(Vec::new())), world.now + CONNECTED);
+    for latencies in clients {
+        let outcomes = outcomes.clone();
+        let client = world.start(&NODES, async move |host, builder| {
+            let redlock = builder.connect().await.unwrap();
+            sleep_until(&host, asks_at).await;
+            let outcome = request(&redlock).try_acquire().await;
+            let kind = outcome.as_ref().map_or_else(|error| error.kind(), |_| "acquired");
+            outcomes.borrow_mut().push(kind);
+            pending().await
+        });
+        client.routes.latencies = latencies.map(Latency::Constant).into();
+    }
+    world.pass(CONNECTED + 4_000);
+    let mut outcomes = outcomes.take();
+    outcomes.sort_unstable();
+    outcomes
+}
+
+#[test]
+fn one_of_two_single_attempts_wins_however_unequal_their_distances() {
+    let requests: [Request; 2] = [
+        |redlock| redlock.lock("job"),
+        |redlock| redlock.semaphore("job", 1),
+    ];
+    // The seed decides the tie-break.
+    for seed in 0..12 {
+        let mut world = World::with_three_nodes(seed, Rc::default());
+        world.nodes[2].down_until = u64::MAX;
+        let far = [20, 40, 150][seed as usize % 3];
+        let clients = [[1, 3, 1], [far, 1, 1]];
+        let outcomes = simultaneous_attempts(&mut world, &clients, requests[seed as usize % 2]);
+        assert_eq!(outcomes, ["acquired", "held"], "seed {seed}");
+    }
+}
+
+#[test]
+fn one_of_a_crowd_of_single_attempts_wins() {
+    run_once(0, &[], |seed, ledger| {
+        let mut world = World::with_three_nodes(seed, ledger);
+        world.nodes[2].down_until = u64::MAX;
+        let clients = [[1, 60, 1], [90, 1, 1]].repeat(15);
+        let outcomes = simultaneous_attempts(&mut world, &clients, |redlock| redlock.lock("job"));
+        assert_eq!(outcomes[0], "acquired");
+        assert_eq!(outcomes[1..], ["held"; 29]);
+    });
+}
+
+/// The key's owner has died in its attempt, so nobody has the lock, and nobody can get it.
+#[test]
+fn a_dead_contenders_key_beside_a_dead_node_is_not_a_holder() {
+    for seed in 0..4 {
+        run_once(seed, &[], |seed, ledger| {
+            let mut world = World::with_three_nodes(seed, ledger);
+            world.nodes[2].down_until = u64::MAX;
+            let asks_at = world.now + CONNECTED;
+            world.start(&NODES, async move |host, builder| {
+                let redlock = builder.connect().await.unwrap();
+                sleep_until(&host, asks_at).await;
+                let _ = redlock.lock("job").try_acquire().await;
+            });
+            world.pass(CONNECTED - 1);
+            world.processes[0].routes.cut(&[1]);
+            world.pass(10);
+            world.kill(0);
+            // The restart drops the request that was held up, and keeps the data.
+            world.nodes[1].generation += 1;
+            let outcomes = simultaneous_attempts(&mut world, &[[1; 3]], |redlock| redlock.lock("job"));
+            assert_eq!(outcomes, ["undecided"]);
+        });
+    }
+}
+
+#[test]
+fn nodes_count_while_they_answer_within_the_request_timeout() {
+    run_once(0, &["new client served", "holder survived"], |seed, ledger| {
+        let mut world = World::with_three_nodes(seed, ledger);
+        world.start(&NODES, async |host, builder| {
+            let redlock = builder.connect().await.unwrap();
+            let lease = redlock.lock("job").await.unwrap();
+            sleep(ms(100_000)).await;
+            assert!(lease.is_held());
+            assert_eq!(lease.release().await.kind(), "released");
+            host.note("holder survived", "");
+        });
+        world.pass(CONNECTED);
+        for node in &mut world.nodes {
+            node.latency = 1_400;
+        }
+        world.start(&NODES, async |host, builder| {
+            let redlock = builder.connect_timeout(ms(40_000)).connect().await.unwrap();
+            drop(redlock.lock("other").within(ms(20_000)).await.unwrap());
+            let began = host.now();
+            redlock.shutdown().await;
+            assert!(host.now() - began < 3_000, "{} ms", host.now() - began);
+            host.note("new client served", "");
+        });
+        world.pass(100_000);
+    });
+}
+
+#[test]
+fn one_slow_node_is_ready_to_replace_a_node_that_fails() {
+    run_once(0, &["done"], |seed, ledger| {
+        let mut world = World::with_three_nodes(seed, ledger);
+        let asks_at = world.now + 30_000;
+        world.start(&NODES, async move |host, builder| {
+            let redlock = builder.connect().await.unwrap();
+            let _lease = redlock.lock("job").await.unwrap();
+            sleep_until(&host, asks_at).await;
+            drop(redlock.lock("other").try_acquire().await.unwrap());
+            host.note("done", "");
+        });
+        world.pass(CONNECTED);
+        world.nodes[0].latency = 1_400;
+        world.pass(30_000 - CONNECTED - 10);
+        world.nodes[1].down_until = u64::MAX;
+        world.nodes[1].generation += 1;
+        world.pass(4_000);
+    });
+}
+
+/// Takes 1,000 locks a second, which is 600 in each round trip of node 2. Afterwards node 1 fails.
+fn distant_node_keeps_up(is_released: bool) {
+    const LOAD: u64 = 3_000;
+    let mut world = World::with_three_nodes(0, Rc::default());
+    let (took, begins_at) = (Rc::new(Cell::new(None)), world.now + 2 * CONNECTED);
+    let measured = took.clone();
+    let client = world.start(&NODES, async move |host, builder| {
+        let redlock = builder.connect().await.unwrap();
+        for step in 0..LOAD / 50 {
+            sleep_until(&host, begins_at + 50 * step).await;
+            let locks = (0..50).map(async |task| {
+                let lease = redlock.lock(format!("{step}:{task}")).await.unwrap();
+                if is_released {
+                    let _ = lease.release().await;
+                }
+            });
+            join_all(locks).await;
+        }
+        sleep_until(&host, begins_at + LOAD + 10).await;
+        let began = host.now();
+        drop(redlock.lock("after").try_acquire().await.unwrap());
+        let granted = host.now();
+        redlock.shutdown().await;
+        measured.set(Some(granted - began));
+    });
+    client.routes.latencies = [1, 1, 300].map(Latency::Constant).into();
+    world.pass(2 * CONNECTED + LOAD);
+    world.nodes[1].down_until = u64::MAX;
+    world.nodes[1].generation += 1;
+    world.pass(2_000);
+    let node = &mut world.nodes[2];
+    assert_eq!(node.server.lock_owners(node.clock.read(world.now)), []);
+    world.pass(40_000);
+    // The acquire, and a second round for its token.
+    assert!(took.get().is_some_and(|took| took < 1_500), "{took:?}");
+}
+
+#[test]
+fn distant_node_keeps_up_with_releases() {
+    distant_node_keeps_up(true);
+}
+
+#[test]
+fn distant_node_keeps_up_with_dropped_leases() {
+    distant_node_keeps_up(false);
+}
+
+#[test]
+fn an_acquire_that_was_never_written_gets_no_deletion() {
+    run_once(0, &["done"], |seed, ledger| {
+        let mut world = World::with_three_nodes(seed, ledger);
+        let asks_at = world.now + CONNECTED;
+        world.start(&NODES, async move |host, builder| {
+            let redlock = builder.connect().await.unwrap();
+            sleep_until(&host, asks_at).await;
+            for number in 0..40 {
+                let lease = redlock.lock(number.to_string()).await.unwrap();
+                if number % 2 == 0 {
+                    assert_eq!(lease.release().await.kind(), "released");
+                }
+            }
+            redlock.shutdown().await;
+            host.note("done", "");
+        });
+        world.pass(CONNECTED - 1);
+        world.nodes[2].is_hung = true;
+        world.pass(400);
+        world.nodes[2].is_hung = false;
+        world.ledger.borrow_mut().logs_traffic = true;
+        world.pass(1_000);
+        let bytes = world.ledger.borrow().bytes_sent_to(2);
+        // An acquire and a release, which were on their way, and perhaps a heartbeat. Forty deletions have 4 KB.
+        assert!((200..1_500).contains(&bytes), "{bytes}");
+    });
+}
