@@ -6,7 +6,6 @@
 //! 3. The claim is released, dropped or detached. `keys/claim/deletion.rs` deletes the keys.
 
 use std::pin::pin;
-use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -23,9 +22,6 @@ use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::timer::timeout;
 use crate::sys::{millis, spans};
-
-/// During a change of the node set: the timeout of the second deletion, which the new nodes must answer.
-const NEW_NODES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Lease {
     /// Gives up this value's ownership.
@@ -133,7 +129,7 @@ pub(crate) async fn release_claim(
     if !may_be_on_new_nodes || !keys.context().nodes().lists().is_joint() {
         return claim.release().await;
     }
-    let context = keys.context().clone();
+    let (context, limit) = (keys.context().clone(), keys.release_timeout);
     let request = Request::silent_deletion(keys.key().clone(), keys.owner(), Some(keep_until));
     let result = claim.release().await;
     if result.outcome != ReleaseOutcome::Released {
@@ -141,9 +137,9 @@ pub(crate) async fn release_claim(
     }
     // The release above waited only for the old nodes. Send a second deletion: any reply to it shows that the node has executed the
     // release.
-    let mut round = Round::start(&context.nodes(), &request, NEW_NODES_TIMEOUT, &context);
+    let mut round = Round::start(&context.nodes(), &request, limit, &context);
     let replies = async { while !has_quorum_replied(&round) && round.next_answer().await.is_some() {} };
-    timeout(&context.runtime, NEW_NODES_TIMEOUT, replies).await;
+    timeout(&context.runtime, limit, replies).await;
     if has_quorum_replied(&round) {
         return result;
     }

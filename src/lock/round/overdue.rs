@@ -1,7 +1,7 @@
 //! Decides whether a failed round is worth repeating, and waits until the nodes are ready for that retry.
 //!
 //! Some faults last only for a moment: a connection was closed and is being reopened, this process was paused and its last heartbeat has
-//! expired, or the node set has just changed.
+//! expired, a slow node has reached the request only after that expiry (M3), or the node set has just changed.
 
 use std::time::Duration;
 
@@ -20,8 +20,12 @@ use crate::sys::timer::sleep_until;
 pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context) -> bool {
     let nodes = context.nodes();
     let was_outdated = nodes.lists().is_joint()
-        || votes
-            .any_fault(|fault| matches!(fault, Fault::Unregistered | Fault::OtherView(_) | Fault::NoMember));
+        || votes.any_fault(|fault| {
+            matches!(
+                fault,
+                Fault::Unregistered | Fault::TooLate | Fault::OtherView(_) | Fault::NoMember
+            )
+        });
     let mut overdue = overdue_of(&nodes);
     if !was_outdated {
         let was_closed = votes.any_fault(Fault::is_connection_closed);

@@ -14,3 +14,4 @@ mod replicas;
 pub(crate) mod running;
 pub(crate) mod sharing;
 mod silent;
+mod slow_nodes;

@@ -10,8 +10,8 @@ Exit codes:
     0  the period or key is done already (--once-per, --once-for): the command was not run
        (-E sets another code)
     2  usage error: options, URLs, durations; nothing was done
-   69  no quorum of nodes is reachable and grants locks, or --testbed found no server: the command
-       was not run
+   69  no quorum of nodes is reachable and grants locks, their votes stayed split, or --testbed
+       found no server: the command was not run
    71  the system refused a process, a pipe or a signal handler
    75  the lock is held by another client, or all --attempts have begun: the command was not run
        (-E sets another code)

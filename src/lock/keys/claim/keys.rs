@@ -38,7 +38,7 @@ pub(crate) struct Keys {
     /// The lease's fencing token. A repair raises the node's counter to this token.
     token: Option<FencingToken>,
     pub(super) ttl: Duration,
-    pub(super) release_timeout: Duration,
+    pub(crate) release_timeout: Duration,
     /// The time just before the first request was sent. The minimum hold counts from here.
     pub(super) started: Instant,
 }

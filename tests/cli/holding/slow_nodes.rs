@@ -1,0 +1,52 @@
+//! Jobs on nodes that are slow or down.
+
+use std::time::Duration;
+
+use common::server::{slow_disk, tampered};
+use common::tell;
+use quorlock::simulation::OwnerToken;
+use quorlock::testbed::Testbed;
+
+use crate::support::ports::reserve;
+use crate::support::{ends, holder};
+
+#[tokio::test]
+async fn a_lasting_split_vote_is_an_error_even_if_conflicts_are_not() {
+    let testbed = Testbed::builder().nodes(2).start().await.unwrap();
+    let (closed, mut urls) = (reserve(), testbed.urls());
+    urls.push(format!("redis://{}", closed.addr));
+    let run = "run --no-restart-guard --ttl 10s -E 0 job -- true";
+    for value in [OwnerToken::random().value(), "another library's".into()] {
+        let set = ["SET", "quorlock:job", &value, "PX", "600000"];
+        tell(&testbed.nodes()[0], &set).await;
+        let said = ends(&urls, run, 69).await;
+        assert!(
+            said.contains("may be free") && said.contains("try again"),
+            "{said}"
+        );
+    }
+    tell(&testbed.nodes()[1], &["SET", "quorlock:job", "another library's"]).await;
+    ends(&urls, run, 0).await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn a_disk_that_is_slower_than_a_second_stops_no_job() {
+    let testbed = Testbed::builder()
+        .nodes(1)
+        .server(tampered())
+        .start()
+        .await
+        .unwrap();
+    let urls = testbed.urls();
+    let mut running = holder(&urls, "job").await;
+    slow_disk(&testbed.nodes()[0], Duration::from_millis(1_100));
+    let said = ends(&urls, "run --wait 40s --connect-timeout 40s other -- true", 0).await;
+    assert!(!said.contains("not confirmed"), "{said}");
+    running.close_input();
+    let (code, said) = running.end().await;
+    assert!(
+        code == Some(0) && !said.contains("out of reach"),
+        "{code:?}: {said}"
+    );
+}
