@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::LazyLock;
 
 use futures_util::future::join;
-use quorlock::{DetachedLease, Lease, Redlock, RedlockBuilder};
-use tokio::time::{sleep, timeout};
+use quorlock::{DetachedLease, Lease, Lost, Redlock, RedlockBuilder};
+use tokio::time::sleep;
 
 use super::ledger::Hold;
 use super::process::{Host, ms};
@@ -145,34 +145,11 @@ async fn lock_job(host: &Rc<Host>, redlock: &Redlock, turn: Turn) {
     }
 }
 
-/// Holds a lease for `time`, and records the hold. For an attached lease, `grant` is the index of the hold that first acquired it.
+/// Holds a lease for `time`, and ends it. For `grant`, see [`work_under`].
 async fn hold(host: &Rc<Host>, lease: Lease, grant: Option<usize>, time: u64, ending: Ending) {
-    let (token, deadline) = (
-        lease.fencing_token().unwrap().get(),
-        host.time_of(lease.deadline()),
-    );
-    let index = host.ledger.borrow().holds.len();
-    if grant.is_none() {
-        host.note("granted", token);
-    }
-    let grant = grant.unwrap_or(index);
-    host.ledger.borrow_mut().holds.push(Hold {
-        client: host.number,
-        token,
-        grant,
-        asked: deadline.saturating_sub(lease.ttl().as_millis() as u64),
-        from: host.now(),
-        to: deadline,
-    });
-    let held = Held {
-        host,
-        index,
-        lease: lease.handle(),
-    };
-    let is_lost = timeout(ms(time), lease.lost()).await.is_ok();
-    drop(held);
+    let (grant, lost) = work_under(host, &lease, grant, sleep(ms(time))).await;
     match ending {
-        _ if is_lost => host.note("lost", ""),
+        _ if lost.is_some() => host.note("lost", ""),
         Ending::Release => {
             give_up(host, grant);
             let _ = lease.release().await;
@@ -190,8 +167,45 @@ async fn hold(host: &Rc<Host>, lease: Lease, grant: Option<usize>, time: u64, en
     }
 }
 
+/// Records a hold that lasts until `work` ends or the lease is lost. For an attached lease, `grant` is the index of the hold that first
+/// acquired it. Returns that index, and the loss.
+pub(super) async fn work_under(
+    host: &Host,
+    lease: &Lease,
+    grant: Option<usize>,
+    work: impl Future<Output = ()>,
+) -> (usize, Option<Lost>) {
+    let (token, deadline) = (
+        lease.fencing_token().unwrap().get(),
+        host.time_of(lease.deadline()),
+    );
+    let index = host.ledger.borrow().holds.len();
+    if grant.is_none() {
+        host.note("granted", token);
+    }
+    let grant = grant.unwrap_or(index);
+    host.ledger.borrow_mut().holds.push(Hold {
+        client: host.number,
+        token,
+        grant,
+        asked: deadline.saturating_sub(lease.ttl().as_millis() as u64),
+        from: host.now(),
+        to: deadline,
+    });
+    let _held = Held {
+        host,
+        index,
+        lease: lease.handle(),
+    };
+    tokio::select! {
+        biased;
+        lost = lease.lost() => (grant, Some(lost)),
+        () = work => (grant, None),
+    }
+}
+
 /// Ends all holds of a grant, before it is released.
-fn give_up(host: &Host, grant: usize) {
+pub(super) fn give_up(host: &Host, grant: usize) {
     for hold in host
         .ledger
         .borrow_mut()

@@ -6,6 +6,8 @@ use fastrand::Rng;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Latency {
     Constant(u64),
+    /// A round trip of 0.1 ms on average. That is less than a tick, so one message in twenty takes a tick, and the others none.
+    Local,
     /// Uniform between these bounds.
     Jitter(u64, u64),
     /// `Tail(usual, one_in, extra)`: one message in `one_in` takes up to `extra` longer than `usual`.
@@ -27,6 +29,7 @@ impl Latency {
     pub(crate) fn draw(self, rng: &mut Rng) -> u64 {
         match self {
             Latency::Constant(latency) => latency,
+            Latency::Local => u64::from(rng.u8(..20) == 0),
             Latency::Jitter(low, high) => rng.u64(low..=high),
             Latency::Tail(usual, one_in, extra) => match rng.u64(..one_in) {
                 0 => rng.u64(usual..=usual + extra),

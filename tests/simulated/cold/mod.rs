@@ -10,9 +10,10 @@
 //!
 //! | files | |
 //! |---|---|
-//! | `world.rs`, `process.rs`, `network.rs`, `latency.rs`, `wire.rs`, `server.rs`, `clock.rs` | the simulator |
+//! | `world.rs`, `process.rs`, `network.rs`, `latency.rs`, `wire.rs`, `server.rs`, `slowness.rs`, `clock.rs` | the simulator |
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
 //! | `busy/` | a scenario with long-running clients under network and clock faults, with and without membership changes |
+//! | `distant/` | a scenario with unequal distances, slow nodes and a minority that is down, which also checks the clients' answers |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
 //! | `heartbeats.rs` | what heartbeats cost |
@@ -27,6 +28,7 @@
 mod busy;
 mod changes;
 mod clock;
+mod distant;
 mod evictions;
 mod faults;
 mod heartbeats;
@@ -44,6 +46,7 @@ mod scenes;
 mod seeds;
 mod server;
 mod slow_nodes;
+mod slowness;
 mod subscriptions;
 mod wire;
 mod world;

@@ -74,6 +74,13 @@ impl Network {
         self.arrivals.extend(next);
         Some(request)
     }
+
+    /// Lets the first request in flight arrive at a later time.
+    fn postpone_request(&mut self, id: ConnectionId, until: u64) {
+        let arrival = std::mem::replace(&mut self.get_mut(id).requests[0].0, until);
+        self.arrivals.remove(&(arrival, id));
+        self.arrivals.insert((until, id));
+    }
 }
 
 /// A TCP connection. It outlives its client's end while requests are in flight.
@@ -163,7 +170,13 @@ impl World {
             });
             let Some(&(arrival, id)) = next else { return };
             self.now = self.now.max(arrival);
-            self.execute_request(id);
+            match self.nodes[self.network.get(id).node]
+                .slowness
+                .executes_at(self.now)
+            {
+                later if later > self.now => self.network.postpone_request(id, later),
+                _ => self.execute_request(id),
+            }
         }
     }
 
@@ -177,6 +190,7 @@ impl World {
         }
         node.server.observer.is_late = connection.wire.is_none();
         let reply = node.server.serve(id, node.clock.read(self.now), &request);
+        node.slowness.note_executed(self.now, &request);
         if connection.wire.is_none() || connection.is_reset {
             // The request may have been a late `SUBSCRIBE`.
             node.server.drop_subscribers(|it| it == id);
@@ -204,10 +218,8 @@ impl World {
             .routes(to.client)
             .and_then(|it| it.latencies.get(node).copied());
         let delay = latency.map_or(self.nodes[node].latency, |it| it.draw(&mut self.rng));
-        self.network
-            .get_mut(to)
-            .replies
-            .push_back((self.now + delay, bytes));
+        let arrival = self.nodes[node].slowness.replies_at(self.now) + delay;
+        self.network.get_mut(to).replies.push_back((arrival, bytes));
     }
 
     fn send_message(&mut self, node: usize, to: ConnectionId, message: Vec<u8>) {

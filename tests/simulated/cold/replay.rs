@@ -11,6 +11,7 @@ use std::process::Command;
 use std::{env, thread};
 
 use super::busy::{BUSY, CHANGING};
+use super::distant::DISTANT;
 use super::ledger::Ledger;
 use super::plan::THEMES;
 use super::{Scenario, SharedLedger, scenes, simulate};
@@ -27,6 +28,7 @@ fn a_run_repeats_on_another_thread() {
     assert_repeats((1, SEEDS), scenes::run);
     assert_repeats((1, 2), BUSY.scenario);
     assert_repeats((0, 1), CHANGING.scenario);
+    assert_repeats((1, 2), DISTANT.scenario);
 }
 
 pub(super) fn assert_repeats((few, all): (u64, u64), scenario: Scenario) {

@@ -15,6 +15,7 @@ use super::network::Network;
 use super::plan::Plan;
 use super::process::{Host, Process, ms};
 use super::server::Server;
+use super::slowness::Slowness;
 use crate::node_model::Snapshot;
 
 const ADDRESSES: usize = 16;
@@ -30,6 +31,7 @@ pub(super) struct Node {
     pub(super) down_until: u64,
     /// Whether the server accepts connections but executes nothing, like a stopped process.
     pub(super) is_hung: bool,
+    pub(super) slowness: Slowness,
     pub(super) clock: Clock,
     /// How long a reply takes, in milliseconds, unless the client's routes have their own latencies.
     pub(super) latency: u64,
@@ -62,6 +64,7 @@ impl World {
             generation: 0,
             down_until: 0,
             is_hung: false,
+            slowness: Slowness::default(),
             clock: plan.clock(number, &mut rng),
             latency: rng.u64(1..=2),
         });

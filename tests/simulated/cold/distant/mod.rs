@@ -1,0 +1,74 @@
+//! Clients and nodes are at unequal distances, nodes are slow for a while, and a minority is down. A quorum always answers within the
+//! request timeout, so a run checks the clients' answers as well as exclusion and token order.
+//!
+//! ```text
+//! QUORLOCK_SIM_SEED=7 scripts/test --test simulated -- --nocapture distant   one run, with its log
+//! ```
+//!
+//! | file | |
+//! |---|---|
+//! | `layout.rs` | draws the sites, the distances and the timeouts |
+//! | `run.rs` | starts clients, slows nodes down and stops them |
+//! | `client.rs` | a process that runs the tasks that a scene gives it |
+//! | `races.rs` | of simultaneous single attempts on a free lock, one wins |
+//! | `leases.rs` | waiters and new clients are served, holders keep their leases, and an attached lease excludes others |
+//! | `backlog.rs` | a far node keeps up with many locks |
+
+mod backlog;
+mod client;
+mod layout;
+mod leases;
+mod races;
+mod run;
+
+use fastrand::Rng;
+
+use super::{SharedLedger, Simulation};
+use layout::Layout;
+use run::Run;
+
+/// One seed in this many runs the load of `backlog.rs`, which is costly. The last seed of `make test` is the first of these.
+const SEEDS_PER_LOAD: u64 = 8;
+
+pub(super) const DISTANT: Simulation = Simulation {
+    scenario,
+    seeds: (4, 32),
+    events: &[
+        "race won",
+        "race lost",
+        "race within a client",
+        "race for permits",
+        "race for several locks",
+        "waiter served",
+        "lease kept",
+        "new client served",
+        "attached lease dropped",
+        "backlog drained",
+        "far node served",
+        "late replies",
+        "slow disk",
+        "refusing",
+        "hung",
+    ],
+    rare_events: &["load with releases", "load with drops"],
+};
+
+#[test]
+fn on_an_uneven_network_the_invariants_hold() {
+    DISTANT.run_many();
+}
+
+fn scenario(seed: u64, ledger: SharedLedger) {
+    let mut rng = Rng::with_seed(seed);
+    if seed % SEEDS_PER_LOAD == 3 {
+        let layout = Layout::with_far_minority(&mut rng);
+        return Run::new(rng, layout, ledger).scene("load", backlog::load);
+    }
+    let layout = Layout::draw(&mut rng);
+    let mut run = Run::new(rng, layout, ledger);
+    run.scene("races", races::races);
+    run.scene("races", races::races);
+    run.scene("waiters", leases::waiters);
+    run.scene("long hold", leases::long_hold);
+    run.scene("attach again", leases::attach_again);
+}
