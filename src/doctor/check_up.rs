@@ -97,7 +97,7 @@ impl RedlockBuilder {
         let has_restart_guard = self.has_restart_guard();
         // Examine the servers before connecting as a client. If a server's data was copied from another node, both have the same
         // incarnation. A client would replace the copied incarnation, which would hide that problem.
-        let cluster = cluster(&book.own, &prefix);
+        let cluster = cluster(&book.own, &prefix, limit);
         let mut servers = examine(&book.own, cluster.as_ref(), &prefix, limit).await;
         // Also find the masters of the metadata slots. With one partition, those slots are the nodes themselves, and have just
         // been examined.
@@ -111,7 +111,7 @@ impl RedlockBuilder {
         let (connected, mut registered, peers) = tokio::join!(
             self.observe().connect_grace(limit).connect_without_quorum(),
             registrations(&books, &prefix, limit),
-            ask_peers(&book.own)
+            ask_peers(&book.own, limit / 2)
         );
         let (redlock, _) = connected?;
         let writes = redlock.check_writes().await;

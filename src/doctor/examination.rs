@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use fred::types::config::{Config, ServerConfig};
 use futures_util::future::{FutureExt, join_all};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::judge::{ClockOffset, DiscoveryFacts, MissingRight, Purpose, SELECT, ServerFacts};
 use super::permissions::missing_rights;
@@ -29,6 +29,7 @@ use crate::redis::scripts::table::table_key;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::{Connection, authentication};
+use crate::redis::wire::stage::Progress;
 
 /// The number of round trips to measure. The fastest one counts.
 const ROUND_TRIP_SAMPLES: usize = 3;
@@ -42,9 +43,9 @@ const THIS_MACHINE: &str = "this machine";
 
 /// Returns the state through which the doctor finds a Redis Cluster's masters, separate from any client's. `None` unless the
 /// nodes are hash slots of a cluster.
-pub(crate) fn cluster(configs: &[NodeConfig], prefix: &str) -> Option<Cluster> {
+pub(crate) fn cluster(configs: &[NodeConfig], prefix: &str, limit: Duration) -> Option<Cluster> {
     let slot = configs.first().filter(|node| node.is_on_cluster())?;
-    Some(Cluster::new(slot, prefix, CLIENT_NAME, false, Duration::ZERO))
+    Some(Cluster::new(slot, prefix, CLIENT_NAME, false, limit / 2))
 }
 
 /// Asks the cluster for the masters of the metadata slots. Returns each slot's name with the tallied replies, and omits a slot
@@ -70,8 +71,9 @@ pub(crate) async fn examine(
     limit: Duration,
 ) -> Vec<Result<ServerFacts, Fault>> {
     let examinations = configs.iter().cloned().map(|config| async move {
-        let examined = timeout(limit, examine_one(&config, cluster, prefix)).await;
-        examined.unwrap_or_else(|_| Err(Fault::disconnected("no answer in time")))
+        Progress::default()
+            .within(limit, examine_one(&config, cluster, prefix, limit))
+            .await
     });
     join_all(examinations).await
 }
@@ -80,6 +82,7 @@ async fn examine_one(
     node: &NodeConfig,
     cluster: Option<&Cluster>,
     common_prefix: &str,
+    limit: Duration,
 ) -> Result<ServerFacts, Fault> {
     let prefix = &node.key_prefix(common_prefix);
     let addresses = Addresses::new(node.config());
@@ -88,6 +91,8 @@ async fn examine_one(
         node,
         CLIENT_NAME,
         cluster.map(|cluster| &cluster.peer_connections),
+        // This poll waits for all peers, and a silent one must leave time for the examination.
+        limit / 2,
     ) {
         Some(peers) => {
             let poll = peers.poll(true).await;

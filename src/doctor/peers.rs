@@ -18,14 +18,14 @@ const CLIENT_NAME: &str = "quorlock/doctor";
 
 /// Asks the peers of each Sentinel group among `nodes`, or those of their cluster. Peers that do not answer are left out, because
 /// the examination reports them.
-pub(super) async fn ask_peers(nodes: &[NodeConfig]) -> PeerFacts {
+pub(super) async fn ask_peers(nodes: &[NodeConfig], limit: Duration) -> PeerFacts {
     if let Some(node) = nodes.first()
         && let Some(slot) = node.slot()
     {
-        return ask_cluster(node, slot.number).await;
+        return ask_cluster(node, slot.number, limit).await;
     }
     PeerFacts {
-        down_after: join_all(nodes.iter().map(ask_group))
+        down_after: join_all(nodes.iter().map(|node| ask_group(node, limit)))
             .await
             .into_iter()
             .flatten()
@@ -35,9 +35,9 @@ pub(super) async fn ask_peers(nodes: &[NodeConfig]) -> PeerFacts {
 }
 
 /// Returns the group's name as a node, and its longest `down-after-milliseconds`. `None` if the node is no group.
-async fn ask_group(node: &NodeConfig) -> Option<(Arc<str>, Duration)> {
+async fn ask_group(node: &NodeConfig, limit: Duration) -> Option<(Arc<str>, Duration)> {
     let service = node.service()?;
-    let connections = PeerConnections::new(node, CLIENT_NAME);
+    let connections = PeerConnections::new(node, CLIENT_NAME, limit);
     let others = connections.listed_peers(&Question::Service(service.into())).await;
     let sentinels = node.seeds().chain(others.into_iter().map(|(_, address)| address));
     let command = ["SENTINEL", "MASTER", service];
@@ -51,9 +51,9 @@ async fn ask_group(node: &NodeConfig) -> Option<(Arc<str>, Duration)> {
     Some((node.name().clone(), longest))
 }
 
-async fn ask_cluster(node: &NodeConfig, slot: u16) -> PeerFacts {
+async fn ask_cluster(node: &NodeConfig, slot: u16, limit: Duration) -> PeerFacts {
     const SETTING: &str = "cluster-node-timeout";
-    let connections = PeerConnections::new(node, CLIENT_NAME);
+    let connections = PeerConnections::new(node, CLIENT_NAME, limit);
     let masters = connections.listed_peers(&Question::Slot(slot)).await;
     let addresses = masters.iter().map(|(_, address)| address.clone()).collect();
     PeerFacts {

@@ -51,7 +51,8 @@ pub(crate) const FIRST_USE_DELAY: Duration = Duration::from_millis(2_500);
 
 /// How long the old master may take to become a replica. Redis 6.2 connects to its new master only once a second.
 pub(crate) const PROOF_PERIOD: Duration = Duration::from_millis(1_500);
-/// Timeout for one attempt, which connects to the old master. That server may hang.
+/// Timeout for one attempt, which connects to the old master. That server may hang. A longer time would not help a slow server: its
+/// replies could not show that the clocks are within 100 ms (G13).
 pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_millis(500);
 /// First delay between attempts. It doubles, because each attempt opens connections.
 pub(crate) const MIN_PROOF_DELAY: Duration = Duration::from_millis(10);
@@ -59,6 +60,7 @@ pub(crate) const MIN_PROOF_DELAY: Duration = Duration::from_millis(10);
 // Waiting until the nodes grant locks.
 
 /// How long `Redlock::ready` tolerates nodes that are down, or that stay excluded for longer than announced. Covers a restart.
+/// A first connection attempt gets the whole connect timeout.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a wait without a limit tolerates an outage of a Sentinel group or a cluster. With Sentinel's defaults, a crash is noticed
 /// after 30 s, and a failed election is repeated after 6 minutes. A cluster's defaults need a minute and a half for the same.
@@ -66,7 +68,7 @@ pub(crate) const FAIL_OVER_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long `Redlock::ready` waits for a reconnecting node before it estimates the wait without that node. Covers a quick reconnect.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_millis(50);
 /// How long a node that has just connected may take to store the client's registration, which its votes need in order to count.
-/// This is the longest time between two heartbeats.
+/// This is the longest heartbeat period, after which a registration is too old to count (M3).
 pub(crate) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the state of user-implemented nodes is read during a wait. Unlike Redis nodes, they cannot signal a change.
 pub(crate) const CUSTOM_NODE_REFRESH: Duration = Duration::from_millis(50);
@@ -79,7 +81,7 @@ pub(crate) const PUBSUB_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const MIN_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// Longest delay before reconnecting. The usual lasting cause is a missing permission, which a quick retry does not fix.
 pub(crate) const MAX_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_secs(10);
-/// Interval and timeout of `PING`. A subscriber sends nothing else, so only a ping reveals a dead connection. One node's wake-up
+/// Interval and least timeout of `PING`. A subscriber sends nothing else, so only a ping reveals a dead connection. One node's wake-up
 /// suffices, and a crowd's pings would take more of the servers' time than its locks.
 pub(crate) const PUBSUB_PING_INTERVAL: Duration = Duration::from_secs(4);
 /// How often the subscriptions on a cluster are repeated. Shorter than the poll of a waiter that relies on them, by default 8 s or more.
@@ -87,15 +89,23 @@ pub(crate) const PUBSUB_RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(5);
 
 // Waiting for replicas (R6).
 
-/// Allowance for the network on top of the timeout that `WAIT` is given. After it, the connection is considered dead.
+/// Allowance for the network on top of the timeout that `WAIT` is given. After it, a second connection asks, too.
 pub(crate) const REPLICA_WAIT_MARGIN: Duration = Duration::from_millis(500);
 
 // Opening a connection.
 
 /// How long a connection attempt may take before the next address is tried in parallel (RFC 8305).
 pub(crate) const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// Lower bound of the adaptive connect timeout. It exceeds `REPLACEMENT_TIMEOUT`, so that the two timers do not expire together.
-pub(crate) const MIN_ADAPTIVE_CONNECT_TIMEOUT: Duration = Duration::from_millis(600);
+/// The least time for which a connection attempt runs alone, before a second one starts beside it.
+pub(crate) const MIN_CONNECT_RETRY_DELAY: Duration = Duration::from_millis(600);
+/// How long a DNS look-up runs alone. The system repeats a lost query only after 5 s, which is the whole default connect timeout.
+pub(crate) const LOOK_UP_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a reconnect waits for DNS before it dials the last address (T8). The name may have moved since the connection ended.
+pub(crate) const LOOK_UP_PATIENCE: Duration = Duration::from_millis(100);
+/// The same while the node is connected. Short, because requests wait for the replacement, and the name is being watched anyway.
+pub(crate) const REPLACEMENT_LOOK_UP_PATIENCE: Duration = Duration::from_millis(10);
+/// How long the finding counts that a node's name leads to another node's server (T9). It is renewed twice in each heartbeat period.
+pub(crate) const EXCHANGE_PERIOD: Duration = Duration::from_secs(10);
 /// How long a TLS handshake may take before the client checks whether the port speaks plain text. Such a port never replies.
 #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub(crate) const PLAIN_TEXT_CHECK_DELAY: Duration = Duration::from_millis(500);
@@ -104,11 +114,11 @@ pub(crate) const TCP_KEEPALIVE: Duration = Duration::from_secs(10);
 
 // Asking sentinels or cluster masters for the master (G1, G8).
 
-/// Timeout for one query to a sentinel or cluster master, including connecting. Two queries in a row fit into the
-/// default connect timeout.
-pub(crate) const DISCOVERY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a query over an existing connection. It leaves half of the query timeout for a retry on a new connection.
-pub(crate) const DISCOVERY_REUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a poll runs alone, before a second one starts beside it: a server that has failed or disagreed may answer differently by
+/// then. Also the least timeout of a query, which otherwise follows from the connect timeout.
+pub(crate) const DISCOVERY_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// How long a query over an existing connection runs alone, before a new connection asks, too.
+pub(crate) const DISCOVERY_REUSE_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for the remaining servers in the URL (seeds), once a majority has first agreed on the master. If
 /// the URL mixes sentinels of two groups, their late answers reveal that mistake.
 pub(crate) const SEED_GRACE_PERIOD: Duration = Duration::from_millis(250);

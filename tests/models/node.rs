@@ -76,6 +76,7 @@ impl Decided {
             user: "".into(),
             remaining: TICK,
             agreed: None,
+            unshared: Default::default(),
         };
         let admission = Admission {
             is_registered: self.is_admitted,

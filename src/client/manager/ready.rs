@@ -11,7 +11,7 @@ use super::{NodeStatus, Redlock};
 use crate::node::health::{self, Health};
 use crate::node::votes::{causes, short};
 use crate::node::{Fault, NodeState, guard_advice};
-use crate::options::ConfigError;
+use crate::options::{ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL};
 use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::{
     FAIL_OVER_TIMEOUT, FIRST_USE_DELAY, READY_TIMEOUT, RECONNECT_GRACE, REGISTRATION_TIMEOUT,
@@ -105,7 +105,8 @@ impl Redlock {
     ///
     /// # Errors
     /// [`NotReady::NoQuorum`] if too many nodes are down for ten seconds, or stay excluded ten seconds longer than expected: because they
-    /// keep evicting keys, for instance. A Sentinel group or a cluster may be down for ten minutes, which cover its fail-over.
+    /// keep evicting keys, for instance. A Sentinel group or a cluster may be down for ten minutes, which cover its fail-over. A
+    /// node's first connection attempt gets the whole connect timeout.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -113,7 +114,8 @@ impl Redlock {
         self.ready_within(Duration::MAX).await
     }
 
-    /// Waits as [`ready`](Self::ready) does, for `limit` at most.
+    /// Waits as [`ready`](Self::ready) does, for `limit` at most. Nodes that are down get the whole limit, if it is at most
+    /// [`MAX_TTL`](crate::limits::MAX_TTL).
     ///
     /// # Errors
     /// As `ready`. [`NotReady::Guard`] as soon as the nodes have answered, if the restart guard will outlast the limit.
@@ -158,11 +160,20 @@ impl Redlock {
             {
                 return Err(NotReady::Guard { remaining, advice });
             }
-            // The longer timeout stays once the new master is up, because it grants no locks at first.
-            if context.set.fails_over && ready_in.is_none() && health.nodes().any(may_be_failing_over) {
-                least_timeout = FAIL_OVER_TIMEOUT;
+            // The longer timeout stays once the nodes are up, because they may grant no locks at first.
+            if ready_in.is_none() && health.nodes().any(may_come_back) {
+                if limit <= MAX_TTL {
+                    least_timeout = limit;
+                } else if context.set.fails_over {
+                    least_timeout = FAIL_OVER_TIMEOUT;
+                }
             }
-            let timeout = limit.min(extended_timeout.unwrap_or_default().max(least_timeout));
+            let mut timeout = extended_timeout.unwrap_or_default().max(least_timeout);
+            if ready_in.is_none() && health.nodes().any(is_connecting) {
+                // The user's connect timeout ends a first attempt.
+                timeout = timeout.max(MAX_CONNECT_TIMEOUT);
+            }
+            let timeout = timeout.min(limit);
             if expected_total > timeout || waited >= timeout || context.closed.is_cancelled() {
                 return Err(NotReady::NoQuorum { faults });
             }
@@ -257,8 +268,8 @@ fn awaits_node(health: &ClientHealth, is_late: impl Fn(&NodeStatus) -> bool) -> 
     has_guarded_node && health.nodes().any(is_late) && health.ready_in() != Some(Duration::ZERO)
 }
 
-/// Returns whether the node is down for a reason that a fail-over can end, unlike a wrong password or certificate.
-fn may_be_failing_over(node: &NodeStatus) -> bool {
+/// Returns whether the node is down for a reason that a restart or a fail-over can end, unlike a wrong password or certificate.
+fn may_come_back(node: &NodeStatus) -> bool {
     match &node.state {
         NodeState::Up { .. } => false,
         NodeState::Connecting => true,

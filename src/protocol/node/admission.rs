@@ -198,6 +198,7 @@ mod tests {
             user: "somebody".into(),
             remaining: SECOND,
             agreed: None,
+            unshared: Default::default(),
         })
     }
 

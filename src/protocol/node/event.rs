@@ -29,6 +29,8 @@ pub(crate) enum Event {
     ConnectFailed(Fault),
     /// The node's host name resolves to a new address, and the server there has passed the probe.
     AddressChanged(Probed),
+    /// The node's server goes to another node of the client, because their host names were exchanged (T9).
+    NamesExchanged,
     /// Reading from or writing to the current connection has failed.
     ConnectionBroken(Fault),
     /// A request on the current connection has waited too long for its reply.

@@ -183,6 +183,14 @@ impl NodeMachine {
             Event::Connected(probed) => self.on_connected(probed, now, &mut actions),
             Event::ConnectFailed(fault) => self.on_connect_failed(fault, now, &mut actions),
             Event::AddressChanged(probed) => self.on_address_changed(probed, now, &mut actions),
+            Event::NamesExchanged => {
+                // The server will vote as another node, so its votes as this node must be void first.
+                self.incarnation = None;
+                self.admission = Admission::pending();
+                self.epoch += 1;
+                let fault = Fault::disconnected("the node's host name was exchanged with another node's");
+                self.close(fault, now, &mut actions);
+            }
             Event::ConnectionBroken(fault) => self.close(fault, now, &mut actions),
             Event::ReplyOverdue => self.on_reply_overdue(now, &mut actions),
             Event::ReplyAwaited(until) => {

@@ -359,6 +359,20 @@ fn moved_address_switches_connections() {
 }
 
 #[test]
+fn exchange_of_names_voids_votes_at_once() {
+    for is_connected in [true, false] {
+        let mut node = Node::voting(false);
+        if !is_connected {
+            node.send(Event::ConnectionBroken(broken()));
+        }
+        let epoch = node.machine.epoch();
+        node.send(Event::NamesExchanged);
+        assert!(node.machine.epoch() > epoch && !node.votes());
+        assert!(node.machine.offline_fault().is_some());
+    }
+}
+
+#[test]
 fn events_of_an_old_connection_are_ignored() {
     let mut node = Node::voting(false);
     let old = node.connection;

@@ -134,6 +134,17 @@ impl View {
         }
     }
 
+    /// Returns the addresses of the servers that this client has reached, and that `other` lacks.
+    pub(crate) fn unshared(&self, other: &View) -> Vec<Arc<str>> {
+        let reached = self
+            .without(other)
+            .into_iter()
+            .filter(|member| member.id.is_some());
+        let mut addresses: Vec<_> = reached.map(|member| member.address.clone()).collect();
+        addresses.sort_unstable();
+        addresses
+    }
+
     /// Returns the nodes whose incarnation is unknown, or does not appear in `other`.
     fn without(&self, other: &View) -> Vec<&ViewNode> {
         let ids: HashSet<IncarnationId> = other.members.iter().filter_map(|member| member.id).collect();

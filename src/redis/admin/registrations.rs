@@ -26,6 +26,7 @@ use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
+use crate::redis::wire::stage::Progress;
 
 /// The name of the connections, as `CLIENT LIST` shows it.
 const CLIENT_NAME: &str = "quorlock/members";
@@ -96,7 +97,7 @@ pub(crate) async fn registrations(
     let mut nodes = books.iter().flat_map(|book| &book.own);
     let cluster = nodes
         .find(|node| node.is_on_cluster())
-        .map(|node| PeerConnections::new(node, CLIENT_NAME));
+        .map(|node| PeerConnections::new(node, CLIENT_NAME, request_timeout));
     let asked = books.iter().map(|book| {
         join_all(book.own.iter().map(|config| {
             query_node(config, cluster.as_ref(), prefix, request_timeout)
@@ -186,11 +187,11 @@ async fn query_node(
 ) -> Result<NodeRegistrations, Fault> {
     let prefix = &config.key_prefix(prefix);
     let open = async {
-        let peers = DiscoveryPeers::of(config, CLIENT_NAME, cluster);
+        let peers = DiscoveryPeers::of(config, CLIENT_NAME, cluster, request_timeout);
         let route = Route::find(config, &Addresses::new(config.config()), peers.as_ref()).await?;
         route.dial(CLIENT_NAME).await
     };
-    let mut connection = with_timeout(request_timeout, open).await?;
+    let mut connection = Progress::default().within(request_timeout, open).await?;
     let key = format!("{prefix}{VIEWS_SUFFIX}");
     let read = connection.ask(resp::command(&["EVAL", LISTS, "1", &key]));
     let Value::List(entries) = with_timeout(request_timeout, read).await? else {

@@ -64,7 +64,7 @@ pub(super) fn mapping(node: &NodeConfig, announced: &HostAndPort) -> Option<Stri
     (reachable != announced).then(|| format!("{} is mapped to {}", shown(announced), shown(reachable)))
 }
 
-/// Names the entry of the address map in a failure to connect, because the entry may be the mistake.
+/// Says in a failure to connect which `mapping` has led to the address: an entry of the address map, or a name's last address.
 pub(super) fn at_mapping(mapping: Option<&str>, fault: Fault) -> Fault {
     match (mapping, fault) {
         (Some(mapping), Fault::Disconnected { reason }) => {

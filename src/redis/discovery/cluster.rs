@@ -14,9 +14,11 @@ use super::route::Route;
 use crate::node::Fault;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::fault;
+use crate::redis::wire::hedge::hedge_every;
 use crate::redis::wire::pool::{Pool, Server};
 use crate::redis::wire::shared_connection::SharedConnection;
 use crate::redis::wire::socket::Connection;
+use crate::redis::wire::stage::Stage;
 
 /// One client's connections to a cluster, and its check that all clients use the same number of partitions.
 pub(crate) struct Cluster {
@@ -39,7 +41,7 @@ impl Cluster {
         takes_locks: bool,
         timeout: Duration,
     ) -> Cluster {
-        let peer_connections = PeerConnections::new(node, client_name);
+        let peer_connections = PeerConnections::new(node, client_name, timeout);
         Cluster {
             partition_count: PartitionCount::new(node, prefix, &peer_connections, takes_locks, timeout),
             peer_connections,
@@ -68,24 +70,30 @@ impl Cluster {
     /// Opens a channel for one hash slot, multiplexed over the shared socket to `server`, and authenticates.
     ///
     /// Opens a new connection first if there is none, or if a reply is overdue on the existing one, which may be dead
-    /// (T4).
+    /// (T4). Other attempts wait for that connection, so it is hedged here, every `retry_delay`.
     pub(crate) async fn open_channel(
         &self,
         server: Server,
         route: &Route,
         client_name: &str,
+        retry_delay: Duration,
     ) -> Result<Connection, Fault> {
+        Stage::Connecting.enter();
         let mut entry = self.connections.entry(server).await;
         let shared = match entry.upgrade().filter(|shared| shared.is_open()) {
             Some(shared) if !shared.is_reply_overdue() => shared,
             old => {
                 let replies_before = old.as_ref().map(|old| old.replies_received());
-                let mut connection = route.dial(client_name).await?;
-                if old.is_some() {
-                    // Spend one more round trip on the new connection. If the server was only slow, the old connection
-                    // has received a reply by then, and is kept.
-                    connection.introduce(&route.config, client_name).await?;
-                }
+                let dial = || async {
+                    let mut connection = route.dial(client_name).await?;
+                    if old.is_some() {
+                        // Spend one more round trip on the new connection. If the server was only slow, the old connection
+                        // has received a reply by then, and is kept.
+                        connection.introduce(&route.config, client_name).await?;
+                    }
+                    Ok::<_, Fault>(connection)
+                };
+                let connection = hedge_every(retry_delay, dial).await?;
                 match old.filter(|old| old.is_open() && Some(old.replies_received()) != replies_before) {
                     Some(old) => old,
                     // Hash slots that connect later use the new connection. The old one stays open until its last user drops it.

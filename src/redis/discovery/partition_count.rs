@@ -20,10 +20,11 @@ use super::question::Question;
 use crate::node::{Fault, Unfit};
 use crate::options::PARTITIONS_SUFFIX;
 use crate::protocol::set::partitions::{PartitionCheck, judge};
-use crate::protocol::timeouts::{METADATA_GRACE_PERIOD, METADATA_REPORT_TIMEOUT};
+use crate::protocol::timeouts::{DISCOVERY_RETRY_DELAY, METADATA_GRACE_PERIOD, METADATA_REPORT_TIMEOUT};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::slots::Slot;
 use crate::redis::wire::fault;
+use crate::redis::wire::hedge::hedge_every;
 use crate::redis::wire::resp::{self, Value};
 use crate::sys::mutex::lock;
 
@@ -228,8 +229,24 @@ impl PartitionCount {
         check: &Check,
         stores_if_missing: bool,
     ) -> Result<Option<usize>, Fault> {
+        // A repetition needs new answers, because the slot may have failed over from a server that hangs.
+        let first = Mutex::new(Some(check.since));
+        hedge_every(DISCOVERY_RETRY_DELAY, || {
+            let since = lock(&first).take().unwrap_or_else(|| self.connections.tick());
+            self.read_once(slot, check, since, stores_if_missing)
+        })
+        .await
+    }
+
+    async fn read_once(
+        &self,
+        slot: usize,
+        check: &Check,
+        since: LogicalTime,
+        stores_if_missing: bool,
+    ) -> Result<Option<usize>, Fault> {
         let (peers, key) = &self.slots[slot];
-        let poll = peers.poll_since(check.since, false).await;
+        let poll = peers.poll_since(since, false).await;
         {
             let mut oldest = lock(&check.oldest_query);
             *oldest = oldest.iter().chain(&poll.oldest_query).min().copied();

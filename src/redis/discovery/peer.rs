@@ -4,7 +4,7 @@
 //! the slots are scattered or the server refuses `CLUSTER MYID`. Either way, each answer has the server's current view of
 //! the slots' owners (G1).
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tokio_util::bytes::BytesMut;
 
@@ -13,13 +13,14 @@ use super::question::{Answer, Question, malformed};
 use super::slot_map::{self, Masters, SlotMap, own_id};
 use crate::node::{Fault, Unfit};
 use crate::protocol::set::poll::Master;
-use crate::protocol::timeouts::{DISCOVERY_QUERY_TIMEOUT, DISCOVERY_REUSE_TIMEOUT};
+use crate::protocol::timeouts::{DISCOVERY_REUSE_DELAY, LOOK_UP_PATIENCE};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, HostAndPort, shown};
 use crate::redis::wire::fault::ErrKind;
 use crate::redis::wire::resp::{self, Value};
-use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
+use crate::redis::wire::reusable::{Replies, ReusableConnection};
 use crate::redis::wire::socket::Connection;
+use crate::redis::wire::stage::Stage;
 
 /// With more ranges of slots than this, `CLUSTER SLOTS` is too long for every poll: about 150 bytes for each range.
 const MANY_RANGES: usize = 128;
@@ -37,20 +38,72 @@ struct Learned {
 }
 
 pub(super) struct Peer {
+    server: Server,
+    connection: ReusableConnection,
+    learned: Learned,
+}
+
+/// How to reach a peer, and how to recognise it.
+struct Server {
     /// The address in the URL, or as it was announced.
     address: HostAndPort,
     node: Arc<NodeConfig>,
     client_name: Arc<str>,
-    connection: ReusableConnection,
-    learned: Learned,
+    addresses: OnceLock<Addresses>,
+    /// The ID in the server's last answer.
+    id: Option<Arc<str>>,
+}
+
+impl Server {
+    async fn open(&self) -> Result<Connection, Fault> {
+        Stage::Credentials.enter();
+        let config = self.node.for_discovery_peer(&self.address).await?;
+        let addresses = self.addresses.get_or_init(|| Addresses::new(&config));
+        let choice = addresses.resolve(LOOK_UP_PATIENCE).await?;
+        let explain = |fault| {
+            let fault = advice::at_mapping(choice.fallback.as_deref(), fault);
+            advice::at_mapping(advice::mapping(&self.node, &self.address).as_deref(), fault)
+        };
+        let opened = Connection::open(&config, choice.peer, &self.client_name).await;
+        let mut connection = opened.map_err(explain)?;
+        // A poll trusts a server in the URL whatever its ID, but the last address may belong to another group by now (T8).
+        if choice.fallback.is_some() && !self.is_behind(&mut connection).await? {
+            return Err(explain(addresses.reject_fallback()));
+        }
+        addresses.set_last_used(choice.peer);
+        if self.node.is_on_cluster() {
+            connection.decode_lists_with(slot_map::range_decoder());
+        }
+        Ok(connection)
+    }
+
+    /// Returns whether `connection` leads to the server that gave the last answer.
+    async fn is_behind(&self, connection: &mut Connection) -> Result<bool, Fault> {
+        let is_on_cluster = self.node.is_on_cluster();
+        let command = if is_on_cluster { "CLUSTER" } else { "SENTINEL" };
+        let id = match connection.ask(resp::command(&[command, "MYID"])).await {
+            Err(Fault::Server { .. }) if is_on_cluster => {
+                let nodes = connection
+                    .exchange(vec![resp::command(&["CLUSTER", "NODES"])])
+                    .await?;
+                nodes.first().and_then(Value::as_str).and_then(own_id)
+            }
+            id => id?.as_str().map(Arc::from),
+        };
+        Ok(id.is_some() && id == self.id)
+    }
 }
 
 impl Peer {
     pub(super) fn new(address: HostAndPort, node: Arc<NodeConfig>, client_name: Arc<str>) -> Peer {
         Peer {
-            address,
-            node,
-            client_name,
+            server: Server {
+                address,
+                node,
+                client_name,
+                addresses: OnceLock::new(),
+                id: None,
+            },
             connection: ReusableConnection::default(),
             learned: Learned::default(),
         }
@@ -58,35 +111,25 @@ impl Peer {
 
     /// A cluster server's answer covers all hash slots, so the slots can share it.
     pub(super) async fn ask(&mut self, question: &Question) -> Result<Answer, Fault> {
-        match question {
-            Question::Service(name) => self.ask_sentinel(name).await,
-            Question::Slot(_) => self.ask_cluster().await,
-        }
+        let answer = match question {
+            Question::Service(name) => self.ask_sentinel(name).await?,
+            Question::Slot(_) => self.ask_cluster().await?,
+        };
+        self.server.id.clone_from(&answer.id);
+        Ok(answer)
     }
 
-    /// Sends the commands over the existing connection. Retries once on a new connection if that fails, times out, or
+    /// Sends the commands over the existing connection. Also uses a new connection if that fails or is slow, or if
     /// `parse` rejects the replies.
     async fn exchange<T>(
         &mut self,
         commands: Vec<BytesMut>,
         parse: impl Fn(Replies) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let timeouts = ReplyTimeouts {
-            reused: DISCOVERY_REUSE_TIMEOUT,
-            new: DISCOVERY_QUERY_TIMEOUT,
-        };
-        let open = async {
-            let config = self.node.for_discovery_peer(&self.address).await?;
-            let address = Addresses::new(&config).resolve().await?;
-            let opened = Connection::open(&config, address, &self.client_name).await;
-            let mapping = advice::mapping(&self.node, &self.address);
-            let mut connection = opened.map_err(|fault| advice::at_mapping(mapping.as_deref(), fault))?;
-            if self.node.is_on_cluster() {
-                connection.decode_lists_with(slot_map::range_decoder());
-            }
-            Ok(connection)
-        };
-        self.connection.ask(commands, timeouts, open, parse).await
+        let open = || self.server.open();
+        self.connection
+            .ask(commands, DISCOVERY_REUSE_DELAY, open, parse)
+            .await
     }
 
     /// Sends the commands, and returns the reply to the last one. The server's error reply is an inner `Err`.
@@ -113,7 +156,7 @@ impl Peer {
             resp::command(&["SENTINEL", "SENTINELS", name]),
             resp::command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name]),
         ];
-        let address = shown(&self.address);
+        let address = shown(&self.server.address);
         self.exchange(commands, |replies| {
             let replies: Vec<Value> = replies.into_iter().collect::<Result<_, _>>()?;
             parse_sentinel(&replies, &address).ok_or_else(malformed)
@@ -149,7 +192,7 @@ impl Peer {
             resp::command(&["CLUSTER", "MYID"]),
             resp::command(&["CLUSTER", "SLOTS"]),
         ];
-        let address = self.address.clone();
+        let address = self.server.address.clone();
         let (id, map) = match self
             .exchange(commands, |replies| parse_slots(replies, &address))
             .await
@@ -176,7 +219,8 @@ impl Peer {
             return Err(self.refused("CLUSTER MYID and CLUSTER NODES"));
         }
         let mut masters = map.masters.iter();
-        let here = masters.find(|(_, announced)| announced.master.address().as_ref() == Some(&self.address));
+        let here =
+            masters.find(|(_, announced)| announced.master.address().as_ref() == Some(&self.server.address));
         Ok(here.map(|(id, _)| id.clone()))
     }
 
@@ -216,7 +260,7 @@ impl Peer {
 
     fn refused(&self, commands: &'static str) -> Fault {
         Fault::Unfit(Unfit::ClusterCommandRefused {
-            server: shown(&self.address).into(),
+            server: shown(&self.server.address).into(),
             commands,
         })
     }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio_util::bytes::BytesMut;
@@ -14,11 +15,11 @@ use tokio_util::bytes::BytesMut;
 use super::peer::Peer;
 use super::question::{Answer, Question};
 use crate::node::Fault;
-use crate::protocol::timeouts::DISCOVERY_QUERY_TIMEOUT;
+use crate::protocol::timeouts::DISCOVERY_RETRY_DELAY;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::HostAndPort;
-use crate::redis::wire::fault::within;
 use crate::redis::wire::resp::Value;
+use crate::redis::wire::stage::Progress;
 use crate::sys::mutex::lock;
 
 /// A counter value that orders a client's polls and their queries. A poll may use an answer only if the query was sent after the
@@ -37,12 +38,15 @@ pub(crate) struct PeerConnections {
     /// servers in the URL are gone.
     peers: Mutex<BTreeMap<HostAndPort, KnownPeer>>,
     clock: AtomicU64,
+    query_timeout: Duration,
 }
 
 struct KnownPeer {
     /// The server that first announced this peer's address. Keeping the first keeps a lasting error's text the same.
     announcer: Option<HostAndPort>,
     state: Arc<tokio::sync::Mutex<PeerState>>,
+    /// The stage of the running query, which also holds up the queries behind it.
+    progress: Progress,
 }
 
 struct PeerState {
@@ -52,12 +56,18 @@ struct PeerState {
 }
 
 impl PeerConnections {
-    pub(crate) fn new(node: &NodeConfig, client_name: &str) -> Arc<PeerConnections> {
+    pub(crate) fn new(
+        node: &NodeConfig,
+        client_name: &str,
+        connect_timeout: Duration,
+    ) -> Arc<PeerConnections> {
         Arc::new(PeerConnections {
             node: Arc::new(node.clone()),
             client_name: client_name.into(),
             peers: Mutex::default(),
             clock: AtomicU64::new(0),
+            // Ends before the connect timeout, so that the error can name the silent servers. The master's probe needs the rest anyway.
+            query_timeout: DISCOVERY_RETRY_DELAY.max(connect_timeout * 4 / 5),
         })
     }
 
@@ -97,8 +107,8 @@ impl PeerConnections {
         since: LogicalTime,
     ) -> impl Future<Output = Outcome> + use<> {
         let connections = self.clone();
-        let state = self.state(to);
-        spawn_with_timeout(async move {
+        let (state, progress) = self.state(to);
+        spawn(progress.within(self.query_timeout, async move {
             let state = &mut *state.lock().await;
             if let Some((_, outcome)) = state.last.as_ref().filter(|(sent_at, _)| since < *sent_at) {
                 return outcome.clone();
@@ -108,7 +118,7 @@ impl PeerConnections {
             let outcome = answer.map(|answer| (sent_at, Arc::new(answer)));
             state.last = Some((sent_at, outcome.clone()));
             outcome
-        })
+        }))
     }
 
     /// Returns the IDs and addresses of the peers that the best-informed server of the URL lists. This is no poll, so use the
@@ -136,30 +146,32 @@ impl PeerConnections {
         to: HostAndPort,
         commands: Vec<BytesMut>,
     ) -> impl Future<Output = Result<Value, Fault>> + use<> {
-        let state = self.state(to);
-        spawn_with_timeout(async move { state.lock().await.peer.last_reply(commands).await? })
+        let (state, progress) = self.state(to);
+        let query = async move { state.lock().await.peer.last_reply(commands).await? };
+        spawn(progress.within(self.query_timeout, query))
     }
 
-    fn state(&self, address: HostAndPort) -> Arc<tokio::sync::Mutex<PeerState>> {
+    fn state(&self, address: HostAndPort) -> (Arc<tokio::sync::Mutex<PeerState>>, Progress) {
         let mut peers = lock(&self.peers);
         let known = peers.entry(address).or_insert_with_key(|address| KnownPeer {
             announcer: None,
+            progress: Progress::default(),
             state: Arc::new(tokio::sync::Mutex::new(PeerState {
                 peer: Peer::new(address.clone(), self.node.clone(), self.client_name.clone()),
                 last: None,
             })),
         });
-        known.state.clone()
+        (known.state.clone(), known.progress.clone())
     }
 }
 
 /// Runs `query` in its own task. A poll ends as soon as a majority agrees, and cancelling the slower queries would close their
 /// connections.
-fn spawn_with_timeout<T, F>(query: F) -> impl Future<Output = Result<T, Fault>> + use<T, F>
+fn spawn<T, F>(query: F) -> impl Future<Output = Result<T, Fault>> + use<T, F>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, Fault>> + Send + 'static,
 {
-    let task = tokio::spawn(within(DISCOVERY_QUERY_TIMEOUT, query));
+    let task = tokio::spawn(query);
     async { task.await.map_err(|_| Fault::disconnected("no answer"))? }
 }

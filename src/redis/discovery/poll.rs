@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use fred::types::config::Config;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -15,10 +17,12 @@ use super::question::{Answer, Question};
 use crate::node::{Fault, Unfit};
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::poll::{Count, Master, PeerReport, UNKNOWN_HOST};
-use crate::protocol::timeouts::SEED_GRACE_PERIOD;
+use crate::protocol::timeouts::{DISCOVERY_RETRY_DELAY, SEED_GRACE_PERIOD};
 use crate::redis::config::credentials::Credentials;
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::wire::address::{HostAndPort, shown};
+use crate::redis::wire::address::{Addresses, HostAndPort, shown};
+use crate::redis::wire::hedge::hedge_every;
+use crate::redis::wire::stage::Stage;
 use crate::sys::mutex::lock;
 
 /// The most addresses that one poll queries, however many the answers list. No real cluster has more masters.
@@ -34,6 +38,8 @@ pub(crate) struct DiscoveryPeers {
     last: Mutex<Option<(Count, BTreeSet<Arc<str>>)>>,
     /// The credentials of the latest route to the master.
     pub(super) credentials: Mutex<Option<Credentials>>,
+    /// The DNS state of the latest master's host name.
+    master_addresses: Mutex<Option<Arc<Addresses>>>,
 }
 
 impl DiscoveryPeers {
@@ -43,12 +49,13 @@ impl DiscoveryPeers {
         node: &NodeConfig,
         client_name: &str,
         cluster: Option<&Arc<PeerConnections>>,
+        connect_timeout: Duration,
     ) -> Option<DiscoveryPeers> {
         let (question, connections) = match node.slot().zip(cluster) {
             Some((slot, connections)) => (Question::Slot(slot.number), connections.clone()),
             None => (
                 Question::Service(node.service()?.into()),
-                PeerConnections::new(node, client_name),
+                PeerConnections::new(node, client_name, connect_timeout),
             ),
         };
         Some(DiscoveryPeers::new(node, question, connections))
@@ -65,12 +72,23 @@ impl DiscoveryPeers {
             connections,
             last: Mutex::default(),
             credentials: Mutex::default(),
+            master_addresses: Mutex::default(),
         }
     }
 
     /// Asks the sentinels or cluster masters for the node's master, and returns it as soon as a majority names it.
     pub(crate) async fn master(&self) -> Result<Master, Fault> {
-        self.poll(false).await.master()
+        hedge_every(DISCOVERY_RETRY_DELAY, || self.poll(false))
+            .await
+            .master()
+    }
+
+    /// Returns the DNS state of the master that `config` leads to. It is kept until another master is named.
+    pub(super) fn master_addresses(&self, config: &Config) -> Arc<Addresses> {
+        let new = Addresses::new(config);
+        let mut kept = lock(&self.master_addresses);
+        kept.take_if(|kept| !kept.has_name_of(&new));
+        kept.get_or_insert_with(|| Arc::new(new)).clone()
     }
 
     /// Returns the master that a majority named last, without asking again. The result may be stale, so it must not decide
@@ -88,6 +106,7 @@ impl DiscoveryPeers {
 
     /// As `poll`, but reuses any answer that a concurrent poll requested after `since`.
     pub(crate) async fn poll_since(&self, since: LogicalTime, waits_for_all: bool) -> Poll {
+        Stage::Discovery.enter();
         let last = lock(&self.last).clone();
         let (last_size, mut previous_ids) =
             last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();

@@ -4,19 +4,22 @@
 //! first. The address map translates its address, the host name is resolved to one address, and the credentials are fetched.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use fred::types::config::Config;
+use fred::types::config::{Config, ServerConfig};
 
 use super::advice;
 use super::poll::DiscoveryPeers;
 use crate::node::Fault;
 use crate::protocol::set::poll::Master;
+use crate::protocol::timeouts::{LOOK_UP_PATIENCE, REPLACEMENT_LOOK_UP_PATIENCE};
 use crate::redis::config::credentials::{Credentials, CredentialsProvider};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::pool::Server;
 use crate::redis::wire::socket::Connection;
+use crate::redis::wire::stage::Stage;
 use crate::sys::mutex::lock;
 
 /// Everything needed to connect to a node: one address, and the current credentials and certificates.
@@ -31,6 +34,10 @@ pub(crate) struct Route {
     pub(crate) master: Option<Master>,
     /// Whether the node is a hash slot of a cluster.
     pub(crate) is_slot: bool,
+    /// The resolver of `master`'s host name. `None` if the caller has chosen the address.
+    pub(crate) master_addresses: Option<Arc<Addresses>>,
+    /// Set if `peer` is only the name's last address, and says why (T8).
+    pub(crate) fallback: Option<String>,
     /// For messages: the entry of the address map that applies to `master`, if any.
     mapping: Option<String>,
 }
@@ -43,10 +50,19 @@ impl Route {
         addresses: &Addresses,
         peers: Option<&DiscoveryPeers>,
     ) -> Result<Route, Fault> {
-        let Some(peers) = peers else {
-            return Route::to(node, addresses.resolve().await?, None).await;
+        let patience = match addresses.current() {
+            Some(_) => REPLACEMENT_LOOK_UP_PATIENCE,
+            None => LOOK_UP_PATIENCE,
         };
-        let route = Route::to_master(node, peers.master().await?).await?;
+        let Some(peers) = peers else {
+            let choice = addresses.resolve(patience).await?;
+            let mut route = Route::to(node, choice.peer, None).await?;
+            route.fallback = choice.fallback;
+            return Ok(route);
+        };
+        let route = Route::to(node, None, Some(peers.master().await?)).await?;
+        let addresses = peers.master_addresses(&route.config);
+        let route = route.resolved_by(addresses, patience).await?;
         *lock(&peers.credentials) = route.config.password.as_ref().map(|password| Credentials {
             username: route.config.username.clone(),
             ..Credentials::password(password)
@@ -71,15 +87,24 @@ impl Route {
     /// Returns the route to a master that the sentinels or cluster masters have named. It leads to the reachable address,
     /// if the address map has one.
     pub(crate) async fn to_master(node: &NodeConfig, master: Master) -> Result<Route, Fault> {
-        let announced = (master.host.clone(), master.port);
-        let (host, port) = node.reachable(&announced);
-        let ip_address = host.parse().ok().map(|ip| SocketAddr::new(ip, *port));
-        let mut route = Route::to(node, ip_address, Some(master)).await?;
-        if route.peer.is_none() {
-            let resolved = Addresses::new(&route.config).resolve().await;
-            route.peer = resolved.map_err(|fault| route.explain(fault))?;
-        }
-        Ok(route)
+        let route = Route::to(node, None, Some(master)).await?;
+        let addresses = Arc::new(Addresses::new(&route.config));
+        route.resolved_by(addresses, LOOK_UP_PATIENCE).await
+    }
+
+    /// Completes the route to a master with its socket address.
+    async fn resolved_by(mut self, addresses: Arc<Addresses>, patience: Duration) -> Result<Route, Fault> {
+        let choice = addresses.resolve(patience).await;
+        let choice = choice.map_err(|fault| self.explain(fault))?;
+        self.peer = choice.peer.or_else(|| match &self.config.server {
+            ServerConfig::Centralized { server } => {
+                Some(SocketAddr::new(server.host.parse().ok()?, server.port))
+            }
+            _ => None,
+        });
+        self.fallback = choice.fallback;
+        self.master_addresses = Some(addresses);
+        Ok(self)
     }
 
     /// Returns the route to an address that the caller has chosen. Fetches the current credentials.
@@ -89,6 +114,7 @@ impl Route {
         master: Option<Master>,
     ) -> Result<Route, Fault> {
         let address = master.as_ref().map(|master| (master.host.clone(), master.port));
+        Stage::Credentials.enter();
         let (config, valid_for) = node.current(address.as_ref()).await?;
         let mapping = address.and_then(|announced| advice::mapping(node, &announced));
         Ok(Route {
@@ -97,6 +123,8 @@ impl Route {
             valid_for,
             master,
             is_slot: node.slot().is_some(),
+            master_addresses: None,
+            fallback: None,
             mapping,
         })
     }
@@ -117,8 +145,9 @@ impl Route {
         opened.map_err(|fault| self.explain(fault))
     }
 
-    /// Names the entry of the address map in a failure to connect, because the entry may be the mistake.
+    /// Names the entry of the address map and the failed look-up in a failure to connect, because either may be the cause.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
+        let fault = advice::at_mapping(self.fallback.as_deref(), fault);
         advice::at_mapping(self.mapping.as_deref(), fault)
     }
 }

@@ -640,7 +640,8 @@ impl Heartbeat {
         was_paused: bool,
     ) -> Result<Registered, Fault> {
         // A process that was paused has missed its regular DNS lookups.
-        if was_paused && !link.addresses(&node.endpoint).still_leads_to(link.peer).await {
+        let addresses = link.addresses(&node.endpoint);
+        if was_paused && !addresses.still_leads_to(link.peer, self.period() / 8).await {
             return Err(Fault::disconnected(
                 "the node's host name resolves to another address",
             ));

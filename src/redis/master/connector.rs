@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::RedisNode;
-use crate::node::{Connector, ListConflict, Node, NodeSet};
+use crate::node::{Connector, Fault, ListConflict, Node, NodeSet};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::Window;
 use crate::redis::config::address_book::AddressBook;
@@ -17,14 +17,15 @@ use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::settings::Settings;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::time::{ServerTime, UptimeClock};
-use crate::redis::connection::probe::RunIds;
+use crate::redis::connection::probe::run_ids::RunIds;
 use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::heartbeat::{Heartbeat, Roster};
 use crate::redis::scripts::client_info;
 use crate::redis::wire::address::Addresses;
-use crate::redis::wire::connect_timeout::AdaptiveTimeout;
+use crate::redis::wire::hedge::ConnectHedge;
+use crate::redis::wire::stage::Progress;
 use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
@@ -114,6 +115,15 @@ impl RedisConnector {
             .spawn_supervised(self.stop_heartbeats.clone().run_until_cancelled_owned(heartbeats));
     }
 
+    /// Returns the fault of a node whose first connection attempt has outlasted the caller's timeout.
+    pub(crate) fn timed_out(&self, address: &Arc<str>) -> Fault {
+        let nodes = lock(&self.nodes);
+        let node = nodes.iter().find(|node| node.name() == address);
+        node.map_or_else(Fault::not_connected_yet, |node| {
+            node.handle.endpoint.progress.timed_out()
+        })
+    }
+
     /// Starts connecting to a node. Returns `None` if the client is not allowed to connect to that address.
     fn start_node(&self, address: &Arc<str>) -> Option<Arc<RedisNode>> {
         let node = RedisNode::start(
@@ -140,6 +150,7 @@ impl RedisConnector {
                 &config,
                 &client_name,
                 cluster.map(|cluster| &cluster.peer_connections),
+                settings.timeout,
             ),
             cluster: cluster.cloned(),
             // Two hash slots may be on the same server, so slots are exempt from the check for duplicate servers (G4).
@@ -152,8 +163,9 @@ impl RedisConnector {
             common_prefix: settings.prefix.clone(),
             node: config,
             timeout: settings.timeout,
-            lock_connect_timeout: AdaptiveTimeout::new(settings.timeout),
-            pubsub_connect_timeout: AdaptiveTimeout::new(settings.timeout),
+            lock_hedge: ConnectHedge::new(settings.timeout),
+            pubsub_hedge: ConnectHedge::new(settings.timeout),
+            progress: Progress::default(),
             rules: settings.rules,
             window: self.heartbeat.window.clone(),
             last_used: Mutex::default(),

@@ -55,6 +55,7 @@ enum Wakeup {
     Event(Event),
     AttemptEnded(Result<Opened, Fault>),
     AddressChanged(Opened),
+    NamesExchanged,
 }
 
 impl Driver {
@@ -88,6 +89,12 @@ impl Driver {
                 Wakeup::AddressChanged(opened) => {
                     new_socket = Some(self.report_connection(opened, Event::AddressChanged));
                 }
+                Wakeup::NamesExchanged => {
+                    let NodeHandle { endpoint, pipeline } = &self.node;
+                    tracing::info!(target: LOG_TARGET, node = &*endpoint.name, "node moved: its host name was exchanged with another node's, and the client follows");
+                    pipeline.report(Event::NamesExchanged);
+                    endpoint.run_ids.give_up(endpoint.number);
+                }
             }
             for action in self.node.pipeline.take_actions() {
                 self.execute(action, &mut new_socket);
@@ -111,9 +118,11 @@ impl Driver {
             None => (None, None),
         };
         let attempt = self.attempt.as_mut();
+        let endpoint = &self.node.endpoint;
         let rare_event = async {
             tokio::select! {
                 biased;
+                () = endpoint.run_ids.until_exchanged(endpoint.number) => Wakeup::NamesExchanged,
                 outcome = if_present(attempt) => Wakeup::AttemptEnded(outcome),
                 () = if_present(deadline.map(sleep_until)) => Wakeup::Event(Event::Timeout),
                 opened = if_present(upkeep) => Wakeup::AddressChanged(opened),

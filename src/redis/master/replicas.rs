@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::node::Fault;
 use crate::protocol::timeouts::{MIN_SILENCE, REPLICA_WAIT_MARGIN};
@@ -19,8 +19,9 @@ use crate::redis::connection::probe::info::Info;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::lock;
 use crate::redis::wire::resp::{self, Value};
-use crate::redis::wire::reusable::{Replies, ReplyTimeouts, ReusableConnection};
+use crate::redis::wire::reusable::{Replies, ReusableConnection};
 use crate::redis::wire::socket::Connection;
+use crate::redis::wire::stage::Progress;
 
 /// Answers the votes in `inbox` until it is closed. A single `WAIT` confirms all votes that are waiting.
 pub(super) async fn confirm_votes(
@@ -101,25 +102,22 @@ impl Worker {
         } else {
             resp::command(&["WAIT", &replicas, &limit])
         };
-        let reply_timeout = self.wanted.within + REPLICA_WAIT_MARGIN;
-        let timeouts = ReplyTimeouts {
-            reused: reply_timeout,
-            new: reply_timeout,
-        };
-        let after = self.endpoint.timeout;
-        let open = async {
-            let opened = timeout(after, connect_to_same_process(&self.endpoint, link)).await;
-            opened.unwrap_or(Err(Fault::Timeout { after }))
-        };
+        let endpoint = &self.endpoint;
+        let open = || Progress::default().within(endpoint.timeout, connect_to_same_process(endpoint, link));
+        // The replies may take as long as the callers of the votes wait.
+        let patience = self.wanted.within + REPLICA_WAIT_MARGIN;
         self.connection
-            .ask(vec![self.key.write(), wait], timeouts, open, parse_count)
+            .ask(vec![self.key.write(), wait], patience, open, parse_count)
             .await
     }
 }
 
-/// Waits until all callers have given up. It polls, so that giving up a request need not wake anybody.
+/// Waits until all callers have given up, or their timeouts have passed. It polls, so that giving up a request need not wake anybody.
 async fn all_abandoned(votes: &[PendingVote]) {
-    while !votes.iter().all(|vote| vote.responder.is_abandoned()) {
+    let is_over = |PendingVote { responder, .. }: &PendingVote| {
+        responder.is_abandoned() || responder.made.elapsed() > responder.timeout
+    };
+    while !votes.iter().all(is_over) {
         sleep(MIN_SILENCE).await;
     }
 }

@@ -4,6 +4,8 @@
 //! instead (RFC 8305, "Happy Eyeballs"), and passes on only the winner. While connected, a client resolves the name
 //! periodically, because all clients must leave a server that the name has left (M3). IP addresses and Unix sockets are
 //! used as they are.
+//!
+//! While DNS fails or hangs, the address of the last working connection stands in for the name (T8).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -15,15 +17,18 @@ use futures_util::future::{BoxFuture, FutureExt, Shared};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::blocking::on_a_thread;
+use super::hedge::hedge;
+use super::stage::Stage;
 use crate::node::Fault;
-use crate::protocol::timeouts::CONNECTION_ATTEMPT_DELAY;
+use crate::protocol::timeouts::{CONNECTION_ATTEMPT_DELAY, LOOK_UP_RETRY_DELAY};
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::wire::address";
 
+type LookUp = Shared<BoxFuture<'static, LookUpResult>>;
 type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, LookUpResult> + Send + Sync;
 /// At least one address, or the reason why the look-up failed.
 type LookUpResult = Result<Vec<SocketAddr>, Arc<str>>;
@@ -40,14 +45,27 @@ pub(crate) fn shown((host, port): &HostAndPort) -> String {
     }
 }
 
+/// The address to connect to.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Choice {
+    /// `None` for an IP address or a Unix socket.
+    pub(crate) peer: Option<SocketAddr>,
+    /// Set if `peer` is only the name's last address, and says why. The caller must then accept only the server that was there before.
+    pub(crate) fallback: Option<String>,
+}
+
 /// The DNS state of one host name: the look-up in flight, and the address in use.
 pub(crate) struct Addresses {
     /// The host name and the port. `None` for an IP address or a Unix socket, which need no look-up.
     name: Option<HostAndPort>,
-    resolver: Box<Resolver>,
-    /// The latest look-up. Callers share it while it is in flight, so a hanging DNS server does not pile up threads.
-    look_up: Mutex<Option<Shared<BoxFuture<'static, LookUpResult>>>>,
-    /// The address that was chosen last, until `set_current` reports a working connection. The next choice tries the
+    resolver: Arc<Resolver>,
+    /// The latest look-up, and its start. Callers share it while it is in flight, so a hanging DNS server does not pile up threads.
+    look_up: Mutex<Option<(LookUp, Instant)>>,
+    /// The result of the latest successful look-up.
+    last_found: Arc<Mutex<Vec<SocketAddr>>>,
+    /// The address of the latest working connection.
+    last_used: Mutex<Option<SocketAddr>>,
+    /// The address that was chosen last, until `set_last_used` reports a working connection. The next choice tries the
     /// other addresses first, because a server may accept connections and still never reply.
     unproven: Mutex<Option<SocketAddr>>,
     /// The address of the connection for lock requests.
@@ -72,30 +90,59 @@ impl Addresses {
         };
         Addresses {
             name,
-            resolver,
+            resolver: resolver.into(),
             look_up: Mutex::default(),
+            last_found: Arc::default(),
+            last_used: Mutex::default(),
             unproven: Mutex::default(),
             current: watch::Sender::default(),
         }
     }
 
+    /// Returns whether `other` has the same host name and port.
+    pub(crate) fn has_name_of(&self, other: &Addresses) -> bool {
+        self.name == other.name
+    }
+
     /// Resolves the host name. Returns an empty list for an IP address or a Unix socket.
     pub(crate) async fn find(&self) -> Result<Vec<SocketAddr>, Fault> {
-        let Some((host, port)) = &self.name else {
+        self.find_within(None).await.map_err(Fault::disconnected)
+    }
+
+    /// As `find`, but gives up once the look-up is older than `patience`. So a look-up that is known to hang delays nobody.
+    async fn find_within(&self, patience: Option<Duration>) -> Result<Vec<SocketAddr>, String> {
+        let Some(name) = &self.name else {
             return Ok(Vec::new());
         };
-        let look_up = {
+        Stage::Resolving.enter();
+        let (look_up, started) = {
             let mut latest = lock(&self.look_up);
-            match latest.as_ref().filter(|latest| latest.peek().is_none()) {
+            match latest.as_ref().filter(|(latest, _)| latest.peek().is_none()) {
                 Some(in_flight) => in_flight.clone(),
-                None => latest
-                    .insert((self.resolver)(host.clone(), *port).shared())
-                    .clone(),
+                None => latest.insert((self.start_look_up(name), Instant::now())).clone(),
             }
         };
+        let found = match patience {
+            Some(patience) => timeout_at(started + patience, look_up).await,
+            None => Ok(look_up.await),
+        };
+        let found = found.unwrap_or_else(|_| Err("DNS has not answered yet".into()));
+        found.map_err(|why| format!("cannot resolve {}: {why}", name.0))
+    }
+
+    fn start_look_up(&self, (host, port): &HostAndPort) -> LookUp {
+        let (resolver, host, port) = (self.resolver.clone(), host.clone(), *port);
+        let last_found = self.last_found.clone();
+        let look_up = async move {
+            let query = || async { resolver(host.clone(), port).await };
+            let found = hedge(query(), LOOK_UP_RETRY_DELAY, query()).await?;
+            lock(&last_found).clone_from(&found);
+            Ok(found)
+        };
+        let look_up = look_up.boxed().shared();
+        // The look-up must end even if its callers give up. A much later caller would otherwise take its result for new.
+        tokio::spawn(look_up.clone());
         look_up
-            .await
-            .map_err(|why| Fault::disconnected(format!("cannot resolve {host}: {why}")))
     }
 
     /// Returns the first of the `found` addresses that accepts a TCP connection. A single address is returned without a
@@ -104,6 +151,7 @@ impl Addresses {
         if found.len() < 2 {
             return Ok(found.first().copied());
         }
+        Stage::Connecting.enter();
         let order = attempt_order(&found, *lock(&self.unproven));
         let chosen = race(&order, |address| {
             TcpStream::connect(address).map(|stream| stream.map(drop))
@@ -114,15 +162,40 @@ impl Addresses {
         Ok(Some(chosen))
     }
 
-    /// Resolves the host name, and chooses one of its addresses. `None` for an IP address or a Unix socket.
-    pub(crate) async fn resolve(&self) -> Result<Option<SocketAddr>, Fault> {
-        self.choose(self.find().await?).await
+    /// Resolves the host name, and chooses one of its addresses. If the look-up fails or outlasts `patience`, falls back on the address
+    /// of the last working connection, unless the name is known to have left that address.
+    pub(crate) async fn resolve(&self, patience: Duration) -> Result<Choice, Fault> {
+        let last_used = *lock(&self.last_used);
+        let last_used = last_used.filter(|address| lock(&self.last_found).contains(address));
+        match (self.find_within(last_used.map(|_| patience)).await, last_used) {
+            (Ok(found), _) => Ok(Choice {
+                peer: self.choose(found).await?,
+                fallback: None,
+            }),
+            (Err(why), Some(address)) => Ok(Choice {
+                peer: Some(address),
+                fallback: Some(format!("{why}; its last address {address}")),
+            }),
+            (Err(why), None) => Err(Fault::disconnected(why)),
+        }
+    }
+
+    /// Records the address of a working connection.
+    pub(crate) fn set_last_used(&self, peer: Option<SocketAddr>) {
+        *lock(&self.unproven) = None;
+        *lock(&self.last_used) = peer;
+    }
+
+    /// Ends the fallback, because another server has the last address. Returns the fault of the attempt that has found that server.
+    pub(crate) fn reject_fallback(&self) -> Fault {
+        *lock(&self.last_used) = None;
+        Fault::disconnected("another server answers there")
     }
 
     /// Returns whether the host name still resolves to the connected address, `peer`. Also `true` if there is no host name,
-    /// or if the look-up fails.
-    pub(crate) async fn still_leads_to(&self, peer: Option<SocketAddr>) -> bool {
-        match (peer, self.find().await) {
+    /// or if the look-up fails or outlasts `patience`.
+    pub(crate) async fn still_leads_to(&self, peer: Option<SocketAddr>, patience: Duration) -> bool {
+        match (peer, self.find_within(Some(patience)).await) {
             (Some(peer), Ok(found)) => found.is_empty() || found.contains(&peer),
             _ => true,
         }
@@ -151,9 +224,6 @@ impl Addresses {
 
     /// Records the address of the connection for lock requests. `None` while there is no connection.
     pub(crate) fn set_current(&self, peer: Option<SocketAddr>) {
-        if peer.is_some() {
-            *lock(&self.unproven) = None;
-        }
         self.current.send_replace(peer);
     }
 
@@ -244,11 +314,12 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
     use fred::types::config::Server;
-    use tokio::time::{Instant, timeout};
+    use tokio::time::timeout;
 
     use super::*;
 
     const PERIOD: Duration = Duration::from_secs(5);
+    const PATIENCE: Duration = Duration::from_millis(100);
 
     fn at(text: &str) -> SocketAddr {
         text.parse().unwrap()
@@ -372,7 +443,58 @@ mod tests {
         for _ in 0..3 {
             timeout(PERIOD, addresses.find()).await.unwrap_err();
         }
-        assert_eq!(asked.load(Relaxed), 1);
+        assert_eq!(asked.load(Relaxed), 2, "the query, and its one repetition");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lost_query_is_repeated() {
+        let asked = AtomicUsize::new(0);
+        let resolver = move |_, _| -> BoxFuture<'static, LookUpResult> {
+            let is_lost = asked.fetch_add(1, Relaxed) == 0;
+            let time = Duration::from_secs(if is_lost { 5 } else { 0 });
+            sleep(time).map(|()| Ok(vec![at("10.0.0.1:7")])).boxed()
+        };
+        let addresses = Addresses::resolved_by(Box::new(resolver), &config("name"));
+        let start = Instant::now();
+        assert_eq!(
+            addresses.resolve(PATIENCE).await.unwrap().peer,
+            Some(at("10.0.0.1:7"))
+        );
+        assert_eq!(start.elapsed(), LOOK_UP_RETRY_DELAY);
+    }
+
+    /// Returns the state of a name that was connected at 10.0.0.1, and then gets these answers.
+    async fn used_before(mut answers: Vec<LookUpResult>) -> Addresses {
+        answers.insert(0, Ok(vec![at("10.0.0.1:7")]));
+        let (addresses, _) = answered(answers);
+        addresses.set_last_used(addresses.resolve(PATIENCE).await.unwrap().peer);
+        addresses
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_address_stands_in_for_failing_and_hanging_look_ups() {
+        let addresses = used_before(vec![Err("refused".into())]).await;
+        let start = Instant::now();
+        for elapsed in [Duration::ZERO, PATIENCE, PATIENCE] {
+            let choice = addresses.resolve(PATIENCE).await.unwrap();
+            assert_eq!(choice.peer, Some(at("10.0.0.1:7")));
+            assert!(choice.fallback.is_some());
+            assert_eq!(start.elapsed(), elapsed);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn address_that_the_name_has_left_is_no_fallback() {
+        let addresses = used_before(vec![Ok(vec![at("10.0.0.2:7")]), Err("refused".into())]).await;
+        addresses.find().await.unwrap();
+        addresses.resolve(PATIENCE).await.unwrap_err();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hanging_look_up_does_not_fail_a_heartbeat() {
+        let addresses = used_before(Vec::new()).await;
+        let leads = addresses.still_leads_to(Some(at("10.0.0.1:7")), PATIENCE);
+        assert_eq!(timeout(2 * PATIENCE, leads).await, Ok(true));
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,8 @@
 //! | `unix.rs` | Unix socket addresses, on the systems that have them |
 //! | `tls.rs` | TLS options, and the handshake |
 //! | `verifier.rs` | accepts pinned certificates, and the URL's name in the certificate of an announced server |
-//! | `connect_timeout.rs` | an adaptive timeout for opening a connection |
+//! | `hedge.rs` | repeats a slow attempt without giving up on it |
+//! | `stage.rs` | names the stage at which a connection attempt has timed out |
 //! | `shared_connection.rs` | multiplexes the hash slots on one cluster server over one connection |
 //! | `pool.rs` | finds the shared connection to a server |
 //! | `reusable.rs` | a connection that is kept between requests, and reopened if it has died |
@@ -20,8 +21,8 @@
 
 pub(crate) mod address;
 pub(crate) mod blocking;
-pub(crate) mod connect_timeout;
 pub(crate) mod fault;
+pub(crate) mod hedge;
 pub(crate) mod long_lists;
 mod long_values;
 pub(crate) mod node_url;
@@ -30,6 +31,7 @@ pub(crate) mod resp;
 pub(crate) mod reusable;
 pub(crate) mod shared_connection;
 pub(crate) mod socket;
+pub(crate) mod stage;
 #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub(crate) mod tls;
 pub(crate) mod unix;

@@ -3,11 +3,13 @@
 //! Discovery polls and the wait for replicas use it. Their connections are idle most of the time, so firewalls and expiring credentials
 //! may end them unnoticed. The connection for locks is reopened by the node's state machine instead.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
 
+use super::hedge::hedge_every;
 use super::resp::Value;
 use super::socket::Connection;
 use crate::node::Fault;
@@ -20,33 +22,40 @@ pub(crate) struct ReusableConnection {
     idle: Option<Connection>,
 }
 
-/// How long the server may take to reply.
-#[derive(Clone, Copy)]
-pub(crate) struct ReplyTimeouts {
-    pub(crate) reused: Duration,
-    pub(crate) new: Duration,
-}
-
 impl ReusableConnection {
-    /// Sends the commands over the existing connection. If there is none, or that fails or `parse` rejects the replies, awaits `open`
-    /// and sends them once more. The commands must be safe to execute twice.
-    pub(crate) async fn ask<T>(
+    /// Sends the commands over the existing connection. If there is none, or that fails, `parse` rejects the replies, or they take longer
+    /// than `patience`, also sends them over a new connection. The commands must be safe to execute twice. The caller applies a timeout.
+    pub(crate) async fn ask<T, F>(
         &mut self,
         commands: Vec<BytesMut>,
-        timeouts: ReplyTimeouts,
-        open: impl Future<Output = Result<Connection, Fault>>,
+        patience: Duration,
+        open: impl Fn() -> F,
         parse: impl Fn(Replies) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
-        if let Some(mut connection) = self.idle.take()
-            && let Ok(Ok(replies)) = timeout(timeouts.reused, connection.ask_all(commands.clone())).await
-            && let Ok(answer) = parse(replies)
-        {
-            self.idle = Some(connection);
-            return Ok(answer);
-        }
-        let mut connection = open.await?;
-        let replies = timeout(timeouts.new, connection.ask_all(commands)).await;
-        let answer = parse(replies.unwrap_or(Err(Fault::Timeout { after: timeouts.new }))?)?;
+    ) -> Result<T, Fault>
+    where
+        F: Future<Output = Result<Connection, Fault>>,
+    {
+        let exchange = |mut connection: Connection| async {
+            let answer = parse(connection.ask_all(commands.clone()).await?)?;
+            Ok::<_, Fault>((connection, answer))
+        };
+        // A new connection needs at least twice as many round trips.
+        let anew = hedge_every(2 * patience, || async { exchange(open().await?).await });
+        let (connection, answer) = match self.idle.take() {
+            None => anew.await?,
+            Some(idle) => {
+                let mut reused = pin!(exchange(idle));
+                match timeout(patience, &mut reused).await {
+                    Ok(Ok(answered)) => answered,
+                    Ok(Err(_)) => anew.await?,
+                    Err(_) => tokio::select! {
+                        biased;
+                        Ok(answered) = reused => answered,
+                        answered = anew => answered?,
+                    },
+                }
+            }
+        };
         self.idle = Some(connection);
         Ok(answer)
     }

@@ -26,6 +26,7 @@ use super::fault::{self, ErrKind};
 use super::long_lists::LongLists;
 use super::long_values::LongValues;
 use super::resp::{self, Value};
+use super::stage::Stage;
 use crate::node::Fault;
 use crate::protocol::timeouts::TCP_KEEPALIVE;
 
@@ -231,6 +232,7 @@ impl Connection {
 
     /// Connects, including the TLS handshake, but sends no command.
     pub(crate) async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<Connection, Fault> {
+        Stage::Connecting.enter();
         let socket = connect(config, peer).await.map_err(fault::as_disconnected)?;
         let (read, write) = tokio::io::split(socket);
         Ok(Connection::new(
@@ -310,6 +312,7 @@ impl Connection {
 
     /// As `ask_all`, but returns error replies unclassified, as `Value::Error`.
     pub(crate) async fn exchange(&mut self, commands: Vec<BytesMut>) -> Result<Vec<Value>, Fault> {
+        Stage::Reply.enter();
         let mut replies = Vec::with_capacity(commands.len());
         for command in &commands {
             self.writer.next_commands(1).extend_from_slice(command);
@@ -385,6 +388,7 @@ async fn start_tls_if_configured(
 ) -> Result<BoxSocket, Fault> {
     Ok(match &config.tls {
         Some(tls) => {
+            Stage::Tls.enter();
             let name = server.tls_server_name.as_ref().unwrap_or(&server.host);
             Box::new(super::tls::handshake(&tls.connector, name, stream).await?)
         }

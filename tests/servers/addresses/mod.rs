@@ -1,9 +1,11 @@
-//! Names that lead to several addresses, or from one server to another.
+//! Names that lead to several addresses, to none, or from one server to another.
 //!
 //! Each test starts itself again in a mount namespace with its own hosts file. No name server is asked.
 
+mod exchanged;
 mod moving;
-mod network;
+pub(crate) mod network;
+mod outage;
 mod several;
 
 use std::ffi::OsStr;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -22,8 +23,19 @@ static NAMES: Mutex<BTreeMap<&str, Vec<IpAddr>>> = Mutex::new(BTreeMap::new());
 pub(crate) fn lead(name: &'static str, to: &[SocketAddr]) {
     let mut names = NAMES.lock().unwrap();
     names.insert(name, to.iter().map(SocketAddr::ip).collect());
+    write_hosts(&names);
+}
+
+/// Makes each name lead to its address, all at the same moment.
+pub(crate) fn lead_all(leads: impl Iterator<Item = (&'static str, SocketAddr)>) {
+    let mut names = NAMES.lock().unwrap();
+    names.extend(leads.map(|(name, to)| (name, vec![to.ip()])));
+    write_hosts(&names);
+}
+
+fn write_hosts(names: &BTreeMap<&str, Vec<IpAddr>>) {
     let mut hosts = String::new();
-    for (name, addresses) in &*names {
+    for (name, addresses) in names {
         for address in addresses {
             writeln!(hosts, "{address} {name}").unwrap();
         }
@@ -31,6 +43,18 @@ pub(crate) fn lead(name: &'static str, to: &[SocketAddr]) {
     // In one write: a resolver may be reading.
     let mut file = OpenOptions::new().write(true).open("/etc/hosts").unwrap();
     file.write_all(format!("{hosts:\n<4096}").as_bytes()).unwrap();
+}
+
+/// Makes all further look-ups hang: the hosts file becomes a pipe to which nobody writes.
+pub(crate) fn hang_look_ups() -> impl Sized {
+    let folder = tempfile::tempdir().unwrap();
+    let script = "mkfifo pipe && mount --bind pipe /etc/hosts";
+    let mounted = Command::new("sh")
+        .args(["-c", script])
+        .current_dir(&folder)
+        .status();
+    assert!(mounted.unwrap().success());
+    folder
 }
 
 /// Binds one port on all of these addresses.

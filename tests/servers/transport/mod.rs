@@ -7,6 +7,7 @@ mod faults;
 mod late;
 mod lazy;
 mod metrics;
+mod opening;
 mod replicas;
 mod requests;
 mod rights;

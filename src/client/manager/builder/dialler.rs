@@ -61,7 +61,7 @@ impl Dialler {
                 tokio::select! {
                     biased;
                     () = watched.changed_since(&nodes) => {}
-                    waited = wait_for_quorum(&watched, &nodes, &settings, started, &runtime) => return waited,
+                    waited = wait_for_quorum(&watched, &connector, &nodes, &settings, started, &runtime) => return waited,
                 }
             }
         };

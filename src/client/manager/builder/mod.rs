@@ -271,7 +271,7 @@ impl RedlockBuilder {
     }
 
     /// Sets how long [`connect`](Self::connect) waits for a quorum, and how long one attempt to connect to a node may take.
-    /// Default 5 s. An attempt gives up earlier on a node that has connected quickly before.
+    /// Default 5 s. If an attempt takes much longer than the node's last one, a second starts beside it.
     ///
     /// `connect` fails earlier if every node has answered, and wrong passwords, permissions or TLS settings make a
     /// quorum impossible.

@@ -11,7 +11,7 @@ use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Fault, ListConflict, NodeSet, NodeState, Nodes, Unfit};
 use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::FIRST_HEARTBEAT_DELAY;
-use crate::redis::{Participation, Settings};
+use crate::redis::{Participation, RedisConnector, Settings};
 use crate::sys::runtime::Runtime;
 
 const LOG_TARGET: &str = "quorlock::manager::builder::quorum_wait";
@@ -19,12 +19,14 @@ const LOG_TARGET: &str = "quorlock::manager::builder::quorum_wait";
 /// Waits until a quorum of `nodes` is up, and no node is known to be misconfigured. The timeouts count from `started`.
 pub(super) async fn wait_for_quorum(
     set: &NodeSet,
+    connector: &RedisConnector,
     nodes: &Nodes,
     settings: &Settings,
     started: Instant,
     runtime: &Runtime,
 ) -> Result<(), ConnectError> {
     let mut wait = QuorumWait {
+        connector,
         nodes,
         settings,
         started,
@@ -53,11 +55,12 @@ pub(super) fn missing_quorum(set: &NodeSet) -> Option<ConnectError> {
     }
     Some(ConnectError::NoQuorum {
         waited: Duration::ZERO,
-        votes: votes(&health),
+        votes: votes(&health, |_| Fault::not_connected_yet()),
     })
 }
 
 struct QuorumWait<'a> {
+    connector: &'a RedisConnector,
     nodes: &'a Nodes,
     settings: &'a Settings,
     started: Instant,
@@ -111,7 +114,7 @@ impl QuorumWait<'_> {
             _ => false,
         });
         if is_misconfigured {
-            return Some(Err(ConnectError::Misconfigured(votes(health))));
+            return Some(Err(ConnectError::Misconfigured(self.votes(health))));
         }
         match conflict {
             Some(conflict) if is_time_up || self.settings.fails_when_refused => {
@@ -125,7 +128,7 @@ impl QuorumWait<'_> {
         if is_time_up || !is_quorum_possible || is_refused {
             return Some(Err(ConnectError::NoQuorum {
                 waited: self.started.elapsed(),
-                votes: votes(health),
+                votes: self.votes(health),
             }));
         }
         None
@@ -134,6 +137,14 @@ impl QuorumWait<'_> {
     /// Returns whether the node's master was demoted, and its sentinels or its cluster have yet to name the new one.
     fn awaits_successor(&self, node: &NodeHealth) -> bool {
         self.outlasts_fail_over && node.state == NodeState::Down(Fault::Unfit(Unfit::Replica))
+    }
+
+    fn votes(&self, health: &Health) -> Votes {
+        if self.started.elapsed() < self.settings.timeout {
+            return votes(health, |_| Fault::not_connected_yet());
+        }
+        // A first attempt has the same timeout as this wait, and may not have reported its stage yet.
+        votes(health, |address| self.connector.timed_out(address))
     }
 
     fn next_deadline(&self) -> Instant {
@@ -162,7 +173,7 @@ impl QuorumWait<'_> {
         if self.deadline == self.started + timeout {
             let error = ConnectError::NoQuorum {
                 waited: timeout,
-                votes: votes(health),
+                votes: self.votes(health),
             };
             tracing::warn!(target: LOG_TARGET, "still waiting: {error}");
         }
@@ -219,13 +230,13 @@ fn needs_reconfiguration(node: &NodeHealth) -> bool {
     matches!(&node.state, NodeState::Down(fault) if fault.needs_reconfiguration())
 }
 
-/// Describes the nodes that are not up, in the form that errors use.
-fn votes(health: &Health) -> Votes {
+/// Describes the nodes that are not up, in the form that errors use. `connecting` gives the fault of a node in its first attempt.
+fn votes(health: &Health, connecting: impl Fn(&Arc<str>) -> Fault) -> Votes {
     let votes = health.nodes.iter().map(|node| NodeVote {
         node: node.name.clone(),
         answer: match &node.state {
             NodeState::Down(fault) => Some(Err(fault.clone())),
-            NodeState::Connecting => Some(Err(Fault::not_connected_yet())),
+            NodeState::Connecting => Some(Err(connecting(&node.name))),
             NodeState::Up { .. } => None,
         },
     });

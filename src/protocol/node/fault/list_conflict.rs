@@ -24,6 +24,8 @@ pub struct ListConflict {
     /// configured with. `user` is then empty, and `remaining` is zero. `None` if the other list is just another
     /// client's configuration.
     pub agreed: Option<Arc<AgreedView>>,
+    /// For this client and for the other: the addresses at which it has found servers that the other list lacks.
+    pub(crate) unshared: [Vec<Arc<str>>; 2],
 }
 
 impl ListConflict {
@@ -34,6 +36,7 @@ impl ListConflict {
             user: "".into(),
             remaining: Duration::ZERO,
             agreed: Some(view.clone()),
+            unshared: Default::default(),
         })
     }
 
@@ -42,6 +45,34 @@ impl ListConflict {
     pub(crate) fn ends_with_change(&self) -> bool {
         let target = self.agreed.as_ref().and_then(|view| view.target());
         target.is_some_and(|target| target.iter().all(|address| self.ours.contains(address)))
+    }
+
+    /// Says how the lists differ: by their addresses, or else by the servers behind them.
+    fn difference(&self) -> String {
+        let only_in = |list: &[Arc<str>], other: &[Arc<str>]| -> Vec<Arc<str>> {
+            list.iter()
+                .filter(|address| !other.contains(address))
+                .cloned()
+                .collect()
+        };
+        let describe = |verb: &str, [ours, theirs]: &[Vec<Arc<str>>; 2]| {
+            let sides = [("this client's", ours), ("the other", theirs)].into_iter();
+            let sides = sides.filter(|(_, addresses)| !addresses.is_empty());
+            let clauses =
+                sides.map(|(whose, addresses)| format!("only {whose} list {verb} {}", addresses.join(", ")));
+            clauses.collect::<Vec<_>>().join("; ")
+        };
+        let addresses = [
+            only_in(&self.ours, &self.theirs),
+            only_in(&self.theirs, &self.ours),
+        ];
+        if addresses.iter().any(|addresses| !addresses.is_empty()) {
+            return describe("has", &addresses);
+        }
+        format!(
+            "the addresses are the same, but lead the clients to different servers, so check their DNS: {}",
+            describe("has the server that it found at", &self.unshared)
+        )
     }
 }
 
@@ -61,16 +92,18 @@ impl fmt::Display for ListConflict {
             }
             Some(view) => write!(
                 f,
-                "the set is now {view}. Configure this client with these nodes, or let it follow changes (follow_changes, \
-             --follow-changes)"
+                "the set is now {view}. The difference: {}. Configure this client with these nodes, or let it follow changes (follow_changes, \
+             --follow-changes)",
+                self.difference()
             ),
             None => write!(
                 f,
-                "another list of nodes is in use: [{}], last by {}. With two different lists, two clients could hold the same \
+                "another list of nodes is in use: [{}], last by {}. The difference: {}. With two different lists, two clients could hold the same \
              lock. Stop all clients of one of the lists, and try again in {}; `quorlock members` shows which client uses \
              which list",
                 self.theirs.join(", "),
                 self.user,
+                self.difference(),
                 seconds(self.remaining)
             ),
         }

@@ -261,6 +261,9 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// The last stage of a connection attempt, as the reason of a timeout names it.
+    pub(crate) const AWAITING_FIRST_REPLIES: &str = "waiting for the reply to the first commands";
+
     pub(crate) fn disconnected(reason: impl Into<Arc<str>>) -> Fault {
         Fault::Disconnected {
             reason: reason.into(),
@@ -310,6 +313,11 @@ impl Fault {
     /// Returns whether nothing listens at the node's address.
     pub(crate) fn is_connection_refused(&self) -> bool {
         matches!(self, Fault::Disconnected { reason } if reason.ends_with(CONNECTION_REFUSED))
+    }
+
+    /// Returns whether a connection attempt timed out after the server had accepted the connection: the server is slow, or hangs.
+    pub(crate) fn is_slow_to_reply(&self) -> bool {
+        matches!(self, Fault::Disconnected { reason } if reason.contains(Fault::AWAITING_FIRST_REPLIES))
     }
 
     /// Returns whether the server's role, permissions or data have changed since they were checked on connecting (R1,

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use super::time::ServerTime;
@@ -15,13 +16,14 @@ use crate::protocol::set::incarnation::{ClockLead, IncarnationId};
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::rules::Rules;
-use crate::redis::connection::probe::RunIds;
+use crate::redis::connection::probe::run_ids::RunIds;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::address::Addresses;
-use crate::redis::wire::connect_timeout::AdaptiveTimeout;
+use crate::redis::wire::hedge::ConnectHedge;
 use crate::redis::wire::socket::Connection;
+use crate::redis::wire::stage::{Progress, Stage};
 use crate::sys::micros;
 use crate::sys::mutex::lock;
 
@@ -45,10 +47,12 @@ pub(crate) struct Endpoint {
     pub(crate) common_prefix: Arc<str>,
     /// The connect timeout that the user configured.
     pub(crate) timeout: Duration,
-    /// A shorter timeout for opening the connection for locks. It adapts to the node's latency.
-    pub(crate) lock_connect_timeout: AdaptiveTimeout,
+    /// Repeats an unusually slow attempt to open the connection for locks.
+    pub(crate) lock_hedge: ConnectHedge,
     /// The same for the pub/sub connection, which takes another number of round trips to open.
-    pub(crate) pubsub_connect_timeout: AdaptiveTimeout,
+    pub(crate) pubsub_hedge: ConnectHedge,
+    /// The stage of the latest attempt to open the connection for locks.
+    pub(crate) progress: Progress,
     pub(crate) time: Arc<ServerTime>,
     pub(crate) rules: Rules,
     pub(crate) window: Arc<StoredWindow>,
@@ -70,6 +74,7 @@ pub(crate) struct Endpoint {
 /// What must be known of the latest connection's server even after that connection has ended.
 #[derive(Default)]
 pub(crate) struct LastServer {
+    run_id: Option<Arc<str>>,
     master: Option<Master>,
     clock_lead: Option<ClockLead>,
 }
@@ -110,6 +115,8 @@ impl Endpoint {
         };
         // Wrapped in `Ok`, so that a failed poll takes precedence: its fault is more specific to this slot.
         let count = async { Ok(cluster.partition_count.confirm().await) };
+        // From the end of the poll on, only the count is awaited.
+        let poll = poll.inspect(|_| Stage::Discovery.enter());
         let (found, count) = tokio::try_join!(poll, count)?;
         count.map(|()| found)
     }
@@ -117,7 +124,11 @@ impl Endpoint {
     /// Opens a connection for locks. On a cluster, it is multiplexed over one socket that all hash slots on the server share.
     pub(super) async fn dial(&self, route: &Route) -> Result<Connection, Fault> {
         match self.cluster.as_ref().zip(route.shared_server()) {
-            Some((cluster, server)) => cluster.open_channel(server, route, &self.client_name).await,
+            Some((cluster, server)) => {
+                cluster
+                    .open_channel(server, route, &self.client_name, self.lock_hedge.delay())
+                    .await
+            }
             None => route.dial(&self.client_name).await,
         }
     }
@@ -140,10 +151,19 @@ impl Endpoint {
     }
 
     /// Records the server of a connection that is put to use.
-    pub(super) fn record_server(&self, master: Option<&Master>, clock_lead: Option<ClockLead>) {
+    pub(super) fn record_server(
+        &self,
+        run_id: &Arc<str>,
+        master: Option<&Master>,
+        clock_lead: Option<ClockLead>,
+    ) {
         let master = master.cloned();
         let mut last = lock(&self.last_server);
-        *last = LastServer { master, clock_lead };
+        *last = LastServer {
+            run_id: Some(run_id.clone()),
+            master,
+            clock_lead,
+        };
         self.has_clock_lead.store(clock_lead.is_some(), SeqCst);
     }
 
@@ -153,6 +173,11 @@ impl Endpoint {
         let was_known = last.clock_lead.take_if(|known| *known == lead).is_some();
         self.has_clock_lead.store(last.clock_lead.is_some(), SeqCst);
         was_known
+    }
+
+    /// Returns the run ID of the latest connection's server.
+    pub(super) fn last_run_id(&self) -> Option<Arc<str>> {
+        lock(&self.last_server).run_id.clone()
     }
 
     /// Returns the master that the latest connection led to. After a fail-over, that is the old master.
@@ -181,7 +206,9 @@ impl Endpoint {
         let Some((used, used_at)) = *lock(&self.last_used) else {
             return false;
         };
-        used != incarnation && age > now.saturating_sub(used_at).saturating_add(period)
+        used != incarnation
+            && !self.run_ids.is_handed_to(self.number, incarnation)
+            && age > now.saturating_sub(used_at).saturating_add(period)
     }
 
     /// Forgets which server is behind this node, so that another node of the client may use that server.

@@ -19,6 +19,7 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
 use crate::sys::host::random_uuid;
+use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::link::identify";
 
@@ -47,6 +48,28 @@ pub(super) async fn check_cluster_id(connection: &mut Connection, confirmed: &st
         Err(Fault::Server { .. }) => Ok(()),
         Err(fault) => Err(fault),
     }
+}
+
+/// Returns whether this is the server of the node's latest connection: the same process, or a later one with its data (T8). Writes
+/// nothing, because any other server may belong to another node set.
+pub(super) async fn is_last_server(
+    connection: &mut Connection,
+    endpoint: &Endpoint,
+    info: &Info,
+) -> Result<bool, Fault> {
+    if endpoint
+        .last_run_id()
+        .is_some_and(|last| info.text("run_id") == Some(&last))
+    {
+        return Ok(true);
+    }
+    let record = read_or_swap(connection, endpoint, Vec::new())
+        .await?
+        .parse(endpoint)?;
+    let last_used = *lock(&endpoint.last_used);
+    Ok(record
+        .zip(last_used)
+        .is_some_and(|(record, (last, _))| record.id == last))
 }
 
 /// Reads the incarnation record. Writes a new ID if the record is missing, if the server may have lost data since, or if the ID

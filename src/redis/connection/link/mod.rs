@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
 
 use super::probe::finding::Finding;
@@ -38,7 +37,6 @@ use crate::redis::scripts::announcement;
 use crate::redis::scripts::lock::{self, Dialect, Target};
 use crate::redis::scripts::table::{CELL_TYPE, TableAccess};
 use crate::redis::wire::address::Addresses;
-use crate::redis::wire::connect_timeout::too_late;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp;
 use crate::redis::wire::socket::Connection;
@@ -55,7 +53,7 @@ pub(crate) struct Link {
     /// The IP address that the server's host name resolved to. `None` if the URL has no host name.
     pub(crate) peer: Option<SocketAddr>,
     /// For a Sentinel group or a hash slot: the master that the sentinels or the cluster named, and the resolver of its host name.
-    discovered: Option<Arc<(Master, Addresses)>>,
+    discovered: Option<Arc<(Master, Arc<Addresses>)>>,
     /// Whether the server accepts `EVALSHA` for the lock script.
     has_script: bool,
     /// Whether heartbeats ask only for their sections of `INFO`.
@@ -87,7 +85,8 @@ impl Opened {
             .enter(endpoint.number, &endpoint.name, run_id, incarnation)
             .map_err(Fault::Unfit)?;
         endpoint.record_use(incarnation);
-        endpoint.record_server(self.link.master(), self.link.incarnation().clock_lead);
+        endpoint.record_server(run_id, self.link.master(), self.link.incarnation().clock_lead);
+        self.link.addresses(endpoint).set_last_used(self.link.peer);
         if let Some(sample) = self.clock_sample {
             if current.is_some_and(|current| current.run_id() != run_id) {
                 endpoint.time.reset(sample);
@@ -110,13 +109,12 @@ impl Link {
         previous: Option<&Link>,
         rejected: Option<IncarnationId>,
     ) -> Result<Opened, Fault> {
-        with_connect_timeout(endpoint, async {
-            let route = endpoint.route().await?;
-            let connecting = Link::connect(endpoint, &route, previous, rejected);
-            let opened = endpoint.lock_connect_timeout.wait_for(connecting).await;
+        let connect = |route| async move {
+            let opened = Link::connect(endpoint, &route, previous, rejected).await;
             opened.map_err(|fault| name_master_in_fault(&route, fault))
-        })
-        .await
+        };
+        let opening = endpoint.lock_hedge.find_and_open(|| endpoint.route(), connect);
+        with_connect_timeout(endpoint, opening).await
     }
 
     /// Connects to one of these addresses, and checks that the server may vote.
@@ -141,6 +139,10 @@ impl Link {
     ) -> Result<Opened, Fault> {
         let mut connection = endpoint.dial(route).await?;
         let info = succession::read_info(&mut connection).await?;
+        if route.fallback.is_some() && !identify::is_last_server(&mut connection, endpoint, &info).await? {
+            let addresses = route.master_addresses.as_deref().unwrap_or(&endpoint.addresses);
+            return Err(route.explain(addresses.reject_fallback()));
+        }
         let (link, clock_sample) = match previous {
             // A `FLUSHALL` goes unnoticed here. That is safe, because it also deletes the incarnation record, which the lock
             // script checks before each vote (M1).
@@ -377,13 +379,14 @@ async fn with_connect_timeout(
     endpoint: &Endpoint,
     opening: impl Future<Output = Result<Opened, Fault>>,
 ) -> Result<Opened, Fault> {
-    timeout(endpoint.timeout, opening)
-        .await
-        .unwrap_or_else(|_| Err(too_late(endpoint.timeout)))
+    endpoint.progress.clone().within(endpoint.timeout, opening).await
 }
 
 /// Returns the route's master, and the means to resolve its host name again.
-fn discovered(route: &Route) -> Option<Arc<(Master, Addresses)>> {
-    let master = route.master.clone()?;
-    Some(Arc::new((master, Addresses::new(&route.config))))
+fn discovered(route: &Route) -> Option<Arc<(Master, Arc<Addresses>)>> {
+    route
+        .master
+        .clone()
+        .zip(route.master_addresses.clone())
+        .map(Arc::new)
 }

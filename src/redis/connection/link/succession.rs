@@ -21,6 +21,7 @@ use crate::redis::connection::probe::replication::{cluster_epochs, replicas, rep
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
+use crate::redis::wire::stage::Progress;
 
 /// A slow reply overstates the lead of a clock, so it is measured up to this often.
 const CLOCK_SAMPLES: usize = 4;
@@ -150,8 +151,9 @@ async fn attempt(
     };
     // The whole probe must fit into the connect timeout.
     let limit = PROOF_TIMEOUT.min(endpoint.timeout / 4);
-    let Ok(Some((mut old_connection, old))) = timeout(limit, find_old_master(endpoint, &info, &master)).await
-    else {
+    // Tracked apart, because these connections are not the stage of the attempt to connect to the new master.
+    let search = Progress::default().track(find_old_master(endpoint, &info, &master));
+    let Ok(Some((mut old_connection, old))) = timeout(limit, search).await else {
         return Ok(Err(Doubt::OldMasterMissing));
     };
     if let Err(doubt) = master.prove(&old, &new) {

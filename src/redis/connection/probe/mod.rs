@@ -5,7 +5,8 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod.rs` | rejects unfit servers, identifies the server process, and detects duplicate servers |
+//! | `mod.rs` | rejects unfit servers, and identifies the server process |
+//! | `run_ids.rs` | detects duplicate servers, and names that were exchanged |
 //! | `commands.rs` | finds the commands that the server lacks, or refuses to the user |
 //! | `info.rs` | parses the reply to `INFO` |
 //! | `replication.rs` | reads a server's place in replication |
@@ -16,14 +17,13 @@ pub(crate) mod commands;
 pub(crate) mod finding;
 pub(crate) mod info;
 pub(crate) mod replication;
+pub(crate) mod run_ids;
 pub(crate) mod settings;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use crate::node::Unfit;
-use crate::protocol::set::incarnation::{IncarnationId, Process};
-use crate::sys::mutex::lock;
+use crate::protocol::set::incarnation::Process;
 use info::Info;
 
 /// The oldest supported major and minor version. Older servers have no ACL rules for channels, and are not tested.
@@ -114,72 +114,6 @@ pub(crate) fn has_sharded_channels(info: &Info) -> bool {
 fn major_and_minor(version: &str) -> Option<(u32, u32)> {
     let mut parts = version.split('.').map(|part| part.parse().ok());
     Some((parts.next()??, parts.next()??))
-}
-
-/// The run ID of the server behind each node, by node number. It detects two addresses that lead to one server, which
-/// would otherwise vote twice.
-#[derive(Debug, Default)]
-pub(crate) struct RunIds(Mutex<BTreeMap<usize, Entry>>);
-
-#[derive(Debug)]
-struct Entry {
-    name: Arc<str>,
-    run_id: Arc<str>,
-    incarnation: IncarnationId,
-}
-
-impl RunIds {
-    /// Fails if the server with this run ID already belongs to a node other than `node`.
-    pub(crate) fn check(&self, node: usize, run_id: &Arc<str>) -> Result<(), Unfit> {
-        reject_duplicate(&lock(&self.0), node, run_id)
-    }
-
-    /// Records the server behind `node`, replacing the previous one. Fails if the server already belongs to another
-    /// node.
-    pub(crate) fn enter(
-        &self,
-        node: usize,
-        name: &Arc<str>,
-        run_id: &Arc<str>,
-        incarnation: IncarnationId,
-    ) -> Result<(), Unfit> {
-        let mut entries = lock(&self.0);
-        reject_duplicate(&entries, node, run_id)?;
-        entries.insert(
-            node,
-            Entry {
-                name: name.clone(),
-                run_id: run_id.clone(),
-                incarnation,
-            },
-        );
-        Ok(())
-    }
-
-    /// Forgets the server of a node that has left the set.
-    pub(crate) fn remove(&self, node: usize) {
-        lock(&self.0).remove(&node);
-    }
-
-    /// Returns whether another node, on a different server, has the same incarnation. Then this server's data is a copy of that
-    /// server's, or the other entry is stale.
-    ///
-    /// The same server under two addresses is not a copy: `check` rejects it, and its incarnation need not be replaced.
-    pub(crate) fn is_taken(&self, node: usize, run_id: &Arc<str>, incarnation: IncarnationId) -> bool {
-        let entries = lock(&self.0);
-        let mut others = entries.iter().filter(|(number, _)| **number != node);
-        others.any(|(_, entry)| entry.incarnation == incarnation && entry.run_id != *run_id)
-    }
-}
-
-fn reject_duplicate(entries: &BTreeMap<usize, Entry>, node: usize, run_id: &Arc<str>) -> Result<(), Unfit> {
-    let mut others = entries.iter().filter(|(number, _)| **number != node);
-    match others.find(|(_, entry)| entry.run_id == *run_id) {
-        Some((_, entry)) => Err(Unfit::Duplicate {
-            other: entry.name.clone(),
-        }),
-        None => Ok(()),
-    }
 }
 
 #[cfg(test)]
@@ -316,35 +250,5 @@ mod tests {
         ] {
             assert_eq!(is_still(&info, process), still, "{info:?}");
         }
-    }
-
-    #[test]
-    fn detects_copied_incarnation() {
-        let run_ids = RunIds::default();
-        let one = IncarnationId::from(7);
-        let other = IncarnationId::from(8);
-        let enter = |node, name: &str, id| run_ids.enter(node, &name.into(), &name.into(), id).unwrap();
-        enter(0, "a:1", one);
-        enter(1, "b:1", other);
-        let is_taken = |node, run: &str, id| run_ids.is_taken(node, &run.into(), id);
-        assert!(is_taken(1, "b:1", one) && !is_taken(0, "a:1", one));
-        assert!(!is_taken(1, "a:1", one), "the same server, not a copy");
-        enter(0, "restarted", other);
-        assert!(!is_taken(1, "b:1", one));
-    }
-
-    #[test]
-    fn rejects_duplicate_until_restart() {
-        let run_ids = RunIds::default();
-        let a: Arc<str> = "a:1".into();
-        let b: Arc<str> = "b:1".into();
-        let enter = |node, name, run: &str| run_ids.enter(node, name, &run.into(), IncarnationId::from(7));
-        enter(0, &a, "run1").unwrap();
-        enter(0, &a, "run1").unwrap();
-        let duplicate = Unfit::Duplicate { other: a.clone() };
-        assert_eq!(enter(1, &b, "run1").unwrap_err(), duplicate);
-        assert_eq!(run_ids.check(1, &"run1".into()).unwrap_err(), duplicate);
-        enter(0, &a, "run2").unwrap();
-        enter(1, &b, "run1").unwrap();
     }
 }

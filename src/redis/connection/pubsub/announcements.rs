@@ -32,6 +32,7 @@ use crate::redis::discovery::route::Route;
 use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault::{missing_rule, within};
+use crate::redis::wire::stage::Progress;
 
 const LOG_TARGET: &str = "quorlock::redis::pubsub::announcements";
 
@@ -118,7 +119,8 @@ async fn run_subscriptions(
             }
         }
         let since = Instant::now();
-        let fault = match within(endpoint.timeout, Session::open(&endpoint, &pipeline, &shared)).await {
+        let opening = Session::open(&endpoint, &pipeline, &shared);
+        let fault = match Progress::default().within(endpoint.timeout, opening).await {
             Ok(mut connection) => {
                 let fault = connection
                     .serve(&endpoint.addresses, &mut listeners, &mut inbox)
@@ -172,6 +174,8 @@ struct Session {
     peer: Option<SocketAddr>,
     messages: Receiver<Message>,
     answer_timeout: Duration,
+    /// At least the time that opening took, so that a slow server keeps its connection.
+    ping_timeout: Duration,
 }
 
 /// Resolves to the pub/sub channels of one `SUBSCRIBE`, and whether the server has confirmed it.
@@ -190,13 +194,23 @@ impl Session {
                 Route::to(&endpoint.node, current, master).await?
             }
         };
-        let subscriber = Subscriber::find(endpoint, &route, shared).await?;
+        // Only the connection for locks can check that the last address still has the same server (T8).
+        if let Some(fallback) = &route.fallback {
+            return Err(Fault::disconnected(format!("{fallback} is not confirmed yet")));
+        }
+        let started = Instant::now();
+        let subscriber = tokio::select! {
+            biased;
+            found = Subscriber::find(endpoint, &route, shared) => found?,
+            () = endpoint.addresses.wait_until_elsewhere(route.peer) => return Err(Fault::disconnected("the node has moved")),
+        };
         Ok(Session {
             messages: subscriber.transport.messages(),
             subscriber,
             is_sharded,
             peer: route.peer,
             answer_timeout: endpoint.timeout,
+            ping_timeout: PUBSUB_PING_INTERVAL.max(started.elapsed()),
         })
     }
 
@@ -254,7 +268,7 @@ impl Session {
                 }
                 () = sleep_until(next_ping), if !is_idle => {
                     next_ping = Instant::now() + PUBSUB_PING_INTERVAL;
-                    let alive = confirm(self.subscriber.transport.clone(), PUBSUB_PING_INTERVAL);
+                    let alive = confirm(self.subscriber.transport.clone(), self.ping_timeout);
                     confirmations.push(alive.map(|outcome| (Vec::new(), outcome)).boxed());
                 }
                 // A master ends the subscriptions of a slot that it gives away, and fred discards the notice. If the slot returns

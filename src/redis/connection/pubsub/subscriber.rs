@@ -13,6 +13,7 @@ use crate::redis::config::credentials::renewed_after;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::pool::Pool;
+use crate::redis::wire::stage::Stage;
 
 /// A client's pub/sub connections on a cluster, one for each server.
 pub(crate) type Subscribers = Arc<Pool<Subscriber>>;
@@ -34,6 +35,8 @@ impl Subscriber {
         route: &Route,
         shared: &Subscribers,
     ) -> Result<Arc<Subscriber>, Fault> {
+        // fred does not tell how far it has come.
+        Stage::Connecting.enter();
         let Some(server) = route.shared_server() else {
             return Subscriber::open(endpoint, route).await;
         };
@@ -47,8 +50,7 @@ impl Subscriber {
     }
 
     async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
-        let started = connect(endpoint, route);
-        let (transport, running) = endpoint.pubsub_connect_timeout.wait_for(started).await?;
+        let (transport, running) = endpoint.pubsub_hedge.open(|| connect(endpoint, route)).await?;
         let ended = Arc::new(SetOnce::new());
         let reason = ended.clone();
         let task = tokio::spawn(async move {

@@ -174,6 +174,7 @@ impl Membership {
             }
         }
         for (number, incarnation) in connected {
+            self.follow_exchange(number, incarnation);
             self.members[number].seen = Some(incarnation);
         }
         for member in &mut self.members {
@@ -193,6 +194,21 @@ impl Membership {
             view,
             must_read_first: self.conflict.is_some() || !self.is_admitted_anywhere(),
             was_paused: std::mem::take(&mut self.was_paused) || is_late,
+        }
+    }
+
+    /// If the node has got another node's incarnation, swaps what is known of their servers (T9). The view thus keeps its IDs while
+    /// the nodes reconnect one by one, and does not conflict with the view before the exchange.
+    fn follow_exchange(&mut self, number: usize, incarnation: IncarnationId) {
+        let previous = self
+            .members
+            .iter()
+            .position(|member| member.seen == Some(incarnation));
+        if let Some(previous) = previous
+            && let Ok([new, old]) = self.members.get_disjoint_mut([number, previous])
+        {
+            std::mem::swap(new, old);
+            std::mem::swap(&mut new.address, &mut old.address);
         }
     }
 
@@ -321,6 +337,7 @@ impl Membership {
                     user: client_info::readable(&other.user).into(),
                     remaining: other.remaining,
                     agreed: None,
+                    unshared: [view.unshared(&other.view), other.view.unshared(view)],
                 });
                 latest = Some(Conflict { details, until });
             }

@@ -259,3 +259,43 @@ fn lost_registration_reveals_a_rollback() {
     // A server with another incarnation never had this client's registration.
     assert!(remembers(7, 0, 14_000));
 }
+
+#[test]
+fn view_keeps_its_incarnations_during_an_exchange() {
+    let mut client = Client::admitted();
+    let mut view = |connected: &[(usize, usize)]| {
+        let connected = connected
+            .iter()
+            .map(|(number, server)| (*number, incarnation(*server)));
+        client.membership.begin(client.now, connected).view
+    };
+    let before = view(&[]);
+    let moves = [(0, 1), (1, 2), (2, 0)];
+    for moved in 1..=moves.len() {
+        let replaced = Vec::new();
+        assert_eq!(
+            view(&moves[..moved]).compare(&before),
+            Difference::SameNodes { replaced }
+        );
+    }
+}
+
+#[test]
+fn conflict_shows_how_the_lists_differ() {
+    let message = |list: &[(usize, &str)]| {
+        let mut client = Client::admitted();
+        client.beat([beside(answer(0), list)]);
+        client.membership.conflict.unwrap().details.to_string()
+    };
+    let text = message(&[(0, "a"), (1, "b"), (9, "d")]);
+    assert!(
+        text.contains(": only this client's list has c; only the other list has d."),
+        "{text}"
+    );
+    let text = message(&[(0, "a"), (9, "b"), (1, "c")]);
+    let servers = "only this client's list has the server that it found at c; only the other list has the server that it found at b";
+    assert!(
+        text.contains("the addresses are the same") && text.contains(servers),
+        "{text}"
+    );
+}

@@ -1,0 +1,164 @@
+//! Repeats a slow attempt without giving up on it.
+//!
+//! A client cannot tell a slow server from a connection that has died. Giving up early would exclude the slow server, and waiting for
+//! the whole timeout would delay the retry by seconds. So a second attempt runs beside the first, and the earlier result counts (T4).
+
+use std::future::ready;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::stage::Progress;
+use crate::node::Fault;
+use crate::protocol::timeouts::MIN_CONNECT_RETRY_DELAY;
+use crate::sys::mutex::lock;
+
+/// A connection attempt is repeated after this multiple of the last successful attempt's duration, or of the previous delay.
+const GROWTH_FACTOR: u32 = 4;
+
+/// Awaits `first`. From `delay` on, also awaits `second`, and returns the earlier result.
+pub(crate) async fn hedge<T>(
+    first: impl Future<Output = T>,
+    delay: Duration,
+    second: impl Future<Output = T>,
+) -> T {
+    // A timeout names the stage of the first attempt, which has had the whole time.
+    let second = Progress::default().track(async {
+        sleep(delay).await;
+        second.await
+    });
+    tokio::select! {
+        biased;
+        outcome = first => outcome,
+        outcome = second => outcome,
+    }
+}
+
+/// Awaits `attempt`, and starts another beside it every `interval`. Only the first and the latest attempt go on.
+pub(crate) async fn hedge_every<F: Future>(interval: Duration, attempt: impl Fn() -> F) -> F::Output {
+    let retries = async {
+        loop {
+            if let Ok(outcome) = timeout(interval, attempt()).await {
+                return outcome;
+            }
+        }
+    };
+    hedge(attempt(), interval, retries).await
+}
+
+/// Hedges connection attempts that take much longer than the last successful one. The caller applies the connect timeout.
+pub(crate) struct ConnectHedge {
+    delay: Mutex<Duration>,
+}
+
+impl ConnectHedge {
+    /// No attempt is hedged until a connection has opened.
+    pub(crate) fn new(connect_timeout: Duration) -> ConnectHedge {
+        ConnectHedge {
+            delay: Mutex::new(connect_timeout),
+        }
+    }
+
+    /// Returns how long an attempt runs alone.
+    pub(crate) fn delay(&self) -> Duration {
+        *lock(&self.delay)
+    }
+
+    /// Opens a connection to a known address.
+    pub(crate) async fn open<T, C>(&self, connect: impl Fn() -> C) -> Result<T, Fault>
+    where
+        C: Future<Output = Result<T, Fault>>,
+    {
+        self.find_and_open(|| ready(Ok(())), |()| connect()).await
+    }
+
+    /// Opens a connection by the route that `find` returns. Each attempt finds its own route, because the server may have moved. Only
+    /// `connect` is timed, because a provider of credentials may always be slow.
+    pub(crate) async fn find_and_open<R, T, F, C>(
+        &self,
+        find: impl Fn() -> F,
+        connect: impl Fn(R) -> C,
+    ) -> Result<T, Fault>
+    where
+        F: Future<Output = Result<R, Fault>>,
+        C: Future<Output = Result<T, Fault>>,
+    {
+        let timed = |route| async {
+            let started = Instant::now();
+            let opened = connect(route).await?;
+            *lock(&self.delay) = (started.elapsed() * GROWTH_FACTOR).max(MIN_CONNECT_RETRY_DELAY);
+            Ok(opened)
+        };
+        let route = find().await?;
+        let retries = async {
+            let mut limit = self.delay();
+            loop {
+                limit = limit.saturating_mul(GROWTH_FACTOR);
+                let route = find().await?;
+                if let Ok(outcome) = timeout(limit, timed(route)).await {
+                    return outcome;
+                }
+            }
+        };
+        hedge(timed(route), self.delay(), retries).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+    const NEVER: u64 = 1_000_000;
+
+    /// Opens a connection whose attempts take these milliseconds in turn. Returns when each attempt began, and when one succeeded.
+    async fn open(hedge: &ConnectHedge, times: &[u64]) -> (Vec<u128>, u128) {
+        let started = Instant::now();
+        let attempts = Mutex::new(Vec::new());
+        let connect = || async {
+            let time = times[lock(&attempts).len()];
+            lock(&attempts).push(started.elapsed().as_millis());
+            sleep(Duration::from_millis(time)).await;
+            Ok(())
+        };
+        hedge.open(connect).await.unwrap();
+        (attempts.into_inner().unwrap(), started.elapsed().as_millis())
+    }
+
+    async fn after_quick_connection() -> ConnectHedge {
+        let hedge = ConnectHedge::new(CONNECT_TIMEOUT);
+        open(&hedge, &[1]).await;
+        hedge
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dead_attempts_are_repeated_early() {
+        let hedge = after_quick_connection().await;
+        assert_eq!(
+            open(&hedge, &[NEVER, NEVER, 1]).await,
+            (vec![0, 600, 3_000], 3_001)
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn server_that_became_slow_loses_no_time() {
+        let hedge = after_quick_connection().await;
+        assert_eq!(open(&hedge, &[6_000; 3]).await, (vec![0, 600, 3_000], 6_000));
+        assert_eq!(open(&hedge, &[6_000]).await, (vec![0], 6_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_connection_is_not_hedged() {
+        let hedge = ConnectHedge::new(CONNECT_TIMEOUT);
+        assert_eq!(open(&hedge, &[9_000]).await, (vec![0], 9_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn early_failure_keeps_delay() {
+        let hedge = after_quick_connection().await;
+        let refused = || ready(Err::<(), _>(Fault::Loading));
+        assert_eq!(hedge.open(refused).await, Err(Fault::Loading));
+        assert_eq!(hedge.delay(), MIN_CONNECT_RETRY_DELAY);
+    }
+}

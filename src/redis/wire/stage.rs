@@ -1,0 +1,90 @@
+//! Tracks how far a connection attempt has come, so that its timeout names the stage.
+//!
+//! The stage is a task-local value, because the steps of an attempt are spread over many layers, and only the outermost has the timeout.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::node::Fault;
+use crate::sys::mutex::lock;
+
+tokio::task_local! {
+    static PROGRESS: Progress;
+}
+
+/// What a connection attempt is waiting for.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum Stage {
+    Discovery,
+    Resolving,
+    Credentials,
+    #[default]
+    Connecting,
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+    Tls,
+    Reply,
+}
+
+impl Stage {
+    /// Records that the calling attempt has reached this stage. Does nothing outside of [`Progress::track`].
+    pub(crate) fn enter(self) {
+        let _ = PROGRESS.try_with(|progress| *lock(&progress.0) = self);
+    }
+
+    fn activity(self) -> &'static str {
+        match self {
+            Stage::Discovery => "asking the sentinels or the cluster for the master",
+            Stage::Resolving => "resolving the host name",
+            Stage::Credentials => "fetching the credentials",
+            Stage::Connecting => "connecting",
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+            Stage::Tls => "waiting for the TLS handshake",
+            Stage::Reply => Fault::AWAITING_FIRST_REPLIES,
+        }
+    }
+}
+
+/// The stage of an attempt. Clones share the stage.
+#[derive(Clone, Default)]
+pub(crate) struct Progress(Arc<Mutex<Stage>>);
+
+impl Progress {
+    /// Runs `attempt`, and records the stages that it enters.
+    pub(crate) fn track<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
+        PROGRESS.scope(self.clone(), Box::pin(attempt))
+    }
+
+    /// As `track`, but gives up after `limit`.
+    pub(crate) async fn within<T>(
+        self,
+        limit: Duration,
+        attempt: impl Future<Output = Result<T, Fault>>,
+    ) -> Result<T, Fault> {
+        let outcome = timeout(limit, self.track(attempt)).await;
+        outcome.unwrap_or_else(|_| Err(self.timed_out()))
+    }
+
+    /// Returns the fault of an attempt that is given up at its present stage.
+    pub(crate) fn timed_out(&self) -> Fault {
+        Fault::disconnected(format!("timed out while {}", lock(&self.0).activity()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_timeout_of_the_reply_shows_a_slow_server() {
+        for (stage, is_slow) in [(Stage::Connecting, false), (Stage::Reply, true)] {
+            let hanging = async {
+                stage.enter();
+                std::future::pending::<Result<(), Fault>>().await
+            };
+            let outcome = Progress::default().within(Duration::from_secs(1), hanging).await;
+            assert_eq!(outcome.unwrap_err().is_slow_to_reply(), is_slow);
+        }
+    }
+}
