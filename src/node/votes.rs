@@ -196,12 +196,15 @@ impl Votes {
 
     /// Returns the owner token that a quorum of nodes holds. `None` if there is none.
     pub(crate) fn holder(&self) -> Option<OwnerToken> {
-        let members = self.of_members();
-        let holders = members.iter().filter_map(|vote| match vote.answer {
+        tie_break::holder(self.owners().collect(), self.of_members().len())
+    }
+
+    /// Returns the owner token that each member names in its refusal.
+    pub(crate) fn owners(&self) -> impl Iterator<Item = OwnerToken> {
+        self.of_members().iter().filter_map(|vote| match vote.answer {
             Some(Ok(Reply::Held { holder, .. })) => holder,
             _ => None,
-        });
-        tie_break::holder(holders.collect(), members.len())
+        })
     }
 
     /// Returns whether a quorum of the members has answered that the key is another client's.

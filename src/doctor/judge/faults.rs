@@ -14,6 +14,8 @@ const UPGRADE_ADVICE: &str = "upgrade this client, or give all clients another k
 /// lock.
 const REPLICA_ADVICE: &str = "give all clients the URL of its master, or of its Sentinel group. Promote the replica only if no client can \
                                use its master for these locks";
+const SLOW_ADVICE: &str = "the server accepts connections, but is slow or hangs: look for a slow disk (LATENCY LATEST), for slow commands \
+                            (SLOWLOG) and for a stopped process, and repeat the check with a longer --connect-timeout";
 pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on it; its log has the reason";
 
 /// Returns the finding for a node with this `fault`. It is a warning if the node only waits or loads after a restart,
@@ -113,8 +115,9 @@ fn advice(fault: &Fault) -> &'static str {
         Fault::ClusterDown => {
             "bring the cluster's masters back; cluster-require-full-coverage no lets the other shards go on"
         }
-        Fault::Disconnected { .. } | Fault::ConnectionLost { .. } | Fault::Timeout { .. } => {
-            "start the server, or correct its address; look for firewalls, and for slow commands (SLOWLOG)"
+        fault if fault.is_slow_to_reply() => SLOW_ADVICE,
+        Fault::Disconnected { .. } | Fault::ConnectionLost { .. } => {
+            "start the server, or correct its address; look for firewalls"
         }
         _ => "look at the server's log",
     }

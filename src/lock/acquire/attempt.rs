@@ -133,7 +133,7 @@ impl Acquire {
             queue,
             settings,
         );
-        if split_vote::verdict(&mut claim, self.decides_by).await != Verdict::Won {
+        if split_vote::verdict(&mut claim, self.last.as_ref()).await != Verdict::Won {
             // More replies may be needed to distinguish a held lock from unreachable nodes. A quorum of replies is enough (R5).
             claim.round.settle(|tally| tally.responsive().is_some()).await;
             if claim.entry().is_some() && claim.round.tally().responsive() == Some(true) {

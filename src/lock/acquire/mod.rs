@@ -40,6 +40,7 @@ use crate::options::LockSettings;
 use crate::protocol::group::Barrier;
 use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::{millis, spans};
+use split_vote::LastAttempt;
 
 const LOG_TARGET: &str = "quorlock::acquire";
 
@@ -55,8 +56,8 @@ pub(crate) struct Acquire {
     pub(crate) queue_id: QueueId,
     pub(crate) settings: LockSettings,
     pub(crate) retry: Retry,
-    /// Set for the last attempt: until when a split vote may take to resolve (W3).
-    pub(crate) decides_by: Option<Instant>,
+    /// Set once the time to wait is up (W3).
+    pub(crate) last: Option<LastAttempt>,
     /// The caller's `tracing` span, which becomes the parent of the lease's span.
     pub(crate) caller: Span,
 }

@@ -100,6 +100,7 @@ impl Acquire {
 
     /// Ends a wait whose time is up, with a recent failure of the queue or with an attempt of its own.
     async fn final_attempt(&mut self, ticket: &Ticket) -> Result<Lease, AcquireError> {
+        self.begin_last_attempt();
         if let Some(shared) = ticket.time_out(&self.retry, self.settings.node_budget).await {
             return Err(self.failed(shared.failure_now()));
         }

@@ -149,22 +149,21 @@ impl AcquireAll {
     /// Makes one attempt for all missing resources. If the time is up, a split vote must not be the result (W3).
     async fn attempt(&mut self) -> Result<(), PartFailure> {
         let mut splits = 0;
-        let decides_by = Instant::now() + self.settings.node_budget;
         loop {
-            self.decide_by_if_last(decides_by);
+            self.notice_last_attempt();
             let Err((part, failure)) = self.attempt_with_retry().await else {
                 return Ok(());
             };
-            self.decide_by_if_last(decides_by);
+            self.notice_last_attempt();
             let outcome = self.parts[part].await_outcome(failure, splits).await;
             outcome.map_err(|failure| (part, failure))?;
             splits += 1;
         }
     }
 
-    fn decide_by_if_last(&mut self, end: Instant) {
-        for part in &mut self.parts {
-            part.decides_by = self.retry.is_over().then_some(end);
+    fn notice_last_attempt(&mut self) {
+        if self.retry.is_over() {
+            self.parts.iter_mut().for_each(Acquire::begin_last_attempt);
         }
     }
 

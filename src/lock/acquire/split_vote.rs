@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use crate::lock::keys::claim::PendingClaim;
 use crate::lock::round::Round;
-use crate::node::{Answer, Detail, OwnerToken, Reply};
+use crate::node::{Answer, Detail, OwnerToken, Reply, time_left};
 use crate::protocol::group::Barrier;
-use crate::protocol::quorum::{Verdict, quorum};
+use crate::protocol::quorum::{Tallies, Verdict, quorum};
 use crate::protocol::tie_break::{self, wins_tie_break};
 
 /// If only nodes that have not replied could decide a vote that is split between contenders, an attempt waits for them for its
@@ -24,6 +24,24 @@ const UNRESPONSIVE_FACTOR: u32 = 10;
 const MAX_TIE_BREAKS: u32 = 3;
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
+/// What applies to the attempts that decide a caller's answer.
+#[derive(Clone)]
+pub(crate) struct LastAttempt {
+    /// Until when a split vote may take to resolve.
+    pub(super) decides_by: Instant,
+    /// Owners that this caller has yielded to in vain. They are dead, or they hold the lock with the help of a slow node.
+    pub(super) idle_rivals: Vec<OwnerToken>,
+}
+
+impl LastAttempt {
+    pub(super) fn until(decides_by: Instant) -> LastAttempt {
+        LastAttempt {
+            decides_by,
+            idle_rivals: Vec::new(),
+        }
+    }
+}
+
 /// Who is in the way of an attempt on one node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rival {
@@ -35,24 +53,26 @@ enum Rival {
 }
 
 /// Waits for the verdict on an attempt (A4). If this contender wins the tie-break of a split vote, it keeps its grants and asks the other
-/// nodes again, within the same request timeout. For a caller's last attempt, that goes on until `decides_by`.
+/// nodes again, within the same request timeout. For a caller's last attempt, that goes on until it must be decided.
 ///
 /// Cancel safe: keys that were set are deleted when `claim` is dropped.
-pub(super) async fn verdict(claim: &mut PendingClaim, decides_by: Option<Instant>) -> Verdict {
+pub(super) async fn verdict(claim: &mut PendingClaim, last: Option<&LastAttempt>) -> Verdict {
     let mut tie_breaks = 0;
     loop {
-        let verdict = verdict_or_stalemate(&mut claim.round, decides_by.is_some()).await;
+        let verdict = verdict_or_stalemate(&mut claim.round, last).await;
         if verdict == Verdict::Won || !is_tie_break_winner(claim) {
             return verdict;
         }
         let has_other_permit = matches!(claim.barrier(), Some(Barrier::Permit { next_free: Some(_) }));
-        let insists = !has_other_permit && decides_by.is_some_and(|end| Instant::now() < end);
+        let time_left = last
+            .and_then(|last| time_left(last.decides_by))
+            .filter(|_| !has_other_permit);
         let attempt = &mut claim.round;
-        let pause = match tie_breaks {
+        let pause = match (tie_breaks, time_left) {
             // The losers get their replies at about the same time as this client, and their deletions take half a round trip to reach
             // the nodes. Asking any later than that would let a new contender in.
-            ..MAX_TIE_BREAKS => attempt.round_trip() / 2,
-            _ if insists => pause(attempt.round_trip(), attempt.started.elapsed()),
+            (..MAX_TIE_BREAKS, _) => attempt.round_trip() / 2,
+            (_, Some(left)) => pause(attempt.round_trip(), attempt.started.elapsed()).min(left),
             _ => return verdict,
         };
         if !attempt.repeat_after(pause, is_held).await {
@@ -94,13 +114,13 @@ fn rival(attempt: &Round, node: usize) -> Option<Rival> {
 
 /// Waits for the verdict, but returns [`Verdict::Pending`] early if the grants are split and only nodes that have not replied could decide.
 /// Otherwise two contenders would both wait for the same hung node until their timeouts, and neither would win.
-async fn verdict_or_stalemate(attempt: &mut Round, is_last: bool) -> Verdict {
+async fn verdict_or_stalemate(attempt: &mut Round, last: Option<&LastAttempt>) -> Verdict {
     let verdict = attempt.verdict_or_contest().await;
-    if is_decided(attempt, is_last) {
+    if is_decided(attempt, last.is_some()) {
         return verdict;
     }
     // Boxed, so that this rare case does not make every attempt's future larger.
-    Box::pin(await_deciding_nodes(attempt, is_last)).await
+    Box::pin(await_deciding_nodes(attempt, last)).await
 }
 
 /// A caller's last attempt must also tell a holder from a split vote.
@@ -113,7 +133,7 @@ fn is_decided(attempt: &Round, is_last: bool) -> bool {
 }
 
 /// Gives the nodes that could decide a split vote a short time to reply.
-async fn await_deciding_nodes(attempt: &mut Round, is_last: bool) -> Verdict {
+async fn await_deciding_nodes(attempt: &mut Round, last: Option<&LastAttempt>) -> Verdict {
     let (stalemate_wait, end) = (
         attempt.timeout / STALEMATE_DIVISOR,
         attempt.started + attempt.timeout,
@@ -122,10 +142,20 @@ async fn await_deciding_nodes(attempt: &mut Round, is_last: bool) -> Verdict {
     tokio::pin!(stalemate);
     loop {
         let verdict = attempt.tally().verdict();
-        if is_decided(attempt, is_last) || attempt.only_unresponsive_are_left() {
+        if is_decided(attempt, last.is_some()) {
             return verdict;
         }
-        // Another library's client takes no part in the tie-break, so only the remaining nodes can decide.
+        // These rivals take no part in the tie-break, so only the remaining nodes can decide.
+        if last.is_some_and(|last| has_only_idle_rivals(attempt, last)) {
+            let progress = |tally: &Tallies| (tally.members.pending(), tally.verdict());
+            let before = progress(attempt.tally());
+            attempt.settle(|tally| progress(tally) != before).await;
+            continue;
+        }
+        if attempt.only_unresponsive_are_left() {
+            return verdict;
+        }
+        // Another library's client takes no part in the tie-break either.
         if verdict == Verdict::Pending
             && attempt
                 .asked()
@@ -144,6 +174,16 @@ async fn await_deciding_nodes(attempt: &mut Round, is_last: bool) -> Verdict {
             }
         }
     }
+}
+
+fn has_only_idle_rivals(attempt: &Round, last: &LastAttempt) -> bool {
+    let is_idle = |node| match attempt.reply(node) {
+        Some(Reply::Held {
+            holder: Some(holder), ..
+        }) => last.idle_rivals.contains(&holder),
+        _ => true,
+    };
+    !last.idle_rivals.is_empty() && attempt.asked().all(is_idle)
 }
 
 fn is_tie_break_winner(claim: &PendingClaim) -> bool {

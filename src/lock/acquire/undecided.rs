@@ -11,7 +11,7 @@ use futures_util::stream::{self, Stream, StreamExt};
 use tokio::time::Instant;
 
 use super::Acquire;
-use super::split_vote::pause;
+use super::split_vote::{LastAttempt, pause};
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::Attempt;
@@ -46,9 +46,16 @@ impl Content {
 }
 
 impl Acquire {
+    /// Starts the time within which a split vote must resolve, unless that time runs already.
+    pub(super) fn begin_last_attempt(&mut self) {
+        let limit = self.settings.node_budget;
+        self.last
+            .get_or_insert_with(|| LastAttempt::until(Instant::now() + limit));
+    }
+
     /// Makes attempts until the lock is granted or held, or until a split vote has outlasted the request timeout.
     pub(super) async fn last_attempt(&mut self) -> Result<Lease, AttemptFailure> {
-        self.decides_by = Some(Instant::now() + self.settings.node_budget);
+        self.begin_last_attempt();
         let mut splits = 0;
         loop {
             match self.attempt(Attempt::default()).await {
@@ -62,11 +69,16 @@ impl Acquire {
 
     /// Waits until another attempt is worthwhile, or returns the final failure. `splits` counts the earlier attempts.
     pub(super) async fn await_outcome(
-        &self,
+        &mut self,
         mut failure: AttemptFailure,
         splits: u32,
     ) -> Result<(), AttemptFailure> {
-        let Some(end) = self.decides_by.filter(|_| failure.kind.is_split()) else {
+        let Some(end) = self
+            .last
+            .as_ref()
+            .map(|last| last.decides_by)
+            .filter(|_| failure.kind.is_split())
+        else {
             return Err(failure);
         };
         let (began, runtime) = (Instant::now(), &self.context.runtime);
@@ -85,7 +97,13 @@ impl Acquire {
                 let head_start = MIN_HEAD_START.max(2 * failure.round_trip) * (1 << splits.min(8));
                 began + head_start.mul_f64(1.0 + fastrand::f64()).min(limit)
             }
-            _ => began,
+            Some(Ok(_)) => began,
+            None => {
+                if let Some(last) = &mut self.last {
+                    last.idle_rivals.extend(failure.votes.owners());
+                }
+                began
+            }
         };
         sleep_until(runtime, retry_at).await;
         Ok(())

@@ -407,7 +407,7 @@ impl NodeMachine {
         }
         match connection.liveness {
             Liveness::Suspect => connection.start_replacement(now, actions),
-            Liveness::Replacing { deadline, .. } if deadline <= now && now < connection.awaited_until => {
+            Liveness::Replacing { deadline, .. } if deadline <= now && connection.may_be_slow(now) => {
                 connection.keep_replacing(now, actions);
             }
             Liveness::Replacing {
@@ -583,9 +583,18 @@ impl Connection {
     /// The name of a slot or a group does not tell which server is silent.
     fn silence(&self) -> Fault {
         Fault::disconnected(match &self.probed.master {
-            Some(master) => format!("its master {master}: no answer for too long"),
-            None => "no answer for too long".to_owned(),
+            Some(master) => format!("its master {master}: {}", Fault::SILENT),
+            None => Fault::SILENT.to_owned(),
         })
+    }
+
+    /// If two connections in a row hang after the probe, the server is at fault, and a third would hang as well (R3).
+    fn hangs_again(&self) -> bool {
+        self.follows_hang && !self.has_replied
+    }
+
+    fn may_be_slow(&self, now: Uptime) -> bool {
+        now < self.awaited_until && !self.hangs_again()
     }
 
     fn is_being_replaced(&self) -> bool {
@@ -613,8 +622,7 @@ impl Connection {
     }
 
     fn replace_until(&mut self, deadline: Uptime, actions: &mut Vec<Action>) {
-        // If two connections in a row hang after the probe, the server is at fault, and a third would hang as well (R3).
-        let is_connecting = self.has_replied || !self.follows_hang;
+        let is_connecting = !self.hangs_again();
         if is_connecting && !self.is_being_replaced() {
             actions.push(Action::Connect {
                 may_skip_probe: false,

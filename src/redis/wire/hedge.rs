@@ -92,13 +92,20 @@ impl ConnectHedge {
         };
         let route = find().await?;
         let retries = async {
-            let mut limit = self.delay();
+            let mut limit = self.delay().saturating_mul(GROWTH_FACTOR);
+            // The first attempt may still succeed, for example if it has got the server's last free connection.
             loop {
-                limit = limit.saturating_mul(GROWTH_FACTOR);
-                let route = find().await?;
-                if let Ok(outcome) = timeout(limit, timed(route)).await {
-                    return outcome;
+                if let Ok(route) = find().await {
+                    match timeout(limit, timed(route)).await {
+                        Ok(Ok(opened)) => return Ok(opened),
+                        Ok(Err(_)) => {}
+                        Err(_) => {
+                            limit = limit.saturating_mul(GROWTH_FACTOR);
+                            continue;
+                        }
+                    }
                 }
+                sleep(MIN_CONNECT_RETRY_DELAY).await;
             }
         };
         hedge(timed(route), self.delay(), retries).await
@@ -146,6 +153,20 @@ mod tests {
         let hedge = after_quick_connection().await;
         assert_eq!(open(&hedge, &[6_000; 3]).await, (vec![0, 600, 3_000], 6_000));
         assert_eq!(open(&hedge, &[6_000]).await, (vec![0], 6_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_second_attempt_leaves_the_first() {
+        let hedge = after_quick_connection().await;
+        let started = Instant::now();
+        let connect = || async {
+            if !started.elapsed().is_zero() {
+                return Err(Fault::Loading);
+            }
+            sleep(Duration::from_secs(2)).await;
+            Ok(())
+        };
+        assert_eq!(hedge.open(connect).await, Ok(()));
     }
 
     #[tokio::test(start_paused = true)]

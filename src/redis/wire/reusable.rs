@@ -6,6 +6,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::{FutureExt, select_ok};
 use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
 
@@ -48,11 +49,11 @@ impl ReusableConnection {
                 match timeout(patience, &mut reused).await {
                     Ok(Ok(answered)) => answered,
                     Ok(Err(_)) => anew.await?,
-                    Err(_) => tokio::select! {
-                        biased;
-                        Ok(answered) = reused => answered,
-                        answered = anew => answered?,
-                    },
+                    Err(_) => {
+                        select_ok([reused.left_future(), pin!(anew).right_future()])
+                            .await?
+                            .0
+                    }
                 }
             }
         };

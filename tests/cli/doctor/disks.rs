@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorlock::testbed::{TestNode, Testbed};
 
-use super::{ON_ONE_HOST, finds, recommended, set, tell};
+use super::{ON_ONE_HOST, examine, finds, recommended, set, tell};
 use crate::support::eventually;
 use common::server::{fail_writes, slow_disk, tampered};
 
@@ -54,7 +54,7 @@ async fn slow_disks_are_found() {
         .unwrap();
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
     finds("a fast disk", &urls, &[], 0, &[ALONE]).await;
-    // More than a thirtieth of the TTL. Two syncs in a row must take less than the second after which a node is down (T4).
+    // More than a thirtieth of the TTL.
     slow_disk(node, Duration::from_millis(280));
     finds("slow writes", &urls, &["--ttl=8s"], 0, &["0 slow_write", ALONE]).await;
 
@@ -68,4 +68,23 @@ async fn slow_disks_are_found() {
     finds("slow only for others", &urls, &long, 0, &[ALONE]).await;
     tell(node, &["LATENCY", "RESET"]).await;
     finds("after all", &urls, &[], 0, &[ALONE]).await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn a_server_that_is_too_slow_to_connect_is_called_slow() {
+    let testbed = Testbed::builder()
+        .nodes(1)
+        .server(tampered())
+        .start()
+        .await
+        .unwrap();
+    // The first client creates the incarnation record, which is a write.
+    slow_disk(&testbed.nodes()[0], Duration::from_secs(4));
+    let (_, _, told) = examine(&testbed.urls(), &["--connect-timeout=1s"]).await;
+    let told = told["findings"].to_string();
+    assert!(
+        told.contains("is slow or hangs") && !told.contains("start the server"),
+        "{told}"
+    );
 }

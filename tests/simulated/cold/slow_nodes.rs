@@ -73,29 +73,67 @@ fn one_of_a_crowd_of_single_attempts_wins() {
     });
 }
 
+/// Leaves an owner's key on these nodes.
+fn leave_key(world: &mut World, nodes: &[usize]) {
+    let asks_at = world.now + CONNECTED;
+    world.start(&NODES, async move |host, builder| {
+        let redlock = builder.connect().await.unwrap();
+        sleep_until(&host, asks_at).await;
+        let _outcome = redlock.lock("job").try_acquire().await;
+        pending().await
+    });
+    world.pass(CONNECTED - 1);
+    let others = Vec::from_iter(NODES.into_iter().filter(|node| !nodes.contains(node)));
+    world.processes[0].routes.cut(&others);
+    world.pass(10);
+    world.kill(0);
+    // That drops the requests that were held up.
+    for node in others {
+        world.nodes[node].generation += 1;
+    }
+}
+
 /// The key's owner has died in its attempt, so nobody has the lock, and nobody can get it.
 #[test]
 fn a_dead_contenders_key_beside_a_dead_node_is_not_a_holder() {
     for seed in 0..4 {
-        run_once(seed, &[], |seed, ledger| {
-            let mut world = World::with_three_nodes(seed, ledger);
-            world.nodes[2].down_until = u64::MAX;
-            let asks_at = world.now + CONNECTED;
-            world.start(&NODES, async move |host, builder| {
-                let redlock = builder.connect().await.unwrap();
-                sleep_until(&host, asks_at).await;
-                let _ = redlock.lock("job").try_acquire().await;
-            });
-            world.pass(CONNECTED - 1);
-            world.processes[0].routes.cut(&[1]);
-            world.pass(10);
-            world.kill(0);
-            // The restart drops the request that was held up, and keeps the data.
-            world.nodes[1].generation += 1;
-            let outcomes = simultaneous_attempts(&mut world, &[[1; 3]], |redlock| redlock.lock("job"));
-            assert_eq!(outcomes, ["undecided"]);
-        });
+        let mut world = World::with_three_nodes(seed, Rc::default());
+        leave_key(&mut world, &[0]);
+        world.nodes[2].down_until = u64::MAX;
+        let outcomes = simultaneous_attempts(&mut world, &[[1; 3]], |redlock| redlock.lock("job"));
+        assert_eq!(outcomes, ["undecided"], "seed {seed}");
     }
+}
+
+#[test]
+fn a_slow_node_decides_a_split_vote() {
+    for seed in 0..12 {
+        let mut world = World::with_three_nodes(seed, Rc::default());
+        let (keys, expected) = [(&[0][..], "acquired"), (&[0, 1], "held")][seed as usize % 2];
+        leave_key(&mut world, keys);
+        let request: Request = |redlock| redlock.lock("job").node_budget(ms(700));
+        let outcomes = simultaneous_attempts(&mut world, &[[1, 150, 1]], request);
+        assert_eq!(outcomes, [expected], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_split_vote_prolongs_the_waits_of_all_tasks_by_one_timeout() {
+    run_once(0, &["done"], |seed, ledger| {
+        let mut world = World::with_three_nodes(seed, ledger);
+        leave_key(&mut world, &[0]);
+        world.nodes[2].down_until = u64::MAX;
+        world.start(&NODES, async |host, builder| {
+            let redlock = builder.connect().await.unwrap();
+            let began = host.now();
+            for outcome in join_all((0..3).map(|_| redlock.lock("job").within(ms(100)).acquire())).await {
+                assert_eq!(outcome.unwrap_err().kind(), "undecided");
+            }
+            assert!(host.now() - began < 3_300, "{} ms", host.now() - began);
+            host.note("done", "");
+        });
+        world.pass(10_000);
+    });
 }
 
 #[test]

@@ -256,7 +256,7 @@ impl<R> LockRequest<R> {
                 self.options.backoff,
                 outage_limit(settings.ttl, fails_over),
             ),
-            decides_by: None,
+            last: None,
             caller: Span::current(),
         })
     }

@@ -26,7 +26,7 @@ const RECENT_ROWS: usize = 128;
 const PLAIN_SET_DELAY: Duration = Duration::from_secs(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The maximum number of deletions queued for a node. Beyond that, the oldest keys are left to expire.
+/// The maximum number of deletions queued for a node. Beyond that, the oldest are dropped if the node fails, or if their keys have expired.
 const MAX_QUEUED: usize = 100_000;
 
 /// The backoff state of a node whose last deletion failed.
@@ -211,8 +211,10 @@ impl CleanupWorker {
             leftover.forget_waiters();
         }
         self.queued.push_back(leftover);
-        let excess = self.queued.len().saturating_sub(MAX_QUEUED);
-        self.queued.drain(..excess);
+        let may_drop = |oldest: &Leftover| self.outage.is_some() || oldest.expired_at <= Instant::now();
+        while self.queued.len() > MAX_QUEUED && self.queued.front().is_some_and(may_drop) {
+            self.queued.pop_front();
+        }
     }
 }
 

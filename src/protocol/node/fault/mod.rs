@@ -264,6 +264,9 @@ impl Fault {
     /// The last stage of a connection attempt, as the reason of a timeout names it.
     pub(crate) const AWAITING_FIRST_REPLIES: &str = "waiting for the reply to the first commands";
 
+    /// Why a connection that has stopped replying is given up.
+    pub(crate) const SILENT: &str = "no answer for too long";
+
     pub(crate) fn disconnected(reason: impl Into<Arc<str>>) -> Fault {
         Fault::Disconnected {
             reason: reason.into(),
@@ -315,9 +318,14 @@ impl Fault {
         matches!(self, Fault::Disconnected { reason } if reason.ends_with(CONNECTION_REFUSED))
     }
 
-    /// Returns whether a connection attempt timed out after the server had accepted the connection: the server is slow, or hangs.
+    /// Returns whether a server has accepted the connection, and has not replied in time: the server is slow, or hangs.
     pub(crate) fn is_slow_to_reply(&self) -> bool {
-        matches!(self, Fault::Disconnected { reason } if reason.contains(Fault::AWAITING_FIRST_REPLIES))
+        match self {
+            Fault::Disconnected { reason } => [Fault::AWAITING_FIRST_REPLIES, Fault::SILENT]
+                .iter()
+                .any(|text| reason.contains(text)),
+            fault => matches!(fault, Fault::Timeout { .. }),
+        }
     }
 
     /// Returns whether the server's role, permissions or data have changed since they were checked on connecting (R1,
