@@ -106,7 +106,8 @@ impl Error {
         matches!(self, Error::Acquire(error) if error.is_held())
     }
 
-    /// Returns whether a retry may succeed: the lock was held or lost, or too few nodes voted.
+    /// Returns whether a retry may succeed: the lock was held or lost, or too few nodes voted. After a lost run, the work may
+    /// be half done.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Acquire(error) => error.is_retryable(),

@@ -84,5 +84,16 @@ since_0_2_2() {
     exits 0 quorlock run --nodes "${QUORLOCK_NODES%%,*}?restart_guard=off" --key-prefix url: --no-wait job -- true
 }
 
+# The nodes' clocks must be over a year behind.
+since_0_2_3() {
+    export QUORLOCK_NO_RESTART_GUARD=true
+    exits 78 quorlock run --once-per 365d job -- true
+    exits 0 quorlock run --once-for build-7 job -- true
+
+    handle=$(quorlock acquire $'two\nlines')
+    [[ $handle != *$'\n'* ]]
+    exits 0 quorlock release "$handle"
+}
+
 "$1"
 echo 'all is well'

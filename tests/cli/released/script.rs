@@ -1,5 +1,8 @@
 //! Scripts of each release: what they read from variables, and what exit codes mean to them.
 
+use common::server::{shift, tampered};
+use quorlock::testbed::Testbed;
+
 use super::records;
 use crate::support::{finish, text, with_tool_on_path};
 use crate::testbed;
@@ -7,21 +10,30 @@ use crate::testbed;
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_script_of_0_2_works() {
-    assert_script_works("since_0_2").await;
+    assert_script_works(testbed().await, "since_0_2").await;
 }
 
 #[tokio::test]
 async fn a_script_of_0_2_1_works() {
-    assert_script_works("since_0_2_1").await;
+    assert_script_works(testbed().await, "since_0_2_1").await;
 }
 
 #[tokio::test]
 async fn a_script_of_0_2_2_works() {
-    assert_script_works("since_0_2_2").await;
+    assert_script_works(testbed().await, "since_0_2_2").await;
 }
 
-async fn assert_script_works(function: &str) {
-    let testbed = testbed().await;
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn a_script_of_0_2_3_works() {
+    const TWO_YEARS_US: i64 = 2 * 365 * 24 * 3_600 * 1_000_000;
+    let testbed = Testbed::builder().nodes(3).server(tampered());
+    let testbed = testbed.start().await.unwrap();
+    testbed.nodes().iter().for_each(|node| shift(node, -TWO_YEARS_US));
+    assert_script_works(testbed, "since_0_2_3").await;
+}
+
+async fn assert_script_works(testbed: Testbed, function: &str) {
     let mut script = with_tool_on_path("bash", &testbed.urls());
     script.arg(records().join("script.sh")).arg(function);
     let output = finish(script).await;

@@ -44,7 +44,7 @@ async fn releases_exclude_each_other_and_tokens_rise(release: Release) {
 async fn no_release_starves_the_other(release: Release) {
     let kinds: &[&str] = match release {
         Release::V0_2_0 => &["job"],
-        Release::V0_2_1 | Release::V0_2_2 => &["job", "--permits 1 pool"],
+        _ => &["job", "--permits 1 pool"],
     };
     both_ways(release, 3, async |one, other, _| {
         for kind in kinds {

@@ -3,10 +3,16 @@
 /// Makes a test of each function for each release since the named one.
 macro_rules! for_each_release {
     (since V0_2_0: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_0 V0_2_0, v0_2_1 V0_2_1, v0_2_2 V0_2_2);)*
+        $(for_each_release!($name: v0_2_0 V0_2_0, v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3);)*
     };
     (since V0_2_1: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_1 V0_2_1, v0_2_2 V0_2_2);)*
+        $(for_each_release!($name: v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3);)*
+    };
+    (since V0_2_2: $($name:ident),* $(,)?) => {
+        $(for_each_release!($name: v0_2_2 V0_2_2, v0_2_3 V0_2_3);)*
+    };
+    (since V0_2_3: $($name:ident),* $(,)?) => {
+        $(for_each_release!($name: v0_2_3 V0_2_3);)*
     };
     ($name:ident: $($test:ident $release:ident),*) => {
         mod $name {$(
@@ -23,6 +29,7 @@ mod all_releases;
 mod busy;
 mod counters;
 mod since_0_2_1;
+mod since_0_2_3;
 
 use std::env;
 
@@ -46,6 +53,7 @@ enum Release {
     V0_2_0,
     V0_2_1,
     V0_2_2,
+    V0_2_3,
 }
 
 impl Release {
@@ -55,6 +63,7 @@ impl Release {
             Release::V0_2_0 => "QUORLOCK_TOOL_0_2_0",
             Release::V0_2_1 => "QUORLOCK_TOOL_0_2_1",
             Release::V0_2_2 => "QUORLOCK_TOOL_0_2_2",
+            Release::V0_2_3 => "QUORLOCK_TOOL_0_2_3",
         };
         env::var(variable).unwrap_or_else(|_| panic!("{variable} is not set: run `make compat`"))
     }

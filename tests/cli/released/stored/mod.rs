@@ -5,6 +5,7 @@
 
 mod of_0_2_1;
 mod of_0_2_2;
+mod of_0_2_3;
 mod until_0_2_0;
 
 use std::fs;
