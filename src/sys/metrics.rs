@@ -333,7 +333,7 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
         ("quorlock_renewals_total", "Renewals of leases, by outcome."),
         (
             "quorlock_heals_total",
-            "Attempts to set the key of a lease again on a node that had lost it.",
+            "Attempts to set the key of a lease on a node that lacked it.",
         ),
         (
             "quorlock_leases_lost_total",

@@ -1,4 +1,4 @@
-//! One renewal of a lease (E1), and the repair of nodes that have lost its key (E4).
+//! One renewal of a lease (E1), and the repair of nodes that lack its key (E4).
 //!
 //! A renewal sends an extension to all nodes. If a quorum confirms it, the deadline moves, and nodes that replied "no such key" get the
 //! key again. The watchdog, [`LeaseHandle::extend`](super::LeaseHandle::extend) and nested leases all call [`renew`].
@@ -245,12 +245,13 @@ fn log_renewal(lease: &SharedLease, outcome: &Result<Moment, ExtendError>) {
     }
 }
 
+/// A reply does not show whether the node has lost the key or has never got it, so the messages claim neither.
 fn log_repair(resource: &str, node: &str, answer: &Answer) {
     if answer.as_ref().is_ok_and(Reply::is_grant) {
         metrics::heal("healed");
-        tracing::info!(target: LOG_TARGET, resource, node, "key set again on a node that had lost it");
+        tracing::info!(target: LOG_TARGET, resource, node, "key set on a node that lacked it");
     } else {
         metrics::heal("failed");
-        tracing::debug!(target: LOG_TARGET, resource, node, ?answer, "could not restore the key on a node that had lost it");
+        tracing::debug!(target: LOG_TARGET, resource, node, ?answer, "could not set the key on a node that lacks it");
     }
 }

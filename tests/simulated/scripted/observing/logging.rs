@@ -135,3 +135,39 @@ fn callsite_first_hit_by_other_thread_is_logged() {
     met();
     assert_eq!(log.text().matches("met").count(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn repair_does_not_say_that_a_node_lost_a_key_that_it_never_got() {
+    let down = Err(Fault::Disconnected {
+        reason: "away".into(),
+    });
+    let held = Ok(Reply::Held {
+        remaining: Some(ms(100)),
+        holder: None,
+    });
+    for (at_acquire, is_repaired) in [(down.clone(), true), (held, true), (down, false)] {
+        let (log, _guard) = Log::start();
+        let nodes = scripted_nodes(3, move |node, action| match (node, action) {
+            (2, Action::Acquire { .. }) => at_once(at_acquire.clone()),
+            (2, Action::Extend { .. }) => at_once(Ok(Reply::Missing)),
+            (2, Action::Heal { .. }) if !is_repaired => at_once(Err(Fault::Loading)),
+            (_, other) => at_once(Ok(yes(other))),
+        });
+        let redlock = redlock(&nodes, Redlock::builder().ttl(TTL));
+        let _lease = redlock.lock("nightly").acquire().await.unwrap();
+        sleep(ms(1_500)).await;
+        let repairs = Vec::from_iter(
+            lines(&log)
+                .into_iter()
+                .filter(|line| line.contains(r#"node="node2""#)),
+        );
+        let said = match is_repaired {
+            true => "key set on a node that lacked it",
+            false => "could not set the key on a node that lacks it",
+        };
+        assert!(
+            matches!(&repairs[..], [line] if line.contains(said)),
+            "{repairs:?}"
+        );
+    }
+}
