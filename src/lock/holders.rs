@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::lock::context::Context;
 use crate::node::{ClientId, ClientInfo, Holder, OwnerToken};
+use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
 use crate::sys::timer::timeout;
 
@@ -36,7 +37,7 @@ struct CacheEntry {
     /// The client's name, host and process ID. `None` if no node had them.
     info: Option<Arc<ClientInfo>>,
     updated: Instant,
-    /// A lookup is in flight.
+    /// A background lookup is in flight, or has failed.
     is_pending: bool,
 }
 
@@ -135,33 +136,28 @@ impl Clients {
         }
         let entry = lock(&self.cache).get(&holder.client).cloned();
         if !entry.is_some_and(|entry| entry.is_fresh()) {
-            let lookup = self.fetch(holder.client);
-            if timeout(&self.context.runtime, LOOKUP_TIMEOUT, lookup)
-                .await
-                .is_none()
-            {
-                store(&mut lock(&self.cache), holder.client, None, false);
-            }
+            self.fetch(holder.client).await;
         }
         let info = self.info(holder.client);
         Holder { info, ..holder }
     }
 
-    /// Queries all nodes, and caches the first description that arrives.
+    /// Queries all nodes, and caches the first description that arrives. Caches its absence only if a quorum has answered.
     async fn fetch(&self, client: ClientId) {
-        let mut answers: FuturesUnordered<_> = self
-            .context
-            .nodes()
-            .iter()
-            .map(|node| node.client_info(client))
-            .collect();
-        let mut info = None;
-        while let Some(answer) = answers.next().await {
-            if let Ok(Some(found)) = answer {
-                info = Some(Arc::new(found));
-                break;
+        let nodes = self.context.nodes();
+        let mut answers: FuturesUnordered<_> = nodes.iter().map(|node| node.client_info(client)).collect();
+        let (mut info, mut answered) = (None, 0);
+        let lookup = async {
+            while info.is_none()
+                && let Some(answer) = answers.next().await
+            {
+                answered += usize::from(answer.is_ok());
+                info = answer.ok().flatten().map(Arc::new);
             }
+        };
+        timeout(&self.context.runtime, LOOKUP_TIMEOUT, lookup).await;
+        if info.is_some() || answered >= quorum(nodes.members().len()) {
+            store(&mut lock(&self.cache), client, info, false);
         }
-        store(&mut lock(&self.cache), client, info, false);
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::inspection::LockStatus;
 use super::inspector::{Inspector, REQUEST_TIMEOUT};
 use crate::MAX_TTL;
 use crate::lock::round::Round;
@@ -95,9 +94,8 @@ impl Inspector {
         owner: OwnerToken,
         ack_timeout: Duration,
     ) -> bool {
-        let lock = self.inspect(resource, key.clone()).await;
-        let is_sharer = lock.holding_sharers().any(|sharer| sharer.owner == owner);
-        if lock.status != LockStatus::Unknown && lock.owner() != Some(owner) && !is_sharer {
+        let mut lock = self.inspect(resource.clone(), key.clone()).await;
+        if lock.owner() != Some(owner) && !lock.may_be_held_by(owner) {
             return false;
         }
         let runtime = &self.context.runtime;
@@ -143,7 +141,11 @@ impl Inspector {
             }
             // A holder that has acknowledged also gets the lock's remaining TTL to stop. That is the time it would
             // have if the nodes became unreachable.
-            let stop_timeout = if events.borrow().is_stopping {
+            let is_stopping = events.borrow().is_stopping;
+            if is_stopping && lock.keys() == 0 {
+                lock = self.inspect(resource.clone(), key.clone()).await;
+            }
+            let stop_timeout = if is_stopping {
                 lock.remaining().unwrap_or(DEFAULT_STOP_TIMEOUT)
             } else {
                 Duration::ZERO

@@ -194,6 +194,18 @@ impl Inspection {
         tie_break::first(self.values().filter_map(owner_in).collect()).map(|(_, owner)| owner)
     }
 
+    /// Returns whether `owner` has a quorum, if each node that has not answered is counted for `owner`.
+    pub(super) fn may_be_held_by(&self, owner: OwnerToken) -> bool {
+        let holds = |state: &KeyState| match &state.value {
+            KeyValue::Group(entries) => entries
+                .iter()
+                .any(|entry| entry.owner == owner && entry.share != Share::WaitingWriter),
+            value => owner_in(value) == Some(owner),
+        };
+        let nodes = self.nodes.iter();
+        nodes.filter(|node| node.key.as_ref().map_or(true, holds)).count() >= quorum(self.nodes.len())
+    }
+
     /// Returns how many nodes have a key.
     pub fn keys(&self) -> usize {
         self.values().count()

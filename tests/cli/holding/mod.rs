@@ -1,6 +1,7 @@
 //! The commands that hold a lock.
 
 pub(crate) mod detached;
+mod failed_reads;
 pub(crate) mod first_lock;
 mod init;
 pub(crate) mod leading;

@@ -6,6 +6,7 @@
 pub(crate) mod acquire;
 pub(crate) mod nested;
 mod nested_permits;
+mod reading;
 pub(crate) mod ready;
 pub(crate) mod release;
 pub(crate) mod supervise;

@@ -1,8 +1,7 @@
 //! Detects self-deadlock in nested invocations, such as `quorlock run a -- quorlock run a -- ...`.
 //!
 //! Each `quorlock` adds its client ID to the environment variable [`HOLDERS`] of the command that it runs. An
-//! inner `quorlock` compares those IDs with the lock's current holders. The holders are read once, so a deadlock
-//! goes unnoticed if too few nodes answer at that moment.
+//! inner `quorlock` compares those IDs with the lock's current holders.
 
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::nested_permits::{all_holders_wait, holders_of_permits, mark_waiting};
+use super::reading::{are_holders_known, until_known};
 use crate::args::Wait;
 use crate::args::variables::HOLDERS;
 use crate::exit::{self, Failure};
@@ -55,7 +55,11 @@ pub(crate) async fn refuse<T>(
     report: &Report,
     acquiring: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let deadlock = detect_deadlock(redlock, resource, wanted).shared();
+    let Ok(listed) = std::env::var(HOLDERS) else {
+        return acquiring.await;
+    };
+    let deadlock_in = |lock: Option<Inspection>| detect_deadlock(resource, &lock?, &listed, wanted);
+    let deadlock = until_known(redlock, resource).map(deadlock_in).shared();
     let mut markers = Vec::new();
     let early_failure = async {
         let Some(failure) = deadlock.clone().await else {
@@ -80,7 +84,14 @@ pub(crate) async fn refuse<T>(
     // Other nested requests must not take this process for a waiter once it has exited.
     join_all(markers.into_iter().map(Lease::release)).await;
     match acquired {
-        Err(failure) if failure.code == exit::HELD => Err(deadlock.await.unwrap_or(failure)),
+        Err(failure) if failure.code == exit::HELD => {
+            let deadlock = match deadlock.now_or_never() {
+                Some(deadlock) => deadlock,
+                // Only the message depends on this read, so the exit does not wait for further reads.
+                None => deadlock_in(redlock.inspect(resource).await.ok()),
+            };
+            Err(deadlock.unwrap_or(failure))
+        }
         acquired => acquired,
     }
 }
@@ -97,7 +108,7 @@ async fn detect_permit_deadlock(
 ) -> Option<Failure> {
     let listed = std::env::var(HOLDERS).ok()?;
     sleep(WAITING_AFTER).await;
-    let semaphore = redlock.inspect(resource).await.ok()?;
+    let semaphore = until_known(redlock, resource).await?;
     let mut enclosing = holders_of_permits(&semaphore, limit);
     enclosing.retain(|client| is_listed(&listed, Some(*client)));
     if enclosing.is_empty() {
@@ -126,41 +137,21 @@ async fn detect_permit_deadlock(
 /// Returns whether an enclosing `quorlock` may hold the lock in shared mode. If so, this process must be allowed
 /// to overtake a waiting writer: the writer waits for the enclosing process, which waits for this process.
 pub(crate) async fn may_be_inside_shared_lock(redlock: &Redlock, resource: &str) -> bool {
-    let enclosing = EnclosingHolds::read(redlock, resource).await;
+    let Ok(listed) = std::env::var(HOLDERS) else {
+        return false;
+    };
     // If the holders are unknown, overtaking can only delay a writer, whereas waiting can deadlock.
-    enclosing.is_some_and(|enclosing| {
-        enclosing.lock.status == LockStatus::Unknown || enclosing.shares.contains(&Share::Reader)
+    let lock = redlock.inspect(resource).await;
+    lock.is_ok_and(|lock| {
+        !are_holders_known(&lock) || enclosing_shares(&lock, &listed).contains(&Share::Reader)
     })
 }
 
-/// What the enclosing `quorlock` processes hold of one lock.
-struct EnclosingHolds {
-    lock: Inspection,
-    has_exclusive_lock: bool,
-    /// The shared locks and semaphore permits that the enclosing processes hold.
-    shares: Vec<Share>,
-}
-
-impl EnclosingHolds {
-    /// Reads the lock's holders from the nodes. Comparing names would not be enough, because the same name is
-    /// a different lock under another key prefix or on other nodes. Returns `None` if there is no enclosing
-    /// `quorlock`, or the lock cannot be inspected.
-    async fn read(redlock: &Redlock, resource: &str) -> Option<EnclosingHolds> {
-        let holders = std::env::var(HOLDERS).ok()?;
-        let lock = redlock.inspect(resource).await.ok()?;
-
-        let sharers = lock
-            .holding_sharers()
-            .filter(|sharer| is_listed(&holders, sharer.owner.client()));
-        Some(EnclosingHolds {
-            shares: sharers.map(|sharer| sharer.share).collect(),
-            has_exclusive_lock: lock.status == LockStatus::Held
-                && lock
-                    .owner()
-                    .is_some_and(|owner| is_listed(&holders, owner.client())),
-            lock,
-        })
-    }
+/// Returns the shared locks and semaphore permits that the `listed` clients hold.
+fn enclosing_shares(lock: &Inspection, listed: &str) -> Vec<Share> {
+    let sharers = lock.holding_sharers();
+    let enclosing = sharers.filter(|sharer| is_listed(listed, sharer.owner.client()));
+    enclosing.map(|sharer| sharer.share).collect()
 }
 
 /// Returns whether `client` is in `holders`, a space-separated list of client IDs.
@@ -178,12 +169,14 @@ fn count_permits_below(shares: &[Share], limit: usize) -> usize {
 }
 
 /// Returns the failure to report if the request can only succeed after an enclosing `quorlock` has exited.
-async fn detect_deadlock(redlock: &Redlock, resource: &str, wanted: Wanted) -> Option<Failure> {
-    let EnclosingHolds {
-        lock,
-        has_exclusive_lock,
-        shares,
-    } = EnclosingHolds::read(redlock, resource).await?;
+///
+/// Comparing names would not be enough, because the same name is a different lock under another key prefix or on other nodes.
+fn detect_deadlock(resource: &str, lock: &Inspection, listed: &str, wanted: Wanted) -> Option<Failure> {
+    let shares = enclosing_shares(lock, listed);
+    let has_exclusive_lock = lock.status == LockStatus::Held
+        && lock
+            .owner()
+            .is_some_and(|owner| is_listed(listed, owner.client()));
     let (how, advice) = match wanted.permits {
         Some(limit) if count_permits_below(&shares, limit) == limit => {
             (", with all its permits,", "raise --permits for both")
@@ -198,7 +191,7 @@ async fn detect_deadlock(redlock: &Redlock, resource: &str, wanted: Wanted) -> O
         "{resource} is held{how} by the quorlock that runs this command, so it would wait for itself: leave out the inner \
          quorlock, or {advice}"
     );
-    Some(held(resource, &lock, message))
+    Some(held(resource, lock, message))
 }
 
 fn held(resource: &str, lock: &Inspection, message: String) -> Failure {

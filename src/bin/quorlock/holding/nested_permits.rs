@@ -8,29 +8,38 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorlock::node::ClientId;
 use quorlock::{Inspection, Lease, Redlock, Share};
+use tokio::time::sleep;
+
+use super::reading::{RETRY_DELAY, until_known};
 
 /// The TTL of a marker lock. For this long, a killed process still seems to wait.
 const MARKER_TTL: Duration = Duration::from_secs(5);
 
-/// Takes the marker locks of the `enclosing` holders. A marker that fails is left out, so a deadlock may go unnoticed.
+/// Takes the marker locks of the `enclosing` holders. Outlasts an outage, because a missing marker hides a deadlock.
 pub(super) async fn mark_waiting(
     redlock: &Redlock,
     resource: &str,
     limit: usize,
     enclosing: &[ClientId],
 ) -> Vec<Lease> {
-    let markers = enclosing.iter().map(|holder| {
+    let markers = enclosing.iter().map(|holder| async move {
         let marker = redlock.lock(marker_name(resource, limit, *holder));
         // The client's --max-hold is meant for the permit, and a marker must last as long as the wait.
         let marker = marker.max_hold(Duration::MAX);
-        marker.shared().ttl(MARKER_TTL).fencing(false).try_acquire()
+        let marker = marker.shared().ttl(MARKER_TTL).fencing(false);
+        loop {
+            match marker.clone().try_acquire().await {
+                Err(error) if error.is_retryable() => sleep(RETRY_DELAY).await,
+                outcome => return outcome,
+            }
+        }
     });
     join_all(markers).await.into_iter().flatten().collect()
 }
 
 /// Returns whether every permit is held by a job that waits for a further one.
 pub(super) async fn all_holders_wait(redlock: &Redlock, resource: &str, limit: usize) -> bool {
-    let Ok(semaphore) = redlock.inspect(resource).await else {
+    let Some(semaphore) = until_known(redlock, resource).await else {
         return false;
     };
     let holders = holders_of_permits(&semaphore, limit);
@@ -38,11 +47,11 @@ pub(super) async fn all_holders_wait(redlock: &Redlock, resource: &str, limit: u
         return false;
     }
     let names = holders.iter().map(|holder| marker_name(resource, limit, *holder));
-    let markers = join_all(names.map(|name| async move { redlock.inspect(&name).await })).await;
+    let markers = join_all(names.map(|name| async move { until_known(redlock, &name).await })).await;
     markers.iter().all(|marker| {
         marker
             .as_ref()
-            .is_ok_and(|marker| marker.holding_sharers().next().is_some())
+            .is_some_and(|marker| marker.holding_sharers().next().is_some())
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod attaching;
 pub(crate) mod breaking;
+mod failed_reads;
 pub(crate) mod healing;
 pub(crate) mod jumps;
 pub(crate) mod leading;
