@@ -28,6 +28,8 @@ pub enum Trouble {
     OutOfMemory,
     /// The user may not run this command.
     Forbidden(&'static str),
+    /// The user may not use the keys that end like this.
+    ForbiddenKeys(&'static str),
 }
 
 /// Effects of a command besides its reply.
@@ -134,12 +136,12 @@ impl Keyspace {
             return Resp::Error("ERR Please specify at least one argument for this redis.call() call".into());
         };
         let name = name.as_ref().to_ascii_uppercase();
-        self.refusal(&name)
+        self.refusal(&name, args)
             .map_or_else(|| self.run(&name, args), Err)
             .unwrap_or_else(Resp::Error)
     }
 
-    fn refusal(&self, name: &[u8]) -> Option<Error> {
+    fn refusal(&self, name: &[u8], args: &[impl AsRef<[u8]>]) -> Option<Error> {
         let adds = matches!(name, b"SET" | b"INCR" | b"INCRBY" | b"BITFIELD" | b"RPUSH");
         let writes = adds || matches!(name, b"DEL" | b"PEXPIRE" | b"PERSIST");
         match self.trouble {
@@ -151,6 +153,9 @@ impl Keyspace {
             }
             Trouble::Forbidden(command) if name == command.as_bytes() => {
                 Some("ERR The user executing the script can't run this command or subcommand".into())
+            }
+            Trouble::ForbiddenKeys(end) if args.iter().any(|arg| arg.as_ref().ends_with(end.as_bytes())) => {
+                Some("ERR The user executing the script can't access at least one of the keys".into())
             }
             _ => None,
         }

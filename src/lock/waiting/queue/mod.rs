@@ -7,9 +7,11 @@
 //! |---|---|
 //! | `outsiders.rs` | shares the lock with clients that do not use the nodes' queue |
 //! | `schedule.rs` | when the head asks next |
+//! | `crowd.rs` | how many clients wait, if the nodes keep no queue |
 //! | `refusal.rs` | what a failed attempt shows |
 //! | `waiters.rs`, `holders.rs` | the tasks that wait, and those that hold |
 
+mod crowd;
 mod holders;
 mod outsiders;
 mod refusal;
@@ -28,6 +30,7 @@ use crate::node::{
     ReleaseNotice, WaitNotice, WakeUp,
 };
 use crate::protocol::group::Kind;
+use crowd::Crowd;
 use holders::{Holder, Holders};
 use outsiders::Outsiders;
 use refusal::Cause;
@@ -78,6 +81,7 @@ pub(super) struct Queue {
     holders: Holders,
     schedule: Schedule,
     outsiders: Outsiders,
+    crowd: Crowd,
     head: HeadState,
     /// This client's entry, if the nodes may have one.
     stored: Option<Entry>,
@@ -110,6 +114,7 @@ impl Queue {
             holders: Holders::default(),
             schedule: Schedule::default(),
             outsiders: Outsiders::default(),
+            crowd: Crowd::default(),
             head: HeadState::Asleep,
             stored: None,
             has_met_others: false,
@@ -181,6 +186,13 @@ impl Queue {
         }
         self.set_round_trip(refusal.round_trip);
         self.has_met_others |= refusal.ahead.is_some();
+        // A poller's first attempts store no entry, so they do not show whether the nodes would keep one (W7).
+        if refusal.is_stored || refusal.ahead.is_some() && self.stored.is_none() {
+            self.crowd = Crowd::default();
+        } else {
+            self.crowd.refused_by(refusal.holder, now);
+        }
+        self.draw_crowd_delay(now);
         self.schedule.refused(refusal, delays, now);
         if refusal.is_backup() || matches!(refusal.cause, Cause::Holder) {
             // The turn is over, or the head watches it.
@@ -258,6 +270,10 @@ impl Queue {
     ) -> u64 {
         self.set_round_trip(round_trip);
         self.stored.take_if(|stored| Some(*stored) == entry);
+        if self.schedule.is_in_crowd() {
+            // The rivals count this client until it signs a release.
+            self.outsiders.keep_listening(now);
+        }
         self.holders.insert(Holder {
             permit: self.permit_of(owner),
             since: now,
@@ -276,10 +292,16 @@ impl Queue {
             .map_or((now, None), |holder| (holder.since, holder.entry.take()));
         self.was_contended = take(&mut self.has_met_others) || now >= since + LONG_HOLD;
         let (notice, leaves_gap) = self.outsiders.releasing(now);
+        let mut gap_end = now + self.turn();
+        // A client that asked again at once would always be ahead of a crowd.
+        let is_in_crowd = self.schedule.is_in_crowd();
+        if is_in_crowd {
+            gap_end += self.draw_crowd_delay(now);
+        }
         let change = match self.waiters.head() {
-            _ if leaves_gap => {
-                self.schedule.pause_until(now + self.turn());
-                self.lingers_until = Some(now + self.turn() + LINGER);
+            _ if leaves_gap || is_in_crowd => {
+                self.schedule.pause_until(gap_end);
+                self.lingers_until = Some(gap_end + LINGER);
                 Some(QueueChange::Gap(entry))
             }
             Some(head) if !matches!(self.head, HeadState::Asking(..)) => {
@@ -353,12 +375,9 @@ impl Queue {
     }
 
     pub(super) fn heard(&mut self, node: usize, announcement: Announcement, now: Instant) {
+        self.crowd.heard(announcement, now);
         match self.outsiders.heard(announcement) {
-            Some((owner, ReleaseKind::Free)) => {
-                // Somebody has used the gap.
-                self.schedule.pause_until(now);
-                self.schedule.woken(node, self.permit_of(owner), now);
-            }
+            Some((owner, ReleaseKind::Free)) => self.schedule.heard_release(node, self.permit_of(owner), now),
             // Not at once: if attempts fail because there are too many, each would cause the next ones.
             Some(_) => self.schedule.ask_after_backoff(now),
             None => {}
@@ -485,6 +504,14 @@ impl Queue {
         self.waiters.wake_all(Role::InLine, Role::Absent);
         self.schedule.ask_by(now);
         self.schedule.pause_until(now + RESPONSE_TIME);
+    }
+
+    fn draw_crowd_delay(&mut self, now: Instant) -> Duration {
+        let delay = self
+            .crowd
+            .delay(self.outsiders.hears_releases(), self.round_trip, now);
+        self.schedule.set_crowd_delay(delay);
+        delay
     }
 
     /// Returns whether the queue was waiting for this task's attempt.

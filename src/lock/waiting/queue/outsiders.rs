@@ -133,6 +133,12 @@ impl Outsiders {
         self.listener.take_if(|listener| now >= listener.until);
     }
 
+    pub(super) fn keep_listening(&mut self, now: Instant) {
+        if let Some(listener) = &mut self.listener {
+            listener.until = now + LINGER;
+        }
+    }
+
     pub(super) fn stop_listening(&mut self) {
         self.listens_at = None;
         self.listener = None;

@@ -1,4 +1,4 @@
-//! When the head of a queue asks the nodes next (W4, W5, W7).
+//! When the head of a queue asks the nodes next (W4, W5, W7, W9).
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ pub(super) const TICK: Duration = Duration::from_millis(1);
 /// How long after the first wake-up a client asks without a quorum of them. The other nodes may be down, or lack the entry.
 const WAKE_UP_DELAY: Duration = Duration::from_millis(5);
 /// How much later than the entry before it a waiter asks unprompted, so that a crowd does not ask at once.
-const STAGGER: Duration = Duration::from_millis(10);
+pub(super) const STAGGER: Duration = Duration::from_millis(10);
 /// The youngest entry is a backup, so it counts at most this many entries before it.
 const MOST_AHEAD_OF_BACKUP: u32 = 30;
 /// How often the youngest entry asks while an outsider holds the lock, in case the two listening entries have died.
 const POLL_BEHIND_OUTSIDER: Duration = Duration::from_millis(500);
 /// Even with a very long back-off, a waiter asks this often, which keeps its entry and its inbox alive.
-const LONGEST_PAUSE: Duration = Duration::from_secs(16);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 
 /// A waiter's delays between attempts.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,6 +51,8 @@ pub(super) struct Schedule {
     signal: Option<Signal>,
     not_before: Option<Instant>,
     delays: Delays,
+    /// How much later the next attempt is made, because a crowd waits without a queue (W9).
+    crowd_delay: Duration,
     /// The nodes that have sent a wake-up since the last attempt began, each with the permit that it has offered.
     woken_by: Vec<(usize, u16)>,
     /// Zero until the first refusal.
@@ -79,11 +81,29 @@ impl Schedule {
     }
 
     pub(super) fn ask_after_backoff(&mut self, now: Instant) {
-        self.ask_by(now + self.delays.backoff);
+        self.ask_by(now + self.delays.backoff + self.crowd_delay);
     }
 
     pub(super) fn pause_until(&mut self, until: Instant) {
         self.not_before = Some(until);
+    }
+
+    pub(super) fn set_crowd_delay(&mut self, delay: Duration) {
+        self.crowd_delay = delay;
+    }
+
+    pub(super) fn is_in_crowd(&self) -> bool {
+        !self.crowd_delay.is_zero()
+    }
+
+    /// Records another client's release that was announced on the lock's channel.
+    pub(super) fn heard_release(&mut self, node: usize, permit: u16, now: Instant) {
+        if self.is_in_crowd() {
+            return self.ask_by(now + self.crowd_delay);
+        }
+        // Somebody has used the gap.
+        self.pause_until(now);
+        self.woken(node, permit, now);
     }
 
     pub(super) fn woken(&mut self, node: usize, permit: u16, now: Instant) {
@@ -143,7 +163,7 @@ impl Schedule {
             // A crowd that arrives at once slows the nodes down, and would poll many times before it has subscribed.
             poll = poll.max(2 * refusal.round_trip);
         }
-        self.poll = Some(now + poll);
+        self.poll = Some(now + poll + self.crowd_delay);
         self.ask_by(now + longest);
         if let Some(expires_in) = refusal.expires_in {
             let ahead = if refusal.is_last {
@@ -151,7 +171,7 @@ impl Schedule {
             } else {
                 ahead
             };
-            self.ask_by(now + expires_in + TICK + STAGGER * ahead);
+            self.ask_by(now + expires_in + TICK + STAGGER * ahead + self.crowd_delay);
         }
         if refusal.must_reserve {
             self.ask_by(now + RENEWED_WITHIN);

@@ -11,10 +11,12 @@
 //! | `idle.rs` | how long a free lock idles under faults |
 //! | `order.rs` | the order of grants |
 //! | `leftovers.rs` | the queue's key goes with its last waiter |
+//! | `missing.rs` | waiters on nodes that cannot keep a queue |
 
 mod cost;
 mod idle;
 mod leftovers;
+mod missing;
 mod order;
 mod room;
 

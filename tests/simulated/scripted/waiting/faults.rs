@@ -244,3 +244,43 @@ async fn node_without_the_holders_key_causes_no_flood_of_attempts() {
     let asked = servers[1].acquires() - before;
     assert!((30..=60).contains(&asked), "{asked}");
 }
+
+/// Returns one server that cannot keep a queue.
+fn without_queue(is_mute: bool) -> Vec<Arc<Server>> {
+    reseed(1);
+    let servers = Server::several(1, ms(1));
+    servers[0].mute(is_mute);
+    on_all(&servers, &["SET", QUEUE, "foreign"]);
+    servers
+}
+
+#[tokio::test(start_paused = true)]
+async fn crowd_without_queue_and_subscriptions_polls_more_slowly() {
+    const WAITERS: usize = 100;
+    let servers = without_queue(true);
+    let waiter = async |client: quorlock::Redlock| {
+        let lease = client.lock("job").acquire().await.unwrap();
+        sleep(ms(500)).await;
+        let _ = lease.release().await;
+    };
+    let started = Instant::now();
+    join_all((0..WAITERS).map(|_| waiter(manager(&servers)))).await;
+    let (attempts, took) = (servers[0].acquires() / WAITERS, started.elapsed());
+    println!("{attempts} attempts for a grant, {took:?}");
+    assert!(attempts < 50 && took < ms(65_000), "{attempts} {took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_crowd_without_queue_shares_the_lock() {
+    let servers = without_queue(false);
+    let until = Instant::now() + ms(4_000);
+    let waits = join_all((0..40).map(|_| work(manager(&servers), until))).await;
+    let grants = Vec::from_iter(waits.iter().map(Vec::len));
+    let (most, all) = (grants.iter().max().unwrap(), grants.iter().sum::<usize>());
+    let attempts = servers[0].acquires() / all;
+    println!("{attempts} attempts for a grant: {all} {grants:?}");
+    assert!(
+        attempts < 10 && all > 200 && 8 * most < all,
+        "{attempts} {grants:?}"
+    );
+}

@@ -1,0 +1,63 @@
+//! Estimates how many clients wait for a lock whose nodes keep no queue, so that a larger crowd asks more slowly (W9).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::schedule::{LONGEST_PAUSE, STAGGER};
+use crate::node::{Announcement, ClientId, OwnerToken};
+
+/// This many rivals cause no delay.
+const FEW: usize = 8;
+/// More rivals would not lengthen the delay.
+const MOST_COUNTED: usize = 1_024;
+
+/// The rivals, each with the time at which it was last noticed.
+#[derive(Default)]
+pub(super) struct Crowd {
+    /// The processes that have announced their wait, and no release since.
+    announced: BTreeMap<u64, Instant>,
+    holders: BTreeMap<ClientId, Instant>,
+}
+
+impl Crowd {
+    pub(super) fn heard(&mut self, announcement: Announcement, now: Instant) {
+        if let Announcement::Wait(notice) = announcement {
+            note(&mut self.announced, notice.from.id.0, now);
+        } else if let Some(turn) = announcement.as_release().and_then(|(_, notice)| notice.turn) {
+            self.announced.remove(&turn.from.id.0);
+        }
+    }
+
+    pub(super) fn refused_by(&mut self, holder: Option<OwnerToken>, now: Instant) {
+        if let Some(client) = holder.and_then(|holder| holder.client()) {
+            note(&mut self.holders, client, now);
+        }
+    }
+
+    /// Draws the delay of an attempt, which is zero among a few rivals. `hears_rivals` tells whether this client is subscribed to the lock's channel.
+    pub(super) fn delay(&mut self, hears_rivals: bool, round_trip: Duration, now: Instant) -> Duration {
+        self.announced.retain(|_, at| now < *at + LONGEST_PAUSE);
+        self.holders.retain(|_, at| now < *at + LONGEST_PAUSE);
+        let rivals = if hears_rivals {
+            self.announced.len()
+        } else if self.holders.len() > FEW {
+            // Polls only sample the crowd. As with birthdays, k different holders suggest about half of k squared clients.
+            self.holders.len().pow(2) / 2
+        } else {
+            0
+        };
+        if rivals <= FEW {
+            return Duration::ZERO;
+        }
+        let longest = (STAGGER + 2 * round_trip) * (rivals - FEW) as u32;
+        longest.min(LONGEST_PAUSE / 2).mul_f64(fastrand::f64())
+    }
+}
+
+fn note<K: Ord>(rivals: &mut BTreeMap<K, Instant>, rival: K, now: Instant) {
+    if rivals.len() < MOST_COUNTED || rivals.contains_key(&rival) {
+        rivals.insert(rival, now);
+    }
+}
