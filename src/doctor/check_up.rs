@@ -156,7 +156,14 @@ impl RedlockBuilder {
                 down: match state {
                     NodeState::Up { .. } => None,
                     NodeState::Down(fault) => Some(fault),
-                    NodeState::Connecting => write.as_ref().err().cloned(),
+                    // The examination only reads, and so may pass on a server whose writes are slow.
+                    NodeState::Connecting => Some(match &server {
+                        Ok(_) => {
+                            Fault::disconnected(format!("timed out while {}", Fault::AWAITING_FIRST_REPLIES))
+                        }
+                        Err(fault) => fault.clone(),
+                    })
+                    .filter(|_| write.is_err()),
                 },
                 left_out,
                 was_used: redlock.were_nodes_used(),

@@ -28,7 +28,7 @@ pub(crate) const MIN_SILENCE: Duration = Duration::from_millis(50);
 /// A connection is suspect after this long without a reply at the latest: a second connection is cheap, and a lease cannot wait.
 pub(crate) const MAX_SILENCE: Duration = Duration::from_millis(500);
 /// A connection that has stopped replying stays in use for at least this long while a replacement is opened, and then for as long as its
-/// silence is within a request's timeout. Afterwards the node is down, and requests fail fast. Also the time between two replacements.
+/// silence is within a request's timeout and the heartbeat period. Afterwards the node is down, and requests fail fast. Also the time between two replacements.
 pub(crate) const REPLACEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 // Acquires without the script (A10).

@@ -47,7 +47,7 @@ impl ListConflict {
         target.is_some_and(|target| target.iter().all(|address| self.ours.contains(address)))
     }
 
-    /// Says how the lists differ: by their addresses, or else by the servers behind them.
+    /// Says how the lists differ: by their lengths, by their addresses, or else by the servers behind them.
     fn difference(&self) -> String {
         let only_in = |list: &[Arc<str>], other: &[Arc<str>]| -> Vec<Arc<str>> {
             list.iter()
@@ -66,6 +66,10 @@ impl ListConflict {
             only_in(&self.ours, &self.theirs),
             only_in(&self.theirs, &self.ours),
         ];
+        if self.agreed.is_none() && self.ours.len() != self.theirs.len() {
+            let (ours, theirs) = (self.ours.len(), self.theirs.len());
+            return format!("their lengths, {ours} and {theirs}");
+        }
         if addresses.iter().any(|addresses| !addresses.is_empty()) {
             return describe("has", &addresses);
         }

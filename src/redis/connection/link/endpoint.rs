@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::Instant;
 
+use super::run_ids::RunIds;
 use super::time::ServerTime;
 use super::window::StoredWindow;
 use crate::node::Fault;
@@ -16,7 +17,6 @@ use crate::protocol::set::incarnation::{ClockLead, IncarnationId};
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::rules::Rules;
-use crate::redis::connection::probe::run_ids::RunIds;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;

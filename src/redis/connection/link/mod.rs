@@ -6,12 +6,14 @@
 //! |---|---|
 //! | `endpoint.rs` | how to reach the node, and what all its connections share |
 //! | `identify.rs` | finds out whether the server still has the data that it had before |
+//! | `run_ids.rs` | detects duplicate servers, and names that were exchanged |
 //! | `succession.rs` | asks the old master of a fail-over whether the new one has all its data |
 //! | `window.rs` | the guard window, as stored on the nodes |
 //! | `time.rs` | estimates the server's clock |
 
 pub(crate) mod endpoint;
 pub(crate) mod identify;
+pub(crate) mod run_ids;
 pub(crate) mod succession;
 pub(crate) mod time;
 pub(crate) mod window;

@@ -95,6 +95,7 @@ impl Pipeline {
         if responder.is_abandoned() {
             return;
         }
+        state.longest_timeout = state.longest_timeout.max(Some(responder.timeout));
         // Fail fast, rather than hold the request for the next connection: the other nodes can decide meanwhile (A3, A8).
         if let Some(fault) = state.node.offline_fault().cloned() {
             drop(state);

@@ -44,6 +44,8 @@ pub(super) struct State {
     pub(super) window: Window,
     /// When the last reply arrived, or else when the connection was opened.
     pub(super) last_reply: Instant,
+    /// The longest timeout of the requests so far.
+    pub(super) longest_timeout: Option<Duration>,
     /// When the driver's timer for overdue replies fires. `None` if that timer is not armed.
     pub(super) silence_deadline: Option<Instant>,
 
@@ -74,6 +76,7 @@ impl State {
             lost: LostRequests::default(),
             in_flight: VecDeque::new(),
             last_reply: Instant::now(),
+            longest_timeout: None,
             silence_deadline: None,
             driver: Waker::noop().clone(),
             actions: Vec::new(),
@@ -222,20 +225,10 @@ impl State {
             .min()
     }
 
-    /// Returns until when a caller can use the reply of a silent server: the silence's start, plus the longest timeout. Heartbeats and
-    /// other commands have this `command_timeout`.
-    pub(super) fn reply_awaited_until(&self, command_timeout: Duration) -> Option<Instant> {
+    /// Returns until when a silent server may only be slow. After a `heartbeat_period` of silence, its votes would not count anyway (M3).
+    pub(super) fn reply_awaited_until(&self, heartbeat_period: Duration) -> Option<Instant> {
         let silent_since = self.last_reply.max(self.in_flight.front()?.sent);
-        let in_flight = self.in_flight.iter().filter_map(|sent| match &sent.kind {
-            Sent::Script { requests, .. } | Sent::Plain(requests) => {
-                requests.iter().map(PendingRequest::timeout).max()
-            }
-            Sent::Command(_) => Some(command_timeout),
-        });
-        let longest = in_flight
-            .chain(self.queue.iter().map(PendingRequest::timeout))
-            .max()?;
-        Some(silent_since + longest)
+        Some(silent_since + heartbeat_period.min(self.longest_timeout.unwrap_or(Duration::MAX)))
     }
 
     /// Writes as much as the socket accepts without blocking. The driver's task writes the rest.

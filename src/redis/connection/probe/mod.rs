@@ -6,7 +6,6 @@
 //! | file | job |
 //! |---|---|
 //! | `mod.rs` | rejects unfit servers, and identifies the server process |
-//! | `run_ids.rs` | detects duplicate servers, and names that were exchanged |
 //! | `commands.rs` | finds the commands that the server lacks, or refuses to the user |
 //! | `info.rs` | parses the reply to `INFO` |
 //! | `replication.rs` | reads a server's place in replication |
@@ -17,7 +16,6 @@ pub(crate) mod commands;
 pub(crate) mod finding;
 pub(crate) mod info;
 pub(crate) mod replication;
-pub(crate) mod run_ids;
 pub(crate) mod settings;
 
 use std::sync::Arc;
