@@ -16,8 +16,6 @@ use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
 use crate::sys::timer::timeout;
 
-/// How long the nodes may take to return a client's description.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the result of a lookup is reused before the nodes are queried again.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 /// The cache is cleared when it would grow beyond this many clients.
@@ -118,7 +116,7 @@ impl Clients {
             store(&mut cache, client, None, true);
         }
         let clients = self.clone();
-        self.context.in_background(LOOKUP_TIMEOUT, async move {
+        self.context.in_background(self.lookup_timeout(), async move {
             clients.fetch(client).await;
         });
     }
@@ -155,9 +153,14 @@ impl Clients {
                 info = answer.ok().flatten().map(Arc::new);
             }
         };
-        timeout(&self.context.runtime, LOOKUP_TIMEOUT, lookup).await;
+        timeout(&self.context.runtime, self.lookup_timeout(), lookup).await;
         if info.is_some() || answered >= quorum(nodes.members().len()) {
             store(&mut lock(&self.cache), client, info, false);
         }
+    }
+
+    /// Returns how long the nodes may take to return a client's description, which nothing depends on.
+    fn lookup_timeout(&self) -> Duration {
+        self.context.read_timeout / 2
     }
 }

@@ -23,6 +23,9 @@ use crate::sys::runtime::Runtime;
 use history::History;
 use owned::OwnedLeases;
 
+/// The read timeout at the default connect timeout. A user with slow nodes raises the connect timeout, and this one grows with it.
+const MIN_READ_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A handle to the client's shared state. Every request to the nodes and every lease clones it, so a clone must be cheap.
 #[derive(Clone)]
 pub(crate) struct Context(Arc<Shared>);
@@ -36,6 +39,8 @@ pub(crate) struct Shared {
     /// The watchdogs of new leases, which have not started yet.
     pub(crate) deferred: DeferredTasks,
     pub(crate) leases: Arc<OwnedLeases>,
+    /// How long a node may take to answer a request that has no TTL to derive a timeout from, such as an inspection.
+    pub(crate) read_timeout: Duration,
     /// Set once the initial wait for a quorum of these nodes has succeeded or timed out.
     is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
@@ -82,6 +87,7 @@ impl Context {
         set: Arc<NodeSet>,
         client: ClientId,
         owners: Owners,
+        connect_timeout: Duration,
     ) -> Self {
         Context(Arc::new(Shared {
             deferred: DeferredTasks::new(runtime.clone(), clock.clone(), closed.clone()),
@@ -89,6 +95,7 @@ impl Context {
             clock,
             closed,
             set,
+            read_timeout: MIN_READ_TIMEOUT.max(connect_timeout / 5 * 2),
             is_connected: Arc::new(SetOnce::new_with(Some(()))),
             history: Arc::default(),
             leases: Arc::default(),
@@ -106,6 +113,7 @@ impl Context {
             closed: self.closed.clone(),
             set,
             deferred: self.deferred.clone(),
+            read_timeout: self.read_timeout,
             is_connected: connecting.0.clone(),
             history: self.history.clone(),
             leases: self.leases.clone(),

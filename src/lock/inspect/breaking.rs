@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::inspector::{Inspector, REQUEST_TIMEOUT};
+use super::inspector::Inspector;
 use crate::MAX_TTL;
 use crate::lock::round::Round;
 use crate::node::{
@@ -116,7 +116,7 @@ impl Inspector {
         loop {
             let message = ControlMessage::Stop;
             let request = Operation::SendControlMessage { owner, message }.into_request(key.clone());
-            let mut round = Round::start(&self.nodes, &request, REQUEST_TIMEOUT, &self.context);
+            let mut round = Round::start(&self.nodes, &request, self.context.read_timeout, &self.context);
             round.settle(|_| false).await;
             // The holder may get the message from the fastest node, and release the lock before the request reaches the
             // other nodes. So one node that had the key proves that the lock was held.

@@ -23,8 +23,6 @@ use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::timeout;
 
-/// How long a node may take to answer a request of an inspection. An inspection has no TTL to derive a timeout from.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many of a lock's waiters an inspection looks up. Each lookup is a request to every node.
 const DESCRIBED_WAITERS: usize = 10;
 
@@ -58,7 +56,7 @@ impl Inspector {
                 keep_until: None,
             },
         );
-        let mut round = Round::start(&self.nodes, &request, REQUEST_TIMEOUT, &self.context);
+        let mut round = Round::start(&self.nodes, &request, self.context.read_timeout, &self.context);
         round.settle(|_| false).await;
         // While the node set is changing, keys on either the old or the new node list block the lock (N3). Report the
         // new list's votes if that list has no quorum, and otherwise the old list's.
@@ -177,7 +175,7 @@ impl Inspector {
             node..node + 1,
             request,
             None,
-            REQUEST_TIMEOUT,
+            self.context.read_timeout,
             &self.context,
         );
         let answer = self.with_timeout(Box::pin(async { asked.await.1 })).await;
@@ -191,9 +189,9 @@ impl Inspector {
         &self,
         call: BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<T, Fault> {
-        let answer = timeout(&self.context.runtime, REQUEST_TIMEOUT, call).await;
+        let answer = timeout(&self.context.runtime, self.context.read_timeout, call).await;
         answer.unwrap_or(Err(Fault::Timeout {
-            after: REQUEST_TIMEOUT,
+            after: self.context.read_timeout,
         }))
     }
 }

@@ -50,3 +50,18 @@ async fn a_disk_that_is_slower_than_a_second_stops_no_job() {
         "{code:?}: {said}"
     );
 }
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn a_longer_connect_timeout_lets_status_wait_for_a_slow_write() {
+    let testbed = Testbed::builder()
+        .nodes(1)
+        .server(tampered())
+        .start()
+        .await
+        .unwrap();
+    let urls = testbed.urls();
+    ends(&urls, "status", 0).await;
+    slow_disk(&testbed.nodes()[0], Duration::from_millis(2_200));
+    ends(&urls, "status --connect-timeout 1m", 0).await;
+}

@@ -159,7 +159,7 @@ async fn confirm_owner(
         (LockStatus::Unknown, _) => {
             return Err(Failure::new(
                 exit::NO_QUORUM,
-                "too few nodes answered to determine who holds the lock: `quorlock status` shows which nodes are down",
+                "too few nodes answered to determine who holds the lock: `quorlock status` shows which nodes are down; to delete a key that `quorlock show` lists, name it with --owner",
             ));
         }
         (_, Some(owner)) => owner,

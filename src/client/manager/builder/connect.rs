@@ -196,6 +196,7 @@ impl RedlockBuilder {
             sets[0].clone(),
             client,
             owner_token_source(client),
+            self.connect_timeout.min(MAX_TTL),
         );
         let contexts = sets.into_iter().map(|set| first.with_set(set, &connecting));
         let partitions = Partitions::new(
@@ -371,7 +372,15 @@ impl RedlockBuilder {
         check_count(nodes.len())?;
         let owners = self.owners.unwrap_or_else(|| owner_token_source(client));
         let set = Arc::new(NodeSet::new(Nodes::initial(nodes), connector));
-        let context = Context::new(runtime, clock, CancellationToken::new(), set, client, owners);
+        let context = Context::new(
+            runtime,
+            clock,
+            CancellationToken::new(),
+            set,
+            client,
+            owners,
+            self.connect_timeout.min(MAX_TTL),
+        );
         let partitions = Partitions::single(&self.prefix, context.clone());
         Ok(Redlock::from_parts(self.prefix, defaults, context, partitions))
     }

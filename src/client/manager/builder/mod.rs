@@ -273,6 +273,8 @@ impl RedlockBuilder {
     /// Sets how long [`connect`](Self::connect) waits for a quorum, and how long one attempt to connect to a node may take.
     /// Default 5 s. If an attempt takes much longer than the node's last one, a second starts beside it.
     ///
+    /// A longer timeout also prolongs, in proportion, the two seconds that a node has for an [inspection](Redlock::inspect) or a break.
+    ///
     /// `connect` fails earlier if every node has answered, and wrong passwords, permissions or TLS settings make a
     /// quorum impossible.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
