@@ -14,7 +14,7 @@ const TRUTH: &str = "
     SELECT worker, 'acquires_total acquired', count(*) FROM leases GROUP BY 1
     UNION ALL
     SELECT worker, 'acquires_total ' || CASE reason
-            WHEN 'Held' THEN 'held' WHEN 'NoQuorum' THEN 'no_quorum' WHEN 'TooLate' THEN 'too_late'
+            WHEN 'Held' THEN 'held' WHEN 'NoQuorum' THEN 'no_quorum' WHEN 'TooLate' THEN 'too_late' WHEN 'Undecided' THEN 'undecided'
             WHEN 'OtherNodes' THEN 'other_nodes' ELSE reason END, count(*)
         FROM failures GROUP BY 1, 2
     UNION ALL

@@ -121,7 +121,8 @@ impl Report {
         }
         if !self.model.is_guarded() {
             assert!(self.raised > 0, "no second round was ever needed");
-            let known = |reason: &String| ["Held", "NoQuorum", "TooLate"].contains(&reason.as_str());
+            let known =
+                |reason: &String| ["Held", "NoQuorum", "Undecided", "TooLate"].contains(&reason.as_str());
             assert!(
                 self.failures.keys().all(known),
                 "other failures: {:?}",
