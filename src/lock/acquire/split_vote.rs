@@ -53,7 +53,7 @@ enum Rival {
 }
 
 /// Waits for the verdict on an attempt (A4). If this contender wins the tie-break of a split vote, it keeps its grants and asks the other
-/// nodes again, within the same request timeout. For a caller's last attempt, that goes on until it must be decided.
+/// nodes again, until the first request's timeout ends. For a caller's last attempt, that goes on until it must be decided.
 ///
 /// Cancel safe: keys that were set are deleted when `claim` is dropped.
 pub(super) async fn verdict(claim: &mut PendingClaim, last: Option<&LastAttempt>) -> Verdict {
@@ -75,9 +75,15 @@ pub(super) async fn verdict(claim: &mut PendingClaim, last: Option<&LastAttempt>
             (_, Some(left)) => pause(attempt.round_trip(), attempt.started.elapsed()).min(left),
             _ => return verdict,
         };
-        if !attempt.repeat_after(pause, is_held).await {
+        let next = Instant::now() + pause;
+        if next >= attempt.started + attempt.timeout {
             return verdict;
         }
+        if !pause.is_zero() {
+            attempt.sleep_until(next).await;
+        }
+        // With only the rest of the timeout, a slow node would grant the lock after this contender has given up.
+        attempt.restart(is_held);
         tie_breaks += 1;
     }
 }
@@ -134,10 +140,7 @@ fn is_decided(attempt: &Round, is_last: bool) -> bool {
 
 /// Gives the nodes that could decide a split vote a short time to reply.
 async fn await_deciding_nodes(attempt: &mut Round, last: Option<&LastAttempt>) -> Verdict {
-    let (stalemate_wait, end) = (
-        attempt.timeout / STALEMATE_DIVISOR,
-        attempt.started + attempt.timeout,
-    );
+    let (stalemate_wait, end) = (attempt.timeout / STALEMATE_DIVISOR, attempt.ends);
     let stalemate = attempt.sleep_until((Instant::now() + stalemate_wait).min(end));
     tokio::pin!(stalemate);
     loop {

@@ -20,8 +20,7 @@ use crate::node::{KeyState, KeyValue, Node, Nodes, OwnerToken, Reply};
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::{sleep_until, timeout};
 
-/// While the nodes disagree, a loser reads for its request timeout divided by this, and then makes another attempt. The nodes of a
-/// busy semaphore may never agree.
+/// Reads that take the request timeout divided by this show that the winner of the tie-break is not at work.
 const READING_DIVISOR: u32 = 4;
 /// A loser leaves free nodes to the winner for at least this long, or for two round trips.
 const MIN_HEAD_START: Duration = Duration::from_millis(5);
@@ -86,31 +85,31 @@ impl Acquire {
             failure.kind = FailureKind::Undecided;
             return Err(failure);
         }
-        let limit = end
-            .saturating_duration_since(began)
-            .min(self.settings.node_budget / READING_DIVISOR);
-        let agreement = timeout(runtime, limit, self.read_until_agreed(&failure)).await;
-        let retry_at = match agreement {
+        let patience = self.settings.node_budget / READING_DIVISOR;
+        let reading = self.read_until_agreed(&failure, began + patience);
+        let retry_at = match timeout(runtime, end - began, reading).await {
             Some(Err(votes)) => return Err(AttemptFailure::after(FailureKind::Held, &votes)),
             // Random, so that the losers do not split the vote again.
             Some(Ok(Content::Nothing)) => {
                 let head_start = MIN_HEAD_START.max(2 * failure.round_trip) * (1 << splits.min(8));
-                began + head_start.mul_f64(1.0 + fastrand::f64()).min(limit)
+                end.min(began + head_start.mul_f64(1.0 + fastrand::f64()).min(patience))
             }
-            Some(Ok(_)) => began,
-            None => {
-                if let Some(last) = &mut self.last {
-                    last.idle_rivals.extend(failure.votes.owners());
-                }
-                began
-            }
+            _ => began,
         };
+        if let Some(last) = self.last.as_mut().filter(|_| began.elapsed() >= patience) {
+            last.idle_rivals.extend(failure.votes.owners());
+        }
         sleep_until(runtime, retry_at).await;
         Ok(())
     }
 
-    /// Returns the content that a quorum of the members has, or their votes if that is an owner's key.
-    async fn read_until_agreed(&self, split: &AttemptFailure) -> Result<Content, Votes> {
+    /// Returns the content that a quorum of the members has, or their votes if that is an owner's key. The nodes of a busy group
+    /// may never agree, so from `groups_until` on, any group is returned.
+    async fn read_until_agreed(
+        &self,
+        split: &AttemptFailure,
+        groups_until: Instant,
+    ) -> Result<Content, Votes> {
         let nodes = self.context.nodes();
         let members = nodes.members();
         let reads = members.iter().enumerate().map(|(number, node)| {
@@ -127,7 +126,8 @@ impl Acquire {
                 .iter()
                 .flatten()
                 .filter(|other| other.agrees_with(&content));
-            if others.count() + 1 < quorum(members.len()) {
+            let ends_anyway = matches!(content, Content::Group(_)) && Instant::now() >= groups_until;
+            if others.count() + 1 < quorum(members.len()) && !ends_anyway {
                 latest[number] = Some(content);
                 continue;
             }

@@ -41,6 +41,8 @@ pub(crate) struct Round {
     pub(crate) baselines: PerNode<NodeBaseline>,
     /// The request timeout, which counts from `started` for all nodes.
     pub(crate) timeout: Duration,
+    /// When the nodes that have not answered count as failed.
+    pub(crate) ends: Instant,
     context: Context,
     answers: Vec<Option<Answer>>,
     /// What the replies say about a group or a queue, with each node's number.
@@ -110,6 +112,7 @@ impl Round {
             started,
             baselines: nodes.iter().map(NodeBaseline::of).collect(),
             timeout,
+            ends: started + timeout,
             context: context.clone(),
             answers: vec![None; nodes.len()],
             details: Vec::new(),
@@ -123,7 +126,7 @@ impl Round {
 
     /// Sends the request to these nodes, with the rest of the round's timeout.
     pub(crate) fn send_to(&mut self, numbers: Range<usize>) {
-        let timeout = self.timeout.saturating_sub(self.sent_at - self.started);
+        let timeout = self.ends.saturating_duration_since(self.sent_at);
         self.outstanding
             .send(&self.nodes, numbers, self.sent_at, timeout, &self.context.runtime);
     }
@@ -148,7 +151,7 @@ impl Round {
     /// Resends the request after `pause` to the nodes whose answer `is_repeated`, and forgets those answers. The round's timeout does
     /// not restart. Returns `false`, and keeps the answers, if new ones would come too late.
     pub(crate) async fn repeat_after(&mut self, pause: Duration, is_repeated: fn(&Answer) -> bool) -> bool {
-        let (end, round_trip) = (self.started + self.timeout, self.round_trip);
+        let (end, round_trip) = (self.ends, self.round_trip);
         let next = Instant::now() + pause;
         if !pause.is_zero() && next + round_trip < end {
             self.sleep_until(next).await;
@@ -157,6 +160,17 @@ impl Round {
         if next.max(Instant::now()) + round_trip >= end {
             return false;
         }
+        self.repeat(is_repeated);
+        true
+    }
+
+    /// Resends the request at once, as [`repeat_after`](Self::repeat_after) does, but with a whole new timeout.
+    pub(crate) fn restart(&mut self, is_repeated: fn(&Answer) -> bool) {
+        self.ends = Instant::now() + self.timeout;
+        self.repeat(is_repeated);
+    }
+
+    fn repeat(&mut self, is_repeated: fn(&Answer) -> bool) {
         self.sent_at = Instant::now();
         for number in 0..self.nodes.len() {
             if self.answer(number).is_some_and(is_repeated) {
@@ -166,7 +180,6 @@ impl Round {
             }
         }
         self.recount();
-        true
     }
 
     /// Waits for the next answer, and returns the node's number. Returns `None` if no request is outstanding. Cancel safe.
@@ -327,7 +340,7 @@ impl Round {
     /// Waits until `is_settled` returns true, all nodes have answered, or the request times out. After a timeout, nodes
     /// without an answer count as failed.
     pub(crate) async fn settle(&mut self, is_settled: impl Fn(&Tallies) -> bool) {
-        let mut deadline = pin!(self.sleep_until(self.started + self.timeout));
+        let mut deadline = pin!(self.sleep_until(self.ends));
         poll_fn(|cx| {
             // Answers come first, so that one that arrived in time counts even if this task is scheduled late. Those beyond the
             // deciding one help to distinguish an outage from a held lock, and can save a clean-up.

@@ -226,6 +226,7 @@ mod tests {
             Arc::new(set),
             ClientId::random(),
             Arc::new(OwnerToken::random),
+            Duration::ZERO,
         );
         let queues = Queues::new("", &context, &Cleanup::new(context.clone()));
         let id = QueueId::new(&"job".into(), &LockOptions::default().settings().unwrap());
