@@ -167,7 +167,7 @@ pub enum ConfigError {
     },
     /// The grace period would begin while the lease is healthy.
     #[error(
-        "a grace_period of {grace_period:?} is too long: use {longest:?} at most, which is half of the TTL or of max_hold"
+        "a grace_period of {grace_period:?} is too long: use {longest:?} at most, which is half of the TTL or of max_hold, or less with a large drift allowance"
     )]
     #[non_exhaustive]
     GracePeriod {

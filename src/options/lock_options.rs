@@ -223,8 +223,14 @@ impl LockOptions {
             location: self.location,
         };
         settings.check_min_hold(self.min_hold)?;
-        // A healthy lease has less than two thirds of its TTL left before each renewal.
-        let (grace_period, longest) = (self.grace_period, settings.cap_at_max_hold(ttl) / 2);
+        // A healthy lease has its validity less a third of the TTL left when a renewal is sent, and that renewal takes time, too.
+        let before_renewal = if self.watchdog {
+            validity.saturating_sub(ttl / 3)
+        } else {
+            validity
+        };
+        let longest = (settings.cap_at_max_hold(ttl) / 2).min(before_renewal * 9 / 10);
+        let grace_period = self.grace_period;
         if grace_period > longest {
             return Err(ConfigError::GracePeriod {
                 grace_period,

@@ -151,6 +151,7 @@ impl<R> LockRequest<R> {
     }
 
     /// Gives the work this time to stop if its lease runs out. Off by default; at most half of the TTL, and half of `max_hold`.
+    /// A large [`Drift`](crate::Drift) lowers that limit, because a healthy lease must always have more than its grace period left.
     ///
     /// The [`cancellation_token`](crate::LeaseHandle::cancellation_token) fires this long before `run` drops the work, while the lock
     /// is still held. `run` then reports a loss, even if the work returns in time or a renewal succeeds. If the nodes reply that the lock
