@@ -24,7 +24,7 @@ pub fn simulate_host_on_this_thread(wall_clock: impl Fn() -> SystemTime + 'stati
 
 /// Returns whether this thread runs a simulation. Returns `false` while the thread exits and its thread-locals are gone.
 #[cfg(feature = "simulation")]
-pub(super) fn is_simulated() -> bool {
+pub(crate) fn is_simulated() -> bool {
     SIMULATED_CLOCK
         .try_with(|clock| clock.borrow().is_some())
         .unwrap_or(false)

@@ -57,7 +57,10 @@ impl Election {
         loop {
             let leadership = self.campaign()?;
             let output = work(&leadership);
-            if leadership.is_leader() {
+            if leadership.was_stopped_through_token() {
+                drop(leadership);
+                wait(self.election.yield_to_others())?;
+            } else if leadership.is_leader() {
                 return Ok(output);
             }
         }

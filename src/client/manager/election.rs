@@ -19,6 +19,9 @@ use crate::options::{self, ConfigError};
 use crate::protocol::token::FencingToken;
 use crate::sys::timer::sleep_until;
 
+/// How long a leader that an operator has stopped lets the other candidates go first.
+const YIELD_DELAY: Duration = Duration::from_secs(2);
+
 /// Chooses one leader among all candidates with the same name: the holder of the lock of that name.
 ///
 /// The [promises](crate::docs::guarantees#the-promises) of a lock hold for an election. Like any holder, a leader may be paused
@@ -128,6 +131,10 @@ impl Election {
     /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output. Completed work is not
     /// repeated, even if the resignation finds the lock [taken over](crate::LeaseHandle::taken_over): keep a handle to find that out.
     ///
+    /// If an operator's `break` fires the term's [`cancellation_token`](crate::LeaseHandle::cancellation_token), the work counts as
+    /// unfinished when it returns. The candidate then resigns, and campaigns again after two seconds. That does not apply to work that
+    /// awaits [`asked_to_stop`](crate::LeaseHandle::asked_to_stop).
+    ///
     /// The term continues if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should
     /// return. [`Redlock::shutdown`] ends a campaign, but not a running term: use [`lead_until`](Self::lead_until) to
     /// stop a leader.
@@ -183,7 +190,7 @@ impl Election {
         }
     }
 
-    /// Returns `None` if the term is lost. The lease has then logged the loss, and counted it in the metrics.
+    /// Returns `None` if an operator has ended the term, or if it is lost. The lease has then logged the loss, and counted it in the metrics.
     async fn lead_one_term<W: Future>(
         &self,
         work: impl FnOnce(Leadership) -> W,
@@ -192,10 +199,22 @@ impl Election {
         let Ok(output) = run_under(&[leadership.handle()], || work(leadership.view())).await else {
             return Ok(None);
         };
+        let was_stopped = leadership.was_stopped_through_token();
         if leadership.is_leader() {
             let _ = leadership.resign().await;
         }
+        if was_stopped {
+            self.yield_to_others().await;
+            return Ok(None);
+        }
         Ok(Some(output))
+    }
+
+    /// Waits before the next campaign, because the operator who has stopped this leader wants another one.
+    pub(crate) async fn yield_to_others(&self) {
+        let context = &self.request.redlock.context;
+        let delay = sleep_until(&context.runtime, Instant::now() + YIELD_DELAY);
+        context.closed.run_until_cancelled(delay).await;
     }
 
     /// Does the same as [`lead`](Self::lead) until `stop` completes. Then cancels `work`, resigns in the background, and returns

@@ -1,7 +1,7 @@
 //! The state behind a `Redlock`, shared by its clones and requests, and the task-local stack of entered scopes.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::DropGuard;
 
@@ -20,6 +20,9 @@ tokio::task_local! {
     static INSTALLED: Vec<(Arc<Inner>, ScopeLeases)>;
 }
 
+/// Arranges for the client's leases to be renewed after its runtime has ended (L10).
+pub(super) type KeepLeases = Box<dyn FnOnce(Context) + Send>;
+
 pub(super) struct Inner {
     pub(super) prefix: String,
     defaults: LockOptions,
@@ -28,6 +31,8 @@ pub(super) struct Inner {
     pub(super) context: Context,
     pub(super) partitions: Partitions,
     pub(super) acquires: Arc<Acquires>,
+    /// Called by the first drain.
+    pub(super) keep_leases: Mutex<Option<KeepLeases>>,
     /// Cancels `context.closed` when the last clone of the client is dropped, which stops the background tasks.
     _close_on_drop: DropGuard,
 }
@@ -72,6 +77,7 @@ impl Inner {
             context,
             partitions,
             acquires,
+            keep_leases: Mutex::default(),
         }
     }
 

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use super::Redlock;
 use super::partitions::Partition;
 use crate::options::MAX_TTL;
+use crate::sys::mutex::lock;
 use crate::sys::running_calls::End;
 use crate::sys::timer::timeout;
 
@@ -52,6 +53,9 @@ impl Redlock {
     /// [`asked_to_stop`](crate::LeaseHandle::asked_to_stop). Their work is not dropped, and their leases are renewed until it ends. So
     /// no lock becomes free while its work runs. Acquires fail as after [`shutdown`](Self::shutdown), also those of that work.
     ///
+    /// That also holds for blocking work that outlasts `limit` and the runtime: a thread of the client then renews its lease, and
+    /// releases the lock when the lease is dropped.
+    ///
     /// The lock is held throughout, so `run` returns what the work returns. Work that stops early must say so with an error: `Ok`
     /// marks a period as done.
     ///
@@ -64,6 +68,10 @@ impl Redlock {
         let context = &self.inner.context;
         self.refuse_acquires();
         context.leases.stop.cancel();
+        let keep_leases = lock(&self.inner.keep_leases).take();
+        if let Some(keep_leases) = keep_leases {
+            keep_leases(context.clone());
+        }
         let drained = async {
             context.leases.all_ended().await;
             self.finish_deletions().await;

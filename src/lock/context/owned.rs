@@ -1,7 +1,8 @@
 //! The leases that a client's callers own, for which a shutdown waits (L3).
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, Weak};
 
 use slab::Slab;
 use tokio_util::sync::CancellationToken;
@@ -12,9 +13,12 @@ use crate::sys::runtime::Runtime;
 use crate::sys::slabs::remove_and_shrink;
 use crate::sys::supervisor::Supervision;
 
+/// A lease, whose type belongs to a higher layer.
+type AnyLease = dyn Any + Send + Sync;
+
 #[derive(Default)]
 pub(crate) struct OwnedLeases {
-    resources: Mutex<Slab<Arc<str>>>,
+    resources: Mutex<Slab<(Arc<str>, Weak<AnyLease>)>>,
     emptied: ChangeCount,
     /// Cancelled to ask all holders to stop.
     pub(crate) stop: CancellationToken,
@@ -28,11 +32,16 @@ pub(crate) struct Ownership {
 }
 
 impl OwnedLeases {
-    pub(crate) fn insert(self: &Arc<Self>, resource: Arc<str>, runtime: &Runtime) -> Ownership {
+    pub(crate) fn insert(
+        self: &Arc<Self>,
+        resource: Arc<str>,
+        lease: Weak<AnyLease>,
+        runtime: &Runtime,
+    ) -> Ownership {
         Ownership {
             leases: self.clone(),
             _supervision: runtime.supervise(),
-            index: lock(&self.resources).insert(resource),
+            index: lock(&self.resources).insert((resource, lease)),
         }
     }
 
@@ -40,15 +49,28 @@ impl OwnedLeases {
     pub(crate) fn resources(&self) -> Vec<Arc<str>> {
         let resources: BTreeSet<_> = lock(&self.resources)
             .iter()
-            .map(|(_, name)| name.clone())
+            .map(|(_, (name, _))| name.clone())
             .collect();
         resources.into_iter().collect()
+    }
+
+    /// Returns each lease once, however many values own it.
+    pub(crate) fn all(&self) -> Vec<Arc<AnyLease>> {
+        let leases: BTreeMap<_, _> = lock(&self.resources)
+            .iter()
+            .map(|(_, (_, lease))| (lease.as_ptr().addr(), lease.clone()))
+            .collect();
+        leases.values().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.resources).is_empty()
     }
 
     /// Waits until no lease is left. Cancel safe.
     pub(crate) async fn all_ended(&self) {
         let mut seen = self.emptied.count();
-        while !lock(&self.resources).is_empty() {
+        while !self.is_empty() {
             seen = self.emptied.after(seen).await;
         }
     }

@@ -2,6 +2,7 @@
 //! has deleted its keys (H5).
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ impl LeaseHandle {
     /// # Cancel safety
     /// Cancel safe, but each call subscribes again: keep the future across the iterations of a loop.
     pub async fn asked_to_stop(&self) {
+        self.shared.is_stop_awaited.store(true, Relaxed);
         let drain = &self.shared.context.leases.stop;
         if drain
             .run_until_cancelled(self.asked_by_operator())
@@ -42,7 +44,12 @@ impl LeaseHandle {
         }
     }
 
-    async fn asked_by_operator(&self) {
+    /// Returns whether an operator's request has fired the cancellation token of work that cannot tell this from a lost lease.
+    pub(crate) fn was_stopped_through_token(&self) -> bool {
+        self.shared.has_token_stopped_work.load(Relaxed) && !self.shared.is_stop_awaited.load(Relaxed)
+    }
+
+    pub(super) async fn asked_by_operator(&self) {
         let lease = &self.shared;
         sleep_until(lease.runtime(), lease.instant(lease.started + SUBSCRIBE_DELAY)).await;
         let mut changes = lease.changes.count();
@@ -91,7 +98,10 @@ struct DeletionSink {
     deletion: Notify,
     /// The nodes on which the subscription is active.
     subscribed: Mutex<BTreeSet<usize>>,
+    /// The nodes that have announced a deletion.
+    deleted_on: Mutex<BTreeSet<usize>>,
     quorum: usize,
+    members: usize,
 }
 
 impl DeletionWatch {
@@ -102,6 +112,8 @@ impl DeletionWatch {
             owner: lease.owner,
             deletion: Notify::new(),
             subscribed: Mutex::default(),
+            deleted_on: Mutex::default(),
+            members: nodes.members().len(),
             quorum: quorum(nodes.members().len()),
         });
         DeletionWatch {
@@ -112,9 +124,16 @@ impl DeletionWatch {
     }
 
     /// Waits until the lease's keys may have been deleted. This is only a hint: any client that may publish can forge the pub/sub
-    /// message. Cancel safe.
-    pub(super) async fn announced(&self) {
-        self.sink.deletion.notified().await;
+    /// message. Returns whether so many nodes have announced a deletion that no quorum would be left. Cancel safe.
+    pub(super) async fn announced(&self) -> bool {
+        let sink = &self.sink;
+        sink.deletion.notified().await;
+        let mut deleted_on = lock(&sink.deleted_on);
+        let ends_lease = deleted_on.len() + sink.quorum > sink.members;
+        if ends_lease {
+            deleted_on.clear();
+        }
+        ends_lease
     }
 }
 
@@ -130,8 +149,15 @@ impl ReleaseSink for DeletionSink {
         }
     }
 
-    fn announced(&self, _: usize, announcement: Announcement) {
-        if matches!(announcement, Announcement::Release(owner, _) if owner == self.owner) {
+    fn announced(&self, node: usize, announcement: Announcement) {
+        let Announcement::Release(owner, notice) = announcement else {
+            return;
+        };
+        let is_control_message = [ControlMessage::Stop, ControlMessage::Stopping]
+            .iter()
+            .any(|message| message.notice() == notice);
+        if owner == self.owner && !is_control_message {
+            lock(&self.deleted_on).insert(node);
             self.deletion.notify_one();
         }
     }

@@ -16,6 +16,7 @@
 //! | `multi.rs`, `provisional.rs` | the leases of a multi-lock, once it is complete and before |
 //! | `nested.rs` | several owners of one lock in a scope |
 //! | `detached.rs` | the handle with which another process can resume a lease |
+//! | `successor.rs` | lets another client renew a lease after its own runtime has ended |
 //! | `leadership.rs` | the lease of an elected leader |
 
 mod breaking;
@@ -30,11 +31,13 @@ pub(crate) mod renew;
 pub(crate) mod scoped;
 pub(crate) mod shared;
 mod state;
+pub(crate) mod successor;
 mod watchdog;
 
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
 use tokio_util::sync::CancellationToken;
@@ -93,10 +96,11 @@ impl Lease {
 
     fn owner_of(shared: Arc<SharedLease>) -> Lease {
         Lease {
-            _ownership: shared
-                .context
-                .leases
-                .insert(shared.resource.clone(), shared.runtime()),
+            _ownership: shared.context.leases.insert(
+                shared.resource.clone(),
+                Arc::<SharedLease>::downgrade(&shared),
+                shared.runtime(),
+            ),
             handle: LeaseHandle { shared },
             is_owner: true,
         }
@@ -347,8 +351,10 @@ impl LeaseHandle {
     /// Returns a token that is cancelled when the lease ends: when it is lost, as [`lost`](Self::lost) tells, and when it is released or
     /// dropped. For work that is spread over tasks. It is cancelled too when the runtime on which the client was connected shuts down.
     ///
-    /// It is cancelled earlier, while the lock is still held, when a [`grace_period`](crate::LockRequest::grace_period) begins or the
-    /// client [drains](crate::Redlock::drain).
+    /// It is cancelled earlier, while the lock is still held, when a [`grace_period`](crate::LockRequest::grace_period) begins, the
+    /// client [drains](crate::Redlock::drain), or an operator [asks the holder to stop](crate::Redlock::ask_to_stop), as `quorlock break`
+    /// does. The operator then waits for the release. In the last two cases, `run` returns what the work returns, so work that stops
+    /// early must say so with an error.
     ///
     /// Each call starts a task that ends with the lease: call it once, and clone the token.
     pub fn cancellation_token(&self) -> CancellationToken {
@@ -361,14 +367,16 @@ impl LeaseHandle {
         if !self.is_held() || self.shared.expected_loss.initialized() {
             return token.cancel();
         }
-        let lease = self.shared.clone();
+        let handle = self.clone();
         // A drop guard, so that the token is also cancelled if the runtime shuts down and drops the task.
         let cancel_on_drop = token.clone().drop_guard();
         self.shared.runtime().spawn_pooled(async move {
+            let lease = &handle.shared;
             tokio::select! {
                 biased;
                 () = lease.ended() => {}
-                _ = scoped::grace_period_begins(&lease) => {}
+                _ = scoped::grace_period_begins(lease) => {}
+                () = handle.asked_by_operator() => lease.has_token_stopped_work.store(true, Relaxed),
             }
             drop(cancel_on_drop);
         });

@@ -6,6 +6,7 @@
 //! 3. The claim is released, dropped or detached. `keys/claim/deletion.rs` deletes the keys.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering::SeqCst;
 
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -53,6 +54,7 @@ impl Lease {
             return None;
         }
         let lease = self.shared();
+        lease.is_detached.store(true, SeqCst);
         match lease.give_up() {
             GivenUp::Held(claim) => {
                 lease.context.clock.lease_detached();
@@ -70,7 +72,8 @@ impl Lease {
 }
 
 impl Drop for Lease {
-    /// Releases in the background. Neither blocks nor panics, also outside of a runtime.
+    /// Releases in the background. Does not panic, also outside of a runtime. Blocks only if the client's runtime has ended after a
+    /// [`drain`](crate::Redlock::drain), for a second at most.
     fn drop(&mut self) {
         if self.leave() != Left::AsLastOwner {
             return;

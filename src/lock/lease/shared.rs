@@ -7,7 +7,9 @@
 //! sets or extends a key can follow the deletion (E2). The clock is read under the mutex, too, so once any task has seen the deadline
 //! pass, no renewal can move it.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::AtomicBool;
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::SetOnce;
@@ -37,6 +39,9 @@ use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
 pub(super) const LOG_TARGET: &str = "quorlock::lease::state::ending";
+
+/// How long an owner waits for the release by another client. The process may exit right afterwards (L10).
+const SUCCESSORS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type State = LeaseState<Box<Claim>, Nodes>;
 
@@ -79,6 +84,14 @@ pub(crate) struct SharedLease {
     pub(super) deferred_watchdog: Mutex<Option<DeferredWatchdog>>,
     /// Set when the grace period begins. It stays even if a renewal succeeds, because the work has been told to stop (E8).
     pub(super) expected_loss: SetOnce<Box<Lost>>,
+    /// Whether an operator's request has fired a cancellation token (H5).
+    pub(super) has_token_stopped_work: AtomicBool,
+    /// Whether the work listens for such a request itself, and so decides what follows.
+    pub(super) is_stop_awaited: AtomicBool,
+    /// Whether the owner has given the lease up without its keys.
+    pub(super) is_detached: AtomicBool,
+    /// Set once another client renews this lease (L10). The channel closes when that client has released the lock.
+    pub(super) successor: OnceLock<Mutex<Receiver<()>>>,
 }
 
 /// A watchdog that has not started yet. Dropping it cancels the start.
@@ -153,6 +166,10 @@ impl SharedLease {
             changes: ChangeCount::default(),
             deferred_watchdog: Mutex::new(None),
             expected_loss: SetOnce::new(),
+            has_token_stopped_work: AtomicBool::new(false),
+            is_stop_awaited: AtomicBool::new(false),
+            is_detached: AtomicBool::new(false),
+            successor: OnceLock::new(),
             context,
         });
         row.add_dependent(Arc::<SharedLease>::downgrade(&lease));
@@ -313,6 +330,9 @@ impl SharedLease {
         let given_up = state.give_up();
         if matches!(given_up, GivenUp::Held(_)) {
             self.announce_end(state);
+            if let Some(released) = self.successor.get() {
+                let _ = lock(released).recv_timeout(SUCCESSORS_RELEASE_TIMEOUT);
+            }
         }
         given_up
     }

@@ -17,8 +17,8 @@ use super::shared::{DeferredWatchdog, FirstRenewal, SharedLease};
 use crate::sys::deferred::{DeferredTask, MAX_DELAY};
 use crate::sys::mutex::lock;
 
-/// A pub/sub message that the key was deleted triggers a renewal to verify that, but no sooner than TTL/30 after the last one. This
-/// is the upper limit of that gap.
+/// A pub/sub message that the key was deleted triggers a renewal to verify that, but no sooner than TTL/30 after the last one, or
+/// after the last false alarm if enough nodes have announced it to end the lease. This is the upper limit of that gap.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// Gives the lease a watchdog. Call it at most once for each lease.
@@ -67,6 +67,7 @@ async fn run(lease: Arc<SharedLease>, plan: FirstRenewal) {
     let mut last_deadline = plan.deadline;
     let mut deletions: Option<DeletionWatch> = None;
     let mut is_deletion_announced = false;
+    let (mut is_alarm, mut last_false_alarm) = (false, None);
     loop {
         let (changes, jumps) = (lease.changes.count(), lease.clock_jumps().count());
         // The TTL is read each time, because a re-entrant acquire of the same lock may have raised it.
@@ -96,8 +97,10 @@ async fn run(lease: Arc<SharedLease>, plan: FirstRenewal) {
             _ = lease.clock_jumps().after(jumps) => {}
             // Pub/sub messages about a deletion can be forged, so a renewal checks whether the key is really gone. The gap after
             // the last renewal limits the load that forged messages can cause.
-            () = deletion_announced(deletions.as_ref()) => {
-                let earliest = last_renewal + (ttl / 30).min(MAX_RECHECK_DELAY);
+            ends_lease = deletion_announced(deletions.as_ref()) => {
+                is_alarm |= ends_lease;
+                let last_check = if is_alarm { last_false_alarm } else { Some(last_renewal) };
+                let earliest = last_check.map_or(lease.started, |last| last + (ttl / 30).min(MAX_RECHECK_DELAY));
                 next_renewal = next_renewal.min(lease.now().max(earliest));
                 is_deletion_announced = true;
             }
@@ -114,6 +117,9 @@ async fn run(lease: Arc<SharedLease>, plan: FirstRenewal) {
                 };
                 last_renewal = lease.now();
                 is_deletion_announced = false;
+                if std::mem::take(&mut is_alarm) {
+                    last_false_alarm = Some(last_renewal);
+                }
                 next_renewal = match renewal {
                     // Counted from when the extension was sent, so that slow replies do not add up (E2).
                     Ok(sent) => sent + ttl / 3,
@@ -130,7 +136,7 @@ pub(super) fn retry_delay(ttl: Duration) -> Duration {
 }
 
 /// Waits until a pub/sub message reports that the lease's key may have been deleted. Never returns without a subscription.
-async fn deletion_announced(deletions: Option<&DeletionWatch>) {
+async fn deletion_announced(deletions: Option<&DeletionWatch>) -> bool {
     match deletions {
         Some(deletions) => deletions.announced().await,
         None => std::future::pending().await,

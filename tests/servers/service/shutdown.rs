@@ -1,10 +1,15 @@
 //! Shutting down while leases exist.
 
 use std::future::pending;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use common::PATIENCE;
 use common::log::Log;
+use quorlock::Redlock;
 use quorlock::mock::Mock;
+use quorlock::testbed::Testbed;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 #[tokio::test(start_paused = true)]
@@ -62,4 +67,46 @@ async fn drain_tells_holders_and_frees_no_lock_whose_work_runs() {
     for task in told.into_iter().chain([slow]) {
         task.await.unwrap().unwrap();
     }
+}
+
+/// A runtime that ends drops the client's tasks, and then waits for its blocking threads.
+#[tokio::test]
+async fn blocking_work_keeps_its_lease_beyond_a_drain_and_the_runtime() {
+    const TTL: Duration = Duration::from_secs(4);
+    let testbed = Testbed::start(3).await.unwrap();
+    let builder = || {
+        Redlock::builder()
+            .urls(testbed.urls())
+            .ttl(TTL)
+            .node_budget(TTL / 2)
+            .connect_timeout(PATIENCE)
+    };
+    let (rival, own) = (builder().connect().await.unwrap(), builder());
+    let ((drained, has_drained), (finish, may_finish)) = (oneshot::channel(), mpsc::channel());
+    let main = std::thread::spawn(move || {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let (ended, was_held) = mpsc::channel();
+        runtime.block_on(async {
+            let redlock = own.connect().await.unwrap();
+            let lease = redlock.lock("render").within(PATIENCE).await.unwrap();
+            tokio::task::spawn_blocking(move || {
+                may_finish.recv().unwrap();
+                ended.send(lease.is_held()).unwrap();
+            });
+            drained
+                .send(redlock.drain(Duration::from_millis(10)).await)
+                .unwrap();
+        });
+        drop(runtime);
+        was_held.recv().unwrap()
+    });
+    has_drained.await.unwrap().unwrap_err();
+    let outcome = rival.lock("render").within(TTL + TTL / 2).await;
+    finish.send(()).unwrap();
+    assert!(outcome.unwrap_err().is_held());
+    assert!(
+        main.join().unwrap(),
+        "the work was told that it had lost its lease"
+    );
+    drop(rival.lock("render").try_acquire().await.unwrap());
 }

@@ -30,6 +30,7 @@ use crate::redis::{
 };
 use crate::sys::clock::Clock;
 use crate::sys::metrics;
+use crate::sys::mutex::lock;
 use crate::sys::runtime::{Runtime, Unfit};
 
 /// Resolves once every partition that is connected at startup has a quorum, or has failed to get one.
@@ -166,6 +167,7 @@ impl RedlockBuilder {
              masters. If no other library uses these names, set a key prefix"
             );
         }
+        let successor = self.successor();
         let count = books.len();
         let client = settings.client.id;
         let dialler = Dialler {
@@ -214,6 +216,7 @@ impl RedlockBuilder {
             first,
             partitions,
         );
+        *lock(&redlock.inner.keep_leases) = successor;
         let quorum = async move {
             let errors = join_all(quorums).await.into_iter().filter_map(Result::err);
             drop(connecting);

@@ -5,6 +5,7 @@
 //! * `quorum_wait.rs`: waits until a quorum of them is connected.
 //! * `guard_choice.rs`: decides from the builder and the URLs whether the restart guard is on.
 //! * `environment.rs`: reads the `QUORLOCK_*` environment variables.
+//! * `successor.rs`: renews the leases that outlast the runtime.
 //! * `url_list.rs`: splits a string into URLs.
 //! * `typed.rs`: parses booleans, durations and paths as users type them.
 
@@ -13,6 +14,7 @@ mod dialler;
 mod environment;
 mod guard_choice;
 mod quorum_wait;
+mod successor;
 pub mod typed;
 pub(crate) mod url_list;
 

@@ -323,6 +323,14 @@ impl<K, V: NodeView> LeaseState<K, V> {
         true
     }
 
+    /// Takes over the deadline of another client's lease on the same keys (L10). Has no effect once this lease's time is up.
+    pub(super) fn set_deadline(&mut self, deadline: Moment, now: Moment) {
+        if !self.remaining(now).is_zero() {
+            self.deadline = self.max_hold_end().map_or(deadline, |end| end.min(deadline));
+            self.last_confirmed.deadline = self.deadline;
+        }
+    }
+
     /// Records that one node has extended the key. This does not move the deadline, but counts when the deadline is next computed.
     pub(super) fn record_confirmation(
         &mut self,

@@ -1,10 +1,11 @@
 //! Tests that a holder notices promptly when an operator breaks its lock or asks it to stop (H5).
 
-use quorlock::LossReason;
 use quorlock::simulation::{Announcement, ReleaseKind, ReleaseNotice};
+use quorlock::{AcquireError, ConfigError, Drift, LossReason, ReleaseOutcome};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::scripted::nodes::ms;
+use crate::scripted::nodes::{ms, redlock, seeded};
 use crate::scripted::waiting::crowd::{ONE_WAY, manager, servers};
 
 /// Four one-way trips: the deletion, its announcement, the holder's renewal, and the reply.
@@ -17,7 +18,7 @@ async fn holder_and_waiter_notice_a_break_at_once() {
         let (holder, waiter, operator) = (manager(&servers), manager(&servers), manager(&servers));
         let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();
         let waiting = tokio::spawn(waiter.lock("job").forever().acquire());
-        // The holder subscribes after one second, and then renews once. Announcements cause at most one renewal per second.
+        // The holder subscribes after one second.
         sleep(ms(2_500)).await;
         let broken = Instant::now();
         let votes = operator.break_lock("job", lease.owner()).await.unwrap();
@@ -147,4 +148,72 @@ async fn acknowledging_holder_gets_time_to_stop() {
             begun.elapsed()
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_to_stop_fires_the_token_and_the_operator_waits_for_the_release() {
+    let servers = servers(3);
+    let (holder, operator) = (manager(&servers), manager(&servers));
+    let lease = holder.lock("job").acquire().await.unwrap();
+    let (handle, stop) = (lease.handle(), lease.cancellation_token());
+    let work = tokio::spawn(async move {
+        stop.cancelled().await;
+        sleep(ms(8_000)).await;
+        lease.release().await
+    });
+    assert_eq!(
+        operator.ask_to_stop("job", handle.owner(), ms(3_000)).await,
+        Ok(true)
+    );
+    assert_eq!(work.await.unwrap(), ReleaseOutcome::Released);
+}
+
+/// The holder has no token, so it does not hear the requests. Neither they nor the last renewal delay its check.
+#[tokio::test(start_paused = true)]
+async fn a_deletion_is_noticed_at_once_after_a_request_to_stop() {
+    for asks_for in (1_100..4_000).step_by(170).chain([10_010]) {
+        let servers = servers(3);
+        let (holder, operator) = (manager(&servers), manager(&servers));
+        let lease = holder.lock("job").acquire().await.unwrap();
+        assert_eq!(
+            operator.ask_to_stop("job", lease.owner(), ms(asks_for)).await,
+            Ok(false)
+        );
+        let broken = Instant::now();
+        operator.break_lock("job", lease.owner()).await.unwrap();
+        lease.lost().await;
+        assert!(
+            broken.elapsed() <= ms(BOTH_WAYS),
+            "{asks_for}: {:?}",
+            broken.elapsed()
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_its_token_stops_stays_a_candidate() {
+    let servers = servers(3);
+    let (candidate, operator) = (manager(&servers), manager(&servers));
+    let (begun, mut terms) = mpsc::unbounded_channel();
+    let leading = tokio::spawn(candidate.election("job").lead(move |leadership| {
+        begun.send(leadership.owner()).unwrap();
+        leadership.cancellation_token().cancelled_owned()
+    }));
+    for _ in 0..2 {
+        let owner = terms.recv().await.expect("another term");
+        assert_eq!(operator.ask_to_stop("job", owner, ms(3_000)).await, Ok(true));
+    }
+    assert!(!leading.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_longest_grace_period_never_begins_while_the_lease_is_healthy() {
+    let servers = servers(3);
+    let client = redlock(&servers, seeded().drift(Drift::from_ppm(300_000, ms(0))));
+    let request = |grace| client.lock("job").ttl(ms(9_000)).grace_period(grace);
+    let outcome = request(ms(4_500)).acquire().await;
+    let Err(AcquireError::Config(ConfigError::GracePeriod { longest, .. })) = outcome else {
+        panic!("{outcome:?}");
+    };
+    request(longest).run(|_| sleep(ms(30_000))).await.unwrap();
 }

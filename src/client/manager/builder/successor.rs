@@ -1,0 +1,83 @@
+//! Renews the leases that outlast a drain and then the client's runtime (L10).
+//!
+//! A runtime that ends drops its tasks, but waits for its blocking threads. The client's connections are tasks, so a second client, on
+//! a thread of its own, takes the leases over.
+
+use std::thread;
+
+use futures_util::future::join_all;
+use tokio::runtime::Builder;
+
+use super::RedlockBuilder;
+use crate::client::manager::inner::KeepLeases;
+use crate::lock::context::Context;
+use crate::lock::lease::successor::renewed_leases;
+
+/// Starts the second client when it is dropped, unless no lease is left.
+struct AtRuntimeEnd {
+    context: Context,
+    builder: Option<RedlockBuilder>,
+}
+
+impl RedlockBuilder {
+    /// Returns `None` if the client does not depend on its caller's runtime.
+    pub(super) fn successor(&self) -> Option<KeepLeases> {
+        #[cfg(feature = "simulation")]
+        if crate::sys::host::is_simulated() {
+            return None;
+        }
+        if self.has_own_thread {
+            return None;
+        }
+        let builder = Some(RedlockBuilder {
+            nodes: self.nodes.clone(),
+            spare_nodes: self.spare_nodes.clone(),
+            first_resources: self.first_resources.clone(),
+            prefix: self.prefix.clone(),
+            defaults: self.defaults.clone(),
+            slept: self.slept.clone(),
+            name: self.name.clone(),
+            owners: None,
+            in_memory: None,
+            ..*self
+        });
+        Some(Box::new(move |context| {
+            let runtime = context.runtime.clone();
+            runtime.spawn(AtRuntimeEnd { context, builder }.wait_for_leases());
+        }))
+    }
+}
+
+impl AtRuntimeEnd {
+    async fn wait_for_leases(self) {
+        self.context.leases.all_ended().await;
+    }
+}
+
+impl Drop for AtRuntimeEnd {
+    fn drop(&mut self) {
+        let context = self.context.clone();
+        let Some(builder) = self.builder.take().filter(|_| !context.leases.is_empty()) else {
+            return;
+        };
+        // If a step fails, the leases end at their deadlines.
+        let _ = thread::Builder::new().name("quorlock".into()).spawn(move || {
+            if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
+                runtime.block_on(take_over(builder, &context));
+            }
+        });
+    }
+}
+
+async fn take_over(builder: RedlockBuilder, context: &Context) {
+    let leases = renewed_leases(context);
+    if leases.is_empty() {
+        return;
+    }
+    let Ok(client) = builder.watchdog(true).connect_lazy() else {
+        return;
+    };
+    let attach = async |handle: &_| client.attach(handle).await;
+    join_all(leases.iter().map(|lease| lease.continue_with(&attach))).await;
+    client.shutdown().await;
+}
