@@ -6,7 +6,7 @@
 use std::env::VarError;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -133,17 +133,23 @@ impl CredentialsProvider {
         let path = path.into();
         CredentialsProvider::from_fn(move || {
             let path = path.clone();
-            async move {
-                let shown = path.display().to_string();
-                let read = on_a_thread(move || read_file(&path, MAX_PASSWORD_FILE_MEGABYTES)).await?;
-                let bytes = read.map_err(|error| format!("{shown}: {error}"))?;
-                let text = str::from_utf8(&bytes).map_err(|_| format!("{shown} is not UTF-8"))?;
-                match text.trim_end_matches(['\r', '\n']) {
-                    "" => Err(format!("{shown} is empty")),
-                    password => Ok(Credentials::password(password)),
-                }
-            }
+            async move { on_a_thread(move || read_password(&path)).await? }
         })
+    }
+
+    /// Checks that [`file`](Self::file) would find a password now. Blocks. A pipe passes unread, because it can be read only once.
+    ///
+    /// # Errors
+    /// The reason, which names the file.
+    #[doc(hidden)]
+    pub fn check_file(path: &Path) -> Result<(), String> {
+        if path
+            .metadata()
+            .is_ok_and(|file| !file.is_file() && !file.is_dir())
+        {
+            return Ok(());
+        }
+        read_password(path).map(drop)
     }
 
     /// Reads the password from an environment variable for each connection. A missing or empty variable is an error.
@@ -182,6 +188,16 @@ impl CredentialsProvider {
             });
         }
         Ok(given)
+    }
+}
+
+fn read_password(path: &Path) -> ProviderResult {
+    let shown = path.display();
+    let bytes = read_file(path, MAX_PASSWORD_FILE_MEGABYTES).map_err(|error| format!("{shown}: {error}"))?;
+    let text = str::from_utf8(&bytes).map_err(|_| format!("{shown} is not UTF-8"))?;
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(format!("{shown} is empty")),
+        password => Ok(Credentials::password(password)),
     }
 }
 

@@ -7,7 +7,7 @@ use quorlock::testbed::{TestNode, Testbed};
 use serde_json::json;
 
 use super::occurrences::run;
-use crate::support::{finish, json, text, with};
+use crate::support::{ends, finish, json, text, with};
 use crate::testbed;
 
 const MONDAY: &str = "quorlock:job#for:monday#done#done";
@@ -165,13 +165,14 @@ async fn an_operator_sees_and_deletes_marks() {
     let permanent = "mark for:monday: monday is done, no expiry, on 1 of 3 nodes\n";
     assert!(shown.ends_with(permanent), "{shown}");
 
-    for (mark, outcome) in [
-        ("for:a%23b", "broken"),
-        ("for:monday", "broken"),
-        ("for:monday", "nothing_to_break"),
-        ("x#for:1", "nothing_to_break"),
+    for (mark, outcome, code) in [
+        ("for:a%23b", "broken", 0),
+        ("for:monday", "broken", 0),
+        ("for:monday", "nothing_to_break", 1),
+        ("x#for:1", "nothing_to_break", 1),
     ] {
-        let broken = json(&urls, &["break", "--mark", mark, "job"]).await;
+        let printed = ends(&urls, &format!("--json break --mark {mark} job"), code).await;
+        let broken: serde_json::Value = serde_json::from_str(&printed).unwrap();
         assert_eq!(broken["outcome"], outcome, "{broken}");
     }
     assert!(runs(&urls, &["--once-for=a#b"]).await && runs_for_monday(&urls).await);
@@ -236,4 +237,37 @@ async fn show_lists_done_periods_without_scan() {
     }
     evict(testbed.nodes()).await;
     assert_eq!(printed(&["show", "job"]).await.matches(", done for ").count(), 4);
+}
+
+#[tokio::test]
+async fn break_accepts_a_period_as_show_prints_it() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    assert!(runs_for_monday(&urls).await);
+    for once in [
+        "per=day",
+        "per=week",
+        "per=month",
+        "per=year",
+        "per=365days",
+        "for=a#b",
+    ] {
+        let job = [&format!("--once-{once}"), "--attempts=2"];
+        let (_, period, _) = run(&urls, &job, "echo $QUORLOCK_PERIOD").await;
+        ends(&urls, &format!("break --mark {} job", period.trim()), 0).await;
+        let marks = json(&urls, &["show", "--marks", "job"]).await["marks"].take();
+        assert_eq!(marks.as_array().unwrap().len(), 1, "{once}: {marks}");
+    }
+    assert!(!runs_for_monday(&urls).await);
+}
+
+#[tokio::test]
+async fn break_with_yes_names_owner() {
+    for yes in ["--yes", "-y", "--force"] {
+        let said = ends(&[], &format!("break {yes} job"), 2).await;
+        assert!(
+            said.contains("--owner") && said.contains("quorlock show"),
+            "{said}"
+        );
+    }
 }

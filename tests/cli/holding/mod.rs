@@ -11,6 +11,7 @@ mod order;
 pub(crate) mod outages;
 mod periods;
 mod quick_start;
+mod releasing;
 mod replicas;
 pub(crate) mod running;
 pub(crate) mod sharing;

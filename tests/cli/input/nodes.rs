@@ -276,3 +276,36 @@ async fn password_file_and_command_are_reread() {
     }
     free(&testbed).await;
 }
+
+#[tokio::test]
+async fn missing_or_empty_password_file_is_a_usage_error() {
+    let testbed = crate::one_node().await;
+    let group = format!(
+        "redis-sentinel://{}?sentinelServiceName=m",
+        testbed.nodes()[0].addr()
+    );
+    std::fs::write(testbed.folder().join("empty"), "\n").unwrap();
+    for (name, reason) in [
+        ("missing", "No such file"),
+        ("empty", "is empty"),
+        (".", "directory"),
+    ] {
+        let file = testbed.folder().join(name).display().to_string();
+        for (urls, option) in [
+            (testbed.urls(), "--password-file"),
+            (vec![group.clone()], "--sentinel-password-file"),
+        ] {
+            for command in ["run job -- true", "lead job -- true", "status", "bench"] {
+                let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
+                let said = crate::support::ends(&urls, &format!("{name} {option} {file} {rest}"), 2).await;
+                assert!(
+                    [option, &file, reason].iter().all(|part| said.contains(part)),
+                    "{said}"
+                );
+            }
+        }
+        // Without sentinels, their password is never read.
+        let unused = format!("run --sentinel-password-file {file} job -- true");
+        crate::support::ends(&testbed.urls(), &unused, 0).await;
+    }
+}

@@ -6,3 +6,4 @@ pub(crate) mod overlapping;
 pub(crate) mod signals;
 mod streams;
 pub(crate) mod suspending;
+mod systemd;

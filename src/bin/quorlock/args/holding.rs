@@ -174,6 +174,9 @@ pub(crate) struct Handle {
     /// How long a node gives no locks after its start, as for acquire [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
     pub(crate) guard_window: Option<Duration>,
+    /// As [`Locking::is_connect_timeout_given`].
+    #[arg(skip)]
+    pub(crate) is_connect_timeout_given: bool,
 }
 
 impl Handle {

@@ -110,8 +110,8 @@ pub(crate) struct Break {
     /// Does not ask. Resetting a shared counter needs the right +bitfield
     #[arg(long, conflicts_with = "owner")]
     pub(crate) counter: bool,
-    /// Delete this mark of --once-per or --once-for, as `quorlock show --marks` names it, so that its job can run again. The lock's
-    /// keys stay
+    /// Delete this mark of --once-per or --once-for, so that its job can run again: its name, period or key, as
+    /// `quorlock show --marks` prints them. The lock's keys stay
     #[arg(long, value_name = "MARK", conflicts_with_all = ["owner", "patience", "now", "counter"])]
     pub(crate) mark: Option<String>,
     #[command(flatten)]

@@ -17,6 +17,7 @@ use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out, question};
 use crate::survey::breaking::{Outcome, STOP_ACK_TIMEOUT, sole_owner, stop_and_break};
 use crate::survey::lock_text::text;
+use crate::survey::marks;
 
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
     let given_owner = arguments.owner.as_deref().map(parse_owner).transpose()?;
@@ -67,13 +68,21 @@ async fn break_counter(redlock: &Redlock, resource: &str, report: &Report) -> Re
 
 /// Deletes a completion mark, so that the job can run again.
 async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Report) -> Result<u8, Failure> {
-    let votes = redlock.break_mark(resource, mark).await.map_err(Failure::usage)?;
+    let mut votes = redlock.break_mark(resource, mark).await.map_err(Failure::usage)?;
+    // The name is tried first, because listing the marks needs the right to scan.
+    if votes.yes() == 0 && have_all_replied(&votes) {
+        let listed = redlock.marks(resource).await.map_err(Failure::usage)?;
+        marks::require_all_listed(&listed)?;
+        for name in marks::names_for(&listed, mark) {
+            votes = redlock.break_mark(resource, name).await.map_err(Failure::usage)?;
+            if !have_all_replied(&votes) {
+                break;
+            }
+        }
+    }
     let deleted = votes.yes();
     let nodes = votes.iter().count();
-    // The completion mark must be deleted on every node, not only on a quorum: the lock's next holder would copy a remaining mark
-    // back to the other nodes.
-    let have_all_replied = votes.iter().all(|vote| matches!(vote.answer, Some(Ok(_))));
-    let (outcome, summary) = if !have_all_replied {
+    let (outcome, summary) = if !have_all_replied(&votes) {
         let summary = format!(
             "mark deleted on {deleted} of {nodes} nodes, but a mark left on any node still skips the job: run this again when all nodes answer"
         );
@@ -88,7 +97,18 @@ async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Repo
             format!("mark deleted on {deleted} of {nodes} nodes"),
         )
     };
-    print(resource, None, outcome, &summary, &votes, "no such mark", report)
+    let code = print(resource, None, outcome, &summary, &votes, "no such mark", report)?;
+    Ok(if outcome == Outcome::Nothing {
+        exit::NO_MARK
+    } else {
+        code
+    })
+}
+
+/// A completion mark must be deleted on every node, not only on a quorum: the lock's next holder would copy a remaining mark back to
+/// the other nodes.
+fn have_all_replied(votes: &Votes) -> bool {
+    votes.iter().all(|vote| matches!(vote.answer, Some(Ok(_))))
 }
 
 /// Prints the outcome and each node's reply, and returns the exit code. `missing` is the text for a node that had

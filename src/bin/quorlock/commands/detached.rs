@@ -3,6 +3,7 @@
 //! `acquire` detaches its lease and prints a handle, a string that contains the owner token, the fencing token, the TTL
 //! and the lock name. A later process passes the handle to `extend` or `release`. Nothing renews the lock in between.
 
+use std::future::pending;
 use std::time::{Duration, Instant, SystemTime};
 
 use quorlock::node::KeyValue;
@@ -19,6 +20,7 @@ use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
+use crate::holding::release::{Releaser, retry_time};
 use crate::output::format::{at, millis, short};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
@@ -257,8 +259,19 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
     let handle = &arguments.lease()?;
     // Connect as an observer, which does not register. A registration protects clients that acquire locks, and this client only
     // deletes keys.
-    let redlock = connect(builder(&arguments, handle)?.observe()).await?;
-    let outcome = redlock.release_detached(handle).await.map_err(Failure::usage)?;
+    let mut builder = builder(&arguments, handle)?.observe();
+    // The handle does not say how much of its TTL is left.
+    let ttl = handle.ttl();
+    if !arguments.is_connect_timeout_given {
+        builder = builder.connect_within(retry_time(ttl));
+    }
+    let redlock = connect(builder).await?;
+    let first = redlock.release_detached(handle).await.map_err(Failure::usage)?;
+    let mut releaser = Releaser::new(&redlock, report);
+    // A signal ends this process, because it has no handlers.
+    let outcome = releaser
+        .confirm(handle.resource(), handle.owner(), ttl, first, pending())
+        .await;
     let code = match outcome {
         ReleaseOutcome::Released => exit::OK,
         ReleaseOutcome::AlreadyGone => exit::LOST,
@@ -269,7 +282,7 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
         || json!({"resource": handle.resource(), "outcome": outcome.kind()}),
         || format!("{}: {outcome}\n", escape_control_characters(handle.resource())),
     );
-    clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
+    releaser.clean_up().await;
     printed.map(|()| code)
 }
 

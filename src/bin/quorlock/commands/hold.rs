@@ -15,11 +15,11 @@ use tokio::time::{sleep_until, timeout_at};
 
 use crate::args::Hold;
 use crate::connect::locking;
-use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
+use crate::connect::nodes;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
-use crate::holding::release::report_release;
+use crate::holding::release::Releaser;
 use crate::holding::supervise::Times;
 use crate::output::event::{Event, EventLevel};
 use crate::output::format::json_line;
@@ -52,14 +52,16 @@ pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failur
         redlock.has_restart_guard(),
         report,
     );
-    let end = acquire_and_hold(&arguments, &redlock, &mut signals, report).await;
-    clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
+    let mut releaser = Releaser::new(&redlock, report);
+    let end = acquire_and_hold(&arguments, &redlock, &mut releaser, &mut signals, report).await;
+    releaser.clean_up().await;
     end
 }
 
 async fn acquire_and_hold(
     arguments: &Hold,
     redlock: &Redlock,
+    releaser: &mut Releaser<'_>,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<End, Failure> {
@@ -105,10 +107,10 @@ async fn acquire_and_hold(
         HoldOutcome::InputFailed(error) => return Err(leave_to_expire(lease, &error)),
     };
     let handle = lease.handle();
-    let outcome = &lease.release().await;
-    if end != End::Code(exit::LOST) {
-        report_release(&handle, outcome, report)?;
-    }
+    let is_lost = end == End::Code(exit::LOST);
+    releaser
+        .release(&handle, lease.release(), is_lost, signals)
+        .await?;
     Ok(end)
 }
 

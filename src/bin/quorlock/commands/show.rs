@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use quorlock::{LockStatus, NodeMarks, Redlock, Waiter};
+use quorlock::{LockStatus, Redlock, Waiter};
 use tokio::time::timeout;
 
 use crate::args::Show;
@@ -43,7 +43,7 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
     }
     out::print(report, || document, || text)?;
     require_known_format(&lock)?;
-    require_all_listed(&node_marks)?;
+    marks::require_all_listed(&node_marks)?;
     // "Not held" is reliable only if a quorum of nodes replied, and none of those nodes may have lost its keys.
     let reliable_nodes = lock
         .nodes
@@ -64,17 +64,4 @@ async fn identify_all(redlock: &Redlock, waiters: &mut [Waiter]) {
         waiter.client = redlock.identify(waiter.client.clone()).await;
     });
     let _ = timeout(LOOKUPS_TIMEOUT, lookups).await;
-}
-
-/// Fails if any node could not list its completion marks. A mark on a single node is enough to skip a run, so a partial list
-/// would mislead.
-fn require_all_listed(node_marks: &[NodeMarks]) -> Result<(), Failure> {
-    for NodeMarks { node, marks, .. } in node_marks {
-        if let Err(fault) = marks {
-            let what =
-                format!("marks may be missing, because {node} could not list its completion marks: {fault}");
-            return Err(Failure::new(exit::NO_QUORUM, what));
-        }
-    }
-    Ok(())
 }

@@ -315,7 +315,7 @@ pub(crate) fn warn_of_lost_keys(redlock: &Redlock, forgetful: &[(Arc<str>, Fault
 pub(crate) async fn clean_up(redlock: &Redlock, limit: Duration) {
     if timeout(limit, redlock.shutdown()).await.is_err() {
         tracing::debug!(
-            "some nodes did not confirm the deletion of the lock's key before the exit; the key will expire there at the end of its TTL"
+            "some nodes did not confirm the deletion of the lock's key within {limit:?}; the key will expire there at the end of its TTL"
         );
     }
 }

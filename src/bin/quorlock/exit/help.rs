@@ -124,6 +124,7 @@ Exit codes:
 pub(crate) const BREAK: &str = "\
 Exit codes:
     0  the lock was broken, or there was nothing to break, or the answer was no
+    1  with --mark, no node has such a mark
     2  usage error: options, URLs, the lock's name; no terminal to ask on, and no --owner; the key
        is not an owner token
    69  too few nodes are reachable: the lock may still be held; with --mark, a node did not answer

@@ -1,7 +1,7 @@
 //! Takes a lock, and runs a command while it is held: what `run`, `lead`, `hold` and `acquire` share.
 //!
 //! `acquire.rs` waits for the lock, after `ready.rs` has waited for the nodes. `nested.rs` refuses a command that would wait
-//! for itself. `supervise.rs` ends the command before the lease ends. `release.rs` reports the release.
+//! for itself. `supervise.rs` ends the command before the lease ends. `release.rs` releases the lock.
 
 pub(crate) mod acquire;
 pub(crate) mod nested;

@@ -24,6 +24,7 @@ use crate::process::job::{Change, Job};
 use crate::process::orphans;
 use crate::process::reaper::Reaper;
 use crate::process::signals::{STOP, Signals};
+use crate::process::systemd::{self, Phase, Systemd};
 
 /// The minimum time between SIGKILL and the lease's deadline.
 const MIN_KILL_MARGIN: Duration = Duration::from_millis(10);
@@ -144,6 +145,7 @@ pub(crate) async fn start(
     lease: &LeaseHandle,
     times: Times,
     reaper: Reaper,
+    systemd: &Systemd,
 ) -> Result<Job, Failure> {
     let token = lease.fencing_token().map(|token| token.to_string());
     let read_token = lease.read_token().map(|token| token.to_string());
@@ -157,12 +159,15 @@ pub(crate) async fn start(
         (PERMIT, permit.as_deref()),
     ];
     environment.extend(extra_variables);
+    environment.extend(systemd.variables());
     if job.hide_nodes {
         environment.extend([(NODES, None), (CREDENTIALS_COMMAND, None)]);
     }
     still_held(lease, times).await?;
     orphans::adopt();
-    let job = Job::start(&job.command, &environment, job.signal, reaper).await?;
+    let command = systemd::with_sockets(&job.command);
+    let job = Job::start(&command, &environment, job.signal, reaper).await?;
+    systemd.enter(Phase::Running);
     // Send the times for SIGTERM and SIGKILL to the reaper immediately. Until it has them, it would not stop the command if this
     // process were suspended.
     schedule_reaper(&job, times, Instant::from_std(lease.deadline()));
@@ -248,7 +253,8 @@ pub(crate) async fn supervise(
                     lease.resource(),
                     job.processes().running()
                 );
-                report.event(&Event::Log { weight: EventLevel::Notice, text: &text });
+                // Also with `--quiet`, because these processes may block the lock for ever.
+                report.print(&Event::Log { weight: EventLevel::Notice, text: &text });
                 None
             }
             () = sleep_until(next_check) => {
@@ -379,6 +385,19 @@ mod tests {
 
     use super::*;
     use crate::args::Arguments;
+
+    #[test]
+    fn longest_grace_period_leaves_a_renewal_time_within_the_validity() {
+        let ttls = (0..).map(|doublings| MIN_TTL * (1 << doublings));
+        for ttl in ttls.take_while(|ttl| *ttl <= MAX_TTL) {
+            let longest = ttl / 2 - Times::new(ttl, None, None).unwrap().margin;
+            assert!(Times::new(ttl, Some(longest + Duration::from_nanos(1)), None).is_err());
+            let lead = Times::new(ttl, Some(longest), None).unwrap().lead();
+            let validity = ttl - quorlock::Drift::default().over(ttl);
+            // A renewal starts after a third of the TTL.
+            assert!(ttl / 3 + ttl / 10 + lead < validity, "{ttl:?}");
+        }
+    }
 
     #[test]
     fn help_states_min_ttl() {

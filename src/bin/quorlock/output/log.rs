@@ -42,8 +42,9 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
     let filters = match chosen {
         Some(filters) => filters,
         None => match (output.quiet, output.verbose) {
-            // Even `--quiet` shows the key prefix warning, because it means that a lock can have two holders.
-            (true, _) => "error,quorlock::prefix=warn".to_owned(),
+            // Even `--quiet` shows the key prefix warning, because it means that a lock can have two holders. The
+            // warnings about the command's processes mean that the command may keep the lock, or outlive it.
+            (true, _) => "error,quorlock::prefix=warn,quorlock::process=warn".to_owned(),
             (false, 0 | 1) if settings_shown => {
                 format!("warn,{OUTAGES},quorlock::redis::link::endpoint=error")
             }

@@ -1,6 +1,6 @@
 //! Receives the Unix signals sent to this process, and remembers which ones have arrived.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::task::Poll;
@@ -136,8 +136,23 @@ impl Signals {
     /// Consumes and records all pending signals, without waiting.
     fn drain(&mut self) {
         while let Some(signal) = self.next().now_or_never() {
-            if matches!(signal, Signal::INT | Signal::QUIT) {
-                self.unread_interrupt.get_or_insert(signal);
+            self.note_interrupt(signal);
+        }
+    }
+
+    fn note_interrupt(&mut self, signal: Signal) {
+        if matches!(signal, Signal::INT | Signal::QUIT) {
+            self.unread_interrupt.get_or_insert(signal);
+        }
+    }
+
+    /// Waits for a termination signal ([`END`]). [`Signals::interrupt`] still returns a SIGINT or SIGQUIT afterwards.
+    pub(crate) async fn termination(&mut self) {
+        loop {
+            if let Err(signal) = self.or(pending::<()>()).await
+                && END.contains(&signal)
+            {
+                return self.note_interrupt(signal);
             }
         }
     }

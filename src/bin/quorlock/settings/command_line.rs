@@ -101,6 +101,9 @@ impl CommandLine {
             lock.is_wait_given = is_wait_given;
             lock.is_connect_timeout_given = is_connect_timeout_given;
         }
+        if let crate::args::Command::Release(release) = &mut arguments.command {
+            release.handle.is_connect_timeout_given = is_connect_timeout_given;
+        }
         Ok(arguments)
     }
 }

@@ -16,7 +16,7 @@ use crate::output::report::{Report, escape_control_characters};
 /// Prints the `error` that `cli` returned for `argv`. With `--json`, a usage error is printed as a JSON event. In all
 /// other cases, clap prints its usual text and exits the process.
 pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -> ExitCode {
-    let tip = separator::tip(&error, argv, cli);
+    let tip = separator::tip(&error, argv, cli).or_else(|| confirmation_tip(&error, argv, cli));
     // clap advises `-- -x` for an unknown option, which would run the option as the command, or take it for a lock's name.
     if error
         .get(ContextKind::Suggested)
@@ -61,6 +61,16 @@ pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -
     report.failure(&Failure::usage(message));
     report.flush();
     End::Code(exit::USAGE).exit()
+}
+
+/// Returns a tip for `break --yes`, which does not exist, because it could break the lock of a holder that the user has never seen.
+fn confirmation_tip(error: &clap::Error, argv: &[OsString], cli: &Command) -> Option<String> {
+    let subcommand = argv.iter().skip(1).find_map(|word| cli.find_subcommand(word))?;
+    let option = error.get(ContextKind::InvalidArg)?.to_string();
+    (subcommand.get_name() == "break" && ["--yes", "-y", "--force"].contains(&&*option)).then(|| {
+        "to break a lock without a question, name its holder with --owner, as `quorlock show` prints it"
+            .to_owned()
+    })
 }
 
 /// Returns a rejected argument as an error may quote it. It may be a URL with a password, as when the user forgot `--node`.

@@ -1,13 +1,14 @@
-//! Formats a lock's completion marks for `quorlock show --marks`.
+//! Formats a lock's completion marks for `quorlock show --marks`, and finds them for `quorlock break --mark`.
 //!
 //! Each node has its own copy of a mark; identical copies are merged into one line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use quorlock::{MarkState, NodeMarks};
 use serde_json::{Value, json};
 
+use crate::exit::{self, Failure};
 use crate::output::format::{counted, millis, short};
 use crate::output::report::escape_control_characters;
 
@@ -44,6 +45,33 @@ fn expires_later(one: &MarkState, other: &MarkState) -> bool {
         (Some(one), Some(other)) => one > other,
         (one, _) => one.is_none(),
     }
+}
+
+/// Fails if any node could not list its completion marks. A mark on a single node is enough to skip a run, so a partial list
+/// would mislead.
+pub(crate) fn require_all_listed(node_marks: &[NodeMarks]) -> Result<(), Failure> {
+    for NodeMarks { node, marks, .. } in node_marks {
+        if let Err(fault) = marks {
+            let what =
+                format!("marks may be missing, because {node} could not list its completion marks: {fault}");
+            return Err(Failure::new(exit::NO_QUORUM, what));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the names of the marks for a period or key, which `shown` gives as `quorlock show` prints it.
+pub(crate) fn names_for<'a>(listed: &'a [NodeMarks], shown: &str) -> BTreeSet<&'a str> {
+    // Without `--marks`, `show` prints a week by its number.
+    let numbered_week = |mark: &MarkState| {
+        let monday: jiff::civil::Date = mark.occurrence.strip_prefix("the week of ")?.parse().ok()?;
+        Some(monday.strftime("%G-W%V").to_string())
+    };
+    summaries(listed)
+        .map(|summary| summary.longest)
+        .filter(|mark| *mark.occurrence == *shown || numbered_week(mark).is_some_and(|week| week == shown))
+        .map(|mark| &*mark.name)
+        .collect()
 }
 
 /// Returns a line of text for each completion mark.

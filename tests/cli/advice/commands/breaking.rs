@@ -41,7 +41,7 @@ async fn show_names_what_break_needs() {
 
     let job = "run --once-for 7 x -- echo ran";
     says(urls, job, 0, "ran\n").await;
-    let said = says(urls, "break --mark 7 x", 0, "no node has this mark").await;
+    let said = says(urls, "break --mark 8 x", 1, "no node has this mark").await;
     let marks = says(urls, &advised(&said).replace("NAME", "x"), 0, "is done").await;
     says(
         urls,

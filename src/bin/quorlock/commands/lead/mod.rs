@@ -5,6 +5,7 @@
 
 mod health;
 
+use std::future::pending;
 use std::time::Duration;
 
 use quorlock::{Election, ElectionState, Leadership, Redlock};
@@ -14,11 +15,11 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::args::variables::PERIOD;
 use crate::args::{Lead, Supervised, Wait};
 use crate::connect::locking;
-use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
+use crate::connect::nodes;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::not_acquired;
-use crate::holding::release::report_release;
+use crate::holding::release::Releaser;
 use crate::holding::supervise::{Outcome, Times, start, supervise};
 use crate::holding::{nested, ready};
 use crate::output::event::{Event, EventLevel};
@@ -27,12 +28,15 @@ use crate::output::report::Report;
 use crate::process::command;
 use crate::process::reaper::Reaper;
 use crate::process::signals::{STOP, Signals};
+use crate::process::systemd::{Phase, Systemd};
 use crate::survey::election;
 use health::Health;
 
 /// How long a leader waits before campaigning again after `quorlock break` asked it to stop. Without the delay, it
 /// would usually win back the lock that it has just released.
 const YIELD_DELAY: Duration = Duration::from_secs(2);
+/// A candidate that is not elected within this time tells systemd that it is ready. Otherwise the service does so itself.
+const STANDBY_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failure> {
     let (name, job) = (&arguments.election, &arguments.job);
@@ -53,6 +57,7 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         None => None,
     };
     let mut signals = Signals::for_command()?;
+    let systemd = Systemd::start(true);
     let redlock = match signals.or(nodes::connect_to_any(builder)).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
@@ -69,6 +74,7 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         name,
         job,
         times,
+        systemd,
         report,
     };
     let health_server = listening.map(|(listener, address)| {
@@ -78,9 +84,10 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         );
         AbortOnDropHandle::new(tokio::spawn(http::serve(listener, Health(redlock.clone()))))
     });
-    let end = candidate.serve(&mut signals).await;
+    let mut releaser = Releaser::new(&redlock, report);
+    let end = candidate.serve(&mut releaser, &mut signals).await;
     drop(health_server);
-    clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
+    releaser.clean_up().await;
     // SIGINT or SIGQUIT may have arrived after the child command exited. The signal then takes precedence over the exit
     // code.
     Ok(signals.interrupt().map_or(end?, End::by))
@@ -93,13 +100,14 @@ struct Candidate<'a> {
     name: &'a str,
     job: &'a Supervised,
     times: Times,
+    systemd: Systemd,
     report: &'a Report,
 }
 
 impl Candidate<'_> {
     /// Campaigns, and runs the child command for each term that this process wins. Returns when the command exits on
     /// its own, a signal stops this process, or the command cannot be terminated.
-    async fn serve(&self, signals: &mut Signals) -> Result<End, Failure> {
+    async fn serve(&self, releaser: &mut Releaser<'_>, signals: &mut Signals) -> Result<End, Failure> {
         loop {
             // Start the reaper now, so that its start-up overlaps with the campaign.
             let reaper = Reaper::start(self.times.kill_after)?;
@@ -124,7 +132,8 @@ impl Candidate<'_> {
                 EventLevel::Notice,
                 &format!("leading {} in term {}", self.name, leadership.term()),
             );
-            let mut job = match start(self.job, &[(PERIOD, None)], lease, times, reaper).await {
+            let mut job = match start(self.job, &[(PERIOD, None)], lease, times, reaper, &self.systemd).await
+            {
                 Err(failure) if failure.code == exit::LOST => {
                     self.log(EventLevel::Warning, &failure.message);
                     continue;
@@ -132,7 +141,9 @@ impl Candidate<'_> {
                 job => job?,
             };
             self.report.event(&Event::Started { pid: job.pid() });
-            match supervise(&mut job, lease, times, signals, self.report).await {
+            let outcome = supervise(&mut job, lease, times, signals, self.report).await;
+            self.systemd.enter(Phase::Busy);
+            match outcome {
                 Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {
                     let was_asked_to_stop = lease.is_held();
                     drop(leadership);
@@ -146,17 +157,38 @@ impl Candidate<'_> {
                     std::mem::forget(leadership);
                     return Ok(End::Code(exit::LOST));
                 }
-                Outcome::Lost { .. } => return Ok(End::Code(exit::LOST)),
+                Outcome::Lost { .. } => {
+                    releaser
+                        .release(lease, leadership.resign(), true, signals)
+                        .await?;
+                    return Ok(End::Code(exit::LOST));
+                }
                 Outcome::Ended(end) => {
-                    report_release(lease, &leadership.resign().await, self.report)?;
+                    releaser
+                        .release(lease, leadership.resign(), false, signals)
+                        .await?;
                     return Ok(end);
                 }
             }
         }
     }
 
-    /// Campaigns until this process is elected, and meanwhile logs each change of leader.
+    /// Campaigns until this process is elected, and tells systemd if that takes a while.
     async fn stand_by(&self) -> Result<Leadership, Failure> {
+        let announce = async {
+            sleep(STANDBY_DELAY).await;
+            self.systemd.enter(Phase::StandingBy);
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            leadership = self.campaign() => leadership,
+            never = announce => never,
+        }
+    }
+
+    /// Campaigns until this process is elected, and meanwhile logs each change of leader.
+    async fn campaign(&self) -> Result<Leadership, Failure> {
         // Wait until the restart guard has ended on enough nodes. An error is ignored, because the campaign retries anyway.
         let _ = ready::wait_out(self.redlock, self.name, Duration::MAX, self.report).await;
 

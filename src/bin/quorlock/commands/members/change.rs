@@ -78,7 +78,7 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
     // The change covers only one key prefix. Repeat the warnings about other prefixes on these nodes, because the operator's next
     // step is to give the new node list to the clients.
     for text in &plan.as_ref().map(format::prefix_warnings).unwrap_or_default() {
-        report.event(&Event::Log {
+        report.print(&Event::Log {
             weight: EventLevel::Warning,
             text,
         });
@@ -151,8 +151,8 @@ async fn confirm(plan: Option<&Plan>, arguments: &Members, report: &Report) -> R
     let lines = text.lines().map(|text| (EventLevel::Notice, text));
     for (weight, text) in lines.chain(warnings.iter().map(|text| (EventLevel::Warning, &**text))) {
         let line = Event::Log { weight, text };
-        // A user who is about to be asked must see the plan, even with `--quiet`.
-        if arguments.yes {
+        // A user who is about to be asked must see the plan, even with `--quiet`. Warnings describe what lasts after the change.
+        if arguments.yes && weight != EventLevel::Warning {
             report.event(&line)
         } else {
             report.print(&line)

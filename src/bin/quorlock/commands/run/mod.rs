@@ -6,10 +6,8 @@
 mod latecomers;
 pub(crate) mod once;
 
-use std::time::Duration;
-
 use quorlock::testbed::Testbed;
-use quorlock::{Lease, Occurrence, Redlock, ReleaseOutcome};
+use quorlock::{Lease, Occurrence, Redlock};
 
 use crate::args::Run;
 use crate::args::variables::PERIOD;
@@ -18,18 +16,15 @@ use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::acquire;
-use crate::holding::release::report_release;
+use crate::holding::release::{Releaser, SHORT_CLEAN_UP_TIMEOUT};
 use crate::holding::supervise::{Outcome, Times, start, supervise};
 use crate::output::event::Event;
 use crate::output::report::Report;
 use crate::process::command;
 use crate::process::reaper::Reaper;
 use crate::process::signals::Signals;
+use crate::process::systemd::{Phase, Systemd};
 use once::ScheduledRun;
-
-/// How long to wait at exit for slow nodes to delete their keys, after a quorum has confirmed the release or the lease
-/// was lost. Shorter than [`CLEAN_UP_TIMEOUT`], because the leftover keys no longer hold the lock.
-const SHORT_CLEAN_UP_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure> {
     let times = Times::new(
@@ -81,6 +76,7 @@ async fn with_nodes(
     signals: &mut Signals,
     report: &Report,
 ) -> Result<End, Failure> {
+    let systemd = &Systemd::start(false);
     let redlock = match signals.or(connect(arguments, urls, scheduled.is_some())).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
@@ -119,6 +115,7 @@ async fn with_nodes(
         urls,
         lease: &lease,
         times,
+        systemd,
         report,
     };
     let mut has_run = false;
@@ -126,6 +123,7 @@ async fn with_nodes(
         let outcome = held
             .run_command(scheduled.map(|scheduled| &scheduled.occurrence), reaper, signals)
             .await;
+        systemd.enter(Phase::Busy);
         has_run = outcome.is_ok();
         outcome
     };
@@ -151,18 +149,9 @@ async fn with_nodes(
         return Ok(End::Code(exit::LOST));
     }
     let handle = lease.handle();
-    let released = lease.release().await;
-    // Skip the report after a lost lease, because the loss has already been reported.
-    let mut taken_over = Ok(());
-    if !is_lost {
-        taken_over = report_release(&handle, &released, report);
-    }
-    let clean_up_timeout = match released {
-        ReleaseOutcome::Released => SHORT_CLEAN_UP_TIMEOUT,
-        _ if is_lost => SHORT_CLEAN_UP_TIMEOUT,
-        _ => CLEAN_UP_TIMEOUT,
-    };
-    clean_up(&redlock, clean_up_timeout).await;
+    let mut releaser = Releaser::new(&redlock, report);
+    let taken_over = releaser.release(&handle, lease.release(), is_lost, signals).await;
+    releaser.clean_up().await;
     // A takeover by another client matters only if the command ran, because only then could their work overlap.
     if has_run {
         taken_over?;
@@ -213,6 +202,7 @@ struct HeldLock<'a> {
     urls: &'a [String],
     lease: &'a Lease,
     times: Times,
+    systemd: &'a Systemd,
     report: &'a Report,
 }
 
@@ -232,7 +222,15 @@ impl HeldLock<'_> {
         if arguments.testbed {
             environment.extend(nodes::testbed_variables(&urls));
         }
-        let mut job = start(&arguments.job, &environment, lease, self.times, reaper).await?;
+        let mut job = start(
+            &arguments.job,
+            &environment,
+            lease,
+            self.times,
+            reaper,
+            self.systemd,
+        )
+        .await?;
         // Apply `--min-hold` only after the command has started, so that the lock is released immediately if the
         // command is skipped or fails to start. Cap it at the lease's TTL, which is rounded to whole milliseconds.
         let min_hold = arguments.min_hold.min(lease.ttl());

@@ -162,9 +162,14 @@ impl Event<'_> {
             | Event::Stalled { .. }
             | Event::NotStopped { .. }
             | Event::NotMarked { .. } => EventLevel::Error,
-            Event::Released { outcome, .. } if **outcome != ReleaseOutcome::Released => EventLevel::Warning,
+            // `--quiet` must not hide a lasting consequence: a blocked lock, an overlap, or a job that stays undone.
+            Event::Released { outcome, .. } if **outcome != ReleaseOutcome::Released => EventLevel::Error,
             Event::NotDone {
                 is_unnoticed: true, ..
+            }
+            | Event::NotDone {
+                attempts_left: Some(0),
+                ..
             } => EventLevel::Error,
             Event::Changing(_)
             | Event::NotDone { .. }
