@@ -83,6 +83,7 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Dropping the future closes the connections.
     pub async fn connect(self) -> Result<Redlock, ConnectError> {
+        self.check_password_files()?;
         match self.connect_without_quorum().await? {
             (redlock, None) => Ok(redlock),
             (_, Some(error)) => Err(error),

@@ -15,6 +15,8 @@ use crate::redis::{AddressMap, CredentialsProvider, NodeConfig};
 const LOG_TARGET: &str = "quorlock::manager::builder::environment";
 
 const NODES: &str = "QUORLOCK_NODES";
+const PASSWORD_FILE: &str = "QUORLOCK_PASSWORD_FILE";
+const SENTINEL_PASSWORD_FILE: &str = "QUORLOCK_SENTINEL_PASSWORD_FILE";
 const ADDRESS_MAP: &str = "QUORLOCK_ADDRESS_MAP";
 const CREDENTIALS_COMMAND: &str = "QUORLOCK_CREDENTIALS_COMMAND";
 const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
@@ -47,7 +49,8 @@ impl RedlockBuilder {
     /// options of a request, such as `QUORLOCK_TTL` and `QUORLOCK_WAIT`. **If the file sets a key prefix or a guard window, set
     /// its variable, too.** `QUORLOCK_CREDENTIALS_COMMAND` is refused, because the library starts no programs.
     ///
-    /// [`connect`](Self::connect) reports a missing or invalid variable, as [`ConfigError::Variable`].
+    /// [`connect`](Self::connect) reports a missing or invalid variable, as [`ConfigError::Variable`]. So it does for a
+    /// password file that is missing or empty, unless [`connect_within`](Self::connect_within) lets it wait for the file.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), quorlock::ConnectError> {
@@ -56,6 +59,16 @@ impl RedlockBuilder {
     /// ```
     pub fn from_env() -> RedlockBuilder {
         Environment(&|name| std::env::var_os(name)).builder()
+    }
+
+    /// Fails if a password file from the environment cannot be used, unless the caller has chosen to wait for an outage to end.
+    pub(super) fn check_password_files(&self) -> Result<(), ConfigError> {
+        if self.connect_within.is_zero() {
+            for (name, path) in &self.password_files {
+                CredentialsProvider::check_file(path).map_err(|reason| unusable(name, reason))?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -79,6 +92,13 @@ impl Environment<'_> {
             .follow_changes(self.is_on("QUORLOCK_FOLLOW_CHANGES")?);
         for node in self.nodes()? {
             builder = builder.node(node);
+        }
+        let has_sentinels = self
+            .text(NODES)?
+            .is_some_and(|list| list.to_lowercase().contains("-sentinel://"));
+        for (name, is_needed) in [(PASSWORD_FILE, true), (SENTINEL_PASSWORD_FILE, has_sentinels)] {
+            let path = self.path(name).filter(|_| is_needed);
+            builder.password_files.extend(path.map(|path| (name, path)));
         }
         if let Some(prefix) = self.verbatim("QUORLOCK_KEY_PREFIX")? {
             builder = builder.key_prefix(prefix);
@@ -111,10 +131,8 @@ impl Environment<'_> {
                 "works only with the quorlock command, not with the library: unset it, and set QUORLOCK_PASSWORD_FILE",
             ));
         }
-        let credentials = self.path("QUORLOCK_PASSWORD_FILE").map(CredentialsProvider::file);
-        let sentinel_credentials = self
-            .path("QUORLOCK_SENTINEL_PASSWORD_FILE")
-            .map(CredentialsProvider::file);
+        let credentials = self.path(PASSWORD_FILE).map(CredentialsProvider::file);
+        let sentinel_credentials = self.path(SENTINEL_PASSWORD_FILE).map(CredentialsProvider::file);
         let address_map = self.address_map()?;
         let acknowledgement = self.acknowledgement()?;
         let mut nodes = Vec::new();
@@ -316,6 +334,27 @@ mod tests {
             assert!(error(wrong).unwrap().to_string().contains(advice), "{name}");
             assert_eq!(error(right), None);
         }
+    }
+
+    #[tokio::test]
+    async fn missing_password_file_fails_only_a_connect_that_does_not_wait() {
+        let (master, group) = (
+            "redis://127.0.0.1:1",
+            "redis-sentinel://127.0.0.1:1?sentinelServiceName=m",
+        );
+        for (variable, url) in [(PASSWORD_FILE, master), (SENTINEL_PASSWORD_FILE, group)] {
+            let builder = || builder(&[(NODES, url), (variable, "/no/such/file")]);
+            let error = builder().connect().await.unwrap_err();
+            assert!(
+                matches!(&error, crate::ConnectError::Config(ConfigError::Variable { name, .. }) if *name == variable),
+                "{error}"
+            );
+            let patient = builder().connect_within(Duration::from_secs(60));
+            assert_eq!(patient.check_password_files(), Ok(()));
+            assert!(builder().connect_lazy().is_ok());
+        }
+        let unused = builder(&[(NODES, master), (SENTINEL_PASSWORD_FILE, "/no/such/file")]);
+        assert_eq!(unused.check_password_files(), Ok(()));
     }
 
     #[tokio::test]

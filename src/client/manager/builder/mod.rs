@@ -57,6 +57,8 @@ pub struct RedlockBuilder {
     pub(crate) prefix: String,
     pub(crate) connect_timeout: Duration,
     connect_within: Duration,
+    /// The password files that `from_env` found and that the nodes need, with their variables.
+    password_files: Vec<(&'static str, std::path::PathBuf)>,
     fails_when_refused: bool,
     connect_grace: Duration,
     participation: Participation,
@@ -143,6 +145,7 @@ impl RedlockBuilder {
             prefix: "quorlock:".to_owned(),
             connect_timeout: Duration::from_secs(5),
             connect_within: Duration::ZERO,
+            password_files: Vec::new(),
             fails_when_refused: false,
             connect_grace: Duration::from_millis(250),
             participation: Participation::Full,

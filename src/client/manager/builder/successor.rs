@@ -33,6 +33,7 @@ impl RedlockBuilder {
             nodes: self.nodes.clone(),
             spare_nodes: self.spare_nodes.clone(),
             first_resources: self.first_resources.clone(),
+            password_files: Vec::new(),
             prefix: self.prefix.clone(),
             defaults: self.defaults.clone(),
             slept: self.slept.clone(),
