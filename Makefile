@@ -3,7 +3,7 @@
 CARGO ?= cargo
 export PATH := $(PATH):$(CURDIR)/target/tools/bin
 
-WITHOUT_SERVERS := --lib --bins --test simulated --test source
+WITHOUT_SERVERS := --lib --bins --test guide --test simulated --test source
 # These tests share servers, and so a process: starting servers takes longer than most of them.
 SHARING := ::n1 ::n3 ::n4 ::n5 stores::
 ONE_PROCESS := QUORLOCK_ONE_PROCESS=1 scripts/test

@@ -5,8 +5,10 @@
 //! curl -X POST http://127.0.0.1:3000/invoices/42/charge
 //! ```
 
+#[path = "shared/signals.rs"]
+mod signals;
+
 use std::error::Error;
-use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -33,7 +35,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/invoices/{id}/charge", post(charge))
         .route("/invoices/{id}/render/{pages}", post(render))
         .with_state(redlock.clone());
-    let stop = stop_signal()?;
+    let stop = signals::stop_signal()?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
     println!("listening on http://{}", listener.local_addr()?);
     axum::serve(listener, app).with_graceful_shutdown(stop).await?;
@@ -97,28 +99,4 @@ async fn report_daily(redlock: Redlock) {
         }
         sleep(Duration::from_secs(60)).await;
     }
-}
-
-/// Returns a future that completes on Ctrl-C, or on the TERM that systemd and Kubernetes send.
-#[cfg(unix)]
-fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
-/// Returns a future that completes on Ctrl-C.
-#[cfg(windows)]
-fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    let mut interrupt = tokio::signal::windows::ctrl_c()?;
-    Ok(async move {
-        interrupt.recv().await;
-    })
 }

@@ -36,6 +36,24 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 ///     Ok(())
 /// }
 /// ```
+///
+/// `?` converts only once. So if an error type of yours contains this one, write `.map_err(quorlock::Error::from)?`, or
+/// implement `From` for the call's own error, as the example of [`try_run`](crate::LockRequest::try_run) does.
+///
+/// An `anyhow::Error` keeps the type that the call has returned:
+///
+/// ```
+/// fn is_held(error: &anyhow::Error) -> bool {
+///     error.downcast_ref().is_some_and(quorlock::RunError::is_held)
+///         || error.downcast_ref().is_some_and(quorlock::AcquireError::is_held)
+/// }
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() {
+/// # let mock = quorlock::mock::Mock::new();
+/// # let (_rival, request) = (mock.hold("job"), mock.connect().await.unwrap().lock("job"));
+/// # assert!(is_held(&request.clone().try_run(async |_| anyhow::Ok(())).await.unwrap_err()));
+/// # assert!(is_held(&request.await.unwrap_err().into())) }
+/// ```
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

@@ -1,4 +1,4 @@
-//! The documents lead somewhere: their links, and the paths that they and the comments name, exist.
+//! The documents lead somewhere: their links, and the paths that they and the comments name, exist. Their code reads cleanly.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -123,5 +123,24 @@ fn the_rustdoc_has_every_page() {
             included.contains(&format!("\"../{page}\"")),
             "src/docs.rs lacks {page}"
         );
+    }
+}
+
+/// Returns the lines of Rust blocks that rustdoc hides, and a Markdown viewer shows.
+fn hidden_lines(text: &str) -> Vec<&str> {
+    let blocks = text.split("```").skip(1).step_by(2);
+    let rust = blocks.filter(|block| block.starts_with("rust") || block.starts_with('\n'));
+    rust.flat_map(str::lines)
+        .filter(|line| line.split_whitespace().next() == Some("#"))
+        .collect()
+}
+
+#[test]
+fn pages_have_no_hidden_lines() {
+    let sample = "# Title\n```sh\n# comment\n```\n```rust,no_run\n#[test]\n# fn main() {}\n#\n```\n";
+    assert_eq!(hidden_lines(sample), ["# fn main() {}", "#"]);
+    for page in pages() {
+        let text = fs::read_to_string(&page).unwrap();
+        assert_eq!(hidden_lines(&text), [""; 0], "{}", page.display());
     }
 }

@@ -280,12 +280,18 @@ impl LockRequest<One> {
     /// #[derive(Debug, thiserror::Error)]
     /// enum MyError {
     ///     #[error(transparent)]
-    ///     Lock(#[from] quorlock::RunError),
+    ///     Lock(#[from] quorlock::Error),
     ///     #[error(transparent)]
     ///     Io(#[from] std::io::Error),
     /// }
     ///
+    /// // Without it, the compiler reports E0277. A variant with `#[from] quorlock::RunError` needs none.
+    /// impl From<quorlock::RunError> for MyError {
+    ///     fn from(error: quorlock::RunError) -> Self { MyError::Lock(error.into()) }
+    /// }
+    ///
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), MyError> {
+    /// redlock.ready().await.map_err(quorlock::Error::from)?; // `?` converts only once
     /// redlock.lock("nightly").try_run(async |_lease| {
     ///     save().await?;
     ///     Ok::<_, MyError>(()) // or anyhow::Ok(()), or Ok::<_, Box<dyn std::error::Error>>(())

@@ -1,0 +1,59 @@
+//! Calls the functions of `docs/library.md`. A function that no test calls is dead code, which `make lint` rejects.
+
+include!(concat!(env!("OUT_DIR"), "/library.rs"));
+
+use quorlock::mock::Mock;
+use tokio::time::{Instant, sleep};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn connect() -> (Mock, Redlock) {
+    let mock = Mock::new();
+    let redlock = mock.connect().await.unwrap();
+    (mock, redlock)
+}
+
+#[tokio::test]
+async fn blocking_work_releases_its_lease() {
+    let (mock, redlock) = connect().await;
+    render(&redlock).await.unwrap();
+    redlock.drain(30 * SECOND).await.unwrap();
+    assert!(!mock.is_held("invoice:42"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_kind_of_lock_is_granted_and_released() {
+    let (_mock, redlock) = connect().await;
+    kinds(&redlock).await.unwrap();
+    once(&redlock).await.unwrap();
+    redlock.drain(SECOND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_variant_takes_the_errors_of_all_calls() {
+    let (mock, redlock) = connect().await;
+    update(&redlock).await.unwrap();
+    for resource in ["account:7", "profile:7"] {
+        sleep(SECOND).await;
+        let _rival = mock.hold(resource);
+        assert!(matches!(update(&redlock).await, Err(AppError::Lock(error)) if error.is_held()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_worker_finishes_jobs_that_wait_for_a_permit() {
+    let (mock, redlock) = connect().await;
+    let (stop, began) = (CancellationToken::new(), Instant::now());
+    let leader = tokio::spawn(lead(redlock.clone(), stop.clone()));
+    let signal = async {
+        sleep(SECOND / 2).await;
+        assert!(mock.is_held("scheduler") && mock.is_held("job:5"));
+        stop.cancel();
+    };
+    let (outcome, ()) = tokio::join!(worker(redlock, &[1, 2, 3, 4, 5], stop.clone()), signal);
+    outcome.unwrap();
+    leader.await.unwrap().unwrap();
+    // Five jobs of a second each, with four permits. No limit was waited out.
+    assert_eq!(began.elapsed().as_secs(), 2);
+    assert!(!mock.is_held("scheduler") && !mock.is_held("job:5"));
+}
