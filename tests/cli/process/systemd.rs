@@ -1,5 +1,8 @@
 //! The protocols of systemd under `lead` and `run`. The tests play the service manager.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
 use quorlock::testbed::Testbed;
 use tokio::net::UnixDatagram;
 use tokio::time::timeout;
@@ -39,6 +42,13 @@ impl Unit {
         // systemd ignores all processes but the main one.
         let own = self.manager.local_addr().unwrap();
         assert_ne!(own.as_pathname().unwrap().to_str().unwrap(), path);
+        // A service may change its user. Other users must not find the socket's name.
+        let rights_of_others = |path: &Path| path.metadata().unwrap().mode() & 0o7;
+        let path = Path::new(&path);
+        assert_eq!(
+            (rights_of_others(path), rights_of_others(path.parent().unwrap())),
+            (0o6, 0o1)
+        );
         let socket = UnixDatagram::unbound().unwrap();
         socket.connect(path).unwrap();
         socket

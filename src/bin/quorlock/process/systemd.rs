@@ -4,7 +4,7 @@
 //! messages on. While no command runs, this process feeds the watchdog.
 
 use std::ffi::OsString;
-use std::fs::Permissions;
+use std::fs::{self, Permissions};
 use std::future::pending;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
+use uuid::Uuid;
 
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 const WATCHDOG_PID: &str = "WATCHDOG_PID";
@@ -101,14 +102,23 @@ fn names_this_process(variable: &str) -> bool {
     env::var(variable).is_ok_and(|pid| pid.parse() == Ok(process::id()))
 }
 
-/// Creates the command's socket, in a folder that no other user may enter.
+/// Creates the command's socket. A service may change its user, so the socket is open to every process that knows its secret name.
 fn bind() -> io::Result<(UnixDatagram, (PathBuf, TempDir))> {
     let folder = tempfile::Builder::new()
         .prefix("quorlock-")
         .permissions(Permissions::from_mode(0o700))
         .tempdir()?;
-    let path = folder.path().join("notify");
-    Ok((UnixDatagram::bind(&path)?, (path, folder)))
+    let (_, random) = Uuid::new_v4().as_u64_pair();
+    // The system lists the name under which a socket was bound, so the secret name is a later one.
+    let (listed, secret) = (
+        folder.path().join("notify"),
+        folder.path().join(format!("{random:x}")),
+    );
+    let socket = UnixDatagram::bind(&listed)?;
+    fs::rename(&listed, &secret)?;
+    fs::set_permissions(&secret, Permissions::from_mode(0o666))?;
+    fs::set_permissions(&folder, Permissions::from_mode(0o711))?;
+    Ok((socket, (secret, folder)))
 }
 
 /// Sends all notifications, one after the other.
