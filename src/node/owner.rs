@@ -16,7 +16,7 @@ use crate::sys::host;
 
 /// The value of a lock key: a UUID of version 7, one per attempt. It proves ownership.
 ///
-/// It is a capability, so `Debug` does not show it. [`value`](Self::value) and the CLI's `show` do.
+/// It is a capability, so `Debug` does not show it. `Display`, [`value`](Self::value) and the CLI's `show` do.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct OwnerToken(Uuid);
 
@@ -105,6 +105,13 @@ impl From<u128> for OwnerToken {
     /// Returns a token of your choice, for tests. Any client that knows it can delete the lock.
     fn from(number: u128) -> Self {
         OwnerToken(Uuid::from_u128(number))
+    }
+}
+
+/// Writes the [`value`](OwnerToken::value). Whoever reads it in a log can delete the lock.
+impl fmt::Display for OwnerToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.value())
     }
 }
 

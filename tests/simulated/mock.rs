@@ -158,3 +158,33 @@ async fn work_gets_nearly_all_of_a_short_max_hold() {
         assert_eq!(outcome.is_ok(), is_done, "{outcome:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn filled_semaphore_grants_once_its_rival_is_dropped() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    for permits in [1, 3, quorlock::MAX_PERMITS] {
+        let (rival, request) = (mock.fill("pool", permits), redlock.semaphore("pool", permits));
+        assert!(mock.is_held("pool"));
+        assert!(request.clone().try_acquire().await.unwrap_err().is_held());
+        let waiter = tokio::spawn(request.forever().acquire());
+        sleep(HOUR / 60).await;
+        assert!(!waiter.is_finished());
+        let dropped = Instant::now();
+        drop(rival);
+        let permit = waiter.await.unwrap().unwrap();
+        assert!(
+            dropped.elapsed() < Duration::from_secs(1),
+            "{permits}: {:?}",
+            dropped.elapsed()
+        );
+        let _ = permit.release().await;
+    }
+}
+
+#[test]
+fn owner_token_shows_its_value_only_in_display() {
+    let owner = quorlock::node::OwnerToken::from(7);
+    assert_eq!(owner.to_string(), owner.value());
+    assert_eq!(format!("{owner:?}"), "OwnerToken(..)");
+}

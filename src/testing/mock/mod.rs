@@ -36,21 +36,22 @@ pub mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::client::manager::Redlock;
 use crate::client::manager::builder::{InMemory, RedlockBuilder};
 use crate::error::ConnectError;
 use crate::node::{KeyValue, LocalClient, Node, OwnerToken};
-use crate::protocol::group::Share;
+use crate::protocol::group::{MAX_PERMITS, Share};
 use crate::redis::exchange;
+use crate::sys::millis;
 use crate::sys::mutex::lock;
 use node::{Descriptions, MockNode, Time};
 use server::{Keyspace, Resp};
 
 /// The TTL of a lock that a test holds on behalf of an imaginary other client: ten years, in milliseconds. A key without an
 /// expiry would be reported as a leak.
-const RIVAL_TTL: &str = "315360000000";
+const RIVAL_TTL: u64 = 315_360_000_000;
 
 /// Three nodes in memory, with methods to inject failures. Clones share the nodes.
 ///
@@ -63,7 +64,7 @@ pub struct Mock {
     prefix: Arc<str>,
     /// The other key prefixes that clients of this value have set on their builders.
     client_prefixes: Arc<Mutex<BTreeSet<Arc<str>>>>,
-    /// The owner token of each resource that a [`Rival`] holds, for a client that connects later with another prefix.
+    /// The key's value for each resource that a [`Rival`] holds, for a client that connects later with another prefix.
     rivals: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
@@ -71,7 +72,7 @@ pub struct Mock {
 #[derive(Clone, Debug)]
 pub struct NodeSwitch(Arc<MockNode>);
 
-/// Another client's lock, from [`Mock::hold`]. Dropping it releases the lock, and wakes its waiters.
+/// Another client's lock, from [`Mock::hold`] or [`Mock::fill`]. Dropping it releases the lock, and wakes its waiters.
 #[derive(Debug)]
 #[must_use = "dropping it releases the lock"]
 pub struct Rival {
@@ -155,9 +156,28 @@ impl Mock {
     }
 
     /// Lets another client hold a lock, for as long as the returned value lives. Leases on that name are [lost](Self::lose), and an
-    /// earlier rival's hold ends. To fill a semaphore, take its permits with a second client.
+    /// earlier rival's hold ends.
     pub fn hold(&self, resource: &str) -> Rival {
-        let owner = OwnerToken::random().value();
+        self.rival(resource, OwnerToken::random().value())
+    }
+
+    /// Lets other clients hold all permits of a [semaphore](Redlock::semaphore), as [`hold`](Self::hold) does for a lock. `permits` is
+    /// the number that the semaphore's clients use. It counts as at least 1, and at most [`MAX_PERMITS`].
+    pub fn fill(&self, name: &str, permits: usize) -> Rival {
+        let limit = permits.clamp(1, MAX_PERMITS) as u16;
+        let expires = millis(self.now().duration_since(UNIX_EPOCH).unwrap_or_default()) + RIVAL_TTL;
+        let entry = |number| {
+            let owner = OwnerToken::random().with_permit(number);
+            format!(" {owner}:{}:{expires}", Share::Permit { number, limit })
+        };
+        self.rival(
+            name,
+            format!("v2 group{}", String::from_iter((0..limit).map(entry))),
+        )
+    }
+
+    /// `owner` is the value of the lock's key.
+    fn rival(&self, resource: &str, owner: String) -> Rival {
         lock(&self.rivals).insert(resource.to_owned(), owner.clone());
         for key in self.keys(resource) {
             self.replace(&key, Some(&owner));
@@ -242,13 +262,12 @@ impl Mock {
     /// Overwrites or deletes a key on all nodes, and then publishes a release message for each of its previous owners, to wake
     /// waiters.
     fn replace(&self, key: &str, value: Option<&str>) {
-        let mut losers = Vec::new();
+        let (mut losers, ttl) = (Vec::new(), RIVAL_TTL.to_string());
         for node in &*self.nodes {
             node.with_keyspace(|keyspace| {
                 losers.push(owners(keyspace, key));
-                keyspace.execute(
-                    &value.map_or(vec!["DEL", key], |value| vec!["SET", key, value, "PX", RIVAL_TTL]),
-                );
+                keyspace
+                    .execute(&value.map_or(vec!["DEL", key], |value| vec!["SET", key, value, "PX", &ttl]));
             });
         }
         for (node, losers) in self.nodes.iter().zip(losers) {
