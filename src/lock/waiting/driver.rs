@@ -132,10 +132,18 @@ impl SharedQueue {
 
     /// Sends a message to all nodes. A shutdown waits until a quorum has it, so that a process leaves no entry behind.
     fn send(self: &Arc<Self>, message: Message) {
+        let Client { context, cleanup, .. } = &*self.client;
         if !can_enter_runtime() {
+            let (shared, unfinished) = (
+                self.clone(),
+                cleanup.postpone_finish(Instant::now() + REQUEST_TIMEOUT),
+            );
+            context.runtime.spawn(async move {
+                shared.send(message);
+                drop(unfinished);
+            });
             return;
         }
-        let Client { context, cleanup, .. } = &*self.client;
         let request = match message {
             Message::Queue(change) => Operation::ChangeQueue(change).into_request(self.key.clone()),
             // An announcement concerns no lease.

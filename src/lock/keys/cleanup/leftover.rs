@@ -8,7 +8,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::lock::keys::observer::{FreedLatch, ReleaseObserver};
 use crate::node::keys::{KeyRow, NodeId};
-use crate::node::{Outstanding, Request};
+use crate::node::{Outstanding, QueueChange, Request};
 use crate::sys::metrics::GaugeGuard;
 
 /// The shortest timeout of a background deletion. It is generous, because no caller waits for the reply.
@@ -85,6 +85,15 @@ impl Leftover {
         self.unblock_waiter();
         self.observer = None;
     }
+}
+
+/// Returns a deletion for sending it late or again. It stores no entry, because the entry's waiter may have left the queue since.
+pub(super) fn belated(deletion: &Request) -> Request {
+    let mut deletion = deletion.clone();
+    deletion
+        .queue
+        .take_if(|change| matches!(change, QueueChange::GiveBack(_) | QueueChange::HandOver(_)));
+    deletion
 }
 
 impl Drop for Leftover {

@@ -24,7 +24,7 @@ use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
 pub(super) use leftover::Leftover;
-use leftover::MIN_TIMEOUT;
+use leftover::{MIN_TIMEOUT, belated};
 pub(super) use worker::deletion_answered;
 use worker::{CleanupWorker, max_in_flight, send};
 
@@ -161,7 +161,13 @@ impl Cleanup {
             return row.lock().on(NodeId::of(node)).was_deleted_late;
         };
         // The reply is ignored: the next acquire shows whether the key is gone.
-        let (_, deletion) = send(node, &row, &request, MIN_TIMEOUT, &self.0.context.runtime);
+        let (_, deletion) = send(
+            node,
+            &row,
+            &belated(&request),
+            MIN_TIMEOUT,
+            &self.0.context.runtime,
+        );
         self.0.context.in_background(MIN_TIMEOUT, deletion);
         true
     }

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::leftover::Leftover;
+use super::leftover::belated;
 use crate::node::keys::{KeyRow, NextStep, NodeId};
 use crate::node::{Answer, Broadcast, Fault, Node, Outstanding, Reply, Request};
 use crate::protocol::backoff::Backoff;
@@ -226,7 +227,7 @@ async fn delete(node: Arc<dyn Node>, mut leftover: Leftover) -> (Leftover, Insta
         None => send(
             &node,
             &leftover.row,
-            &leftover.request,
+            &belated(&leftover.request),
             leftover.timeout,
             &Handle::current(),
         ),

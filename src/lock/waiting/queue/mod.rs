@@ -152,6 +152,10 @@ impl Queue {
         let entry = self.entry(position.arrival);
         let is_starving = self.has_met_others && now >= position.since + POLLS_WITHOUT_ENTRY;
         let enqueues = self.inbox != InboxState::Closed || self.stored.is_some() || is_starving;
+        if self.is_entry_outdated() {
+            // A cancelled attempt may never be sent, and a node removes an entry only if its arrival matches.
+            self.store(Some(entry));
+        }
         self.stored = enqueues.then_some(entry);
         // On the lock's channel, a release wakes more than one waiter.
         let has_turn = self.schedule.has_turn() && !self.is_listening();
@@ -181,6 +185,7 @@ impl Queue {
 
     pub(super) fn refused(&mut self, position: Position, refusal: &Refusal, delays: Delays, now: Instant) {
         if !self.end_attempt(position) {
+            self.correct_entry_if_overdue(position);
             self.waiters.set_role(position, Role::InLine);
             return self.schedule.ask_after_backoff(now);
         }
@@ -223,6 +228,7 @@ impl Queue {
 
     /// Removes a task that was served, has given up, or was cancelled.
     pub(super) fn leave(&mut self, position: Position, is_served: bool, now: Instant) {
+        self.correct_entry_if_overdue(position);
         self.waiters.leave(position);
         if is_served
             || self
@@ -498,7 +504,7 @@ impl Queue {
                 // The attempt may only be slow, and delays no other task.
                 return;
             }
-            self.waiters.set_role(position, Role::Asking);
+            self.waiters.set_role(position, Role::Overdue);
         }
         self.head = HeadState::Asleep;
         self.waiters.wake_all(Role::InLine, Role::Absent);
@@ -529,6 +535,15 @@ impl Queue {
                 .head()
                 .is_none_or(|head| head.arrival != stored.arrival)
         })
+    }
+
+    /// The attempt of a head that was passed over may have given its entry back (W3), in place of the `stored` one.
+    fn correct_entry_if_overdue(&mut self, position: Position) {
+        if self.waiters.role(position) == Some(Role::Overdue) {
+            let leave = QueueChange::Leave(self.entry(position.arrival));
+            let change = self.stored.map_or(leave, QueueChange::Update);
+            self.messages.push(Message::Queue(change));
+        }
     }
 
     /// Replaces or removes this client's entry on the nodes.

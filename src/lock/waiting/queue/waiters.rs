@@ -23,6 +23,8 @@ pub(super) enum Role {
     Admitted(u64),
     /// The task's attempt is in flight, and the others do not wait for it.
     Asking,
+    /// As `Asking`, for a head that was passed over. Its attempt has an entry.
+    Overdue,
     /// The task's time is up, and it waits only for a result to report.
     Late,
 }

@@ -1,5 +1,7 @@
 //! No queue stays on a node after its last waiter.
 
+use fastrand::Rng;
+
 use super::room::{DEFAULT_TTL, Kind, NAME, NODES, Room, Waiter};
 use super::run;
 use crate::cold::SharedLedger;
@@ -34,6 +36,17 @@ fn after_all_were_cancelled() {
     run((1, 3), |seed, ledger| {
         let (room, _) = with_queue(seed, ledger, Waiter::Cancels(LIMIT));
         assert_gone_after(room, LIMIT + MOMENT);
+    });
+}
+
+#[test]
+fn after_tasks_of_one_client_were_cancelled_at_any_moment() {
+    run((6, 60), |seed, ledger| {
+        let mut room = Room::new(seed, ledger, Kind::of(seed), DEFAULT_TTL);
+        for client in 0..12 {
+            room.add_cancelled_tasks(Rng::with_seed(seed * 12 + client));
+        }
+        assert_gone_after(room, 3_000);
     });
 }
 

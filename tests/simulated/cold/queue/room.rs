@@ -5,6 +5,7 @@ use std::future::pending;
 use std::rc::Rc;
 
 use fastrand::Rng;
+use futures_util::poll;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock::{AcquireError, Lease, LeaseHandle, LockRequest, Redlock};
 use tokio::sync::Notify;
@@ -180,6 +181,40 @@ impl Room {
         self.world.pass(arrival + START_UP - self.world.now);
         self.world.subscriber_step = 1;
         clients
+    }
+
+    /// Starts a client whose tasks wait together. They are polled and cancelled at random moments, all within three seconds.
+    pub(super) fn add_cancelled_tasks(&mut self, mut rng: Rng) {
+        let kind = self.kind;
+        self.start(async move |host, redlock| {
+            host.note("arrived", "tasks that are cancelled");
+            let is_reader = kind == Kind::Readers && rng.bool();
+            let acquire = || {
+                kind.request(redlock, is_reader)
+                    .ttl(ms(2_000))
+                    .forever()
+                    .acquire()
+            };
+            // The first wait opens the client's inbox.
+            assert!(timeout(ms(START_UP), acquire()).await.is_err());
+            let mut tasks = Vec::new();
+            for _ in 0..rng.usize(2..5) {
+                tasks.push(Box::pin(acquire()));
+                assert!(poll!(tasks.last_mut().unwrap()).is_pending());
+                sleep(ms(rng.u64(1..4))).await;
+            }
+            while !tasks.is_empty() {
+                // After the longest pause, the head is passed over.
+                if let Some(pause) = rng.choice([0, 0, 0, 0, 1, 3, 20, 500]).filter(|pause| *pause > 0) {
+                    sleep(ms(pause)).await;
+                }
+                for task in tasks.iter_mut().filter(|_| rng.u8(..4) > 0) {
+                    assert!(poll!(task).is_pending());
+                }
+                let oldest_or_any = if rng.bool() { 0 } else { rng.usize(..tasks.len()) };
+                drop(tasks.remove(oldest_or_any));
+            }
+        });
     }
 
     /// Makes one of the first holders release. Other permits stay held, so all waiters pass through the free permit.
