@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::lease::Lost;
-use crate::node::votes::{NodeVote, Votes, short};
-use crate::node::{Holder, ListConflict, guard_advice};
+use crate::node::votes::{Votes, once_each, short};
+use crate::node::{Fault, Holder, ListConflict, guard_advice};
 use crate::options::{ConfigError, MAX_READERS};
 use crate::sys::running_calls::End;
 
@@ -37,10 +37,7 @@ pub enum AcquireError {
     },
     /// Too few nodes voted, because of an outage or the [restart guard](crate::RedlockBuilder::restart_guard). The lock may be
     /// free or held. This is never reported as `Held`.
-    #[error(
-        "{}{resource:?} was not locked, because too few nodes voted ({}): {}{}",
-        .votes.causes(), describe_attempts(*.attempts, *.waited), .votes.counts(), restart_guard_advice(.votes)
-    )]
+    #[error("{}", describe_no_quorum(.resource, *.attempts, *.waited, .votes))]
     NoQuorum {
         /// The requested resource.
         resource: Arc<str>,
@@ -230,14 +227,38 @@ fn describe_attempts(attempts: u32, waited: Duration) -> String {
     format!("{attempts} attempt{plural} in {}", short(waited))
 }
 
-/// Returns advice to append to the message if the quorum is missing because of the restart guard, and not because of an outage.
-fn restart_guard_advice(votes: &Votes) -> String {
-    match guard_advice(votes.iter().filter_map(NodeVote::fault), votes.was_used) {
-        Some(advice) if !votes.out_of_reach() => {
-            format!("; {advice} (Redlock::ready waits until locks are granted)")
-        }
-        _ => String::new(),
+/// An outage begins with the nodes to look at. The restart guard needs no repair, so its message has the time and the advice instead.
+fn describe_no_quorum(resource: &str, attempts: u32, waited: Duration, votes: &Votes) -> String {
+    let faults = || votes.iter().filter_map(|vote| Some((&*vote.node, vote.fault()?)));
+    let guards = || {
+        faults()
+            .map(|(_, fault)| fault)
+            .filter(|fault| fault.is_restart_guard())
+    };
+    let advice = guard_advice(guards(), votes.was_used).filter(|_| !votes.out_of_reach());
+    let (Some(longest), Some(advice)) = (guards().max_by_key(|fault| fault.gives_locks_in()), advice) else {
+        let (causes, attempts, counts) = (
+            votes.causes(),
+            describe_attempts(attempts, waited),
+            votes.counts(),
+        );
+        return format!(
+            "{causes}{resource:?} was not locked, because too few nodes voted ({attempts}): {counts}"
+        );
+    };
+    let cause = match longest {
+        Fault::Restarted { remaining, .. } => format!(
+            "a new, restarted or emptied node grants no locks for another {} (restart guard)",
+            short(*remaining)
+        ),
+        other => other.to_string(),
+    };
+    let mut text = format!("{resource:?} was not locked: {cause}; {advice} (Redlock::ready waits)");
+    let others = once_each(faults().filter(|(_, fault)| !fault.is_restart_guard()));
+    if !others.is_empty() {
+        text = format!("{text}; {others}");
     }
+    text
 }
 
 fn by_holder(holder: &Option<Holder>) -> String {

@@ -99,8 +99,8 @@ impl Lost {
     /// Returns a clause to follow the reason, which is empty unless the process itself is at fault.
     pub(crate) fn advice(&self) -> &'static str {
         if self.was_stalled {
-            "; the runtime was stalled, or the process was paused: move blocking work to spawn_blocking (once the work \
-             has begun, a client with own_thread(true) renews its lease in any case)"
+            "; no renewal ran in time. A stopped process (SIGSTOP, a suspended VM) needs no change to its code; only if work has \
+             blocked the runtime, move that work to spawn_blocking, or set own_thread(true)"
         } else {
             ""
         }

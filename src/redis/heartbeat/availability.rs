@@ -79,7 +79,11 @@ fn lines(guarded: &[Guarded], was_used: bool) -> Vec<(String, String)> {
         let Some(last) = nodes.iter().max_by_key(|node| node.fault.gives_locks_in()) else {
             continue;
         };
-        let mut text = last.fault.to_string();
+        let mut text = match &last.fault {
+            Fault::Replaced { .. } => last.fault.to_string(),
+            // These texts are written to follow a node's name.
+            fault => format!("a node {fault}"),
+        };
         // The message about an eviction has its own advice.
         if let Some(advice) = guard_advice([&last.fault], was_used) {
             text = format!("{text}; {advice}");

@@ -49,7 +49,12 @@ async fn loss_on_a_stalled_runtime_names_its_cause() {
         let Err(RunError::Lost(lost)) = request.run(async |lease| block_until_renewed(&lease)).await else {
             panic!("not lost")
         };
-        for remedy in ["spawn_blocking", "own_thread"] {
+        for remedy in [
+            "SIGSTOP",
+            "only if work has blocked",
+            "spawn_blocking",
+            "own_thread",
+        ] {
             assert_eq!(lost.to_string().contains(remedy), has_watchdog, "{lost}");
         }
     }
