@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fred::types::Message;
-
+use super::transport::Message;
 use crate::node::Listener;
 use crate::redis::scripts::announcement;
 
@@ -132,11 +131,9 @@ impl Listeners {
         let Some(channel) = self.channels.get(&*message.channel) else {
             return;
         };
-        let Some(text) = message.value.as_str() else {
-            return;
-        };
+        let text = &message.text;
         for (_, listener) in &channel.listeners {
-            announcement::deliver(&text, listener);
+            announcement::deliver(text, listener);
         }
     }
 }

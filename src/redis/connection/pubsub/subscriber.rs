@@ -6,8 +6,7 @@ use tokio::sync::SetOnce;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::fred_client;
-use super::transport::{Running, Transport};
+use super::transport::Transport;
 use crate::node::Fault;
 use crate::redis::config::credentials::renewed_after;
 use crate::redis::connection::link::endpoint::Endpoint;
@@ -20,7 +19,7 @@ pub(crate) type Subscribers = Arc<Pool<Subscriber>>;
 
 /// A pub/sub connection, which receives the messages about releases and waiters. It is closed when its last user drops it.
 pub(crate) struct Subscriber {
-    pub(super) transport: Arc<dyn Transport>,
+    pub(super) transport: Transport,
     /// When the connection is replaced because its credentials expire. `None` if they do not.
     pub(super) expires: Option<Instant>,
     /// Why the connection has ended. The first reason stays.
@@ -35,7 +34,6 @@ impl Subscriber {
         route: &Route,
         shared: &Subscribers,
     ) -> Result<Arc<Subscriber>, Fault> {
-        // fred does not tell how far it has come.
         Stage::Connecting.enter();
         let Some(server) = route.shared_server() else {
             return Subscriber::open(endpoint, route).await;
@@ -50,7 +48,9 @@ impl Subscriber {
     }
 
     async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
-        let (transport, running) = endpoint.pubsub_hedge.open(|| connect(endpoint, route)).await?;
+        let name = format!("{}/announcements", endpoint.client_name);
+        let connection = endpoint.pubsub_hedge.open(|| route.dial(&name)).await?;
+        let (transport, running) = Transport::start(connection);
         let ended = Arc::new(SetOnce::new());
         let reason = ended.clone();
         let task = tokio::spawn(async move {
@@ -79,13 +79,4 @@ impl Subscriber {
     pub(super) async fn ended(&self) -> Fault {
         self.ended.wait().await.clone()
     }
-}
-
-async fn connect(endpoint: &Endpoint, route: &Route) -> Result<(Arc<dyn Transport>, Running), Fault> {
-    let name = format!("{}/announcements", endpoint.client_name);
-    #[cfg(feature = "simulation")]
-    if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
-        return route.dial(&name).await.map(super::simulated::start);
-    }
-    fred_client::connect(route, name, endpoint.timeout).await
 }

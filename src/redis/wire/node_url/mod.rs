@@ -1,4 +1,4 @@
-//! Parses a node's URL into a configuration for the client library, fred.
+//! Parses a node's URL into fred's configuration type.
 //!
 //! The scheme selects a standalone server over TCP or a Unix socket, a Sentinel group, or a cluster. Parsing is strict:
 //! an unknown parameter is an error.
