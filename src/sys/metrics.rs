@@ -96,7 +96,8 @@ impl Drop for OutcomeGuard {
     fn drop(&mut self) {
         if IS_ENABLED {
             let took = self.began.map_or(Duration::ZERO, |began| began.elapsed());
-            (self.report)(self.label, self.outcome, took);
+            let (report, label, outcome) = (self.report, self.label, self.outcome);
+            super::reports::safely(move || report(label, outcome, took));
         }
     }
 }
@@ -197,7 +198,8 @@ pub(crate) fn released(label: Label, outcome: &'static str) {
 /// Records how long a lease was held, whether it was released, dropped or lost.
 pub(crate) fn hold_ended(label: Label, time: impl FnOnce() -> Duration) {
     if IS_ENABLED {
-        measure("quorlock_hold_seconds", time(), &[label_pair(label)]);
+        let time = time();
+        super::reports::safely(move || measure("quorlock_hold_seconds", time, &[label_pair(label)]));
     }
 }
 

@@ -7,6 +7,7 @@
 //! * `host.rs`: random IDs, the wall clock and the process ID, which a simulation can replace.
 //! * `metrics.rs`, `spans.rs`: the library's metrics and tracing spans.
 //! * `mutex.rs`: locking that ignores poisoning.
+//! * `reports.rs`: logging from destructors, also while a thread exits.
 //! * `running_calls.rs`: futures that a shutdown can cancel from outside.
 //! * `runtime.rs`: a handle to the client's tokio runtime.
 //! * `slabs.rs`: frees a slab's memory after a burst.
@@ -20,6 +21,7 @@ pub(crate) mod deferred;
 pub(crate) mod host;
 pub(crate) mod metrics;
 pub(crate) mod mutex;
+pub(crate) mod reports;
 pub(crate) mod running_calls;
 pub(crate) mod runtime;
 pub(crate) mod slabs;

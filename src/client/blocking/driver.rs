@@ -16,6 +16,7 @@ use crate::client::manager::builder::RedlockBuilder;
 use crate::error::ConnectError;
 use crate::lock::keys::cleanup::can_enter_runtime;
 use crate::options::ConfigError;
+use crate::sys::reports;
 
 /// How long dropping the last handle waits for the background deletion of this client's lock keys. Keys that remain are left to
 /// expire.
@@ -77,7 +78,7 @@ pub(super) fn wait<W: Future>(work: W) -> Result<W::Output, ConfigError> {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut work = pin!(work);
     loop {
-        match work.as_mut().poll(&mut Context::from_waker(&waker)) {
+        match reports::at_once(|| work.as_mut().poll(&mut Context::from_waker(&waker))) {
             Poll::Ready(output) => return Ok(output),
             Poll::Pending => thread::park(),
         }

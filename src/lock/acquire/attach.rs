@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
-use tracing::Span;
 
 use crate::error::{AttachError, LossReason, Lost, ReleaseOutcome};
 use crate::lock::context::Context;
@@ -28,6 +27,7 @@ use crate::protocol::quorum::{HoldVerdict, Vote};
 use crate::protocol::token::FencingToken;
 use crate::sys::clock::Moment;
 use crate::sys::spans;
+use crate::sys::spans::Span;
 use crate::sys::timer::timeout;
 
 use super::attempt::{kept_until, key_expiries};

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::{Instrument, Span};
 
 use super::{Acquire, LOG_TARGET, certify, split_vote};
 use crate::lock::failure::{AttemptFailure, FailureKind};
@@ -22,6 +21,7 @@ use crate::protocol::group::{Barrier, distance};
 use crate::protocol::quorum::{Verdict, Vote};
 use crate::sys::clock::Moment;
 use crate::sys::metrics::{self, Label};
+use crate::sys::spans::{Instrument, Span};
 use crate::sys::timer::timeout;
 use crate::sys::{host, spans};
 

@@ -26,7 +26,6 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
-use tracing::{Instrument, Span};
 
 use crate::error::AcquireError;
 use crate::lock::context::Context;
@@ -39,6 +38,7 @@ use crate::node::{Holder, OwnerToken};
 use crate::options::LockSettings;
 use crate::protocol::group::Barrier;
 use crate::sys::metrics::{self, OutcomeGuard};
+use crate::sys::spans::{Instrument, Span};
 use crate::sys::{millis, spans};
 use split_vote::LastAttempt;
 

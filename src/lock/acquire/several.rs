@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
-use tracing::Instrument;
 
 use super::{Acquire, log_acquired, report};
 use crate::error::AcquireError;
@@ -22,6 +21,7 @@ use crate::node::{Nodes, begin_in_one_call, in_one_call};
 use crate::options::LockSettings;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::spans;
+use crate::sys::spans::Instrument;
 use crate::sys::timer::sleep_until;
 
 /// After this many failed attempts at all resources, they are acquired in key order, and are kept while waiting for the next one (C4).

@@ -9,7 +9,6 @@ use std::pin::pin;
 use std::sync::atomic::Ordering::SeqCst;
 
 use tokio::time::Instant;
-use tracing::Instrument;
 
 use super::shared::{self, SharedLease};
 use super::state::GivenUp;
@@ -21,8 +20,9 @@ use crate::node::Request;
 use crate::options::LockSettings;
 use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 use crate::sys::metrics::{self, OutcomeGuard};
+use crate::sys::spans::Instrument;
 use crate::sys::timer::timeout;
-use crate::sys::{millis, spans};
+use crate::sys::{millis, reports, spans};
 
 impl Lease {
     /// Gives up this value's ownership.
@@ -82,8 +82,11 @@ impl Drop for Lease {
         let given_up = lease.give_up();
         if let GivenUp::Held(claim) = &given_up {
             metrics::released(lease.label, "dropped");
-            let _entered = claim.span().enter();
-            tracing::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), "lease dropped; releasing it in the background");
+            let (span, held_ms) = (claim.span().clone(), lease.held_ms());
+            reports::safely(move || {
+                let _entered = span.enter();
+                tracing::debug!(target: LOG_TARGET, held_ms, "lease dropped; releasing it in the background");
+            });
         }
         // Dropping `given_up` deletes the keys, also the remaining keys of a lost lease.
         drop(given_up);
@@ -197,15 +200,17 @@ fn record_hold_time(lease: &SharedLease, settings: &LockSettings) {
     // The owner may have called `extend`, so check how much of the latest TTL was used.
     let used = ttl.saturating_sub(lease.deadline().since(now));
     if is_tight(used, ttl) && lease.context.history().mark_tight_ttl_warned(label) {
-        let (resource, held_ms, ttl_ms) = (&*lease.resource, millis(held), millis(ttl));
+        let (resource, held_ms, ttl_ms) = (lease.resource.clone(), millis(held), millis(ttl));
         let advised = humantime::format_duration(whole_seconds(ttl_for_hold(held)));
-        tracing::warn!(
-            target: shared::LOG_TARGET,
-            resource,
-            label,
-            held_ms,
-            ttl_ms,
-            "held for most of its TTL or longer: use the watchdog, or a TTL of {advised}"
-        );
+        reports::safely(move || {
+            tracing::warn!(
+                target: shared::LOG_TARGET,
+                resource = &*resource,
+                label,
+                held_ms,
+                ttl_ms,
+                "held for most of its TTL or longer: use the watchdog, or a TTL of {advised}"
+            );
+        });
     }
 }

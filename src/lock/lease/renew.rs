@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tracing::{Instrument, Span};
 
 use super::shared::SharedLease;
 use super::state::Extension;
@@ -18,6 +17,7 @@ use crate::node::{Answer, Fault, Nodes, Outstanding, Reply};
 use crate::options::LockSettings;
 use crate::protocol::quorum::HoldVerdict;
 use crate::sys::clock::Moment;
+use crate::sys::spans::{Instrument, Span};
 use crate::sys::timer::timeout;
 use crate::sys::{metrics, millis, spans};
 

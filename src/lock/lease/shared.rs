@@ -14,7 +14,6 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
-use tracing::Span;
 
 use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
 use crate::error::{ExtendError, LossReason, Lost};
@@ -35,7 +34,9 @@ use crate::sys::deferred::Deferral;
 use crate::sys::metrics::{self, GaugeGuard, Label};
 use crate::sys::millis;
 use crate::sys::mutex::lock;
+use crate::sys::reports;
 use crate::sys::runtime::Runtime;
+use crate::sys::spans::Span;
 use crate::sys::timer::sleep_until;
 
 pub(super) const LOG_TARGET: &str = "quorlock::lease::state::ending";
@@ -307,9 +308,13 @@ impl SharedLease {
         }
         let advice = self.lost(&state, reason.clone()).advice();
         self.announce_end(state);
-        let (resource, kind, held_ms) = (&*self.resource, reason.kind(), self.held_ms());
+        let (resource, kind, held_ms) = (self.resource.clone(), reason.kind(), self.held_ms());
         metrics::lost(self.label, kind);
-        span.in_scope(|| tracing::warn!(target: LOG_TARGET, resource, reason = kind, held_ms, cause = %reason, "lease lost{advice}"));
+        let cause = reason.clone();
+        reports::safely(move || {
+            let _entered = span.enter();
+            tracing::warn!(target: LOG_TARGET, resource = &*resource, reason = kind, held_ms, %cause, "lease lost{advice}");
+        });
         if reason == LossReason::MaxHold {
             // The lease has reached its maximum hold. Waiters rely on that limit, so the keys are deleted at once (E6).
             let claim = self.lock().take_lost_keys();

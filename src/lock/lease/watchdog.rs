@@ -9,13 +9,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
-use tracing::Instrument;
 
 use super::breaking::{DeletionWatch, SUBSCRIBE_DELAY};
 use super::renew::renew;
 use super::shared::{DeferredWatchdog, FirstRenewal, SharedLease};
 use crate::sys::deferred::{DeferredTask, MAX_DELAY};
 use crate::sys::mutex::lock;
+use crate::sys::spans::Instrument;
 
 /// A pub/sub message that the key was deleted triggers a renewal to verify that, but no sooner than TTL/30 after the last one, or
 /// after the last false alarm if enough nodes have announced it to end the lease. This is the upper limit of that gap.

@@ -5,3 +5,4 @@ mod calls;
 mod logs;
 mod restarts;
 mod shutdown;
+mod thread_locals;

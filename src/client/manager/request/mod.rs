@@ -10,14 +10,13 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::Span;
-
 use super::inner::Inner;
 use super::partitions::Partition;
 use crate::lock::acquire::Acquire;
 use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::waiting::{QueueId, Retry, outage_limit};
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
+use crate::sys::spans::Span;
 
 /// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the client's.
 ///

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::Span;
 
 use super::cleanup::Cleanup;
 use super::observer::ReleaseObserver;
@@ -24,6 +23,7 @@ use crate::options::LockSettings;
 use crate::protocol::group::Barrier;
 use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
+use crate::sys::spans::Span;
 use deletion::Deletion;
 pub(crate) use deletion::ReleaseResult;
 pub(crate) use keys::Keys;
