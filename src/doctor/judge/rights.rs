@@ -36,7 +36,7 @@ pub(crate) enum Purpose {
     Announcing,
     /// Subscribing to releases. Without it, waiters poll.
     Listening,
-    /// No purpose: versions up to 0.2.4 send the command, and ignore an error.
+    /// No purpose: the client library, fred, sends the command, and ignores an error.
     Nothing,
 }
 

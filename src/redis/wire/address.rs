@@ -1,6 +1,6 @@
 //! Resolves a node's host name, chooses one of its addresses, and detects when the name moves to another server.
 //!
-//! tokio would try a name's addresses one after the other, and wait for each. This file races them
+//! The client library, fred, would try a name's addresses one after the other, and wait for each. This file races them
 //! instead (RFC 8305, "Happy Eyeballs"), and passes on only the winner. While connected, a client resolves the name
 //! periodically, because all clients must leave a server that the name has left (M3). IP addresses and Unix sockets are
 //! used as they are.
@@ -80,6 +80,9 @@ impl Addresses {
 
     fn resolved_by(resolver: Box<Resolver>, config: &Config) -> Addresses {
         let name = match &config.server {
+            // Without the feature `tls`, `pinned` cannot preserve the host name, and fred would verify the certificate
+            // against the IP address. So leave the look-up to fred.
+            _ if config.uses_tls() && cfg!(not(any(feature = "tls", feature = "tls-aws-lc"))) => None,
             ServerConfig::Centralized { server } if server.host.parse::<IpAddr>().is_err() => {
                 Some(((*server.host).into(), server.port))
             }
@@ -237,6 +240,21 @@ impl Addresses {
             .wait_for(|current| current.is_some() && *current != peer)
             .await;
     }
+}
+
+/// Returns `config` with the host name replaced by `address`. TLS still verifies the certificate against the host name.
+pub(crate) fn pinned(config: &Config, address: Option<SocketAddr>) -> Config {
+    let mut config = config.clone();
+    if let (Some(address), ServerConfig::Centralized { server }) = (address, &mut config.server) {
+        #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+        server.tls_server_name.get_or_insert(server.host.clone());
+        // Format the whole socket address: unlike `address.ip()`, it keeps the scope ID of a link-local IPv6 address.
+        let text = address.to_string();
+        let host = text.rsplit_once(':').map_or(&*text, |(host, _)| host);
+        server.host = host.trim_matches(['[', ']']).into();
+        server.port = address.port();
+    }
+    config
 }
 
 fn look_up(host: Arc<str>, port: u16) -> BoxFuture<'static, LookUpResult> {
@@ -494,5 +512,20 @@ mod tests {
             let hours = Duration::from_secs(10_000);
             timeout(hours, addresses.moved(None, PERIOD)).await.unwrap_err();
         }
+    }
+
+    #[test]
+    fn pinning_keeps_tls_server_name() {
+        let mut config = config("name");
+        for (address, host) in [("10.0.0.1:8", "10.0.0.1"), ("[fe80::1%2]:8", "fe80::1%2")] {
+            let ServerConfig::Centralized { server } = pinned(&config, Some(at(address))).server else {
+                panic!("not one server")
+            };
+            assert_eq!((&*server.host, server.port), (host, 8));
+            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+            assert_eq!(server.tls_server_name.as_deref(), Some("name"));
+        }
+        config.username = Some("user".into());
+        assert_eq!(pinned(&config, None), config);
     }
 }

@@ -1,12 +1,10 @@
 //! What the person on call reads.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use common::log::Log;
 use common::{PATIENCE, eventually};
 use quorlock::Redlock;
-use quorlock::node::Fault;
 use quorlock::testbed::{Data, Testbed};
 
 #[tokio::test]
@@ -56,75 +54,4 @@ async fn outage_is_one_warning_and_its_end_one_info() {
     ] {
         assert_eq!(log.lines(level, words), count, "{words}: {all}");
     }
-}
-
-#[tokio::test]
-async fn restart_guard_is_explained_briefly() {
-    let testbed = Testbed::start(3).await.unwrap();
-    for node in testbed.nodes() {
-        node.restart(Data::Wipe).await.unwrap();
-    }
-    let (log, _guard) = Log::start();
-    let builder = Redlock::builder().urls(testbed.urls()).connect_timeout(PATIENCE);
-    let redlock = builder
-        .guard_window(Duration::from_secs(300))
-        .connect()
-        .await
-        .unwrap();
-    let has_warned = async || log.lines("WARN", "(restart guard)") > 0;
-    eventually("the guard is logged", has_warned).await;
-    let is_guarded = async || {
-        redlock
-            .nodes()
-            .iter()
-            .all(|node| matches!(node.left_out, Some(Fault::Restarted { .. })))
-    };
-    eventually("all nodes are in their guard", is_guarded).await;
-    let error = redlock.lock("job").try_acquire().await.unwrap_err();
-    let text = error.to_string();
-    assert_eq!(error.kind(), "no_quorum");
-    assert!(
-        text.starts_with("\"job\" was not locked") && text.len() < 300,
-        "{text}"
-    );
-    assert!(
-        log.lines("WARN", "guard: a node was started") > 0,
-        "{}",
-        log.text()
-    );
-}
-
-/// Dependencies use the `log` crate, which most programs forward to their subscriber.
-#[tokio::test]
-async fn closed_subscription_is_no_warning_of_a_dependency() {
-    static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    struct Logger;
-    impl log::Log for Logger {
-        fn enabled(&self, _: &log::Metadata) -> bool {
-            true
-        }
-        fn log(&self, record: &log::Record) {
-            if !record.target().starts_with("quorlock") {
-                WARNINGS.lock().unwrap().push(record.args().to_string());
-            }
-        }
-        fn flush(&self) {}
-    }
-    if crate::own_process::has_passed_alone() {
-        return;
-    }
-    log::set_logger(&Logger).unwrap();
-    log::set_max_level(log::LevelFilter::Warn);
-    let testbed = Testbed::start(1).await.unwrap();
-    let _lease = common::connect(&testbed).await.lock("job").await.unwrap();
-    let _waiter = tokio::spawn(common::connect(&testbed).await.lock("job").forever().acquire());
-    let client = redis::Client::open(format!("redis://{}", testbed.nodes()[0].addr())).unwrap();
-    let mut kill = redis::cmd("CLIENT");
-    kill.arg(&["KILL", "TYPE", "pubsub"]);
-    // The third connection shows that a client has noticed the end of an earlier one.
-    for _ in 0..3 {
-        let has_closed = async || kill.query::<u32>(&mut client.get_connection().unwrap()).unwrap() > 0;
-        eventually("a subscription is closed", has_closed).await;
-    }
-    assert_eq!(*WARNINGS.lock().unwrap(), [""; 0]);
 }

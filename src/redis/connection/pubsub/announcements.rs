@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use fred::types::Message;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::listeners::{Change, Listeners, Order, Subscription};
 use super::subscriber::{Subscriber, Subscribers};
-use super::transport::{Message, Transport};
+use super::transport::Transport;
 use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::{
@@ -221,7 +222,8 @@ impl Session {
         inbox: &mut mpsc::UnboundedReceiver<Order>,
     ) -> Option<Fault> {
         let mut confirmations = FuturesUnordered::new();
-        confirmations.push(self.subscribe(listeners.subscriptions()));
+        let confirmation = self.subscribe(listeners.subscriptions()).await;
+        confirmations.push(confirmation);
         let mut idle_since = Instant::now();
         let mut elsewhere = pin!(addresses.wait_until_elsewhere(self.peer));
         let expires = self.subscriber.expires.unwrap_or(idle_since);
@@ -251,14 +253,16 @@ impl Session {
                             Some(Change::Subscribe(name)) => to_subscribe.push(name),
                             Some(Change::Unsubscribe(name)) => {
                                 to_subscribe.retain(|(new, _): &Subscription| *new != name);
-                                self.subscriber.transport.remove_channel(&name, self.is_sharded);
+                                // This loop notices a broken connection anyway.
+                                let _ = self.subscriber.transport.remove_channel(name.to_string(), self.is_sharded).await;
                             }
                             None => {}
                         }
                         order = inbox.try_recv().ok();
                     }
                     if !to_subscribe.is_empty() {
-                        confirmations.push(self.subscribe(to_subscribe));
+                        let confirmation = self.subscribe(to_subscribe).await;
+                        confirmations.push(confirmation);
                     }
                     idle_since = Instant::now();
                 }
@@ -267,10 +271,12 @@ impl Session {
                     let alive = confirm(self.subscriber.transport.clone(), self.ping_timeout);
                     confirmations.push(alive.map(|outcome| (Vec::new(), outcome)).boxed());
                 }
-                // A master ends the subscriptions of a slot that it gives away, and the transport ignores the notice. If the slot returns
+                // A master ends the subscriptions of a slot that it gives away, and fred discards the notice. If the slot returns
                 // between two heartbeats, nothing else shows that it has been away.
                 () = sleep_until(next_resubscribe), if self.is_sharded && !is_idle => {
-                    self.send_subscribe(&listeners.subscriptions());
+                    if let Err(fault) = self.send_subscribe(&listeners.subscriptions()).await {
+                        return Some(fault);
+                    }
                     next_resubscribe = Instant::now() + PUBSUB_RESUBSCRIBE_INTERVAL;
                 }
                 fault = self.subscriber.ended() => return Some(fault),
@@ -283,20 +289,29 @@ impl Session {
         }
     }
 
-    /// Sends `SUBSCRIBE` and `PING`. The reply to the ping serves as the confirmation.
-    fn subscribe(&self, channels: Vec<Subscription>) -> Confirmation {
-        self.send_subscribe(&channels);
-        let confirmed = confirm(self.subscriber.transport.clone(), self.answer_timeout);
-        confirmed.map(|outcome| (channels, outcome)).boxed()
+    /// Sends `SUBSCRIBE` and `PING`. fred does not wait for the former, so the reply to the ping serves as the confirmation. If
+    /// `SUBSCRIBE` fails, fred mistakes its error for the ping's reply. All later replies would be mismatched, so the caller reconnects.
+    async fn subscribe(&self, channels: Vec<Subscription>) -> Confirmation {
+        let subscribed = self.send_subscribe(&channels).await;
+        let transport = self.subscriber.transport.clone();
+        let answer_timeout = self.answer_timeout;
+        Box::pin(async move {
+            let outcome = match subscribed {
+                Ok(()) => confirm(transport, answer_timeout).await,
+                Err(fault) => Err(fault),
+            };
+            (channels, outcome)
+        })
     }
 
-    fn send_subscribe(&self, channels: &[Subscription]) {
-        let names = channels.iter().map(|(name, _)| &**name).collect();
-        self.subscriber.transport.add_channels(names, self.is_sharded);
+    async fn send_subscribe(&self, channels: &[Subscription]) -> Result<(), Fault> {
+        let names = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
+        let transport = &self.subscriber.transport;
+        transport.add_channels(names, self.is_sharded).await
     }
 }
 
 /// Pings the server. The answer shows that all earlier commands were executed.
-async fn confirm(transport: Transport, answer_timeout: Duration) -> Result<(), Fault> {
-    within(answer_timeout, transport.ping().map(Ok)).await
+async fn confirm(transport: Arc<dyn Transport>, answer_timeout: Duration) -> Result<(), Fault> {
+    within(answer_timeout, transport.ping()).await
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::transport::Message;
+use fred::types::Message;
+
 use crate::node::Listener;
 use crate::redis::scripts::announcement;
 
@@ -131,9 +132,11 @@ impl Listeners {
         let Some(channel) = self.channels.get(&*message.channel) else {
             return;
         };
-        let text = &message.text;
+        let Some(text) = message.value.as_str() else {
+            return;
+        };
         for (_, listener) in &channel.listeners {
-            announcement::deliver(text, listener);
+            announcement::deliver(&text, listener);
         }
     }
 }

@@ -6,7 +6,8 @@ use tokio::sync::SetOnce;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::transport::Transport;
+use super::fred_client;
+use super::transport::{Running, Transport};
 use crate::node::Fault;
 use crate::redis::config::credentials::renewed_after;
 use crate::redis::connection::link::endpoint::Endpoint;
@@ -19,7 +20,7 @@ pub(crate) type Subscribers = Arc<Pool<Subscriber>>;
 
 /// A pub/sub connection, which receives the messages about releases and waiters. It is closed when its last user drops it.
 pub(crate) struct Subscriber {
-    pub(super) transport: Transport,
+    pub(super) transport: Arc<dyn Transport>,
     /// When the connection is replaced because its credentials expire. `None` if they do not.
     pub(super) expires: Option<Instant>,
     /// Why the connection has ended. The first reason stays.
@@ -34,6 +35,7 @@ impl Subscriber {
         route: &Route,
         shared: &Subscribers,
     ) -> Result<Arc<Subscriber>, Fault> {
+        // fred does not tell how far it has come.
         Stage::Connecting.enter();
         let Some(server) = route.shared_server() else {
             return Subscriber::open(endpoint, route).await;
@@ -48,9 +50,7 @@ impl Subscriber {
     }
 
     async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
-        let name = format!("{}/announcements", endpoint.client_name);
-        let connection = endpoint.pubsub_hedge.open(|| route.dial(&name)).await?;
-        let (transport, running) = Transport::start(connection);
+        let (transport, running) = endpoint.pubsub_hedge.open(|| connect(endpoint, route)).await?;
         let ended = Arc::new(SetOnce::new());
         let reason = ended.clone();
         let task = tokio::spawn(async move {
@@ -79,4 +79,13 @@ impl Subscriber {
     pub(super) async fn ended(&self) -> Fault {
         self.ended.wait().await.clone()
     }
+}
+
+async fn connect(endpoint: &Endpoint, route: &Route) -> Result<(Arc<dyn Transport>, Running), Fault> {
+    let name = format!("{}/announcements", endpoint.client_name);
+    #[cfg(feature = "simulation")]
+    if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
+        return route.dial(&name).await.map(super::simulated::start);
+    }
+    fred_client::connect(route, name, endpoint.timeout).await
 }

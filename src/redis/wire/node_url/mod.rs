@@ -1,4 +1,4 @@
-//! Parses a node's URL into fred's configuration type.
+//! Parses a node's URL into a configuration for the client library, fred.
 //!
 //! The scheme selects a standalone server over TCP or a Unix socket, a Sentinel group, or a cluster. Parsing is strict:
 //! an unknown parameter is an error.

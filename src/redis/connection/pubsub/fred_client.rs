@@ -1,0 +1,197 @@
+//! A [`Transport`] by the Redis client library fred. Its automatic reconnects are turned off.
+
+use std::fmt::Write as _;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fred::clients::Client;
+use fred::error::{Error, ErrorKind};
+use fred::interfaces::{ClientLike, EventInterface, PubsubInterface};
+use fred::socket2::TcpKeepalive;
+use fred::types::config::{Config, ConnectionConfig, PerformanceConfig, TcpConfig};
+use fred::types::{CustomCommand, Message, RespVersion, Value};
+use futures_util::future::{BoxFuture, try_join_all};
+use tokio::sync::broadcast::Receiver;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::transport::{MAX_UNREAD_MESSAGES, Running, Transport};
+use crate::node::Fault;
+use crate::protocol::timeouts::TCP_KEEPALIVE;
+use crate::redis::discovery::route::Route;
+use crate::redis::wire::address::pinned;
+use crate::redis::wire::fault;
+
+/// Connects to the address that `route` has chosen, and gives the connection this `name`.
+pub(super) async fn connect(
+    route: &Route,
+    name: String,
+    timeout: Duration,
+) -> Result<(Arc<dyn Transport>, Running), Fault> {
+    let config = Config {
+        fail_fast: true,
+        // RESP3 allows ordinary commands on a subscribed connection.
+        version: RespVersion::RESP3,
+        username: route.config.username.as_deref().map(inline),
+        password: route.config.password.as_deref().map(inline),
+        ..pinned(&route.config, route.peer)
+    };
+    let performance = PerformanceConfig {
+        default_command_timeout: timeout,
+        broadcast_channel_capacity: MAX_UNREAD_MESSAGES,
+        ..Default::default()
+    };
+    let client = Client::new(config, Some(performance), Some(settings(timeout)), None);
+    let running = start(&client).await?;
+    // The error is ignored, because the Redis user may lack the permission for `CLIENT SETNAME`.
+    let name = vec![Value::from_static_str("SETNAME"), Value::from(name)];
+    let _ = client.custom::<Value, Value>(command("CLIENT"), name).await;
+    Ok((Arc::new(client), running))
+}
+
+/// Connects. Avoids fred's `init`, which leaves the background task running if its future is dropped.
+async fn start(client: &Client) -> Result<Running, Fault> {
+    let mut connected = pin!(client.wait_for_connect());
+    // Poll once before the task starts, because only the first poll subscribes to the result of connecting.
+    let _ = futures_util::poll!(connected.as_mut());
+    // The task owns the socket. Dropping only the client would leak both.
+    let task = AbortOnDropHandle::new(client.connect());
+    connected.await.map_err(refusal)?;
+    Ok(Box::pin(async {
+        Fault::disconnected(match task.await {
+            Ok(Ok(())) => "connection closed".into(),
+            Ok(Err(error)) => reason(&error),
+            Err(_) => "connection task ended".into(),
+        })
+    }))
+}
+
+impl Transport for Client {
+    fn messages(&self) -> Receiver<Message> {
+        self.message_rx()
+    }
+
+    fn add_channels(&self, channels: Vec<String>, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let sent = if is_sharded {
+                // One pipelined `SSUBSCRIBE` for each channel. The server replies once for each channel, but fred expects one reply
+                // for each command, and would give the others to later commands.
+                let commands: Vec<_> = channels.into_iter().map(|name| self.ssubscribe(name)).collect();
+                try_join_all(commands).await.map(drop)
+            } else {
+                self.subscribe(channels).await
+            };
+            sent.map_err(refusal)
+        })
+    }
+
+    fn remove_channel(&self, channel: String, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let sent = if is_sharded {
+                self.sunsubscribe(channel).await
+            } else {
+                self.unsubscribe(channel).await
+            };
+            sent.map_err(refusal)
+        })
+    }
+
+    fn ping(&self) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let question = vec![Value::from_static_str("subscribed")];
+            match self.custom::<Value, Value>(command("PING"), question).await {
+                Ok(answer) if answer.as_str().as_deref() == Some("subscribed") => Ok(()),
+                Ok(_) => Err(Fault::disconnected(
+                    "the reply to PING belongs to another command",
+                )),
+                Err(error) => Err(refusal(error)),
+            }
+        })
+    }
+}
+
+/// Quotes a user name or password where necessary. fred sends `HELLO` as an inline command, and does no quoting itself.
+fn inline(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        return word.to_owned();
+    }
+    let mut quoted = String::from('"');
+    for byte in word.bytes() {
+        let _ = write!(quoted, "\\x{byte:02x}");
+    }
+    quoted + "\""
+}
+
+fn command(name: &'static str) -> CustomCommand {
+    CustomCommand::new_static(name, None::<u16>, false)
+}
+
+fn settings(timeout: Duration) -> ConnectionConfig {
+    ConnectionConfig {
+        connection_timeout: timeout,
+        internal_command_timeout: timeout,
+        // fred must not retry commands on its own (A8).
+        max_command_attempts: 1,
+        max_redirections: 0,
+        // Naming the connection would need another command, and another ACL permission.
+        auto_client_setname: false,
+        tcp: TcpConfig {
+            nodelay: Some(true),
+            // Close with a TCP reset, so that the kernel does not deliver buffered commands after a network partition has healed.
+            linger: Some(Duration::ZERO),
+            keepalive: Some(
+                TcpKeepalive::new()
+                    .with_time(TCP_KEEPALIVE)
+                    .with_interval(TCP_KEEPALIVE),
+            ),
+            ..TcpConfig::default()
+        },
+        ..ConnectionConfig::default()
+    }
+}
+
+/// Converts fred's error into a fault. A lost connection becomes `Disconnected`, which means that no lock key can have been
+/// set. That holds because lock requests never go through fred.
+fn refusal(error: Error) -> Fault {
+    match error.kind() {
+        ErrorKind::Timeout => Fault::disconnected("no answer for too long"),
+        ErrorKind::IO | ErrorKind::Canceled => Fault::disconnected(reason(&error)),
+        _ => fault::named(error.details()).unwrap_or_else(|| unknown(&error)),
+    }
+}
+
+fn unknown(error: &Error) -> Fault {
+    let details = error.details();
+    // fred's error texts for a command whose connection has ended.
+    if ["channel closed", "not initialized", "send command to router"]
+        .iter()
+        .any(|text| details.contains(text))
+    {
+        return Fault::disconnected(fault::short(details));
+    }
+    match error.kind() {
+        ErrorKind::Protocol | ErrorKind::Parse => Fault::protocol(fault::short(details)),
+        _ => Fault::Server {
+            message: fault::short(details),
+        },
+    }
+}
+
+/// Returns fred's error message without the `Debug` syntax that fred prints around an I/O error.
+fn reason(error: &Error) -> Arc<str> {
+    fault::short(plain(error.details()))
+}
+
+/// Extracts the text from `Os { code: .., kind: .., message: "text" }` and `Custom { kind: .., error: text }`.
+fn plain(details: &str) -> &str {
+    let of_os = || {
+        let (_, rest) = details.split_once("message: \"")?;
+        rest.split_once('"').map(|(text, _)| text)
+    };
+    let custom = || {
+        let (_, rest) = details.strip_prefix("Custom {")?.split_once("error: ")?;
+        Some(rest.strip_suffix('}')?.trim().trim_matches('"'))
+    };
+    of_os().or_else(custom).unwrap_or(details)
+}
