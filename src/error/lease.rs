@@ -135,6 +135,9 @@ pub enum LossReason {
     /// This client has released the lock through the same [handle](crate::DetachedLease), or has dropped another lease that it
     /// had attached with that handle. The kind is `gone`.
     Released,
+    /// An operator's request to stop has fired the cancellation token of work that runs once. The work may be incomplete, so it is not
+    /// marked as done. The kind is `gone`.
+    AskedToStop,
 }
 
 impl LossReason {
@@ -151,7 +154,7 @@ impl LossReason {
     pub fn kind(&self) -> &'static str {
         match self {
             LossReason::Expired { .. } => "not_renewed",
-            LossReason::Gone(_) | LossReason::Released => "gone",
+            LossReason::Gone(_) | LossReason::Released | LossReason::AskedToStop => "gone",
             LossReason::MaxHold => "max_hold",
             LossReason::Suspended { .. } => "suspended",
             LossReason::ClockPutForward { .. } => "clock_put_forward",
@@ -186,6 +189,7 @@ impl fmt::Display for LossReason {
                     nodes.join(", ")
                 )
             }
+            LossReason::AskedToStop => f.write_str("an operator asked its holder to stop"),
             LossReason::Released => f.write_str(
                 "this client has released it, or has dropped a lease with the same handle (detach keeps a lock held)",
             ),

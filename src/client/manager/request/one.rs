@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::{LockRequest, One};
-use crate::error::{AcquireError, RunError};
+use crate::error::{AcquireError, LossReason, Lost, RunError};
 use crate::lock::acquire::Acquire;
 use crate::lock::lease::scoped::{run_and_release, run_under};
 use crate::lock::lease::{Lease, LeaseHandle};
@@ -252,6 +252,14 @@ impl LockRequest<One> {
             let output = run_under(&[lease.handle()], || work(lease.handle()))
                 .await
                 .map_err(RunError::Lost)??;
+            if lease.was_stopped_through_token() {
+                let lost = Lost {
+                    resource: lease.resource().into(),
+                    reason: LossReason::AskedToStop,
+                    was_stalled: false,
+                };
+                return Err(RunError::Lost(lost).into());
+            }
             let ended = lease.loss_if_ended();
             Ok::<_, E>(Some((output, ended, lease.finish(&occurrence).await)))
         };

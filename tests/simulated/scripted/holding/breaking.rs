@@ -1,7 +1,9 @@
 //! Tests that a holder notices promptly when an operator breaks its lock or asks it to stop (H5).
 
+use futures_util::FutureExt;
+use quorlock::mock::Mock;
 use quorlock::simulation::{Announcement, ReleaseKind, ReleaseNotice};
-use quorlock::{AcquireError, ConfigError, Drift, LossReason, ReleaseOutcome};
+use quorlock::{AcquireError, ConfigError, Drift, LossReason, Occurrence, ReleaseOutcome, RunError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -204,6 +206,26 @@ async fn a_leader_that_its_token_stops_stays_a_candidate() {
         assert_eq!(operator.ask_to_stop("job", owner, ms(3_000)).await, Ok(true));
     }
     assert!(!leading.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_a_request_to_stop_cuts_short_is_not_marked_as_done() {
+    let mock = Mock::new();
+    let (holder, operator) = (mock.connect().await.unwrap(), mock.connect().await.unwrap());
+    let occurrence = Occurrence::named("import", ms(600_000)).unwrap();
+    let (begun, mut owners) = mpsc::unbounded_channel();
+    let stopped = tokio::spawn(holder.lock("job").run_once(occurrence.clone(), move |lease| {
+        begun.send(lease.owner()).unwrap();
+        let cancelled = lease.cancellation_token().cancelled_owned();
+        cancelled.map(Ok::<_, RunError>)
+    }));
+    let owner = owners.recv().await.unwrap();
+    assert_eq!(operator.ask_to_stop("job", owner, ms(3_000)).await, Ok(true));
+    let outcome = stopped.await.unwrap();
+    assert!(matches!(outcome, Err(RunError::Lost(_))), "{outcome:?}");
+    let work = async |_| Ok::<_, RunError>("done");
+    let again = holder.lock("job").run_once(occurrence, work).await;
+    assert_eq!(again.unwrap(), Some("done"));
 }
 
 #[tokio::test(start_paused = true)]
