@@ -54,7 +54,8 @@ impl Redlock {
     /// no lock becomes free while its work runs. Acquires fail as after [`shutdown`](Self::shutdown), also those of that work.
     ///
     /// That also holds for blocking work that outlasts `limit` and the runtime: a thread of the client then renews its lease, and
-    /// releases the lock when the lease is dropped.
+    /// releases the lock when the lease is dropped. Move the [`Lease`](crate::Lease) into that work. A task that owns the lease ends with
+    /// the runtime, and its lock then expires.
     ///
     /// The lock is held throughout, so `run` returns what the work returns. Work that stops early must say so with an error: `Ok`
     /// marks a period as done.

@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use super::shared::SharedLease;
 use super::watchdog::retry_delay;
@@ -22,6 +23,10 @@ pub(crate) fn renewed_leases(context: &Context) -> Vec<LeaseHandle> {
 }
 
 impl LeaseHandle {
+    pub(crate) fn own_node_budget(&self) -> Duration {
+        self.shared.settings().node_budget
+    }
+
     /// Attaches this lease with another client, and follows that lease's deadline until one of the two ends.
     pub(crate) async fn continue_with(
         &self,
@@ -39,6 +44,11 @@ impl LeaseHandle {
                 Err(_) => return,
             }
         };
+        if !lease.is_held() {
+            // The end of the runtime may have dropped a task that owned the lease, while that task's thread works on.
+            successor.leave_keys();
+            return;
+        }
         let (_releasing, released) = mpsc::channel();
         let _ = lease.successor.set(Mutex::new(released));
         tokio::select! {

@@ -81,14 +81,17 @@ async fn blocking_work_keeps_its_lease_beyond_a_drain_and_the_runtime() {
             .node_budget(TTL / 2)
             .connect_timeout(PATIENCE)
     };
-    let (rival, own) = (builder().connect().await.unwrap(), builder());
+    // The lease overrides this default, so the default must not end it later.
+    let own = builder().max_hold(TTL);
+    let rival = builder().connect().await.unwrap();
     let ((drained, has_drained), (finish, may_finish)) = (oneshot::channel(), mpsc::channel());
     let main = std::thread::spawn(move || {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let (ended, was_held) = mpsc::channel();
         runtime.block_on(async {
             let redlock = own.connect().await.unwrap();
-            let lease = redlock.lock("render").within(PATIENCE).await.unwrap();
+            let request = redlock.lock("render").max_hold(100 * TTL);
+            let lease = request.within(PATIENCE).await.unwrap();
             tokio::task::spawn_blocking(move || {
                 may_finish.recv().unwrap();
                 ended.send(lease.is_held()).unwrap();

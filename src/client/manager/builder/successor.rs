@@ -11,7 +11,9 @@ use tokio::runtime::Builder;
 use super::RedlockBuilder;
 use crate::client::manager::inner::KeepLeases;
 use crate::lock::context::Context;
+use crate::lock::lease::LeaseHandle;
 use crate::lock::lease::successor::renewed_leases;
+use crate::options::LockOptions;
 
 /// Starts the second client when it is dropped, unless no lease is left.
 struct AtRuntimeEnd {
@@ -35,7 +37,11 @@ impl RedlockBuilder {
             first_resources: self.first_resources.clone(),
             password_files: Vec::new(),
             prefix: self.prefix.clone(),
-            defaults: self.defaults.clone(),
+            // Each lease keeps its own limit, which may be longer than the default.
+            defaults: LockOptions {
+                max_hold: None,
+                ..self.defaults.clone()
+            },
             slept: self.slept.clone(),
             name: self.name.clone(),
             owners: None,
@@ -72,10 +78,11 @@ impl Drop for AtRuntimeEnd {
 
 async fn take_over(builder: RedlockBuilder, context: &Context) {
     let leases = renewed_leases(context);
-    if leases.is_empty() {
+    // The default budget may be too long for a lease with its own TTL.
+    let Some(budget) = leases.iter().map(LeaseHandle::own_node_budget).min() else {
         return;
-    }
-    let Ok(client) = builder.watchdog(true).connect_lazy() else {
+    };
+    let Ok(client) = builder.node_budget(budget).watchdog(true).connect_lazy() else {
         return;
     };
     let attach = async |handle: &_| client.attach(handle).await;
