@@ -49,6 +49,15 @@ async fn release_succeeds_once_a_quorum_is_back() {
 }
 
 #[tokio::test]
+async fn release_within_a_minimum_hold_succeeds_once_the_nodes_are_back() {
+    let testbed = behind_proxies(1).await;
+    let holder = [&["run", "--min-hold=25s"], &HOLDERS[0][1..]].concat();
+    let mut running = releasing_in_outage(&testbed, &holder).await;
+    all_proxies(&testbed, Proxy::heal);
+    assert_eq!(running.event("released").await["outcome"], "released");
+}
+
+#[tokio::test]
 async fn signal_ends_the_retries_of_a_release() {
     for (signal, code) in [(Signal::TERM, 0), (Signal::INT, 130)] {
         let testbed = behind_proxies(1).await;
@@ -92,6 +101,16 @@ async fn release_of_a_handle_waits_for_the_nodes() {
     all_proxies(&testbed, Proxy::heal);
     assert_eq!(running.end().await.0, Some(0));
     free(&testbed).await;
+}
+
+#[tokio::test]
+async fn release_that_reaches_no_node_says_that_the_lock_stays_blocked() {
+    let testbed = behind_proxies(1).await;
+    let handle = ends(&testbed.urls(), "acquire job", 0).await;
+    all_proxies(&testbed, Proxy::cut);
+    let release = format!("release -q --connect-timeout=200ms {}", handle.trim());
+    let said = ends(&testbed.urls(), &release, 69).await;
+    assert!(said.contains("job may stay blocked"), "{said}");
 }
 
 #[tokio::test]

@@ -265,7 +265,11 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
     if !arguments.is_connect_timeout_given {
         builder = builder.connect_within(retry_time(ttl));
     }
-    let redlock = connect(builder).await?;
+    let redlock = connect(builder).await.map_err(|mut failure| {
+        let resource = handle.resource();
+        failure.message += &format!("; {resource} may stay blocked for up to its TTL");
+        failure
+    })?;
     let first = redlock.release_detached(handle).await.map_err(Failure::usage)?;
     let mut releaser = Releaser::new(&redlock, report);
     // A signal ends this process, because it has no handlers.

@@ -2,6 +2,7 @@
 //!
 //! The library repeats unconfirmed deletions in the background, but only while this process lives.
 
+use std::future::pending;
 use std::time::Duration;
 
 use quorlock::node::{Fault, OwnerToken};
@@ -98,9 +99,18 @@ impl<'a> Releaser<'a> {
             biased;
             () = interrupted => outcome,
             () = sleep(limit) => outcome,
-            // All nodes have confirmed. Only this shows the release of a key that stays for its minimum hold.
-            () = self.redlock.shutdown() => ReleaseOutcome::Released,
+            () = self.until_all_confirm(resource) => ReleaseOutcome::Released,
             () = self.until_deleted(resource, owner) => ReleaseOutcome::Released,
+        }
+    }
+
+    /// Waits until all nodes have confirmed the release. Only this shows the release of a key that stays for its minimum hold.
+    async fn until_all_confirm(&self, resource: &str) {
+        self.redlock.shutdown().await;
+        // The retries also end if the nodes refuse this client for good. No quorum then answers an inspection.
+        let inspection = self.redlock.inspect(resource).await;
+        if !inspection.is_ok_and(|lock| !matches!(lock.status, LockStatus::Unknown)) {
+            pending().await
         }
     }
 
