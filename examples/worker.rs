@@ -76,22 +76,28 @@ struct Worker {
 
 impl Worker {
     async fn claim_jobs(self) {
+        let mut last_failed = None;
         while !self.stop.is_cancelled() {
-            match self.claim().await {
+            match self.claim(last_failed.as_ref()).await {
                 Ok(Some((job, lease))) => match self.run(job.clone(), lease).await {
                     Ok(()) => continue,
-                    Err(error) => warn!(job, %error, "left for later"),
+                    Err(error) => {
+                        warn!(job, %error, "left for later");
+                        last_failed = Some(job);
+                    }
                 },
-                Ok(None) => {}
+                Ok(None) => last_failed = None,
                 Err(error) => warn!(%error, "cannot claim a job"),
             }
             self.stop.run_until_cancelled(sleep(PAUSE)).await;
         }
     }
 
-    /// Returns the first job that no other worker has claimed, with its lock.
-    async fn claim(&self) -> Result<Option<(String, Lease)>> {
-        for job in self.store.list()? {
+    /// Returns the first job that no other worker has claimed, with its lock. It begins after `last_failed`, so that a job
+    /// that always fails does not block the later ones.
+    async fn claim(&self, last_failed: Option<&String>) -> Result<Option<(String, Lease)>> {
+        let jobs = self.store.list()?.into_iter();
+        for job in jobs.filter(|job| Some(job) > last_failed) {
             match self.redlock.lock(format!("job:{job}")).try_acquire().await {
                 // Another worker may have finished the job since the listing.
                 Ok(lease) if self.store.is_open(&job) => return Ok(Some((job, lease))),

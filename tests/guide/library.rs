@@ -45,15 +45,21 @@ async fn a_stopped_worker_finishes_jobs_that_wait_for_a_permit() {
     let (mock, redlock) = connect().await;
     let (stop, began) = (CancellationToken::new(), Instant::now());
     let leader = tokio::spawn(lead(redlock.clone(), stop.clone()));
+    let (queue, jobs) = tokio::sync::mpsc::channel(2);
+    queue.send(5).await.unwrap();
+    queue.send(6).await.unwrap();
+    let permits = mock.fill("jobs", 4);
     let signal = async {
         sleep(SECOND / 2).await;
         assert!(mock.is_held("scheduler") && mock.is_held("job:5"));
         stop.cancel();
+        sleep(SECOND / 2).await;
+        drop(permits);
     };
-    let (outcome, ()) = tokio::join!(worker(redlock, &[1, 2, 3, 4, 5], stop.clone()), signal);
+    let (outcome, ()) = tokio::join!(worker(redlock, jobs, stop.clone()), signal);
     outcome.unwrap();
     leader.await.unwrap().unwrap();
-    // Five jobs of a second each, with four permits. No limit was waited out.
+    // A second until the permit, and a second of work. The second job did not start, and no limit was waited out.
     assert_eq!(began.elapsed().as_secs(), 2);
     assert!(!mock.is_held("scheduler") && !mock.is_held("job:5"));
 }
