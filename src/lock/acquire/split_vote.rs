@@ -164,7 +164,11 @@ async fn await_deciding_nodes(attempt: &mut Round, last: Option<&LastAttempt>) -
                 .asked()
                 .any(|node| is_refusal_by_other_library(attempt, node))
         {
-            return attempt.verdict().await;
+            // A lost attempt may need further replies to show the holder.
+            match attempt.verdict().await {
+                Verdict::Lost => continue,
+                other => return other,
+            }
         }
         tokio::select! {
             biased;

@@ -259,6 +259,15 @@ async fn all_replies_of_four_and_five_nodes() {
     }
 }
 
+/// The attempt is lost before the last reply, but only that reply shows the holder.
+#[tokio::test(start_paused = true)]
+async fn another_library_s_quorum_is_found_in_all_orders() {
+    use Behaviour::{Grant, Hold, Refuse};
+    for order in orders(5) {
+        check(&[Refuse, Hold, Hold, Hold, Grant], &order).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn hung_minority_adds_no_delay() {
     let mut is_chosen = one_in(7, 1);
