@@ -187,6 +187,10 @@ async fn a_detached_lease_keeps_its_maximum(world: &World) {
 
 async fn unissued_token_is_rejected_and_raises_no_counter(world: &World) {
     let resource = world.resource_with_own_counter("job").await;
+    // Only a counter key bounds the token exactly. A cell does so for a few seconds, which a busy machine may use up.
+    world
+        .tell::<()>("SET", &format!("{resource}#fence"), &["1"])
+        .await;
     let detached = detached(world, &resource).await;
     lose_a_minority(world, &resource).await;
     let (other, counters) = (world.redlock().await, world.counters(&resource).await);
