@@ -33,7 +33,7 @@ pub(crate) fn run_shared(world: &'static str, behaviour: Behaviour) {
 
 /// Runs a behaviour on the nodes of `QUORLOCK_NODES`.
 pub(crate) fn run_externally(behaviour: Behaviour) {
-    let world = World::external();
+    let world = on_a_runtime(false, Box::pin(World::external()));
     on_a_runtime(false, behaviour(&world));
     on_a_runtime(false, Box::pin(world.end()));
 }

@@ -99,18 +99,23 @@ impl World {
         World::start_all_nodes(spec).await.without_missing_nodes().await
     }
 
-    /// Starts a world for hundreds of clients. Without a stored guard window, each would leave a registration of its own for a year,
-    /// and each heartbeat would read them all.
+    /// Starts a world for hundreds of clients.
     pub(super) async fn start_shared(spec: Spec) -> World {
         let world = World::start_all_nodes(spec).await;
         if !spec.in_memory {
-            let operator = world.connect(world.builder().observe()).await;
-            eventually("the window is stored", async || {
-                operator.set_guard_window(MAX_TTL).await.is_ok()
-            })
-            .await;
+            world.store_window().await;
         }
         world.without_missing_nodes().await
+    }
+
+    /// Without a stored guard window, each client would leave a registration of its own for a year. Each heartbeat would rewrite them
+    /// all, and a few hundred would overload the servers.
+    async fn store_window(&self) {
+        let operator = self.connect(self.builder().observe()).await;
+        eventually("the window is stored", async || {
+            operator.guard_window() == Some(MAX_TTL) || operator.set_guard_window(MAX_TTL).await.is_ok()
+        })
+        .await;
     }
 
     async fn without_missing_nodes(self) -> World {
@@ -173,8 +178,8 @@ impl World {
         }
     }
 
-    /// Uses external servers, which others may use at the same time.
-    pub(super) fn external() -> World {
+    /// Uses disposable external servers, which other tests use at the same time.
+    pub(super) async fn external() -> World {
         let nodes = env::var("QUORLOCK_NODES").expect("QUORLOCK_NODES names the nodes");
         let urls: Vec<String> = nodes.split(',').map(|url| url.trim().to_owned()).collect();
         let missing = env::var("QUORLOCK_DEAD").map_or(0, |dead| dead.trim().parse().unwrap());
@@ -182,7 +187,11 @@ impl World {
             missing < urls.len() - urls.len() / 2,
             "QUORLOCK_DEAD leaves no quorum: no test can pass. Lower it"
         );
-        World::without_testbed(urls, missing)
+        let world = World::without_testbed(urls, missing);
+        if world.all_live() {
+            world.store_window().await;
+        }
+        world
     }
 
     fn without_testbed(urls: Vec<String>, missing: usize) -> World {
