@@ -8,19 +8,45 @@ on:
 permissions:
   contents: read
 
+env:
+  # The oldest glibc that Rust supports. musl would need none, but resolves names differently.
+  GLIBC: "2.17"
+
 jobs:
+  repository:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: scripts/check-repository "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+
   build:
+    needs: repository
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     strategy:
       matrix:
-        # A binary needs a glibc at least as new as its builder's.
         os: [ubuntu-24.04, ubuntu-24.04-arm, macos-latest]
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make binary
+      - if: runner.os == 'macOS'
+        run: make binary
+      # The runner's own linker would make the binary need the runner's glibc.
+      - name: Build for an old glibc
+        if: runner.os == 'Linux'
+        run: |
+          python3 -m venv "$RUNNER_TEMP/zig"
+          export PATH="$RUNNER_TEMP/zig/bin:$PATH"
+          pip install cargo-zigbuild==0.24.1 ziglang==0.17.1
+          target=$(rustc --print host-tuple)
+          cargo zigbuild --locked --release --features cli,tls --bin quorlock --target "$target.$GLIBC"
+          install -D "target/$target/release/quorlock" target/release/quorlock
+      - if: runner.os == 'Linux'
+        run: scripts/check-glibc target/release/quorlock "$GLIBC"
       - name: Compare the tag with the version
         run: test "v$(target/release/quorlock --version | awk 'NR == 1 { print $2 }')" = "$GITHUB_REF_NAME"
       - name: Pack
