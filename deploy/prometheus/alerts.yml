@@ -32,6 +32,8 @@ groups:
           summary: "more than a tenth of the acquires of {{ $labels.instance }} fail because of the nodes"
           runbook: >-
             Run `quorlock doctor` from that host. Nodes may be down, in the restart guard, or slower than a tenth of the TTL.
+      # A program's series do not say which partition a node belongs to, so this rule can miss a partition without a quorum.
+      # QuorlockNobodyGetsLocks sees each partition: with partitions, run the exporter.
       - alert: QuorlockNoQuorum
         expr: >-
           sum by (job, instance) (quorlock_node_gives_locks >= 0)
@@ -86,6 +88,22 @@ groups:
           runbook: >-
             A holder hangs, or more work arrives than one holder at a time can do. `quorlock top` shows the oldest locks. Set the
             threshold to the wait that your work tolerates, and leave out the labels of standbys.
+      # Without buckets, a recorder exports summaries, which also have a count.
+      - alert: QuorlockHistogramsLackBuckets
+        expr: >-
+          count by (job) (group by (job, instance) (
+            (quorlock_acquire_seconds_count unless on (job, instance) quorlock_acquire_seconds_bucket)
+            or (quorlock_attempt_seconds_count unless on (job, instance) quorlock_attempt_seconds_bucket)
+            or (quorlock_hold_seconds_count unless on (job, instance) quorlock_hold_seconds_bucket)
+            or (quorlock_node_request_seconds_count unless on (job, instance) quorlock_node_request_seconds_bucket)
+          ))
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} processes of {{ $labels.job }} export durations without buckets"
+          runbook: >-
+            QuorlockSlowNodes, QuorlockLongWaits and the dashboard's four panels of durations get no data from these processes. Set
+            buckets for all of quorlock's metrics in the program's recorder, as docs/reference/metrics.md shows.
       - alert: QuorlockProgramNotSeen
         expr: up{job="workers"} == 0
         for: 5m
@@ -95,14 +113,19 @@ groups:
           runbook: "The alerts about this program's locks are silent until it can."
   - name: quorlock-exporter
     rules:
+      # The count of nodes is only for an exporter of 0.2.3 or earlier, which lacks the verdict. It can miss a partition without a quorum.
       - alert: QuorlockNobodyGetsLocks
         expr: >-
-          sum by (job, instance) (quorlock_exporter_node_gives_locks)
-          <= count by (job, instance) (quorlock_exporter_node_gives_locks) / 2
+          min by (job, instance) (quorlock_exporter_gives_locks) == 0
+          or (
+            sum by (job, instance) (quorlock_exporter_node_gives_locks)
+            <= count by (job, instance) (quorlock_exporter_node_gives_locks) / 2
+            unless on (job, instance) quorlock_exporter_gives_locks
+          )
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "no quorum of nodes gives locks"
+          summary: "no quorum of nodes gives locks, for all names or for those of a partition"
           runbook: "Run `quorlock status`: it says which nodes are down, or in the restart guard, and why."
       - alert: QuorlockExporterDown
         expr: up{job="quorlock-exporter"} == 0 or absent(up{job="quorlock-exporter"})

@@ -239,3 +239,123 @@ tests:
               runbook: "A rebalance has probably gathered them. `quorlock doctor` prints the commands that part them."
       - eval_time: 12m
         alertname: QuorlockSlotsShareShard
+
+  - interval: 1m
+    name: a partition without a quorum pages, although four of six nodes give locks
+    input_series:
+      - series: 'quorlock_exporter_gives_locks{job="quorlock-exporter",instance="e:1"}'
+        values: '1x4 0x4 1x5'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="slot:1365"}'
+        values: '1x15'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="slot:6826"}'
+        values: '1x15'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="slot:12288"}'
+        values: '1x15'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="slot:4096"}'
+        values: '1x4 0x4 1x5'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="slot:9557"}'
+        values: '1x15'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="slot:15018"}'
+        values: '1x4 0x4 1x5'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorlockNobodyGetsLocks
+      - eval_time: 5m30s
+        alertname: QuorlockNobodyGetsLocks
+      - eval_time: 7m
+        alertname: QuorlockNobodyGetsLocks
+        exp_alerts:
+          - exp_labels: {job: quorlock-exporter, instance: "e:1", severity: page}
+            exp_annotations:
+              summary: "no quorum of nodes gives locks, for all names or for those of a partition"
+              runbook: "Run `quorlock status`: it says which nodes are down, or in the restart guard, and why."
+      - eval_time: 11m
+        alertname: QuorlockNobodyGetsLocks
+
+  - interval: 1m
+    name: the exporter's verdict counts, whatever the number of nodes says
+    input_series:
+      - series: 'quorlock_exporter_gives_locks{job="quorlock-exporter",instance="e:1"}'
+        values: '1x4 0x10'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="1"}'
+        values: '1x15'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="2"}'
+        values: '0x15'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorlockNobodyGetsLocks
+      - eval_time: 7m
+        alertname: QuorlockNobodyGetsLocks
+        exp_alerts:
+          - exp_labels: {job: quorlock-exporter, instance: "e:1", severity: page}
+            exp_annotations:
+              summary: "no quorum of nodes gives locks, for all names or for those of a partition"
+              runbook: "Run `quorlock status`: it says which nodes are down, or in the restart guard, and why."
+
+  - interval: 1m
+    name: an exporter without the verdict pages by the number of nodes
+    input_series:
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="1"}'
+        values: '1x15'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="2"}'
+        values: '1x4 0x10'
+      - series: 'quorlock_exporter_node_gives_locks{job="quorlock-exporter",instance="e:1",node="3"}'
+        values: '0x15'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorlockNobodyGetsLocks
+      - eval_time: 7m
+        alertname: QuorlockNobodyGetsLocks
+        exp_alerts:
+          - exp_labels: {job: quorlock-exporter, instance: "e:1", severity: page}
+            exp_annotations:
+              summary: "no quorum of nodes gives locks, for all names or for those of a partition"
+              runbook: "Run `quorlock status`: it says which nodes are down, or in the restart guard, and why."
+
+  - interval: 1m
+    name: processes without buckets are counted once each, also if only one histogram lacks them
+    input_series:
+      - series: 'quorlock_acquire_seconds_count{job="workers",instance="a:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_attempt_seconds_count{job="workers",instance="a:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_acquire_seconds_count{job="workers",instance="b:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_acquire_seconds_bucket{job="workers",instance="b:1",le="+Inf"}'
+        values: '0+1x15'
+      - series: 'quorlock_hold_seconds_count{job="workers",instance="b:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_node_request_seconds_count{job="workers",instance="c:1",node="1"}'
+        values: '0+1x15'
+      - series: 'quorlock_attempt_seconds_count{job="workers",instance="d:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_acquire_seconds_count{job="workers",instance="e:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_acquire_seconds_count{job="workers",instance="f:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_acquire_seconds_bucket{job="workers",instance="f:1",le="+Inf"}'
+        values: '0+1x15'
+      - series: 'quorlock_attempt_seconds_count{job="workers",instance="f:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_attempt_seconds_bucket{job="workers",instance="f:1",le="+Inf"}'
+        values: '0+1x15'
+      - series: 'quorlock_hold_seconds_count{job="workers",instance="f:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_hold_seconds_bucket{job="workers",instance="f:1",le="+Inf"}'
+        values: '0+1x15'
+      - series: 'quorlock_node_request_seconds_count{job="workers",instance="f:1"}'
+        values: '0+1x15'
+      - series: 'quorlock_node_request_seconds_bucket{job="workers",instance="f:1",le="+Inf"}'
+        values: '0+1x15'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorlockHistogramsLackBuckets
+      - eval_time: 6m
+        alertname: QuorlockHistogramsLackBuckets
+        exp_alerts:
+          - exp_labels: {job: workers, severity: ticket}
+            exp_annotations:
+              summary: "5 processes of workers export durations without buckets"
+              runbook: >-
+                QuorlockSlowNodes, QuorlockLongWaits and the dashboard's four panels of durations get no data from these processes.
+                Set buckets for all of quorlock's metrics in the program's recorder, as docs/reference/metrics.md shows.

@@ -126,8 +126,9 @@ async fn panels_have_data_and_alerts_fire_and_end() {
     prometheus.fires("QuorlockLeaseLost\",reason=\"gone").await;
     prometheus.ends("QuorlockLeaseLost").await;
 
-    // A quorum of nodes was there all the time.
+    // A quorum of nodes was there all the time, and the services set buckets.
     for never in [
+        "QuorlockHistogramsLackBuckets",
         "QuorlockNoQuorum",
         "QuorlockNobodyGetsLocks",
         "QuorlockStaleWriteRefused",
