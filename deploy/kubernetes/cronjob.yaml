@@ -13,7 +13,7 @@ spec:
           restartPolicy: Never
           automountServiceAccountToken: false
           enableServiceLinks: false
-          securityContext: {runAsNonRoot: true}
+          securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
           containers:
             - name: job
               image: quorlock
@@ -26,8 +26,15 @@ spec:
                 - name: JOB
                   valueFrom:
                     fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/job-name']"}
+              # Without a CPU request, a busy pod on the same host can keep the holder from renewing its lease.
+              resources:
+                requests: {cpu: 100m, memory: 64Mi}
+              securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
               volumeMounts:
                 - {name: secret, mountPath: /secret, readOnly: true}
+                - {name: tmp, mountPath: /tmp}
           volumes:
             - name: secret
               secret: {secretName: quorlock}
+            - name: tmp
+              emptyDir: {}

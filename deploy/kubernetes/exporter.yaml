@@ -25,7 +25,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      securityContext: {runAsNonRoot: true}
+      securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: exporter
           image: quorlock
@@ -40,6 +40,7 @@ spec:
             - configMapRef: {name: quorlock-client}
           resources:
             requests: {cpu: 10m, memory: 64Mi}
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: secret, mountPath: /secret, readOnly: true}
       volumes:

@@ -52,7 +52,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      securityContext: {runAsNonRoot: true, runAsUser: 999, runAsGroup: 999, fsGroup: 999}
+      securityContext: {runAsNonRoot: true, runAsUser: 999, runAsGroup: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -63,7 +63,14 @@ spec:
       containers:
         - name: redis
           image: redis:7.4-alpine
-          command: [redis-server]
+          # A Secret that was made from a file often ends with a line break. Clients drop it, so the server must drop it, too.
+          command:
+            - sh
+            - -c
+            - |
+              for word; do shift; set -- "$@" "$(printf %s "$word" | sed 's/\r$//')"; done
+              exec "$0" "$@"
+            - redis-server
           args: [
             --port, "6379",
             --dir, /data,
@@ -83,6 +90,7 @@ spec:
           resources:
             requests: {cpu: 100m, memory: 320Mi}
             limits: {memory: 320Mi}
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: data, mountPath: /data}
         # Only hosts the probe, because the server's image lacks the tool.
@@ -90,9 +98,17 @@ spec:
           image: quorlock
           command: [sh, -c, "trap 'kill $!; exit 0' TERM; sleep infinity & wait"]
           # Ready once this master grants locks, whatever the others do. The probe is a client, so it also starts the restart guard.
+          # The pod's events show what a failed probe prints: this master's line, or else the tool's error.
           readinessProbe:
             exec:
-              command: [sh, -c, 'quorlock status --quiet | grep -Fx "$NODE: up"']
+              command:
+                - sh
+                - -c
+                - |
+                  status=$(quorlock status --quiet 2>&1)
+                  echo "$status" | grep -Fx "$NODE: up" && exit
+                  echo "$status" | grep -F "$NODE: " || echo "$status"
+                  exit 1
             periodSeconds: 5
             timeoutSeconds: 15
           envFrom:
@@ -105,6 +121,7 @@ spec:
               value: $(POD).quorlock:6379
           resources:
             requests: {cpu: 10m, memory: 32Mi}
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: secret, mountPath: /secret, readOnly: true}
       volumes:

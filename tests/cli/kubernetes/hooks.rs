@@ -3,13 +3,15 @@
 use quorlock::testbed::{SERVICE_NAME, Testbed};
 use tokio::process::Command;
 
-use super::{PASSWORD, succeed};
+use super::succeed;
 use crate::support::{eventually, finish, text, with, with_tool_on_path};
 use common::cluster::Cluster;
 use common::{info, tell};
 
+const PASSWORD: &str = "s3cret";
+
 /// Starts three shards with a replica each, and the servers' default timeout.
-pub(super) async fn cluster() -> Testbed {
+async fn cluster() -> Testbed {
     let builder = Testbed::builder().nodes(6).cluster(3).password(PASSWORD);
     let cluster = Cluster(builder.start().await.unwrap());
     for server in cluster.0.nodes() {
@@ -21,7 +23,7 @@ pub(super) async fn cluster() -> Testbed {
 }
 
 /// Starts a group with Sentinel's default timeouts.
-pub(super) async fn group(servers: usize) -> Testbed {
+async fn group(servers: usize) -> Testbed {
     let builder = Testbed::builder().nodes(servers).sentinels(3).password(PASSWORD);
     let group = builder.start().await.unwrap();
     for sentinel in group.sentinels() {
@@ -37,7 +39,7 @@ pub(super) async fn group(servers: usize) -> Testbed {
 }
 
 /// Waits as the readiness probes of such servers must.
-pub(super) async fn in_sync(testbed: &Testbed) {
+async fn in_sync(testbed: &Testbed) {
     for server in testbed.nodes() {
         eventually("the server is a master, or in sync", async || {
             let reply = server.command(&["INFO", "replication"]).await.ok();
@@ -52,7 +54,7 @@ pub(super) async fn in_sync(testbed: &Testbed) {
 }
 
 /// Returns the hook of a pod, which has the server and the sentinel of its number.
-pub(super) fn hook(testbed: &Testbed, pod: usize) -> Command {
+fn hook(testbed: &Testbed, pod: usize) -> Command {
     let port = testbed.nodes()[pod].addr().port().to_string();
     let (script, arguments) = match testbed.sentinels().get(pod) {
         Some(sentinel) => (

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::PASSWORD;
 use crate::support::ports::{Reserved, reserve};
 use crate::support::{eventually, finish, with_tool_on_path};
+
+/// Ends with a line break, as a Secret that was made from a file.
+const SECRET: &str = "s3cret\r\n";
 
 /// Returns the first resource of this kind in a file.
 pub(super) fn resource(file: &str, kind: &str) -> Yaml {
@@ -26,7 +28,7 @@ pub(super) fn string(value: &Yaml) -> &str {
     value.as_str().unwrap()
 }
 
-fn items(list: &Yaml) -> impl Iterator<Item = &Yaml> {
+pub(super) fn items(list: &Yaml) -> impl Iterator<Item = &Yaml> {
     list.as_vec().into_iter().flatten()
 }
 
@@ -36,9 +38,9 @@ pub(super) fn container(workload: &Yaml, number: usize) -> &Yaml {
 
 /// The masters of `masters.yaml`, and what other pods need to reach them.
 pub(super) struct Namespace {
-    pub(super) set: Yaml,
+    set: Yaml,
     servers: BTreeMap<usize, Child>,
-    pub(super) ports: Vec<u16>,
+    ports: Vec<u16>,
     pub(super) exporter: String,
     /// Added to the ConfigMap.
     settings: &'static [(&'static str, &'static str)],
@@ -71,11 +73,6 @@ impl Namespace {
         namespace
     }
 
-    pub(super) fn urls(&self) -> Vec<String> {
-        let url = |port| format!("redis://:{PASSWORD}@127.0.0.1:{port}");
-        self.ports.iter().map(url).collect()
-    }
-
     pub(super) fn start_server(&mut self, pod: usize) {
         let mut server = self.command(container(&self.set, 0), pod);
         server.args(["--bind", "127.0.0.1"]).stdout(Stdio::null());
@@ -88,16 +85,16 @@ impl Namespace {
         assert!(server.wait().await.unwrap().success());
     }
 
-    pub(super) async fn is_ready(&self, pod: usize) -> bool {
+    pub(super) async fn probe(&self, pod: usize) -> Output {
         let probe = container(&self.set, 1);
         let words = items(&probe["readinessProbe"]["exec"]["command"]);
-        finish(self.exec(probe, pod, words)).await.status.success()
+        finish(self.exec(probe, pod, words)).await
     }
 
     pub(super) async fn ready(&self, pod: usize) {
         eventually("the pod is ready", async || {
             tokio::time::sleep(5 * common::MOMENT).await;
-            self.is_ready(pod).await
+            self.probe(pod).await.status.success()
         })
         .await;
     }
@@ -150,7 +147,7 @@ impl Namespace {
                 .as_str()
                 .or(from["secretKeyRef"]["key"].as_str())
             {
-                Some("password") => PASSWORD.to_owned(),
+                Some("password") => SECRET.to_owned(),
                 Some("metadata.name") => self.pod_name(pod),
                 Some("metadata.labels['batch.kubernetes.io/job-name']") => format!("job-{pod}"),
                 _ => expand(string(&variable["value"]), &variables),
@@ -170,11 +167,12 @@ impl Namespace {
                 format!("127.0.0.1:{port}"),
             ));
         }
-        for mount in items(&container["volumeMounts"]) {
+        // The local `/tmp` stays, because the other volumes may be in it.
+        for mount in items(&container["volumeMounts"]).filter(|mount| string(&mount["mountPath"]) != "/tmp") {
             let name = string(&mount["name"]);
             let folder = self.folder.path().join(format!("{name}-{pod}"));
             if fs::create_dir(&folder).is_ok() && name == "secret" {
-                fs::write(folder.join("password"), PASSWORD).unwrap();
+                fs::write(folder.join("password"), SECRET).unwrap();
             }
             replacements.push((
                 string(&mount["mountPath"]).to_owned(),
@@ -204,6 +202,6 @@ fn server_program() -> String {
     })
 }
 
-pub(super) fn terminate(pid: u32) {
+fn terminate(pid: u32) {
     kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::TERM).unwrap();
 }

@@ -1,8 +1,8 @@
-//! The files of `deploy/kubernetes/`, on local processes.
+//! The files of `deploy/kubernetes/`, on local processes. `make trial NAME=kubernetes` runs them in a cluster.
 
 mod hooks;
 mod manifests;
-mod rolling;
+mod pods;
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,6 @@ use tokio::process::Command;
 
 use crate::support::{Running, eventually, finish, text};
 use manifests::{Namespace, container, resource, string};
-
-const PASSWORD: &str = "s3cret";
 
 /// Returns what a successful command prints.
 async fn succeed(mut command: Command) -> String {
@@ -62,7 +60,12 @@ async fn a_new_set_comes_up_and_a_restarted_master_is_ready_after_its_guard() {
     }
 
     namespace.stop_server(4).await;
-    assert!(!namespace.is_ready(4).await);
+    let failed = namespace.probe(4).await;
+    let reason = text(&failed.stdout);
+    assert!(
+        !failed.status.success() && reason.contains("not connected") && reason.lines().count() == 1,
+        "{failed:?}"
+    );
     namespace.ready(3).await;
     let restarted = Instant::now();
     namespace.start_server(4);

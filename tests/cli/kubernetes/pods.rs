@@ -1,0 +1,67 @@
+//! What every pod of the manifests and of the recipe must declare.
+
+use yaml_rust2::{Yaml, YamlLoader};
+
+use super::manifests::{items, resource, string};
+use crate::recipes::block;
+
+/// Returns the name and the pod's spec of each workload.
+fn pods() -> [(&'static str, Yaml); 4] {
+    let cron_job = resource("cronjob.yaml", "CronJob");
+    let mut recipe = YamlLoader::load_from_str(&block("yaml", "kind: Deployment")).unwrap();
+    [
+        ("masters", resource("masters.yaml", "StatefulSet")),
+        ("exporter", resource("exporter.yaml", "Deployment")),
+        ("job", cron_job["spec"]["jobTemplate"].clone()),
+        ("recipe", recipe.remove(0)),
+    ]
+    .map(|(name, workload)| (name, workload["spec"]["template"]["spec"].clone()))
+}
+
+fn containers(pod: &Yaml) -> &[Yaml] {
+    pod["containers"].as_vec().unwrap()
+}
+
+#[test]
+fn pods_are_restricted_and_have_a_read_only_root() {
+    for (name, pod) in pods() {
+        let context = &pod["securityContext"];
+        assert_eq!(context["runAsNonRoot"].as_bool(), Some(true), "{name}");
+        let profile = context["seccompProfile"]["type"].as_str();
+        assert_eq!(profile, Some("RuntimeDefault"), "{name}");
+        for container in containers(&pod) {
+            let context = &container["securityContext"];
+            let flags = ["allowPrivilegeEscalation", "readOnlyRootFilesystem"];
+            let flags = flags.map(|flag| context[flag].as_bool());
+            assert_eq!(flags, [Some(false), Some(true)], "{name}");
+            assert_eq!(context["capabilities"]["drop"][0].as_str(), Some("ALL"), "{name}");
+        }
+    }
+}
+
+#[test]
+fn containers_request_cpu() {
+    for (name, pod) in pods() {
+        for container in containers(&pod) {
+            let request = &container["resources"]["requests"]["cpu"];
+            assert!(!request.is_badvalue(), "{name}");
+        }
+    }
+}
+
+#[test]
+fn clients_get_the_nodes_and_mount_the_password() {
+    let map = resource("masters.yaml", "ConfigMap");
+    let file = string(&map["data"]["QUORLOCK_PASSWORD_FILE"]);
+    let folder = file.strip_suffix("/password").unwrap();
+    for (name, pod) in pods() {
+        let client = containers(&pod).last().unwrap();
+        let source = &client["envFrom"][0]["configMapRef"]["name"];
+        assert_eq!(source, &map["metadata"]["name"], "{name}");
+        let mount = items(&client["volumeMounts"]).find(|mount| string(&mount["mountPath"]) == folder);
+        let mount = mount.unwrap_or_else(|| panic!("{name} does not mount {folder}"));
+        let volume = items(&pod["volumes"]).find(|volume| volume["name"] == mount["name"]);
+        let secret = volume.and_then(|volume| volume["secret"]["secretName"].as_str());
+        assert_eq!(secret, Some("quorlock"), "{name}");
+    }
+}
