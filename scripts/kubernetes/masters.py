@@ -1,0 +1,129 @@
+"""The scenarios of the five masters, and of the pods that use them."""
+
+import json
+import time
+
+from load import under_load
+from namespace import IMAGE, Namespace, check, wait_until
+from pages import KUBERNETES, RECIPES, block, fill, inline
+
+CLIENT = "quorlock-client"
+PODS = [f"quorlock-{number}" for number in range(5)]
+
+
+def first_start(namespace: Namespace) -> None:
+    start = time.monotonic()
+    namespace.sh(block(KUBERNETES, "sh", "kubectl apply -k"))
+    namespace.await_ready("quorlock")
+    namespace.say(f"the first start took {time.monotonic() - start:.0f} s")
+    events = namespace.events("reason=Unhealthy,involvedObject.name=quorlock-0")
+    check(any("restart guard" in event for event in events), f"no failed probe names the restart guard: {events}")
+
+
+def run_job(namespace: Namespace, name: str) -> list[str]:
+    """Runs the CronJob's pod under this name, and returns its log."""
+    return namespace.sh(f"""
+        kubectl create job {name} --from cronjob/nightly-report >&2
+        kubectl wait --for condition=Complete job/{name} --timeout 2m >&2
+        kubectl logs job/{name}
+        kubectl delete job/{name} --cascade=foreground >&2
+    """).splitlines()
+
+
+def cron_job(namespace: Namespace) -> None:
+    runs = ["the report is written" in run_job(namespace, name) for name in ("monday", "monday", "tuesday")]
+    check(runs == [True, False, True], f"of a job, its duplicate and the next job, these ran: {runs}")
+    namespace.say("the CronJob runs once for each job")
+
+
+def exporter(namespace: Namespace) -> None:
+    namespace.sh("kubectl rollout status deployment/quorlock-exporter")
+    fetch = "kubectl exec quorlock-0 -c redis -- wget -q -O - http://quorlock-exporter:9654"
+
+    def nodes_up() -> int:
+        lines = namespace.sh(f"{fetch}/metrics").splitlines()
+        return sum(line.startswith("quorlock_exporter_node_up{") and line.endswith(" 1") for line in lines)
+
+    wait_until("the exporter sees all masters", lambda: nodes_up() == len(PODS), seconds=60)
+    namespace.sh(f"{fetch}/healthz")
+    namespace.say("the exporter sees all masters")
+
+
+def leader(namespace: Namespace, after_term: int = 0) -> tuple[str, int]:
+    """Waits for a leader of a later term, and returns its pod and that term."""
+
+    def ask() -> tuple[str, int]:
+        reply = json.loads(namespace.sh("kubectl exec quorlock-0 -c probe -- quorlock leader --json scheduler || true"))
+        return (reply["holder"]["host"], reply["term"]) if reply["holder"] and reply["term"] else ("", 0)
+
+    wait_until("a pod leads", lambda: ask()[1] > after_term, seconds=60)
+    return ask()
+
+
+def lead_recipe(namespace: Namespace) -> None:
+    recipe = block(RECIPES, "yaml", "kind: Deployment")
+    service = "sh, -c, 'echo serving; exec sleep infinity'"
+    namespace.apply(fill(recipe, {"example/scheduler": IMAGE, "/opt/scheduler": service}))
+    namespace.sh("kubectl rollout status deployment/scheduler --timeout 2m")
+    pod, term = leader(namespace)
+    check_serves_alone(namespace, pod)
+    namespace.sh(f"kubectl delete pod/{pod}\nkubectl rollout status deployment/scheduler --timeout 2m")
+    successor, _ = leader(namespace, after_term=term)
+    check_serves_alone(namespace, successor)
+    namespace.say("one pod of the recipe leads, and another after its deletion")
+
+
+def check_serves_alone(namespace: Namespace, pod: str) -> None:
+    def serving() -> list[str]:
+        lines = namespace.sh("kubectl logs -l app=scheduler --prefix --tail -1").splitlines()
+        return [line.split("/")[1] for line in lines if line.endswith("] serving")]
+
+    wait_until("the service runs", lambda: bool(serving()), seconds=30)
+    check(serving() == [pod], f"{pod} leads, but the service was started in {serving()}")
+
+
+def secret(namespace: Namespace) -> str:
+    return namespace.sh("kubectl get secret quorlock -o 'jsonpath={.data.password}' | base64 -d")
+
+
+def accepting(namespace: Namespace, password: str) -> list[str]:
+    """Returns the masters that accept a password."""
+    return [pod for pod in PODS if namespace.sh(f"kubectl exec {pod} -c redis -- redis-cli AUTH {password}") == "OK"]
+
+
+def change_password(namespace: Namespace) -> None:
+    old = secret(namespace)
+    check(accepting(namespace, old) == PODS, "a master refuses the first password")
+    with under_load(namespace, "the change of the password", CLIENT):
+        namespace.sh(block(KUBERNETES, "sh", "password.sh"))
+    check(accepting(namespace, secret(namespace)) == PODS, "a master refuses the new password")
+    check(not accepting(namespace, old), "a master accepts the old password")
+
+
+def lose_all_pods(namespace: Namespace) -> None:
+    """The new pods get a Secret that ends with a newline, as one that was made from a file."""
+    patch = {"stringData": {"password": secret(namespace) + "\n"}}
+    namespace.sh("kubectl patch secret quorlock --patch-file /dev/stdin", json.dumps(patch))
+    start = time.monotonic()
+    namespace.replace_pods("quorlock", "kubectl delete pods -l app=quorlock")
+    namespace.say(f"the return after the loss of all pods took {time.monotonic() - start:.0f} s")
+    check("the report is written" in run_job(namespace, "wednesday"), "a new job does not run")
+    check("the report is written" not in run_job(namespace, "monday"), "a job that was done runs again")
+
+
+def restart(namespace: Namespace) -> None:
+    first_start(namespace)
+    lead_recipe(namespace)
+    before = leader(namespace)
+    with under_load(namespace, "the rolling restart", CLIENT):
+        namespace.replace_pods("quorlock", inline(KUBERNETES, "kubectl rollout restart"))
+    check(leader(namespace) == before, "the leader has lost its term")
+
+
+def password(namespace: Namespace) -> None:
+    first_start(namespace)
+    cron_job(namespace)
+    change_password(namespace)
+    exporter(namespace)
+    lose_all_pods(namespace)
+    exporter(namespace)

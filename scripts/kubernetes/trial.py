@@ -1,0 +1,52 @@
+"""Runs the commands and the YAML of the Kubernetes pages on a cluster of cluster.sh. run.sh starts it.
+
+    trial.py CLUSTER_FOLDER [SCENARIO...]
+
+The scenarios mostly wait, so they run side by side, each in a namespace of its own.
+"""
+
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from subprocess import TimeoutExpired
+
+import hooks
+import masters
+from namespace import Failure, Namespace
+
+SCENARIOS = {
+    "restart": masters.restart,
+    "password": masters.password,
+    "sentinel": hooks.sentinel,
+    "cluster": hooks.cluster,
+}
+# With more, the pods' requests would exceed two processors.
+AT_ONCE = 3
+
+
+def passes(cluster: Path, name: str) -> bool:
+    namespace = Namespace(cluster, name)
+    try:
+        SCENARIOS[name](namespace)
+    except (Failure, LookupError, ValueError, TimeoutExpired) as failure:
+        namespace.say(f"FAILED: {failure}")
+        namespace.say(namespace.describe())
+        return False
+    finally:
+        namespace.sh(f"kubectl delete namespace {name} --wait=false")
+    namespace.say("passed")
+    return True
+
+
+def main() -> int:
+    cluster, names = Path(sys.argv[1]), sys.argv[2:] or list(SCENARIOS)
+    if unknown := set(names) - set(SCENARIOS):
+        print(f"there is no scenario {', '.join(unknown)}. The scenarios: {', '.join(SCENARIOS)}", file=sys.stderr)
+        return 64
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        results = list(pool.map(lambda name: passes(cluster, name), names))
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
