@@ -44,6 +44,7 @@ async fn nodes_locks_and_findings_are_served() {
             assert!(has(&line), "no {line}: {metrics}");
         }
     }
+    assert!(has("quorlock_exporter_gives_locks 1"), "{metrics}");
     assert!(has("quorlock_exporter_locks_held 1"), "{metrics}");
     assert!(
         has("quorlock_exporter_leaked_locks{kind=\"no_expiry\"} 0"),

@@ -3,6 +3,7 @@
 use common::cluster::{Cluster, name_in};
 use futures_util::future::join_all;
 
+use super::exporter::{exporter, get};
 use crate::support::{holder, json, outcome};
 
 #[tokio::test]
@@ -52,8 +53,13 @@ async fn operators_see_all_partitions() {
     for shard in [0, 4] {
         cluster.0.nodes()[shard].kill().await.unwrap();
     }
+    let metrics = async {
+        let (_exporter, url) = exporter(&urls, "127.0.0.1:0").await;
+        get(&url, "/metrics").await.1
+    };
     // Each command waits for its connect timeout.
-    let ((code, said), locks, doctor) = tokio::join!(
+    let (metrics, (code, said), locks, doctor) = tokio::join!(
+        metrics,
         outcome(&urls, &["status"]),
         outcome(&urls, &["locks"]),
         outcome(&urls, &["doctor"])
@@ -63,6 +69,10 @@ async fn operators_see_all_partitions() {
         "{said}"
     );
     assert_eq!((locks.0, doctor.0), (69, 69));
+    assert!(
+        metrics.contains("\nquorlock_exporter_gives_locks 0\n"),
+        "{metrics}"
+    );
     assert_eq!(outcome(&urls, &["show", &names[1]]).await.0, 0);
     assert_eq!(outcome(&urls, &["run", &name_in(1, 2), "--", "true"]).await.0, 0);
 }

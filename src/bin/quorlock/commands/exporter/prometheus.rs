@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::iter;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::survey::node_states::Line;
+use crate::survey::node_states::{Line, Verdict};
 use crate::survey::surveyor::{Findings, Survey};
 
 /// The values of the `kind` label of `leaked_locks`. Each is exported even with a count of 0, so that its time series
@@ -16,6 +16,11 @@ const LEAK_KINDS: [&str; 3] = ["no_expiry", "wrong_type", "partial"];
 pub(super) fn text(survey: &Survey) -> String {
     let mut text = MetricsText::default();
 
+    text.gauge(
+        "gives_locks",
+        "1 if a quorum gives locks, in every partition: the verdict of /healthz.",
+        unlabelled(flag(Verdict::of(&survey.nodes).is_quorum())),
+    );
     text.gauge(
         "node_up",
         "1 if the node is connected.",
