@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use fred::types::config::TlsConnector;
-use rustls::client::WebPkiServerVerifier;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -159,7 +159,7 @@ impl TlsOptions {
                 .dangerous()
                 .with_custom_certificate_verifier(verifier.clone())
         };
-        let config = match &self.identity {
+        let mut config = match &self.identity {
             Some((certificate, key)) => {
                 let chain = certificates(&certificate.read()?, "client certificate")?;
                 let key = PrivateKeyDer::from_pem_slice(&key.read()?).map_err(|error| TlsError::Pem {
@@ -170,6 +170,8 @@ impl TlsOptions {
             }
             None => config.with_no_client_auth(),
         };
+        // With `tls-session-caching no`, Redis still issues tickets, but aborts a handshake that presents one.
+        config.resumption = Resumption::disabled();
         Ok(TlsClient {
             config: Arc::new(config),
             verifier,
