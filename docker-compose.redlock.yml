@@ -126,7 +126,8 @@ services:
         cd /data
         for port in 6401 6402 6403 6404 6405 6406; do
           redis-server --port $$port --protected-mode no --dbfilename $$port.rdb --cluster-enabled yes --cluster-config-file $$port.conf \
-            --cluster-announce-ip 127.0.0.1 --cluster-node-timeout 2000 --cluster-require-full-coverage no &
+            --cluster-announce-ip 127.0.0.1 --cluster-node-timeout 2000 --cluster-require-full-coverage no \
+            --cluster-link-sendbuf-limit 4mb &
           until [ "$$(redis-cli -p $$port ping 2>&1)" = PONG ]; do :; done
           servers="$$servers 127.0.0.1:$$port"
         done

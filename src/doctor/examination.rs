@@ -3,7 +3,7 @@
 //! The examination uses its own connection, so it also works on a server that a client would reject. It writes only a
 //! short-lived probe key.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::judge::{ClockOffset, DiscoveryFacts, MissingRight, Purpose, SELECT, ServerFacts};
 use super::permissions::missing_rights;
+use super::wake_up::try_wake_up;
 use crate::node::Fault;
 use crate::options::RECORD_SUFFIX;
 use crate::protocol::set::incarnation::Record;
@@ -22,6 +23,7 @@ use crate::redis::config::node_config::NodeConfig;
 use crate::redis::connection::link::identify;
 use crate::redis::connection::probe::has_sharded_channels;
 use crate::redis::connection::probe::info::Info;
+use crate::redis::connection::servers_behind::several_servers;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
@@ -71,19 +73,36 @@ pub(crate) async fn examine(
     limit: Duration,
 ) -> Vec<Result<ServerFacts, Fault>> {
     let examinations = configs.iter().cloned().map(|config| async move {
-        Progress::default()
-            .within(limit, examine_one(&config, cluster, prefix, limit))
-            .await
+        let examination = examine_one(&config, cluster, prefix, limit);
+        let (mut facts, server) = Progress::default().within(limit, examination).await?;
+        // These trials have their own timeouts, so that a slow server's other facts are not lost.
+        if let Some(Server { route, addresses }) = server {
+            if route.master.is_none() {
+                facts.several_servers = several_servers(&route.config, &addresses, limit).await;
+            }
+            let is_sharded = route.is_slot && facts.info.as_ref().is_some_and(has_sharded_channels);
+            let wake_up = try_wake_up(&route, &config.key_prefix(prefix), is_sharded, limit).await;
+            facts.wake_up_fault = wake_up.err();
+        }
+        Ok(facts)
     });
     join_all(examinations).await
 }
 
+/// How to reach a server that has been examined.
+struct Server {
+    route: Route,
+    /// All addresses of the node's host name.
+    addresses: Vec<SocketAddr>,
+}
+
+/// Returns the facts, and the server unless it is of no use as a node.
 async fn examine_one(
     node: &NodeConfig,
     cluster: Option<&Cluster>,
     common_prefix: &str,
     limit: Duration,
-) -> Result<ServerFacts, Fault> {
+) -> Result<(ServerFacts, Option<Server>), Fault> {
     let prefix = &node.key_prefix(common_prefix);
     let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
@@ -108,16 +127,15 @@ async fn examine_one(
             None,
         ),
     };
-    let peer = route.peer;
-    let config = &route.config;
     let mut connection = match route.dial(CLIENT_NAME).await {
         // While connecting, only `SELECT` can fail with a permission error.
-        Err(Fault::NoPermission { .. }) => return Ok(lacking_select()),
+        Err(Fault::NoPermission { .. }) => return Ok((lacking_select(), None)),
         Err(Fault::Disconnected { .. }) if answers_only_pings(&route).await => {
-            return Ok(ServerFacts {
+            let facts = ServerFacts {
                 is_limited_proxy: true,
                 ..ServerFacts::default()
-            });
+            };
+            return Ok((facts, None));
         }
         opened => opened?,
     };
@@ -141,25 +159,16 @@ async fn examine_one(
     let counter_lead = counter_lead(replies.next(), replies.next()).unwrap_or_default();
     if info.as_ref().and_then(Info::mode) == Some("sentinel") {
         let services = services(&mut connection).await;
-        return Ok(ServerFacts {
+        let facts = ServerFacts {
             info,
             services,
             ..ServerFacts::default()
-        });
-    }
-    // Check that all addresses of the host name lead to the same server.
-    let mut other_servers = Vec::new();
-    for other in found.into_iter().filter(|other| Some(*other) != peer) {
-        let run_id = run_id(config, other).await;
-        let own = info.as_ref().and_then(|info| info.text("run_id"));
-        if own.is_some() && run_id.is_some() && run_id.as_deref() != own {
-            other_servers.push(other.to_string());
-        }
+        };
+        return Ok((facts, None));
     }
     let is_sharded = route.is_slot && info.as_ref().is_some_and(has_sharded_channels);
-    Ok(ServerFacts {
-        host: Some(host(config, peer.map(|peer| peer.ip()))),
-        other_servers,
+    let facts = ServerFacts {
+        host: Some(host(&route.config, route.peer.map(|peer| peer.ip()))),
         info,
         fsync: identify::fsync_settings(&mut connection).await,
         incarnation: record.map(|record| record.id),
@@ -168,12 +177,28 @@ async fn examine_one(
         delays,
         counter_lead,
         sentinels,
-        needs_full_coverage: route.is_slot && needs_full_coverage(&mut connection).await,
+        needs_full_coverage: route.is_slot
+            && setting(&mut connection, "cluster-require-full-coverage")
+                .await
+                .as_deref()
+                == Some("yes"),
+        has_unlimited_links: route.is_slot
+            && setting(&mut connection, "cluster-link-sendbuf-limit")
+                .await
+                .as_deref()
+                == Some("0"),
         discovery,
         // This check comes last, because it may leave the connection in subscriber mode.
         missing_rights: missing_rights(&mut connection, prefix, common_prefix, is_sharded).await?,
         ..ServerFacts::default()
-    })
+    };
+    Ok((
+        facts,
+        Some(Server {
+            route,
+            addresses: found,
+        }),
+    ))
 }
 
 /// Returns whether the server answers `PING`, but closes the connection on `INFO`. Proxies such as twemproxy do that.
@@ -188,12 +213,10 @@ async fn answers_only_pings(route: &Route) -> bool {
         && connection.exchange(vec![resp::command(&["INFO"])]).await.is_err()
 }
 
-/// Returns whether `cluster-require-full-coverage` is on, so that the whole cluster stops while one shard is down.
-/// `false` if the setting cannot be read.
-async fn needs_full_coverage(connection: &mut Connection) -> bool {
-    const SETTING: &str = "cluster-require-full-coverage";
-    let answer = connection.ask(resp::command(&["CONFIG", "GET", SETTING])).await;
-    answer.is_ok_and(|answer| answer.field(SETTING) == Some("yes"))
+/// Returns the value of a setting. `None` if the server lacks it, or does not show it.
+async fn setting(connection: &mut Connection, name: &str) -> Option<String> {
+    let answer = connection.ask(resp::command(&["CONFIG", "GET", name])).await;
+    answer.ok()?.field(name).map(str::to_owned)
 }
 
 /// Returns the names of the masters that a sentinel monitors.
@@ -277,13 +300,6 @@ fn subscribers(answer: &Value) -> Option<i64> {
         Value::List(parts) => parts.get(1)?.as_i64(),
         _ => None,
     }
-}
-
-/// Returns the run ID of the server at `address`. `None` if the server is unreachable or rejects `INFO`.
-async fn run_id(config: &Config, address: std::net::SocketAddr) -> Option<String> {
-    let mut connection = Connection::open(config, Some(address), CLIENT_NAME).await.ok()?;
-    let info = connection.ask(resp::command(&["INFO", "server"])).await.ok()?;
-    Info::read(info.as_str()?).text("run_id").map(str::to_owned)
 }
 
 /// Identifies the machine that a server runs on, to detect nodes that would fail together.

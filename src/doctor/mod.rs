@@ -9,6 +9,7 @@
 //! | `peers.rs` | asks sentinels and cluster masters for their timeouts, and for the shards |
 //! | `permissions.rs` | finds the ACL permissions that the user lacks, by trying each command |
 //! | `trial_lock.rs` | acquires, renews and releases a lock on each node |
+//! | `wake_up.rs` | subscribes and publishes on each server, as waiters and holders do |
 //! | `judge/` | turns the facts into findings |
 
 pub(crate) mod check_up;
@@ -17,5 +18,6 @@ mod judge;
 mod peers;
 mod permissions;
 mod trial_lock;
+mod wake_up;
 
 pub use judge::Deployment;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::votes::{Votes, once_each, short};
-use crate::node::{Fault, ListConflict};
+use crate::node::{self, Fault, ListConflict};
 use crate::options::ConfigError;
 use crate::sys::runtime::Unfit;
 
@@ -17,8 +17,7 @@ pub enum ConnectError {
     Config(#[from] ConfigError),
     /// A reachable server cannot be used as a node. For example, it is a replica and there is no quorum without it, it
     /// belongs to a cluster, or it is listed twice under different addresses.
-    #[error("{}; so some nodes may not vote on locks: fix these servers, or correct the list of nodes. A corrected list \
-             may have to wait for one guard window", describe_unfit_nodes(.0))]
+    #[error("{}; {}", describe_unfit_nodes(.0), advice_on_unfit_nodes(.0))]
     Misconfigured(Votes),
     /// Fewer than a quorum of nodes could be connected in time. `connect` fails before its timeout if wrong passwords,
     /// permissions or TLS settings make a quorum impossible.
@@ -74,4 +73,18 @@ fn describe_unfit_nodes(votes: &Votes) -> String {
         Some(Err(Fault::Unfit(unfit))) => Some((&*vote.node, unfit)),
         _ => None,
     }))
+}
+
+fn advice_on_unfit_nodes(votes: &Votes) -> &'static str {
+    let is_unsupported = |fault: &Fault| {
+        matches!(
+            fault,
+            Fault::Unfit(node::Unfit::NoRunId { .. } | node::Unfit::Unsupported { .. })
+        )
+    };
+    if votes.iter().filter_map(|vote| vote.fault()).any(is_unsupported) {
+        return "use Redis or Valkey servers instead, or a service that runs them";
+    }
+    "so some nodes may not vote on locks: fix these servers, or correct the list of nodes. A corrected list may have to wait for one \
+     guard window"
 }

@@ -59,6 +59,12 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
+    /// Fails if the node's address leads to several servers. Each of the check's three steps may take `limit`.
+    #[doc(hidden)]
+    fn check_address(&self, _limit: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        ready(Ok(())).boxed()
+    }
+
     /// Stores the guard window (M8).
     fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
         let _ = window;

@@ -112,6 +112,10 @@ impl Forwarder {
         rule: impl Fn(&[String]) -> Option<Vec<String>> + Clone + Send + 'static,
     ) -> Forwarder {
         let rewrite = move |arrived: &mut Vec<u8>| {
+            // An inline command, such as fred's `HELLO`.
+            if arrived[0] != b'*' {
+                return unchanged(arrived);
+            }
             let (words, length) = first_command(arrived)?;
             let original = Vec::from_iter(arrived.drain(..length));
             let other = rule(&words).map(|words| redis::Cmd::new().arg(words).get_packed_command());

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use super::Redlock;
-use crate::node::{Admin, Agreement, ClientId, Fault, Node};
+use super::operate::ADMIN_TIMEOUT;
+use crate::node::{Admin, Agreement, ClientId, Fault, Node, Unfit};
 use crate::options::{CLIENT_SUFFIX, PROBE_SUFFIX, RECORD_SUFFIX, TABLE_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
@@ -34,6 +36,15 @@ pub enum InitError {
         /// The evidence that the node has been used.
         sign: String,
     },
+    /// A node cannot be used, for example because its address leads to several servers. Nothing was changed.
+    #[error("{node}: {unfit}")]
+    #[non_exhaustive]
+    Unfit {
+        /// The node's name.
+        node: Arc<str>,
+        /// What is wrong with the node.
+        unfit: Unfit,
+    },
 }
 
 impl Redlock {
@@ -47,7 +58,7 @@ impl Redlock {
     /// on the nodes within that time. Detached leases and paused holders do not, and so go unnoticed.
     ///
     /// # Errors
-    /// [`InitError`] unless all nodes answer, and none shows a sign of use.
+    /// [`InitError`] unless all nodes answer, each address leads to one server, and no node shows a sign of use.
     ///
     /// # Cancel safety
     /// Some nodes may keep their guard.
@@ -66,6 +77,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn check_new(&self) -> Result<(), InitError> {
+        self.check_addresses().await?;
         let first = self.unused_nodes().await?;
         // Emptied nodes look new until the running clients have registered there again. Each client does so with its heartbeat,
         // at least every `MAX_HEARTBEAT_PERIOD`, so wait that long and check again.
@@ -84,6 +96,31 @@ impl Redlock {
             }
         }
         Ok(())
+    }
+
+    /// Checks that each node's address leads to one server. [`check_new`](Self::check_new) includes this check.
+    ///
+    /// # Errors
+    /// [`InitError::Unfit`], or [`InitError::Unavailable`] if an address cannot be resolved.
+    #[doc(hidden)]
+    pub async fn check_addresses(&self) -> Result<(), InitError> {
+        let check = |node: &Arc<dyn Node>| {
+            // Spawned, because the caller's runtime may be unable to open connections (T6).
+            let task = self
+                .inner
+                .context
+                .runtime
+                .spawn(node.admin().check_address(ADMIN_TIMEOUT / 3));
+            task.map(|ended| {
+                ended.unwrap_or_else(|_| Err(Fault::disconnected("the client's runtime has ended")))
+            })
+            .boxed()
+        };
+        match self.ask_all_nodes(check).await {
+            Ok(_) => Ok(()),
+            Err((node, Fault::Unfit(unfit))) => Err(InitError::Unfit { node, unfit }),
+            Err(failure) => Err(unavailable(failure)),
+        }
     }
 
     /// Examines each node once. Fails if a node shows evidence that clients have used it.

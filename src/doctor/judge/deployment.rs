@@ -4,6 +4,7 @@
 use super::facts::{DiscoveryFacts, NodeFacts, ServerFacts, SetFacts};
 use crate::node::{Fault, Unfit};
 use crate::redis::connection::probe::finding::{Finding, counted};
+use crate::redis::connection::probe::info::Info;
 
 const USE_SENTINEL_URL_ADVICE: &str = "connect through the sentinels, so that a master that is cut off grants no locks: \
                              redis-sentinel://SENTINEL:26379?sentinelServiceName=NAME (SENTINEL MASTERS lists the names)";
@@ -23,10 +24,7 @@ pub struct Deployment {
 /// Returns the kind of deployment. `None` if a server is unsuitable as a node, or none could be examined.
 pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
     if facts.nodes.iter().all(|node| node.info().is_none())
-        || facts
-            .nodes
-            .iter()
-            .any(|node| matches!(node.down, Some(Fault::Unfit(_))))
+        || facts.nodes.iter().any(|node| node.unfit().is_some())
     {
         return None;
     }
@@ -255,5 +253,25 @@ fn judge_slot(DiscoveryFacts { count, failures }: &DiscoveryFacts, server: &Serv
             "use cluster-require-full-coverage no",
         ));
     }
+    if server.has_unlimited_links && !crashes_at_link_limit(server) {
+        let seen = "cluster-link-sendbuf-limit is 0: while a replica hangs, the announcements of releases fill its master's memory, \
+                    and acquires fail";
+        findings.push(Finding {
+            // This is the servers' default, and `--strict` has accepted it in earlier releases.
+            is_optional: true,
+            ..Finding::warning(
+                "cluster_links_unlimited",
+                seen,
+                "use cluster-link-sendbuf-limit 4mb on every server",
+            )
+        });
+    }
     findings
+}
+
+/// Redis 7.0.0 to 7.0.8 can crash when a link reaches `cluster-link-sendbuf-limit`.
+fn crashes_at_link_limit(server: &ServerFacts) -> bool {
+    let version = server.info.as_ref().and_then(Info::version);
+    let patch = version.and_then(|version| version.strip_prefix("7.0.")?.parse::<u32>().ok());
+    patch.is_some_and(|patch| patch < 9)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::rights::MissingRight;
-use crate::node::Fault;
+use crate::node::{Fault, Unfit};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::poll::Count;
 use crate::redis::connection::probe::info::Info;
@@ -100,8 +100,10 @@ pub(crate) struct NodeFacts {
 pub(crate) struct ServerFacts {
     /// The server's IP address, or "this machine" for a loopback address or a Unix socket. `None` if it is not known.
     pub(crate) host: Option<Arc<str>>,
-    /// The addresses of the node's host name that lead to a different server.
-    pub(crate) other_servers: Vec<String>,
+    /// Set if connections to the node's address have reached different servers.
+    pub(crate) several_servers: Option<Unfit>,
+    /// Why the doctor's own wake-up has failed, if it has.
+    pub(crate) wake_up_fault: Option<Fault>,
     /// The server's `INFO`. `None` if this user may not read it.
     pub(crate) info: Option<Info>,
     /// The settings with `appendfsync` in their name. Empty if the server does not show them.
@@ -122,6 +124,8 @@ pub(crate) struct ServerFacts {
     pub(crate) sentinels: Option<i64>,
     /// Whether the server has `cluster-require-full-coverage` on, so that its cluster stops while one shard is down.
     pub(crate) needs_full_coverage: bool,
+    /// Whether `cluster-link-sendbuf-limit` is 0, so that messages to a server that hangs can fill the memory.
+    pub(crate) has_unlimited_links: bool,
     /// For a Sentinel group or a hash slot: what the sentinels or cluster masters replied when asked for the master. The other
     /// fields then describe that master.
     pub(crate) discovery: Option<DiscoveryFacts>,
@@ -169,6 +173,19 @@ impl NodeFacts {
     /// Returns the replies about the node's master, if the node is a Sentinel group or a hash slot.
     pub(crate) fn master_count(&self) -> Option<&Count> {
         Some(&self.server.as_ref().ok()?.discovery.as_ref()?.count)
+    }
+
+    /// Returns why the node cannot be used at all, if so.
+    pub(crate) fn unfit(&self) -> Option<&Unfit> {
+        let several = self
+            .server
+            .as_ref()
+            .ok()
+            .and_then(|server| server.several_servers.as_ref());
+        match &self.down {
+            Some(Fault::Unfit(unfit)) => several.or(Some(unfit)),
+            _ => several,
+        }
     }
 
     pub(crate) fn info(&self) -> Option<&Info> {

@@ -59,11 +59,12 @@ fn code(fault: &Fault) -> &'static str {
         Unfit::Duplicate { .. } => "same_server_twice",
         Unfit::TooOld { .. } => "too_old",
         Unfit::Unsupported { .. } => "unsupported_server",
+        Unfit::SeveralServers { .. } => "several_servers",
         Unfit::OtherRecord { .. } => "other_record",
         Unfit::NoScripts { .. } => "no_scripts",
         Unfit::MissingCommand { .. } => "missing_command",
         Unfit::CrossSlot => "cross_slot",
-        Unfit::Unreadable { .. } => "unreadable",
+        Unfit::Unreadable { .. } | Unfit::NoRunId { .. } => "unreadable",
     }
 }
 
@@ -93,7 +94,10 @@ fn advice(fault: &Fault) -> &'static str {
             Unfit::NoScripts { .. } | Unfit::MissingCommand { .. } => {
                 "remove rename-command from the server's configuration; if it is a proxy, give all clients the URLs of the masters behind it"
             }
-            Unfit::Unreadable { .. } | Unfit::Unsupported { .. } => {
+            Unfit::SeveralServers { .. } => {
+                "stop all clients, because a lock can have two holders; then give them addresses that each lead to one server"
+            }
+            Unfit::Unreadable { .. } | Unfit::Unsupported { .. } | Unfit::NoRunId { .. } => {
                 "use the address of a Redis or Valkey master"
             }
         },

@@ -30,8 +30,8 @@ pub(crate) fn judge(node: &NodeFacts, request_timeout: Duration, prefix: &str) -
     if let Some(finding) = deployment::sentinel_or_proxy(node) {
         return vec![finding];
     }
-    if let Some(fault @ Fault::Unfit(_)) = &node.down {
-        return vec![faults::finding(fault, node.was_used)];
+    if let Some(unfit) = node.unfit() {
+        return vec![faults::finding(&Fault::Unfit(unfit.clone()), node.was_used)];
     }
     let mut findings = fault_findings(node);
     match &node.server {
@@ -146,15 +146,28 @@ fn judge_server(
     findings.extend(disk(server, request_timeout));
     findings.extend(deployment::too_few_replicas(node));
     findings.extend(deployment::fail_over(server, node));
-    if !server.other_servers.is_empty() {
-        let others = server.other_servers.join(", ");
-        findings.push(Finding::error(
-            "several_servers",
-            format!("its host name leads to other servers, too: {others}"),
-            "let all addresses of the host name lead to one server",
-        ));
-    }
+    findings.extend(failed_wake_up(server, node));
     findings
+}
+
+/// Returns the finding for a node on which waiters would poll, unless another finding explains that.
+fn failed_wake_up(server: &ServerFacts, node: &NodeFacts) -> Option<Finding> {
+    let lacks_rights = server
+        .missing_rights
+        .iter()
+        .any(|right| matches!(right.purpose, Purpose::Announcing | Purpose::Listening));
+    if node.down.is_some() || node.write.is_err() || lacks_rights {
+        return None;
+    }
+    let cause = server.wake_up_fault.as_ref()?.to_string();
+    let advice = if cause.contains("HELLO") || cause.contains("NOPROTO") {
+        "use a server or proxy that speaks RESP3 (HELLO 3), which the connection for wake-ups needs"
+    } else {
+        "use a server or proxy that passes on SUBSCRIBE and PUBLISH, and allows each process three connections"
+    };
+    let seen =
+        format!("a trial wake-up has failed, so waiters poll, and may find a released lock late: {cause}");
+    Some(Finding::warning("no_wake_up", seen, advice))
 }
 
 /// Returns the findings about failed writes to disk. Returns none if the test write failed for that reason, which has

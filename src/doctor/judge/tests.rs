@@ -265,7 +265,12 @@ fn reports_set_problems() {
         server.info = Some(Info::read(&format!("{INFO}\nrun_id:b")));
     });
     assert_eq!(found(&facts), ["n1 copied_data"]);
-    facts = with_server(|server| server.other_servers = vec!["[::1]:6379".into()]);
+    facts = with_server(|server| {
+        server.several_servers = Some(Unfit::SeveralServers {
+            masters: 2,
+            replicas: 0,
+        })
+    });
     assert_eq!(found(&facts), ["n1 several_servers"]);
     facts = set();
     facts.without_expiry.locks = vec!["a".into(), "b".into(), "c".into(), "d".into()];

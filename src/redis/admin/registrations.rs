@@ -21,7 +21,7 @@ use crate::redis::discovery::peer_connections::PeerConnections;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::LISTS;
-use crate::redis::scripts::client_info::{readable, window};
+use crate::redis::scripts::client_info::{FurtherNodes, readable, window};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
@@ -47,6 +47,25 @@ pub struct Registrations {
     pub faults: Vec<(Arc<str>, Fault)>,
     /// Nodes that did not list their clients, and why. Usually the ACL user lacks `+scan`.
     pub unlisted: Vec<(Arc<str>, Fault)>,
+    /// The clients, once for each node that lists them.
+    clients: Vec<ClientEntry>,
+}
+
+impl Registrations {
+    /// Returns the clients that would get no locks after a change to the nodes with these addresses, because they neither
+    /// [follow changes](crate::RedlockBuilder::follow_changes) nor know all of these nodes. Clients of version 0.2.3 and earlier do
+    /// not tell whether they follow, and are included.
+    pub fn stranded_by(&self, target: &[Arc<str>]) -> Vec<Arc<str>> {
+        let mut stranded = BTreeSet::new();
+        for client in &self.clients {
+            let listed = client.view.addresses();
+            let knows = |node| listed.contains(node) || client.further_nodes.includes(node);
+            if !target.iter().all(knows) {
+                stranded.insert(client.description.clone());
+            }
+        }
+        stranded.into_iter().collect()
+    }
 }
 
 /// A list of nodes that clients use.
@@ -68,8 +87,15 @@ pub struct NodeList {
     pub windows: Vec<Option<Duration>>,
 }
 
-/// One running client: its node list, its description (executable, host and process ID), and its guard window.
-type ClientEntry = (View, String, Option<Duration>);
+/// One running client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ClientEntry {
+    view: View,
+    /// The executable, the host and the process ID.
+    description: Arc<str>,
+    window: Option<Duration>,
+    further_nodes: FurtherNodes,
+}
 
 /// The registrations on one node, and the descriptions of their clients.
 struct NodeRegistrations {
@@ -129,10 +155,11 @@ fn add_partition(
                 }
                 match known.clients {
                     Ok(clients) => {
-                        for (view, client, window) in clients {
-                            let list = lists.entry(view.addresses()).or_default();
-                            list.clients.insert(client.into(), window);
+                        for client in &clients {
+                            let list = lists.entry(client.view.addresses()).or_default();
+                            list.clients.insert(client.description.clone(), client.window);
                         }
+                        found.clients.extend(clients);
                     }
                     Err(fault) => found.unlisted.push((name, fault)),
                 }
@@ -259,7 +286,12 @@ async fn clients(
 fn parse_client(description: &str) -> Option<ClientEntry> {
     let (_, rest) = description.split_once(' ')?;
     let (client, view) = rest.split_once(' ')?;
-    Some((view.parse().ok()?, readable(client), window(client)))
+    Some(ClientEntry {
+        view: view.parse().ok()?,
+        description: readable(client).into(),
+        window: window(client),
+        further_nodes: FurtherNodes::decode(client),
+    })
 }
 
 fn malformed_reply() -> Fault {
@@ -300,9 +332,10 @@ mod tests {
 
     #[test]
     fn parses_client_entry() {
-        let (view, client, _) =
-            parse_client("1700000000000 worker%20on%20a%20(pid%201) ?@b:1 ?@a:1").unwrap();
-        assert_eq!(client, "worker on a (pid 1)");
+        let ClientEntry {
+            view, description, ..
+        } = parse_client("1700000000000 worker%20on%20a%20(pid%201) ?@b:1 ?@a:1").unwrap();
+        assert_eq!(&*description, "worker on a (pid 1)");
         assert_eq!(view.addresses(), [Arc::from("a:1"), Arc::from("b:1")]);
         for damaged in ["", "1", "1 who", "1 who damaged"] {
             assert!(parse_client(damaged).is_none(), "{damaged}");

@@ -65,6 +65,12 @@ impl AddressBook {
         self.own.iter().map(|config| config.name().clone()).collect()
     }
 
+    /// Returns the names of the configured and the spare nodes that `list` lacks.
+    pub(crate) fn names_beyond(&self, list: &[Arc<str>]) -> Vec<Arc<str>> {
+        let names = self.all().map(NodeConfig::name);
+        names.filter(|name| !list.contains(name)).cloned().collect()
+    }
+
     /// Returns the configuration of the node called `name`. `None` if the client may not connect to it.
     pub(crate) fn find(&self, name: &str) -> Option<NodeConfig> {
         if let Some(known) = self.all().find(|config| **config.name() == *name) {

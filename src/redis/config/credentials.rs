@@ -56,8 +56,7 @@ impl Credentials {
 
     /// Sets how long these credentials are valid, from when the provider returns them. By default, as long as a connection lives.
     ///
-    /// Live connections get new credentials after four fifths of this time, but at least a second. Connections for locks
-    /// authenticate again; pub/sub connections are replaced.
+    /// Live connections authenticate again after four fifths of this time, but at least a second.
     pub fn valid_for(mut self, valid_for: Duration) -> Self {
         self.valid_for = Some(valid_for);
         self

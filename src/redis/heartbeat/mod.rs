@@ -47,6 +47,7 @@ use crate::redis::config::settings::Settings;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::link::time::UptimeClock;
 use crate::redis::connection::link::window::StoredWindow;
+use crate::redis::scripts::client_info::FurtherNodes;
 use crate::sys::millis;
 use crate::sys::mutex::lock;
 use availability::{Availability, Guarded, log_guarded};
@@ -106,6 +107,7 @@ pub(super) struct Roster {
     /// Set if a change of the node set has added nodes that the client's settings forbid it to connect to. The client
     /// then takes no new locks (rule N13 in `docs/design/`).
     pub(super) conflict: Option<Arc<ListConflict>>,
+    pub(super) further_nodes: FurtherNodes,
 }
 
 /// The nodes of one heartbeat, as they were when it began.
@@ -393,6 +395,7 @@ impl Heartbeat {
             },
             locks: self.uptime.clock.leases(),
             has_held_lock: self.uptime.clock.leases_so_far() > 0,
+            further_nodes: self.roster().further_nodes.clone(),
         }
     }
 

@@ -20,6 +20,7 @@ use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::replication::replication;
 use crate::redis::connection::probe::settings::eviction_policy;
 use crate::redis::scripts::answer::OTHER_INCARNATION;
+use crate::redis::scripts::client_info::FurtherNodes;
 use crate::redis::scripts::lock::Target;
 use crate::redis::scripts::{RECORD, SHORTEN, SWAP, VIEWS, client_info};
 use crate::redis::wire::fault::unknown_format;
@@ -51,6 +52,8 @@ pub(super) struct Registration {
     /// Whether the client has ever held a lock. After a `FLUSHALL`, only this flag shows `quorlock init` that the empty
     /// nodes are not new, and may have lost locks.
     pub(super) has_held_lock: bool,
+    /// Stored so that the plan of a change can name the clients that would not follow it.
+    pub(super) further_nodes: FurtherNodes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,6 +178,7 @@ impl Registration {
         if self.has_held_lock {
             description += client_info::HELD_FIELD;
         }
+        description += &self.further_nodes.encode();
         if self.is_own {
             description += &format!("&own={}", self.client.id);
         }

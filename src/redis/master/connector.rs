@@ -22,7 +22,7 @@ use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::heartbeat::{Heartbeat, Roster};
-use crate::redis::scripts::client_info;
+use crate::redis::scripts::client_info::{self, FurtherNodes};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::hedge::ConnectHedge;
 use crate::redis::wire::stage::Progress;
@@ -172,6 +172,7 @@ impl RedisConnector {
             last_server: Mutex::default(),
             has_clock_lead: Default::default(),
             lacks_cluster_info: Default::default(),
+            servers_beside_replica: Default::default(),
             client_name,
             warned: Mutex::default(),
             warned_of_settings: self.shared.warned_of_settings.clone(),
@@ -199,6 +200,11 @@ impl Connector for RedisConnector {
             nodes: nodes.iter().map(|node| node.handle.clone()).collect(),
             agreed: (view.version() > 0).then(|| view.clone()),
             conflict: lacks_members.then(|| ListConflict::with_agreed(&self.book.own_list(), view)),
+            further_nodes: if self.book.follows {
+                FurtherNodes::Any
+            } else {
+                FurtherNodes::Only(self.book.names_beyond(addresses))
+            },
         });
         self.health_changes.add();
         nodes.iter().map(|node| node.clone() as Arc<dyn Node>).collect()

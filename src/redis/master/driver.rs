@@ -3,20 +3,20 @@
 //! The driver makes no decisions. It waits for the socket, the connection attempt and the machine's timer, reports what happened as an
 //! event, and carries out the resulting actions. It is the only place that opens a node's connection for locks.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fred::types::config::Config;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::node::Fault;
 use crate::protocol::node::event::{Action, ConnectionId, Event, Notice, Probed};
 use crate::redis::admin::handle::NodeHandle;
-use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
+use crate::redis::connection::authentication::renew_credentials;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::{Link, Opened};
 use crate::redis::heartbeat::Heartbeat;
@@ -206,9 +206,16 @@ impl Drop for Driver {
 
 /// Runs beside the connection. Completes with a connection to the new server if the node's address changes.
 async fn upkeep(node: NodeHandle, link: Arc<Link>, credentials_valid_for: Option<Duration>) -> Opened {
+    let log_in = |config| authenticate(&node, &link, config);
+    let renewals = renew_credentials(
+        &node.endpoint.node,
+        credentials_valid_for,
+        node.endpoint.timeout,
+        log_in,
+    );
     let opened = tokio::select! {
         biased;
-        never = renew_credentials(&node, &link, credentials_valid_for) => match never {},
+        never = renewals => match never {},
         opened = follow_address(&node, &link) => opened,
     };
     if let (Some(from), Some(to)) = (link.peer, opened.link.peer) {
@@ -249,37 +256,14 @@ async fn follow_address(node: &NodeHandle, link: &Link) -> Opened {
     }
 }
 
-/// Sends `AUTH` with fresh credentials before the current ones expire. Never completes.
-async fn renew_credentials(node: &NodeHandle, link: &Arc<Link>, valid_for: Option<Duration>) -> Infallible {
-    let Some(mut valid_for) = valid_for else {
-        return pending().await;
-    };
-    let mut delay = renewed_after(valid_for);
-    loop {
-        sleep(delay).await;
-        match fault::within(node.endpoint.timeout, authenticate(node, link)).await {
-            Ok(next) => {
-                valid_for = next.unwrap_or(valid_for);
-                delay = renewed_after(valid_for);
-            }
-            Err(fault) => {
-                tracing::warn!(target: LOG_TARGET, node = &*node.endpoint.name, %fault, "not authenticated again, so the server may close the connection when the old credentials expire; retrying");
-                // Renewal starts with a fifth of the validity left, so there is time for a retry.
-                delay = (valid_for / 10).max(SHORTEST_PERIOD);
-            }
-        }
-    }
-}
-
-/// Fetches the current credentials, and logs in with them. Returns how long they are valid.
-async fn authenticate(node: &NodeHandle, link: &Arc<Link>) -> Result<Option<Duration>, Fault> {
-    let (config, valid_for) = node.endpoint.node.with_current_credentials().await?;
+/// Logs in again, with the credentials in `config`.
+async fn authenticate(node: &NodeHandle, link: &Arc<Link>, config: Config) -> Result<(), Fault> {
     let commands: Vec<_> = authentication(&config).into_iter().collect();
     let replies = node.pipeline.ask(link, &commands).await?;
     if replies.iter().any(|reply| reply.as_str() != Some("OK")) {
         return Err(Fault::disconnected("the server did not accept AUTH"));
     }
-    Ok(valid_for)
+    Ok(())
 }
 
 /// Awaits the future, or waits forever if there is none.

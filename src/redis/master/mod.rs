@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `connector.rs` | creates the nodes of a node set, and retires those that leave it |
-//! | `driver.rs` | the task that does the I/O for a node's state machine, renews credentials, and follows DNS changes |
+//! | `driver.rs` | the task that does the I/O for a node's state machine, and follows DNS changes |
 //! | `replicas.rs` | delays a vote until the replicas have acknowledged it |
 
 pub(crate) mod connector;
@@ -251,6 +251,17 @@ impl Admin for RedisNode {
                 cluster.check_metadata_slots().await?;
             }
             Ok(latency)
+        }
+        .boxed()
+    }
+
+    fn check_address(&self, limit: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        let endpoint = self.handle.endpoint.clone();
+        async move {
+            match endpoint.several_servers(limit).await? {
+                Some(unfit) => Err(Fault::Unfit(unfit)),
+                None => Ok(()),
+            }
         }
         .boxed()
     }

@@ -2,6 +2,7 @@
 //!
 //! The format is `name=…&host=…`, percent-encoded so that it contains no spaces.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
@@ -14,6 +15,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'&').add(b'=');
 const ANONYMOUS: &str = "-";
 /// Appended to the description once the client has held a lock, even if the client is anonymous.
 pub(crate) const HELD_FIELD: &str = "&held=1";
+const FOLLOWS_FIELD: &str = "follows=1";
 
 /// Returns the description of this process. Its name defaults to that of the executable.
 pub(crate) fn this_process(name: Option<String>) -> ClientInfo {
@@ -79,6 +81,50 @@ pub(crate) fn window(encoded: &str) -> Option<Duration> {
         .split('&')
         .find_map(|field| field.strip_prefix("window="))?;
     millis.parse().ok().map(Duration::from_millis)
+}
+
+/// The nodes that a client may connect to after a change of the node set, beside those in its registered list (N13).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum FurtherNodes {
+    /// The client follows changes.
+    Any,
+    Only(Vec<Arc<str>>),
+}
+
+impl Default for FurtherNodes {
+    fn default() -> FurtherNodes {
+        FurtherNodes::Only(Vec::new())
+    }
+}
+
+impl FurtherNodes {
+    /// Returns the description's fields.
+    pub(crate) fn encode(&self) -> String {
+        match self {
+            FurtherNodes::Any => format!("&{FOLLOWS_FIELD}"),
+            FurtherNodes::Only(names) => {
+                let field = |name| format!("&spare={}", utf8_percent_encode(name, ESCAPED));
+                names.iter().map(|name| field(name)).collect()
+            }
+        }
+    }
+
+    /// Reads a description. Version 0.2.3 and earlier write neither field, so their clients seem to know no further node.
+    pub(crate) fn decode(encoded: &str) -> FurtherNodes {
+        let fields = encoded.split('&');
+        if fields.clone().any(|field| field == FOLLOWS_FIELD) {
+            return FurtherNodes::Any;
+        }
+        let names = fields.filter_map(|field| field.strip_prefix("spare="));
+        FurtherNodes::Only(names.map(|name| decode_text(name).into()).collect())
+    }
+
+    pub(crate) fn includes(&self, name: &Arc<str>) -> bool {
+        match self {
+            FurtherNodes::Any => true,
+            FurtherNodes::Only(names) => names.contains(name),
+        }
+    }
 }
 
 /// Returns whether the client has ever held a lock. Version 0.2.1 and earlier report only the locks that they currently hold.
@@ -151,6 +197,17 @@ mod tests {
         let own = this_process(None);
         assert_eq!(readable(&encode(Some(&own), 0)), own.to_string());
         assert_eq!(this_process(Some("billing".into())).name, "billing");
+    }
+
+    #[test]
+    fn further_nodes_round_trip() {
+        let spare = FurtherNodes::Only(vec!["a b&follows=1".into(), "own=1".into()]);
+        for further in [FurtherNodes::Any, FurtherNodes::Only(Vec::new()), spare] {
+            assert_eq!(
+                FurtherNodes::decode(&(encode(None, 0) + &further.encode())),
+                further
+            );
+        }
     }
 
     #[test]

@@ -28,6 +28,7 @@ pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) 
     }
     // Introduce every pair of servers explicitly, because discovery by gossip would take seconds.
     for (number, server) in servers.iter().enumerate() {
+        limit_links(server).await?;
         for other in &servers[..number] {
             execute(
                 server,
@@ -75,6 +76,19 @@ pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) 
     }
     for replica in replicas {
         wait_until_replicating(replica).await?;
+    }
+    Ok(())
+}
+
+/// Limits the buffers of the cluster bus as `doctor` advises, unless the caller has chosen a limit. Redis 6.2 lacks the setting, and
+/// would not start with it.
+async fn limit_links(server: &TestNode) -> Result<(), TestbedError> {
+    const SETTING: &str = "cluster-link-sendbuf-limit";
+    let reply = server.command(&["CONFIG", "GET", SETTING]).await?;
+    if let Some([_, limit]) = reply.as_array()
+        && limit.as_str() == Some("0")
+    {
+        execute(server, &["CONFIG", "SET", SETTING, "4mb"]).await?;
     }
     Ok(())
 }

@@ -1,10 +1,13 @@
 //! What the plan of a change says.
 
+use std::time::Duration;
+
 use quorlock::testbed::Testbed;
+use quorlock::{NodeConfig, Redlock};
 use serde_json::json;
 
 use super::{SETTINGS, succeed};
-use crate::support::{finish, text, with};
+use crate::support::{PATIENCE, finish, text, with};
 
 /// Returns the standard output and the standard error of a change that succeeds.
 async fn said(urls: &[String], arguments: &[&str]) -> (String, String) {
@@ -89,5 +92,54 @@ async fn plan_reports_fault_tolerance() {
     assert!(
         same.contains("survives 1 failed node, the old one 1") && !same.contains("warning"),
         "{same}"
+    );
+}
+
+#[tokio::test]
+async fn change_names_the_clients_that_do_not_follow() {
+    let testbed = Testbed::start(4).await.unwrap();
+    let urls = testbed.urls();
+    let client = |name: &str| {
+        let builder = Redlock::builder().urls(&urls[..3]).name(name);
+        builder
+            .guard_window(Duration::from_secs(2))
+            .ttl(Duration::from_secs(2))
+            .connect_timeout(PATIENCE)
+    };
+    let mut clients = Vec::new();
+    for builder in [
+        client("stranded"),
+        client("following").follow_changes(true),
+        client("prepared").spare_node(NodeConfig::from_url(&urls[3]).unwrap()),
+    ] {
+        let redlock = builder.connect().await.unwrap();
+        redlock.ready_within(PATIENCE).await.unwrap();
+        clients.push(redlock);
+    }
+    let named = async |edit: &[&str]| {
+        let planned = succeed(&urls[..3], &[&["change", "--dry-run"], edit].concat()).await;
+        let clients = planned["plan"]["stranded_clients"].as_array().unwrap().iter();
+        Vec::from_iter(clients.map(|client| client.as_str().unwrap().split(' ').next().unwrap().to_owned()))
+    };
+    assert_eq!(named(&["--remove", &urls[2]]).await, [""; 0]);
+    let replace = format!("{}={}", urls[2], urls[3]);
+    assert_eq!(named(&["--replace", &replace]).await, ["stranded"]);
+
+    let (_, begun) = said(&urls[..3], &["--replace", &replace, "--yes", "--no-finish", "-q"]).await;
+    assert!(
+        begun.contains("stranded on ") && !begun.contains("following on "),
+        "{begun}"
+    );
+    let mut command = with(&urls[..3], &["members", "finish", "-q"]);
+    command.envs(SETTINGS);
+    let finished = text(&finish(command).await.stderr);
+    let advice = finished.lines().last().unwrap_or_default();
+    assert!(
+        advice.contains("stranded on ") && !advice.contains("prepared on "),
+        "{finished}"
+    );
+    assert!(
+        advice.contains(&testbed.nodes()[3].addr().to_string()),
+        "{finished}"
     );
 }

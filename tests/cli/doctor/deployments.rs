@@ -252,3 +252,20 @@ async fn seed_outside_cluster_is_reported_and_unused() {
     let output = finish(with(&with_a_member, &run)).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
 }
+
+#[tokio::test]
+async fn unlimited_cluster_links_are_reported_needs_sharded_channels() {
+    let cluster = common::cluster::Cluster::start(3, 0).await;
+    let urls = [cluster.url()];
+    let unlimited = async || {
+        let (_, found, _) = examine(&urls, &[]).await;
+        Vec::from_iter(
+            found
+                .into_iter()
+                .filter(|found| found.ends_with(" cluster_links_unlimited")),
+        )
+    };
+    assert_eq!(unlimited().await, [""; 0]);
+    super::set(&cluster.0.nodes()[1], &[("cluster-link-sendbuf-limit", "0")]).await;
+    assert_eq!(unlimited().await, ["1 cluster_links_unlimited"]);
+}

@@ -3,9 +3,12 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
+use common::forwarder::Forwarder;
+use quorlock::testbed::Testbed;
+
 use super::{examine, set, tell};
 use crate::one_node;
-use crate::support::{finish, text, with};
+use crate::support::{finish, outcome, text, with};
 
 async fn succeeds(urls: &[String], arguments: &[&str]) {
     let output = finish(with(urls, arguments)).await;
@@ -75,4 +78,55 @@ async fn failing_lock_is_an_error() {
             .len(),
         0
     );
+}
+
+#[tokio::test]
+async fn server_without_resp3_is_named_as_the_cause_of_polling() {
+    let builder = Testbed::builder().nodes(1).arg("rename-command HELLO", "hidden");
+    let testbed = builder.start().await.unwrap();
+    let (code, found, told) = examine(&testbed.urls(), &[]).await;
+    assert!(code == Some(0) && found.contains("0 no_wake_up"), "{told:#}");
+    assert!(told["findings"].to_string().contains("RESP3"), "{told:#}");
+}
+
+#[tokio::test]
+async fn wake_up_that_never_arrives_is_reported() {
+    let testbed = one_node().await;
+    let misdirect = |words: &[String]| {
+        (words[0] == "PUBLISH").then(|| ["PUBLISH", "elsewhere", ""].map(String::from).into())
+    };
+    let service = Forwarder::rewriting(testbed.nodes()[0].addr(), misdirect).await;
+    let (code, found, told) = examine(&[service.url()], &[]).await;
+    assert!(code == Some(0) && found.contains("0 no_wake_up"), "{told:#}");
+    assert!(
+        told["findings"].to_string().contains("has not arrived"),
+        "{told:#}"
+    );
+}
+
+#[tokio::test]
+async fn service_without_run_id_cannot_be_used() {
+    let testbed = one_node().await;
+    for (field, name) in [
+        ("upstash_version:1.13.3", "it is Upstash,"),
+        (
+            "os:Amazon ElastiCache\r\nredis_mode:cluster",
+            "it is Amazon ElastiCache,",
+        ),
+        ("os:Linux", "it is a service"),
+    ] {
+        let info = format!("# Server\r\nredis_version:7.2.4\r\n{field}\r\n");
+        let answer = move |words: &[String]| (words[0] == "INFO").then(|| vec!["ECHO".into(), info.clone()]);
+        let urls = [Forwarder::rewriting(testbed.nodes()[0].addr(), answer)
+            .await
+            .url()];
+        for (command, expected) in [(&["run", "job", "--", "true"][..], 78), (&["doctor"], 1)] {
+            let (code, said) = outcome(&urls, command).await;
+            assert!(code == expected && said.contains(name), "{said}");
+            assert!(
+                said.contains("cannot be used") && !said.contains("fix these"),
+                "{said}"
+            );
+        }
+    }
 }

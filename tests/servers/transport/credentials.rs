@@ -1,6 +1,8 @@
 //! Passwords that rotate and credentials that expire, under a lease.
 
 use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use quorlock::testbed::{TestNode, Testbed};
@@ -108,6 +110,53 @@ async fn connections_reauthenticate_before_expiry() {
     renewed(&lease).await;
     assert_eq!(connections(&testbed.nodes()[0]).await, before);
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
+}
+
+#[tokio::test]
+async fn subscriber_outlasts_failed_renewals_of_credentials() {
+    let testbed = testbed(1, false).await;
+    let node = &testbed.nodes()[0];
+    set_password(&testbed, "0").await;
+    let failures_left = Arc::new(AtomicU32::new(0));
+    let failures = failures_left.clone();
+    let provider = CredentialsProvider::from_fn(move || {
+        std::future::ready(
+            match failures.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) {
+                Ok(_) => Err("the provider is down"),
+                Err(_) => Ok(Credentials::password("0").valid_for(Duration::from_secs(1))),
+            },
+        )
+    });
+    let holder = common::unguarded(testbed.urls()).connect().await.unwrap();
+    let _lease = holder.lock("a").acquire().await.unwrap();
+    let waiter = connect(&testbed, provider).await;
+    tokio::spawn(waiter.lock("a").forever().acquire());
+    eventually("the waiter has subscribed", async || {
+        !common::inboxes(node).await.is_empty()
+    })
+    .await;
+    let subscriber = async || {
+        let list = common::tell(node, &["CLIENT", "LIST", "TYPE", "PUBSUB"]).await;
+        let own = list
+            .as_str()
+            .unwrap()
+            .lines()
+            .find(|line| line.contains(&format!(" user={USER} ")));
+        own.map(str::to_owned).expect("the waiter is subscribed")
+    };
+    let id = |line: String| line.split(' ').next().unwrap().to_owned();
+    let before = id(subscriber().await);
+
+    failures_left.store(6, SeqCst);
+    eventually("the renewals have failed", async || {
+        failures_left.load(SeqCst) == 0
+    })
+    .await;
+    eventually("the subscriber authenticates again", async || {
+        subscriber().await.contains(" cmd=auth ")
+    })
+    .await;
+    assert_eq!(id(subscriber().await), before);
 }
 
 /// Setting a variable here would race with other threads. `PATH` is set also when the tests run without cargo.

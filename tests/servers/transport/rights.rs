@@ -115,3 +115,20 @@ async fn the_rights_in_the_manual_are_enough() {
     let lease = redlock.lock("x").acquire().await.unwrap();
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
+
+#[tokio::test]
+async fn waiter_of_database_zero_subscribes_without_select() {
+    let testbed = testbed(1, false).await;
+    let node = &testbed.nodes()[0];
+    let user = ["ACL", "SETUSER", "app", "on", ">pw"];
+    common::tell(node, &[&user[..], &common::recommended_rights()].concat()).await;
+    let url = format!("redis://app:pw@{}/0", node.addr());
+    let holder = Redlock::connect([&url]).await.unwrap();
+    let _lease = holder.lock("x").acquire().await.unwrap();
+    let waiter = Redlock::connect([&url]).await.unwrap();
+    tokio::spawn(waiter.lock("x").forever().acquire());
+    eventually("the waiter has subscribed", async || {
+        !common::inboxes(node).await.is_empty()
+    })
+    .await;
+}

@@ -21,6 +21,7 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
     let redlock = nodes::connect_to_all(existing, None, existing.nodes.connect_timeout).await?;
 
     let (outcome, text) = if redlock.nodes().iter().all(grants_locks) {
+        redlock.check_addresses().await.map_err(failure)?;
         if redlock.has_restart_guard() {
             ("unchanged", "the nodes already grant locks")
         } else {
@@ -60,6 +61,7 @@ fn grants_locks(node: &NodeStatus) -> bool {
 fn failure(error: InitError) -> Failure {
     let code = match error {
         InitError::InUse { .. } => exit::HELD,
+        InitError::Unfit { .. } => exit::MISCONFIGURED,
         _ => exit::NO_QUORUM,
     };
     Failure::new(code, error.to_string())

@@ -139,6 +139,42 @@ pub enum Unfit {
         /// The command's name.
         command: &'static str,
     },
+    /// Connections to the node's address reach different servers, so clients could each get the same lock on another master.
+    #[error(
+        "its address leads to different servers ({}), as a load balancer or a Kubernetes Service over several pods does: give \
+         each server an address of its own, and name a Sentinel group by redis-sentinel://",
+        roles(*.masters, *.replicas)
+    )]
+    #[non_exhaustive]
+    SeveralServers {
+        /// How many masters were seen.
+        masters: usize,
+        /// How many replicas were seen.
+        replicas: usize,
+    },
+    /// The server's `INFO` has no `run_id`, as on serverless services. Clients could not notice a restart or a fail-over.
+    #[error(
+        "it is {}, and cannot be used: run_id is missing from its INFO, so a restart that loses locks would go unnoticed",
+        .service.unwrap_or("a service or proxy")
+    )]
+    #[non_exhaustive]
+    NoRunId {
+        /// The service's name, if its `INFO` tells.
+        service: Option<&'static str>,
+    },
+}
+
+/// Returns a text such as "1 master and 2 replicas".
+fn roles(masters: usize, replicas: usize) -> String {
+    let mut parts = Vec::new();
+    for (count, role) in [(masters, "master"), (replicas, "replica")] {
+        match count {
+            0 => {}
+            1 => parts.push(format!("1 {role}")),
+            _ => parts.push(format!("{count} {role}s")),
+        }
+    }
+    parts.join(" and ")
 }
 
 impl Unfit {
@@ -148,6 +184,7 @@ impl Unfit {
         matches!(
             self,
             Unfit::Replica
+                | Unfit::SeveralServers { .. }
                 | Unfit::UncoveredSlot
                 | Unfit::SeedWithoutCluster { .. }
                 | Unfit::MissingCommand { .. }

@@ -43,6 +43,12 @@ pub(crate) fn process(info: &Info, epoch: Option<u64>, is_slot: bool) -> Result<
     if info.mode() == Some("sentinel") {
         return Err(Unfit::Sentinel);
     }
+    // Before the advice on clusters and versions, which would not help.
+    if info.version().is_some() && info.text("run_id").is_none_or(str::is_empty) {
+        return Err(Unfit::NoRunId {
+            service: hosted_service(info),
+        });
+    }
     if !is_slot && (info.mode() == Some("cluster") || info.text("cluster_enabled") == Some("1")) {
         return Err(Unfit::ClusterMember);
     }
@@ -70,6 +76,16 @@ pub(crate) fn process(info: &Info, epoch: Option<u64>, is_slot: bool) -> Result<
         former_master,
         epoch,
     })
+}
+
+/// Returns the name of the hosted service that has written this `INFO`, if the service is known.
+fn hosted_service(info: &Info) -> Option<&'static str> {
+    if info.text("upstash_version").is_some() {
+        return Some("Upstash");
+    }
+    ["Amazon ElastiCache", "Amazon MemoryDB"]
+        .into_iter()
+        .find(|service| info.text("os") == Some(service))
 }
 
 /// Returns a field of `INFO` without which the server cannot be checked.
@@ -167,12 +183,7 @@ mod tests {
                     version: "next".into(),
                 },
             ),
-            (
-                ("run_id", ""),
-                Unfit::Unreadable {
-                    detail: "run_id is missing".into(),
-                },
-            ),
+            (("run_id", ""), Unfit::NoRunId { service: None }),
             (
                 ("run_id", "a b"),
                 Unfit::Unreadable {

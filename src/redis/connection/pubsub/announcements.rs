@@ -226,7 +226,6 @@ impl Session {
         confirmations.push(confirmation);
         let mut idle_since = Instant::now();
         let mut elsewhere = pin!(addresses.wait_until_elsewhere(self.peer));
-        let expires = self.subscriber.expires.unwrap_or(idle_since);
         let mut next_ping = Instant::now() + PUBSUB_PING_INTERVAL;
         let mut next_resubscribe = Instant::now() + PUBSUB_RESUBSCRIBE_INTERVAL;
         loop {
@@ -280,9 +279,6 @@ impl Session {
                     next_resubscribe = Instant::now() + PUBSUB_RESUBSCRIBE_INTERVAL;
                 }
                 fault = self.subscriber.ended() => return Some(fault),
-                () = sleep_until(expires), if self.subscriber.expires.is_some() => {
-                    return Some(Fault::disconnected("reconnecting, because the credentials are about to expire"));
-                }
                 () = &mut elsewhere => return Some(Fault::disconnected("the node has moved")),
                 () = sleep_until(idle_since + PUBSUB_IDLE_TIMEOUT), if is_idle => return None,
             }

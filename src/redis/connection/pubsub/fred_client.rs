@@ -34,6 +34,8 @@ pub(super) async fn connect(
         version: RespVersion::RESP3,
         username: route.config.username.as_deref().map(inline),
         password: route.config.password.as_deref().map(inline),
+        // Channels belong to no database, and fred would need the right to `SELECT` even for database 0.
+        database: None,
         ..pinned(&route.config, route.peer)
     };
     let performance = PerformanceConfig {
@@ -93,6 +95,15 @@ impl Transport for Client {
                 self.unsubscribe(channel).await
             };
             sent.map_err(refusal)
+        })
+    }
+
+    fn authenticate(&self, config: Config) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let words: Vec<String> = config.username.into_iter().chain(config.password).collect();
+            self.custom::<(), String>(command("AUTH"), words)
+                .await
+                .map_err(refusal)
         })
     }
 

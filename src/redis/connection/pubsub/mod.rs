@@ -15,4 +15,4 @@ mod listeners;
 #[cfg(feature = "simulation")]
 mod simulated;
 pub(crate) mod subscriber;
-mod transport;
+pub(crate) mod transport;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
 use std::sync::Arc;
 
-use fred::types::config::Server;
+use fred::types::config::{Config, Server};
 use fred::types::{Message, MessageKind};
 use futures_util::future::BoxFuture;
 use tokio::sync::{broadcast, mpsc, oneshot};
@@ -99,6 +99,12 @@ impl Transport for Simulated {
 
     fn remove_channel(&self, channel: String, _: bool) -> BoxFuture<'_, Result<(), Fault>> {
         Box::pin(ready(self.send(&["UNSUBSCRIBE", &channel], None)))
+    }
+
+    fn authenticate(&self, _: Config) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(ready(Err(Fault::protocol(
+            "RESP2 allows no AUTH on a subscribed connection",
+        ))))
     }
 
     fn ping(&self) -> BoxFuture<'_, Result<(), Fault>> {

@@ -1,15 +1,15 @@
 //! Opens the pub/sub connection to a server. On a cluster, all slots on that server share one such connection (G9).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::SetOnce;
-use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::fred_client;
 use super::transport::{Running, Transport};
 use crate::node::Fault;
-use crate::redis::config::credentials::renewed_after;
+use crate::redis::connection::authentication::renew_credentials;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::pool::Pool;
@@ -21,8 +21,6 @@ pub(crate) type Subscribers = Arc<Pool<Subscriber>>;
 /// A pub/sub connection, which receives the messages about releases and waiters. It is closed when its last user drops it.
 pub(crate) struct Subscriber {
     pub(super) transport: Arc<dyn Transport>,
-    /// When the connection is replaced because its credentials expire. `None` if they do not.
-    pub(super) expires: Option<Instant>,
     /// Why the connection has ended. The first reason stays.
     ended: Arc<SetOnce<Fault>>,
     _task: AbortOnDropHandle<()>,
@@ -50,21 +48,23 @@ impl Subscriber {
     }
 
     async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
-        let (transport, running) = endpoint.pubsub_hedge.open(|| connect(endpoint, route)).await?;
+        let name = format!("{}/announcements", endpoint.client_name);
+        let connect = || connect(route, name.clone(), endpoint.timeout);
+        let (transport, running) = endpoint.pubsub_hedge.open(connect).await?;
         let ended = Arc::new(SetOnce::new());
-        let reason = ended.clone();
+        let (reason, connection) = (ended.clone(), transport.clone());
+        let (node, valid_for, timeout) = (endpoint.node.clone(), route.valid_for, endpoint.timeout);
         let task = tokio::spawn(async move {
+            let log_in = |config| connection.authenticate(config);
             tokio::select! {
                 biased;
                 _ = reason.wait() => {}
                 fault = running => drop(reason.set(fault)),
+                never = renew_credentials(&node, valid_for, timeout, log_in) => match never {},
             }
         });
         Ok(Arc::new(Subscriber {
             transport,
-            expires: route
-                .valid_for
-                .and_then(|valid_for| Instant::now().checked_add(renewed_after(valid_for))),
             ended,
             _task: AbortOnDropHandle::new(task),
         }))
@@ -81,11 +81,15 @@ impl Subscriber {
     }
 }
 
-async fn connect(endpoint: &Endpoint, route: &Route) -> Result<(Arc<dyn Transport>, Running), Fault> {
-    let name = format!("{}/announcements", endpoint.client_name);
+/// Opens a pub/sub connection, and gives it this `name`.
+pub(crate) async fn connect(
+    route: &Route,
+    name: String,
+    timeout: Duration,
+) -> Result<(Arc<dyn Transport>, Running), Fault> {
     #[cfg(feature = "simulation")]
     if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
         return route.dial(&name).await.map(super::simulated::start);
     }
-    fred_client::connect(route, name, endpoint.timeout).await
+    fred_client::connect(route, name, timeout).await
 }

@@ -1,6 +1,7 @@
 //! What the task in `announcements.rs` needs from a pub/sub connection.
 
 use fred::types::Message;
+use fred::types::config::Config;
 use futures_util::future::BoxFuture;
 use tokio::sync::broadcast::Receiver;
 
@@ -11,10 +12,10 @@ use crate::node::Fault;
 pub(super) const MAX_UNREAD_MESSAGES: usize = 128;
 
 /// Owns a transport's socket, and resolves to why the connection has ended. Dropping it closes the connection.
-pub(super) type Running = BoxFuture<'static, Fault>;
+pub(crate) type Running = BoxFuture<'static, Fault>;
 
 /// An open pub/sub connection. It never reconnects.
-pub(super) trait Transport: Send + Sync {
+pub(crate) trait Transport: Send + Sync {
     /// Returns the messages that arrive from now on, from all channels.
     fn messages(&self) -> Receiver<Message>;
 
@@ -22,6 +23,9 @@ pub(super) trait Transport: Send + Sync {
     fn add_channels(&self, channels: Vec<String>, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>>;
 
     fn remove_channel(&self, channel: String, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>>;
+
+    /// Logs in again, with the credentials in `config`. The subscriptions stay.
+    fn authenticate(&self, config: Config) -> BoxFuture<'_, Result<(), Fault>>;
 
     /// Succeeds when the server has executed all earlier commands.
     fn ping(&self) -> BoxFuture<'_, Result<(), Fault>>;

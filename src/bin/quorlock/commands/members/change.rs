@@ -12,6 +12,7 @@ use quorlock::node::Fault;
 use serde_json::json;
 
 use super::format;
+use super::stranded::Stranded;
 use crate::args::{Members, MembersAction};
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
@@ -52,13 +53,20 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
         }
         MembersAction::Finish | MembersAction::Undo => None,
     };
+    let target = match action {
+        MembersAction::Change => plan.as_ref().map(|plan| plan.target.clone()),
+        MembersAction::Finish => before.target(),
+        MembersAction::Undo => None,
+    };
+    let stranded = Stranded::find(&before.members(), target, arguments).await?;
     if arguments.dry_run
         && let Some(plan) = &plan
     {
-        print_plan(plan, report)?;
+        print_plan(plan, &stranded, report)?;
         return Ok(exit::OK);
     }
-    if !confirm(plan.as_ref().filter(|plan| !plan.is_done()), arguments, report).await? {
+    let unfinished = plan.as_ref().filter(|plan| !plan.is_done());
+    if !confirm(unfinished, &stranded, arguments, report).await? {
         let _ = writeln!(stderr(), "not changed");
         return Ok(exit::OK);
     }
@@ -75,9 +83,11 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
         Err(error) => return Err(failure(error, &mut proposer).await),
     };
     let survey = proposer.survey().await;
+    let mut warnings = Vec::from_iter(stranded.advice(outcome));
     // The change covers only one key prefix. Repeat the warnings about other prefixes on these nodes, because the operator's next
     // step is to give the new node list to the clients.
-    for text in &plan.as_ref().map(format::prefix_warnings).unwrap_or_default() {
+    warnings.extend(plan.iter().flat_map(format::prefix_warnings));
+    for text in &warnings {
         report.print(&Event::Log {
             weight: EventLevel::Warning,
             text,
@@ -86,20 +96,20 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
     report.flush();
     out::print(
         report,
-        || json!({"outcome": outcome, "plan": plan.as_ref().map(format::plan_document), "set": format::document(&survey)}),
+        || json!({"outcome": outcome, "plan": plan.as_ref().map(|plan| format::plan_document(plan, &stranded)), "set": format::document(&survey)}),
         || format!("{outcome}; {}", format::text(&survey)),
     )?;
     Ok(exit::OK)
 }
 
 /// Prints the result of `--dry-run`.
-fn print_plan(plan: &Plan, report: &Report) -> Result<(), Failure> {
+fn print_plan(plan: &Plan, stranded: &Stranded, report: &Report) -> Result<(), Failure> {
     out::print(
         report,
-        || json!({"outcome": "planned", "plan": format::plan_document(plan), "set": format::document(&plan.survey)}),
+        || json!({"outcome": "planned", "plan": format::plan_document(plan, stranded), "set": format::document(&plan.survey)}),
         || {
             let mut text = format::plan_text(plan);
-            for warning in format::warnings(plan) {
+            for warning in format::warnings(plan, stranded) {
                 text += &format!("warning: {warning}\n");
             }
             text
@@ -145,9 +155,16 @@ fn report_step(step: Step, report: &Report) {
 
 /// Shows the plan, and returns whether to proceed. Unless `--yes` is given, the user must confirm a new change and any
 /// action with `--force`.
-async fn confirm(plan: Option<&Plan>, arguments: &Members, report: &Report) -> Result<bool, Failure> {
+async fn confirm(
+    plan: Option<&Plan>,
+    stranded: &Stranded,
+    arguments: &Members,
+    report: &Report,
+) -> Result<bool, Failure> {
     let text = plan.map(format::plan_text).unwrap_or_default();
-    let warnings = plan.map(format::warnings).unwrap_or_default();
+    let warnings = plan
+        .map(|plan| format::warnings(plan, stranded))
+        .unwrap_or_default();
     let lines = text.lines().map(|text| (EventLevel::Notice, text));
     for (weight, text) in lines.chain(warnings.iter().map(|text| (EventLevel::Warning, &**text))) {
         let line = Event::Log { weight, text };

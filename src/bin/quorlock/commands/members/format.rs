@@ -7,6 +7,7 @@ use quorlock::change::{Plan, Survey, SurveyedNode, WayOut};
 use quorlock::node::Fault;
 use serde_json::{Value, json};
 
+use super::stranded::Stranded;
 use super::{as_strs, fault_documents};
 use crate::connect::nodes::quorum;
 use crate::output::format::{counted, millis, short};
@@ -81,13 +82,14 @@ pub(super) fn text(survey: &Survey) -> String {
     text
 }
 
-pub(super) fn plan_document(plan: &Plan) -> Value {
+pub(super) fn plan_document(plan: &Plan, stranded: &Stranded) -> Value {
     let (old, new) = tolerated_failures(plan);
     json!({
         "target": as_strs(&plan.target), "pinned": plan.is_pinned, "needs_force": plan.needs_force,
         "guard_wait_ms": millis(plan.guard_wait), "leftover_wait_ms": millis(plan.leftover_wait),
         "lease_wait_ms": millis(plan.lease_wait), "survives": new, "survived_before": old,
         "other_prefixes": as_strs(&plan.other_prefixes), "unsearched": fault_documents(&plan.unsearched),
+        "stranded_clients": as_strs(&stranded.clients),
     })
 }
 
@@ -129,7 +131,7 @@ fn tolerated_failures(plan: &Plan) -> (usize, usize) {
     (old - quorum(old), new - quorum(new))
 }
 
-pub(super) fn warnings(plan: &Plan) -> Vec<String> {
+pub(super) fn warnings(plan: &Plan, stranded: &Stranded) -> Vec<String> {
     let (old, new) = tolerated_failures(plan);
     let mut warnings = Vec::new();
     if new < old {
@@ -137,6 +139,7 @@ pub(super) fn warnings(plan: &Plan) -> Vec<String> {
             "the new set survives fewer failed nodes: {new} instead of {old}"
         ));
     }
+    warnings.extend(stranded.warning());
     warnings.extend(prefix_warnings(plan));
     warnings
 }

@@ -5,9 +5,11 @@
 //!
 //! * `change.rs`: the actions `change`, `finish` and `undo`, which change the node set.
 //! * `format.rs`: formats the node set and the plan of a change as text and JSON.
+//! * `stranded.rs`: the clients that a change leaves without locks.
 
 mod change;
 mod format;
+mod stranded;
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -1,0 +1,46 @@
+//! Renews the credentials of an open connection before they expire. The connection stays in use if a renewal fails.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+
+use fred::types::config::Config;
+use tokio::time::sleep;
+
+use crate::node::Fault;
+use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
+use crate::redis::config::node_config::NodeConfig;
+use crate::redis::wire::fault;
+
+const LOG_TARGET: &str = "quorlock::redis::master::reconnect";
+
+/// Calls `authenticate` with fresh credentials whenever the current ones, which are `valid_for` so long, are about to expire.
+pub(crate) async fn renew_credentials<F: Future<Output = Result<(), Fault>>>(
+    node: &NodeConfig,
+    valid_for: Option<Duration>,
+    timeout: Duration,
+    authenticate: impl Fn(Config) -> F,
+) -> Infallible {
+    let Some(mut valid_for) = valid_for else {
+        return pending().await;
+    };
+    let mut delay = renewed_after(valid_for);
+    loop {
+        sleep(delay).await;
+        let renewal = async {
+            let (config, valid_for) = node.with_current_credentials().await?;
+            authenticate(config).await.map(|()| valid_for)
+        };
+        match fault::within(timeout, renewal).await {
+            Ok(next) => {
+                valid_for = next.unwrap_or(valid_for);
+                delay = renewed_after(valid_for);
+            }
+            Err(fault) => {
+                tracing::warn!(target: LOG_TARGET, node = &**node.name(), %fault, "not authenticated again, so the server may close the connection when the old credentials expire; retrying");
+                // Renewal starts with a fifth of the validity left, so there is time for a retry.
+                delay = (valid_for / 10).max(SHORTEST_PERIOD);
+            }
+        }
+    }
+}
