@@ -61,7 +61,13 @@ const REDIS: Rows = &[
     &["wire"],
 ];
 
-const CONNECTION: Rows = &[&["pubsub"], &["pipeline"], &["link"], &["probe"]];
+const CONNECTION: Rows = &[
+    &["pubsub"],
+    &["pipeline"],
+    &["link"],
+    &["authentication", "servers_behind"],
+    &["probe"],
+];
 
 const TOOL: Rows = &[
     &["main"],
