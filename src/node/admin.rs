@@ -59,9 +59,9 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
-    /// Fails if the node's address leads to several servers. Each of the check's three steps may take `limit`.
+    /// Fails if the node's address leads to several servers. The node limits the time of this check itself.
     #[doc(hidden)]
-    fn check_address(&self, _limit: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+    fn check_address(&self) -> BoxFuture<'static, Result<(), Fault>> {
         ready(Ok(())).boxed()
     }
 

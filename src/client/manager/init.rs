@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use super::Redlock;
-use super::operate::ADMIN_TIMEOUT;
 use crate::node::{Admin, Agreement, ClientId, Fault, Node, Unfit};
-use crate::options::{CLIENT_SUFFIX, PROBE_SUFFIX, RECORD_SUFFIX, TABLE_SUFFIX, VIEWS_SUFFIX, literal};
+use crate::options::{
+    CLIENT_SUFFIX, MAX_TTL, PROBE_SUFFIX, RECORD_SUFFIX, TABLE_SUFFIX, VIEWS_SUFFIX, literal,
+};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::sys::timer::sleep_until;
@@ -104,19 +104,8 @@ impl Redlock {
     /// [`InitError::Unfit`], or [`InitError::Unavailable`] if an address cannot be resolved.
     #[doc(hidden)]
     pub async fn check_addresses(&self) -> Result<(), InitError> {
-        let check = |node: &Arc<dyn Node>| {
-            // Spawned, because the caller's runtime may be unable to open connections (T6).
-            let task = self
-                .inner
-                .context
-                .runtime
-                .spawn(node.admin().check_address(ADMIN_TIMEOUT / 3));
-            task.map(|ended| {
-                ended.unwrap_or_else(|_| Err(Fault::disconnected("the client's runtime has ended")))
-            })
-            .boxed()
-        };
-        match self.ask_all_nodes(check).await {
+        let checked = self.ask_all_nodes_within(MAX_TTL, |node| node.admin().check_address());
+        match checked.await {
             Ok(_) => Ok(()),
             Err((node, Fault::Unfit(unfit))) => Err(InitError::Unfit { node, unfit }),
             Err(failure) => Err(unavailable(failure)),

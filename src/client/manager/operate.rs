@@ -21,13 +21,22 @@ use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
 
 /// How long a node may take to answer an administrative request, such as storing the guard window.
-pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Redlock {
     /// Sends a request to every node of every partition. Returns all answers, or the name and fault of the first node in the list
     /// that failed.
     pub(super) async fn ask_all_nodes<T>(
         &self,
+        ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
+    ) -> Result<Vec<T>, (Arc<str>, Fault)> {
+        self.ask_all_nodes_within(ADMIN_TIMEOUT, ask).await
+    }
+
+    /// As [`ask_all_nodes`](Self::ask_all_nodes), with another timeout.
+    pub(super) async fn ask_all_nodes_within<T>(
+        &self,
+        limit: Duration,
         ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<Vec<T>, (Arc<str>, Fault)> {
         let context = &self.inner.context;
@@ -38,12 +47,12 @@ impl Redlock {
         }
         let requests: Vec<_> = nodes
             .iter()
-            .map(|node| timeout(&context.runtime, ADMIN_TIMEOUT, ask(node)))
+            .map(|node| timeout(&context.runtime, limit, ask(node)))
             .collect();
         let answers = join_all(requests).await;
         let mut values = Vec::with_capacity(nodes.len());
         for (node, answer) in nodes.iter().zip(answers) {
-            match answer.unwrap_or(Err(Fault::Timeout { after: ADMIN_TIMEOUT })) {
+            match answer.unwrap_or(Err(Fault::Timeout { after: limit })) {
                 Ok(value) => values.push(value),
                 Err(fault) => return Err((node.name().clone(), fault)),
             }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::inspection::parse_page;
 use crate::node::Fault;
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX, literal};
+use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::protocol::set::view::{Difference, View};
 use crate::redis::config::address_book::AddressBook;
 use crate::redis::config::node_config::NodeConfig;
@@ -34,6 +35,8 @@ const SCAN_COUNT: &str = "1000";
 /// The scan for clients may take this multiple of the request timeout in total. `SCAN` visits all keys, including those
 /// of other programs.
 const SCAN_TIMEOUT_FACTOR: u32 = 12;
+/// A client whose last heartbeat is older has ended. Its description stays for a guard window.
+const MAX_HEARTBEAT_AGE: Duration = MAX_HEARTBEAT_PERIOD.saturating_mul(2);
 
 /// The node lists that clients use, according to the queried nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,12 +55,16 @@ pub struct Registrations {
 }
 
 impl Registrations {
-    /// Returns the clients that would get no locks after a change to the nodes with these addresses, because they neither
+    /// Returns the running clients that would get no locks after a change to the nodes with these addresses, because they neither
     /// [follow changes](crate::RedlockBuilder::follow_changes) nor know all of these nodes. Clients of version 0.2.3 and earlier do
-    /// not tell whether they follow, and are included.
+    /// not tell whether they follow, and are included. So are clients that have ended in the last ten seconds.
     pub fn stranded_by(&self, target: &[Arc<str>]) -> Vec<Arc<str>> {
         let mut stranded = BTreeSet::new();
-        for client in &self.clients {
+        for client in self
+            .clients
+            .iter()
+            .filter(|client| client.age <= MAX_HEARTBEAT_AGE)
+        {
             let listed = client.view.addresses();
             let knows = |node| listed.contains(node) || client.further_nodes.includes(node);
             if !target.iter().all(knows) {
@@ -91,6 +98,8 @@ pub struct NodeList {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ClientEntry {
     view: View,
+    /// The time since the client's last heartbeat.
+    age: Duration,
     /// The executable, the host and the process ID.
     description: Arc<str>,
     window: Option<Duration>,
@@ -257,6 +266,8 @@ async fn clients(
 ) -> Result<Vec<ClientEntry>, Fault> {
     let pattern = format!("{}*{CLIENT_SUFFIX}", literal(prefix));
     let mut found = Vec::new();
+    let time = with_timeout(request_timeout, connection.ask(resp::command(&["TIME"]))).await;
+    let now_millis = time.ok().and_then(|time| time.as_micros()).unwrap_or(0) / 1_000;
     let mut cursor = "0".to_owned();
     let started = Instant::now();
     let scan_timeout = request_timeout.saturating_mul(SCAN_TIMEOUT_FACTOR);
@@ -269,7 +280,11 @@ async fn clients(
         let keys = keys.iter().filter_map(Value::as_str);
         let gets = keys.map(|key| resp::command(&["GET", key])).collect();
         for description in with_timeout(request_timeout, connection.ask_all(gets)).await? {
-            found.extend(description?.as_str().and_then(parse_client));
+            found.extend(
+                description?
+                    .as_str()
+                    .and_then(|text| parse_client(text, now_millis)),
+            );
         }
         let Some(next) = next else { return Ok(found) };
         cursor = next.to_string();
@@ -283,11 +298,13 @@ async fn clients(
 
 /// Parses the value of a client's key: a timestamp, the client's description, and its node list. `None` if it is
 /// malformed.
-fn parse_client(description: &str) -> Option<ClientEntry> {
-    let (_, rest) = description.split_once(' ')?;
+fn parse_client(description: &str, now_millis: i64) -> Option<ClientEntry> {
+    let (written, rest) = description.split_once(' ')?;
+    let age = now_millis.saturating_sub(written.parse().ok()?);
     let (client, view) = rest.split_once(' ')?;
     Some(ClientEntry {
         view: view.parse().ok()?,
+        age: Duration::from_millis(age.try_into().unwrap_or(0)),
         description: readable(client).into(),
         window: window(client),
         further_nodes: FurtherNodes::decode(client),
@@ -331,14 +348,25 @@ mod tests {
     }
 
     #[test]
+    fn ended_clients_are_not_stranded() {
+        let clients =
+            ["90000 running ?@a:1", "89999 ended ?@a:1"].map(|text| parse_client(text, 100_000).unwrap());
+        let found = Registrations {
+            clients: clients.into(),
+            ..Registrations::default()
+        };
+        assert_eq!(found.stranded_by(&["b:1".into()]), [Arc::from("running")]);
+    }
+
+    #[test]
     fn parses_client_entry() {
         let ClientEntry {
             view, description, ..
-        } = parse_client("1700000000000 worker%20on%20a%20(pid%201) ?@b:1 ?@a:1").unwrap();
+        } = parse_client("1700000000000 worker%20on%20a%20(pid%201) ?@b:1 ?@a:1", 0).unwrap();
         assert_eq!(&*description, "worker on a (pid 1)");
         assert_eq!(view.addresses(), [Arc::from("a:1"), Arc::from("b:1")]);
         for damaged in ["", "1", "1 who", "1 who damaged"] {
-            assert!(parse_client(damaged).is_none(), "{damaged}");
+            assert!(parse_client(damaged, 0).is_none(), "{damaged}");
         }
     }
 }

@@ -27,18 +27,34 @@ pub(crate) async fn several_servers(
     addresses: &[SocketAddr],
     limit: Duration,
 ) -> Option<Unfit> {
-    // All connections are open before the first is asked. So a balancer that chooses the idlest server uses every server, and a
-    // server that restarts meanwhile does not count twice.
-    let openings = (0..CONNECTIONS.max(addresses.len())).map(|number| {
+    let open = |number| {
         let peer = addresses.iter().cycle().nth(number).copied();
         timeout(limit, Connection::open(config, peer, CLIENT_NAME))
-    });
-    let mut connections: Vec<Connection> = join_all(openings).await.into_iter().flatten().flatten().collect();
-    let reads = connections
-        .iter_mut()
-        .map(|connection| timeout(limit, read_server(connection)));
-    let is_master_by_run_id: BTreeMap<String, bool> =
-        join_all(reads).await.into_iter().flatten().flatten().collect();
+    };
+    let mut connections = Vec::from_iter(open(0).await.into_iter().flatten());
+    // Clients that connect meanwhile must not be refused.
+    let free = read_infos(&mut connections, limit)
+        .await
+        .first()
+        .and_then(free_connections);
+    let count = CONNECTIONS
+        .max(addresses.len())
+        .min(free.map_or(usize::MAX, |free| free / 2));
+    // All connections are open before their servers are compared. So a balancer that chooses the idlest server uses every server, and a
+    // server that restarts meanwhile does not count twice.
+    connections.extend(
+        join_all((1..count).map(open))
+            .await
+            .into_iter()
+            .flatten()
+            .flatten(),
+    );
+    let infos = read_infos(&mut connections, limit).await;
+    // A sentinel has no role, and is left out.
+    let is_master_by_run_id: BTreeMap<&str, bool> = infos
+        .iter()
+        .filter_map(|info| Some((info.text("run_id")?, info.text("role")? == "master")))
+        .collect();
 
     let servers = is_master_by_run_id.len();
     let masters = is_master_by_run_id
@@ -51,9 +67,20 @@ pub(crate) async fn several_servers(
     })
 }
 
-/// Returns the server's run ID, and whether the server is a master. `None` also for a sentinel, which has no role.
-async fn read_server(connection: &mut Connection) -> Option<(String, bool)> {
-    let reply = connection.ask(resp::command(&["INFO"])).await.ok()?;
-    let info = Info::read(reply.as_str()?);
-    Some((info.text("run_id")?.to_owned(), info.text("role")? == "master"))
+/// Returns the `INFO` of each connection that answers within `limit`.
+async fn read_infos(connections: &mut [Connection], limit: Duration) -> Vec<Info> {
+    let reads = connections
+        .iter_mut()
+        .map(|connection| timeout(limit, connection.ask(resp::command(&["INFO"]))));
+    let replies = join_all(reads).await.into_iter().flatten().flatten();
+    replies
+        .filter_map(|reply| reply.as_str().map(Info::read))
+        .collect()
+}
+
+fn free_connections(info: &Info) -> Option<usize> {
+    let free = info
+        .number("maxclients")?
+        .saturating_sub(info.number("connected_clients")?);
+    usize::try_from(free).ok()
 }

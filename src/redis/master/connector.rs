@@ -172,7 +172,6 @@ impl RedisConnector {
             last_server: Mutex::default(),
             has_clock_lead: Default::default(),
             lacks_cluster_info: Default::default(),
-            servers_beside_replica: Default::default(),
             client_name,
             warned: Mutex::default(),
             warned_of_settings: self.shared.warned_of_settings.clone(),

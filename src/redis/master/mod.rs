@@ -47,6 +47,7 @@ pub(crate) struct RedisNode {
     handle: NodeHandle,
     heartbeat: Arc<Heartbeat>,
     announcements: Announcements,
+    runtime: Runtime,
     retired: CancellationToken,
     _stop_tasks: DropGuard,
 }
@@ -89,6 +90,7 @@ impl RedisNode {
             handle,
             heartbeat: heartbeat.clone(),
             announcements,
+            runtime: runtime.clone(),
             retired,
             _stop_tasks: stop.drop_guard(),
         }
@@ -255,15 +257,11 @@ impl Admin for RedisNode {
         .boxed()
     }
 
-    fn check_address(&self, limit: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+    fn check_address(&self) -> BoxFuture<'static, Result<(), Fault>> {
         let endpoint = self.handle.endpoint.clone();
-        async move {
-            match endpoint.several_servers(limit).await? {
-                Some(unfit) => Err(Fault::Unfit(unfit)),
-                None => Ok(()),
-            }
-        }
-        .boxed()
+        // Spawned, because the caller's runtime may be unable to open connections (T6).
+        let check = self.runtime.spawn(async move { endpoint.check_address().await });
+        async { check.await.unwrap_or_else(|_| Err(Fault::connection_ended())) }.boxed()
     }
 
     fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {

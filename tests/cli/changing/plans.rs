@@ -133,6 +133,10 @@ async fn change_names_the_clients_that_do_not_follow() {
     let mut command = with(&urls[..3], &["members", "finish", "-q"]);
     command.envs(SETTINGS);
     let finished = text(&finish(command).await.stderr);
+    assert!(
+        finished.contains("will get no locks after the change"),
+        "{finished}"
+    );
     let advice = finished.lines().last().unwrap_or_default();
     assert!(
         advice.contains("stranded on ") && !advice.contains("prepared on "),

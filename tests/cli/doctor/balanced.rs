@@ -74,3 +74,31 @@ async fn one_master_behind_a_balancer_is_accepted() {
     assert_eq!(code, Some(0), "{told:#}");
     assert_eq!(outcome(&urls, &["init", "--yes"]).await.0, 0);
 }
+
+#[tokio::test]
+async fn init_waits_for_slow_credentials() {
+    let testbed = Testbed::builder().nodes(1).password("pw").start().await.unwrap();
+    let urls = [format!("redis://{}", testbed.nodes()[0].addr())];
+    let slow = [
+        "init",
+        "--yes",
+        "--credentials-command",
+        "sleep 2; echo pw",
+        "--connect-timeout=30s",
+    ];
+    let (code, said) = outcome(&urls, &slow).await;
+    assert_eq!(code, 0, "{said}");
+}
+
+#[tokio::test]
+async fn comparison_leaves_connections_for_clients() {
+    let testbed = Testbed::builder()
+        .nodes(1)
+        .arg("maxclients", "12")
+        .start()
+        .await
+        .unwrap();
+    let node = &testbed.nodes()[0];
+    examine(&testbed.urls(), &[]).await;
+    assert_eq!(common::info(node, "rejected_connections").await, "0");
+}

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{FutureExt, join_all};
 use tokio::time::Instant;
 
 use crate::error::ConnectError;
@@ -39,12 +40,37 @@ pub(super) async fn wait_for_quorum(
     let guard = settings.rules.is_guarded.then_some(Duration::ZERO);
     loop {
         let health = Health::of(set, nodes, guard);
-        if let Some(outcome) = wait.check(&health) {
-            return outcome;
+        match wait.check(&health) {
+            Some(Err(ConnectError::Misconfigured(votes))) => {
+                return Err(ConnectError::Misconfigured(explain_replicas(nodes, votes).await));
+            }
+            Some(outcome) => return outcome,
+            None => {}
         }
         let limit = wait.next_deadline().saturating_duration_since(Instant::now());
         health::outdated(runtime, vec![health], limit).await;
     }
+}
+
+/// Names the real cause for each node whose address has led to a replica, but leads to other servers, too (R1).
+async fn explain_replicas(nodes: &Nodes, mut votes: Votes) -> Votes {
+    let mut checks = Vec::new();
+    for (number, vote) in votes.iter().enumerate() {
+        if vote.fault() == Some(&Fault::Unfit(Unfit::Replica)) {
+            checks.push(
+                nodes[number]
+                    .admin()
+                    .check_address()
+                    .map(move |checked| (number, checked)),
+            );
+        }
+    }
+    for (number, checked) in join_all(checks).await {
+        if let Err(several @ Fault::Unfit(_)) = checked {
+            votes.replace_answer(number, Err(several));
+        }
+    }
+    votes
 }
 
 /// Returns the error for a node set in which no quorum is up at present.

@@ -7,13 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::run_ids::RunIds;
 use super::time::ServerTime;
 use super::window::StoredWindow;
-use crate::node::{Fault, Unfit};
+use crate::node::Fault;
 use crate::protocol::set::incarnation::{ClockLead, IncarnationId};
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
@@ -65,8 +64,6 @@ pub(crate) struct Endpoint {
     pub(crate) has_clock_lead: AtomicBool,
     /// Whether the server has refused `CLUSTER INFO` to this user.
     pub(crate) lacks_cluster_info: AtomicBool,
-    /// What the comparison of servers has found after the address led to a replica. It takes many connections, so it runs once.
-    pub(crate) servers_beside_replica: OnceCell<Option<Unfit>>,
     /// The name that `CLIENT LIST` shows for the connections.
     pub(crate) client_name: Arc<str>,
     /// The warnings that were logged for this node, so that a reconnect does not repeat them.
@@ -137,10 +134,10 @@ impl Endpoint {
         }
     }
 
-    /// Compares the servers behind the node's address. A sentinel or a cluster names one server, so only a fixed address is checked.
-    pub(crate) async fn several_servers(&self, limit: Duration) -> Result<Option<Unfit>, Fault> {
+    /// Fails if the node's address leads to several servers. A sentinel or a cluster names one server, so only a fixed address is checked.
+    pub(crate) async fn check_address(&self) -> Result<(), Fault> {
         if self.discovery.is_some() {
-            return Ok(None);
+            return Ok(());
         }
         let find = async {
             Ok((
@@ -148,16 +145,9 @@ impl Endpoint {
                 Route::to(&self.node, None, None).await?,
             ))
         };
-        let (addresses, route) = Progress::default().within(limit, find).await?;
-        Ok(several_servers(&route.config, &addresses, limit).await)
-    }
-
-    /// Returns the fault of a node whose address has led to a replica.
-    pub(super) async fn explain_replica(&self) -> Unfit {
-        // The three steps of the comparison must fit into the connect timeout.
-        let compare = || async { self.several_servers(self.timeout / 4).await.ok().flatten() };
-        let several = self.servers_beside_replica.get_or_init(compare).await;
-        several.clone().unwrap_or(Unfit::Replica)
+        let (addresses, route) = Progress::default().within(self.timeout, find).await?;
+        let several = several_servers(&route.config, &addresses, self.timeout).await;
+        several.map_or(Ok(()), |unfit| Err(Fault::Unfit(unfit)))
     }
 
     /// On a cluster, stores this client's partition count, unless a count is stored already.

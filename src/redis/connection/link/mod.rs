@@ -185,11 +185,7 @@ impl Link {
             Some(master) if !is_slot => Some(master.epoch),
             _ => None,
         };
-        let process = match probe::process(info, epoch, is_slot) {
-            Ok(process) => process,
-            Err(Unfit::Replica) => return Err(Fault::Unfit(endpoint.explain_replica().await)),
-            Err(unfit) => return Err(Fault::Unfit(unfit)),
-        };
+        let process = probe::process(info, epoch, is_slot).map_err(Fault::Unfit)?;
         if info.text("loading") == Some("1") {
             return Err(Fault::Loading);
         }

@@ -162,9 +162,10 @@ async fn confirm(
     report: &Report,
 ) -> Result<bool, Failure> {
     let text = plan.map(format::plan_text).unwrap_or_default();
-    let warnings = plan
-        .map(|plan| format::warnings(plan, stranded))
-        .unwrap_or_default();
+    let warnings = match plan {
+        Some(plan) => format::warnings(plan, stranded),
+        None => Vec::from_iter(stranded.warning()),
+    };
     let lines = text.lines().map(|text| (EventLevel::Notice, text));
     for (weight, text) in lines.chain(warnings.iter().map(|text| (EventLevel::Warning, &**text))) {
         let line = Event::Log { weight, text };
@@ -175,7 +176,9 @@ async fn confirm(
             report.print(&line)
         }
     }
-    if arguments.yes || (plan.is_none() && !arguments.force) {
+    // Scripts run `finish` without `--yes`, so only a user at a terminal is asked about the clients.
+    let asks_about_clients = !stranded.clients.is_empty() && question::is_possible();
+    if arguments.yes || (plan.is_none() && !arguments.force && !asks_about_clients) {
         return Ok(true);
     }
     if !question::is_possible() {
