@@ -133,7 +133,7 @@ impl RedlockBuilder {
                 .iter()
                 .map(|node| {
                     examined.remove(&node.name).unwrap_or(Err(Fault::Disconnected {
-                        reason: "unknown to this client".into(),
+                        reason: "unknown to this client: give it the URL, or let it follow changes (--follow-changes)".into(),
                     }))
                 })
                 .collect();

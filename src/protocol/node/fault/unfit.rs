@@ -141,8 +141,8 @@ pub enum Unfit {
     },
     /// Connections to the node's address reach different servers, so clients could each get the same lock on another master.
     #[error(
-        "its address leads to different servers ({}), as a load balancer or a Kubernetes Service over several pods does: give \
-         each server an address of its own, and name a Sentinel group by redis-sentinel://",
+        "its address leads to different servers ({}), as a load balancer or a Kubernetes Service over several pods does: use \
+         each master's own address, or redis-sentinel:// if sentinels watch the servers",
         roles(*.masters, *.replicas)
     )]
     #[non_exhaustive]

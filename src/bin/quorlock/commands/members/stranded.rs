@@ -52,7 +52,7 @@ impl Stranded {
                 "before `quorlock members finish`, restart these clients with the old and the new nodes: {clients}"
             )),
             "finished" => Some(format!(
-                "these clients get no locks unless they follow changes: {clients}. Restart them with the new nodes: {target}"
+                "these clients get no locks unless they follow changes: {clients}. Restart them with one URL for each of {target}"
             )),
             _ => None,
         }
