@@ -25,6 +25,7 @@
 mod any_error;
 pub mod change;
 mod client;
+mod compat;
 #[cfg(doc)]
 pub mod docs;
 mod doctor;
@@ -35,6 +36,7 @@ pub mod node;
 mod options;
 mod protocol;
 mod redis;
+mod request;
 mod schedule;
 mod sys;
 mod testing;

@@ -10,10 +10,11 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
 use super::survey::{NodeSnapshot, Survey};
-use crate::node::{Admin, Connector, Fault, Node, Swap};
+use crate::node::{Fault, Swap};
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
+use crate::request::{Connector, Voter};
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::{sleep_until, timeout};
 
@@ -48,7 +49,7 @@ pub(crate) struct Acceptors {
     /// Every address that the proposer has connected to. Removed nodes stay connected, so that the new node list can be
     /// stored on them, too.
     addresses: Vec<Arc<str>>,
-    nodes: Vec<Arc<dyn Node>>,
+    nodes: Vec<Arc<dyn Voter>>,
     connector: Arc<dyn Connector>,
     runtime: Runtime,
 }
@@ -205,7 +206,7 @@ impl Acceptors {
     /// Returns a node's state, after applying the compare-and-set `swap` if there is one.
     async fn read(&self, address: &Arc<str>, swap: Option<Swap>) -> Result<NodeSnapshot, Fault> {
         let agreement = self
-            .with_timeout(self.node(address)?.maintenance().agreement(swap))
+            .with_timeout(self.node(address)?.admin().agreement(swap))
             .await?;
         let acceptor = Acceptor::decode(&agreement.state)
             .ok_or_else(|| Fault::protocol("the node list stored on this node is damaged"))?;
@@ -217,7 +218,7 @@ impl Acceptors {
     }
 
     /// Returns the node at `address`. Fails if the proposer is not allowed to connect to it.
-    pub(super) fn node(&self, address: &str) -> Result<&Arc<dyn Node>, Fault> {
+    pub(super) fn node(&self, address: &str) -> Result<&Arc<dyn Voter>, Fault> {
         let node = self.nodes.iter().find(|node| **node.name() == *address);
         node.ok_or_else(|| Fault::Disconnected {
             reason: "unknown to this client: give it the URL, or let it follow changes (--follow-changes)"

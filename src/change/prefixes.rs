@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 
 use super::acceptors::Acceptors;
 use super::survey::Survey;
-use crate::node::{Admin, Fault};
+use crate::node::Fault;
 use crate::options::RECORD_SUFFIX;
 
 /// Returns the other key prefixes that clients have used on a reachable node, and the nodes whose search failed. Each
@@ -47,7 +47,7 @@ async fn prefixes_on(acceptors: &Acceptors, address: &str) -> Result<Vec<Arc<str
     let mut next = Some(0);
     while let Some(cursor) = next {
         let page = acceptors
-            .with_timeout(node.maintenance().scan(&pattern, cursor))
+            .with_timeout(node.admin().scan(&pattern, cursor))
             .await?;
         let found = page.keys.iter().filter_map(|key| key.strip_suffix(RECORD_SUFFIX));
         prefixes.extend(found.map(Arc::from));

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::acceptors::Acceptors;
 use super::error::ChangeError;
 use super::survey::{NodeSnapshot, Survey, quorum_of, require_quorum};
-use crate::node::{Admin, Fault, StoredMark};
+use crate::node::{Fault, StoredMark};
 use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::List;
@@ -145,13 +145,13 @@ fn require_known_formats<'a, T: 'a>(
 async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     let state = &snapshot.agreement;
     let node = acceptors.node(&snapshot.address)?;
-    let connection = node.connection();
+    let connection = node.delivery().connection;
     let mut floor = state.min_fencing_counter;
     let mut marks = Vec::new();
     let mut next = Some(0);
     while let Some(cursor) = next {
         let page = acceptors
-            .with_timeout(node.maintenance().export(state.memory, cursor))
+            .with_timeout(node.admin().export(state.memory, cursor))
             .await?;
         // Skip a counter that is ten years or more ahead of the node's clock. Clients reject such counters, so no token
         // came from it (F5).
@@ -165,7 +165,7 @@ async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     }
     // A reconnect may mean that the server has restarted. A `SCAN` cursor is not valid across a restart, so keys may
     // have been skipped.
-    if node.connection() != connection {
+    if node.delivery().connection != connection {
         return Err(Fault::connection_lost("while its counters were read"));
     }
     Ok((floor, marks))
@@ -193,13 +193,11 @@ async fn import(
     let state = &snapshot.agreement;
     let node = acceptors.node(&snapshot.address)?;
     if let Some(window) = window.filter(|window| state.window != Some(*window)) {
-        acceptors
-            .with_timeout(node.maintenance().store_window(window))
-            .await?;
+        acceptors.with_timeout(node.admin().store_window(window)).await?;
     }
     for page in marks.chunks(MARKS_PER_REQUEST) {
         acceptors
-            .with_timeout(node.maintenance().import(state.memory, page.to_vec()))
+            .with_timeout(node.admin().import(state.memory, page.to_vec()))
             .await?;
     }
     Ok(state.clock)

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::node::{Action, Fault, Fencing, Node, Nodes, OwnerToken, Reply, Request};
+use crate::node::{Fault, OwnerToken};
 use crate::redis::admin::write_probe::ProbeKey;
+use crate::request::{Acquire, Counting, Deletion, Nodes, Operation, Outcome, Outstanding, Request};
 
 /// The lock expires after this time if its release fails.
 const TTL: Duration = Duration::from_secs(10);
@@ -20,10 +21,10 @@ const COUNTER_RETENTION: Duration = Duration::from_millis(1);
 pub(super) async fn try_on_all(sets: &[Nodes], prefix: &str, limit: Duration) -> Vec<Option<Fault>> {
     let mut trials = Vec::new();
     for nodes in sets {
-        for node in nodes.members() {
+        for number in nodes.lists().members() {
             let trial = Trial {
                 nodes,
-                node: &**node,
+                number,
                 key: ProbeKey::new(prefix).name().into(),
                 limit,
             };
@@ -35,7 +36,7 @@ pub(super) async fn try_on_all(sets: &[Nodes], prefix: &str, limit: Duration) ->
 
 struct Trial<'a> {
     nodes: &'a Nodes,
-    node: &'a dyn Node,
+    number: usize,
     key: Arc<str>,
     limit: Duration,
 }
@@ -51,57 +52,49 @@ impl Trial<'_> {
             }
             result => result?,
         }
-        let fencing = Fencing {
-            seed: self.nodes.time(),
+        let counting = Counting {
+            proposed_time: self.nodes.time(),
             retention: Some(COUNTER_RETENTION),
+            in_table: false,
         };
-        self.lock_and_release(ttl, Some(fencing)).await
+        self.lock_and_release(ttl, Some(counting)).await
     }
 
-    async fn lock_and_release(&self, ttl: Duration, fencing: Option<Fencing>) -> Result<(), Fault> {
+    async fn lock_and_release(&self, ttl: Duration, counting: Option<Counting>) -> Result<(), Fault> {
         let owner = OwnerToken::random();
-        let renewed = self.acquire_and_renew(owner, ttl, fencing).await;
-        // A request that has failed may still have set the key.
-        let release = Action::Release {
-            counter: None,
-            notice: None,
-            keep_until: None,
+        let renewed = async {
+            self.send(Operation::Acquire(Acquire {
+                is_trial: true,
+                ..Acquire::exclusive(owner, ttl, counting)
+            }))
+            .await?;
+            self.send(Operation::Extend {
+                owner,
+                ttl,
+                is_guarded: false,
+                guard_of_handle: None,
+            })
+            .await
         };
-        let released = self.send(owner, release).await;
+        let renewed = renewed.await;
+        // A request that has failed may still have set the key.
+        let released = self
+            .send(Operation::Delete(Deletion {
+                owner,
+                notice: None,
+                keep_until: None,
+            }))
+            .await;
         renewed.and(released)
     }
 
-    async fn acquire_and_renew(
-        &self,
-        owner: OwnerToken,
-        ttl: Duration,
-        fencing: Option<Fencing>,
-    ) -> Result<(), Fault> {
-        self.send(
-            owner,
-            Action::Acquire {
-                ttl,
-                fencing,
-                guard: None,
-            },
-        )
-        .await?;
-        self.send(owner, Action::Extend { ttl, guarded: false }).await
-    }
-
     /// Fails unless the node does what the request asks for.
-    async fn send(&self, owner: OwnerToken, action: Action) -> Result<(), Fault> {
-        let view = self.nodes.view();
-        let request = Request {
-            view: view.id,
-            origin: view.origin,
-            floor: view.floor,
-            is_trial: true,
-            ..Request::new(self.key.clone(), owner, action)
-        };
-        let answer = timeout(self.limit, self.node.call(request, self.limit)).await;
-        match answer.unwrap_or(Err(Fault::Timeout { after: self.limit }))? {
-            Reply::Granted { .. } | Reply::Extended | Reply::Released { .. } => Ok(()),
+    async fn send(&self, operation: Operation) -> Result<(), Fault> {
+        let mut request = Outstanding::new(self.nodes, Request::new(self.key.clone(), operation), None);
+        request.submit(self.number, &self.nodes[self.number], Instant::now(), self.limit);
+        let answer = timeout(self.limit, request).await;
+        match answer.map_or(Err(Fault::Timeout { after: self.limit }), |(_, answer)| answer)? {
+            Outcome::Granted { .. } | Outcome::Extended | Outcome::Released { .. } => Ok(()),
             _ => Err(Fault::Server {
                 message: "the node has not kept the lock's key".into(),
             }),

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::error::ExtendError;
-use crate::lock::round::Round;
 use crate::node::QueuePlace;
 use crate::node::votes::Votes;
+use crate::request::round::Round;
 
 /// The latest failure in a queue of waiters. The other waiters report it if they time out without an attempt of their own.
 pub(crate) struct SharedFailure {

@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use crate::lock::context::Context;
 use crate::node::{ClientId, ClientInfo, Holder, OwnerToken};
 use crate::protocol::quorum::quorum;
+use crate::request::context::Context;
 use crate::sys::mutex::lock;
 use crate::sys::timer::timeout;
 

@@ -119,10 +119,10 @@ pub trait Admin: Send + Sync {
 }
 
 /// The operators' interface of a node that has none.
-pub(super) struct Unsupported;
+pub(crate) struct Unsupported;
 
 impl Admin for Unsupported {}
 
-pub(super) fn unsupported<T: Send + 'static>() -> BoxFuture<'static, Result<T, Fault>> {
+pub(crate) fn unsupported<T: Send + 'static>() -> BoxFuture<'static, Result<T, Fault>> {
     ready(Err(Fault::not_inspectable())).boxed()
 }

@@ -21,14 +21,17 @@ pub struct ReleaseNotice {
 }
 
 impl ReleaseNotice {
+    pub(crate) const FREE: ReleaseNotice = ReleaseNotice::anonymous(ReleaseKind::Free);
+    pub(crate) const ABANDONED: ReleaseNotice = ReleaseNotice::anonymous(ReleaseKind::Abandoned);
+
     /// A notice that names neither its sender nor a successor.
     pub(crate) const fn anonymous(kind: ReleaseKind) -> ReleaseNotice {
         ReleaseNotice { kind, turn: None }
     }
 }
 
-/// A message to the subscribers of a lock that releases nothing. [`Operation::SendControlMessage`](super::Operation) sends it.
-#[derive(Clone, Copy, Debug)]
+/// A message to the subscribers of a lock that releases nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ControlMessage {
     /// An operator asks the holder to stop its work (H5).
     Stop = 1,

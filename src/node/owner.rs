@@ -26,6 +26,9 @@ const COUNT_BITS: u32 = 12;
 const RANDOM_BITS: u32 = 22;
 
 impl OwnerToken {
+    /// No client has this token. It fills the owner's place where a format has one, and a request has no owner.
+    pub(crate) const NOBODY: OwnerToken = OwnerToken(Uuid::nil());
+
     /// Returns a token of an unknown client, for tests.
     pub fn random() -> Self {
         OwnerToken(host::random_uuid())

@@ -1,6 +1,5 @@
 //! [`Votes`]: a snapshot of every node's answer to one request. Errors include it, so that a user can see what each node replied.
 
-use super::request::vote;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +39,7 @@ pub struct NodeVote {
 impl NodeVote {
     /// Returns how the answer counts. `None` if there is none.
     pub(crate) fn vote(&self) -> Option<Vote> {
-        self.answer.as_ref().map(vote)
+        Some(self.answer.as_ref()?.as_ref().map_or(Vote::Fault, Reply::vote))
     }
 
     pub(crate) fn fault(&self) -> Option<&Fault> {

@@ -16,6 +16,8 @@ pub const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3_600);
 pub const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Longest [`counter_retention`](crate::LockRequest::counter_retention), except [`Duration::MAX`]: ten times [`MAX_TTL`].
 pub const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 24 * 3_600);
+/// A release that keeps the key for this long leaves its expiry unchanged.
+pub(crate) const BEYOND_ANY_TTL: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// Longest [`name`](crate::RedlockBuilder::name) of a client.
 pub const MAX_NAME_BYTES: usize = 200;
 /// Most nodes in a set.

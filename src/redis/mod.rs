@@ -1,4 +1,4 @@
-//! Implements the `Node` trait of `src/node/` on Redis and Valkey servers: single masters, Sentinel groups and cluster slots.
+//! Implements the trait `Voter` of `src/request/` on Redis and Valkey servers: single masters, Sentinel groups and cluster slots.
 //!
 //! Start with [`RedisConnector`], which creates the nodes. This folder knows nothing of attempts, leases or waiting. Each folder below
 //! imports only folders further down.
@@ -10,7 +10,6 @@
 //! | `admin/` | the commands behind inspections and changes of the node set |
 //! | `connection/` | the connections to one node: probe, request pipeline, subscriptions |
 //! | `discovery/` | finds the master of a Sentinel group or a hash slot |
-//! | `exchange.rs` | exposes `plain/` and `scripts/` to simulated nodes |
 //! | `plain/` | acquires as plain commands, without a script |
 //! | `scripts/` | all Lua, and the encoding of its arguments |
 //! | `config/` | how to reach a node, and the settings that all nodes share |
@@ -20,8 +19,6 @@ pub(crate) mod admin;
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod discovery;
-#[cfg(feature = "simulation")]
-pub mod exchange;
 mod heartbeat;
 mod master;
 pub(crate) mod plain;

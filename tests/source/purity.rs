@@ -29,8 +29,10 @@ const LIBRARY: Rows = &[
     &["doctor", "testing"],
     &["client"],
     &["lock"],
-    &["change", "error"],
+    &["change", "compat"],
     &["redis"],
+    &["request"],
+    &["error"],
     &["node", "options", "fencing"],
     &["schedule"],
     &["protocol", "sys"],
@@ -45,14 +47,24 @@ const ROOTS: [&str; 2] = ["lib", "any_error"];
 const LOCK: Rows = &[
     &["acquire"],
     &["lease", "waiting"],
-    &["keys", "inspect"],
-    &["failure"],
-    &["round", "holders"],
-    &["context"],
+    &["hold", "inspect"],
+    &["failure", "holders"],
+];
+
+const REQUEST: Rows = &[
+    &["reservation"],
+    &["claim"],
+    &["cleanup", "round"],
+    &["context", "outstanding"],
+    &["voters"],
+    &["broadcast"],
+    &["key"],
+    &["outcome"],
+    &["operation"],
 ];
 
 const REDIS: Rows = &[
-    &["master", "exchange"],
+    &["master"],
     &["heartbeat"],
     &["admin"],
     &["connection"],
@@ -108,8 +120,10 @@ fn collect(folder: &Path, path: &[String], found: &mut BTreeMap<Module, String>)
 /// Removes comments and tests. A `//` in a string cuts its line off, so a word may be missed.
 fn code(text: &str) -> String {
     let text = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+    // This line only keeps the paths that version 0.1 has given to the released interface.
     let lines = text
         .lines()
+        .filter(|line| !line.starts_with("pub use crate::compat::{news::"))
         .map(|line| line.split("//").next().unwrap_or_default());
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -300,7 +314,8 @@ fn protocol_and_node_decisions_are_pure() {
 fn imports_point_down_and_never_in_a_circle() {
     let library = graph("src");
     assert_points_down(&library, LIBRARY, 200);
-    assert_points_down(&inside(&library, "lock"), LOCK, 80);
+    assert_points_down(&inside(&library, "lock"), LOCK, 60);
+    assert_points_down(&inside(&library, "request"), REQUEST, 60);
     assert_points_down(&inside(&library, "client"), &[&["blocking"], &["manager"]], 20);
     let redis = inside(&library, "redis");
     assert_points_down(&redis, REDIS, 80);
@@ -416,11 +431,11 @@ fn the_checks_can_fail() {
     assert!(imports("lease", "use std::round::Round;\nuse keys::Map;").is_empty());
 
     let wrong = |module: &str, to: &str| wrong_arrows(LOCK, &named(module), &[named(to)].into());
-    assert_eq!(wrong("keys::claim", "lease"), ["keys::claim -> lease"]);
+    assert_eq!(wrong("inspect::marks", "lease"), ["inspect::marks -> lease"]);
     assert_eq!(wrong("lease", "waiting"), ["lease -> waiting"]);
-    assert_eq!(wrong("round", "unheard_of"), ["round -> unheard_of"]);
-    assert_eq!(wrong("docs", "round"), ["docs -> round"]);
-    assert!(wrong("lease", "keys::claim").is_empty() && wrong("lease", "lease::state").is_empty());
+    assert_eq!(wrong("failure", "unheard_of"), ["failure -> unheard_of"]);
+    assert_eq!(wrong("docs", "failure"), ["docs -> failure"]);
+    assert!(wrong("lease", "inspect::marks").is_empty() && wrong("lease", "lease::state").is_empty());
 
     let graph = |arrows: &[(&str, &str)]| {
         let mut graph: Graph = BTreeMap::new();

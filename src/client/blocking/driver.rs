@@ -14,8 +14,8 @@ use tokio::task::coop::poll_proceed;
 use crate::client::manager::Redlock;
 use crate::client::manager::builder::RedlockBuilder;
 use crate::error::ConnectError;
-use crate::lock::keys::cleanup::can_enter_runtime;
 use crate::options::ConfigError;
+use crate::request::cleanup::can_enter_runtime;
 use crate::sys::reports;
 
 /// How long dropping the last handle waits for the background deletion of this client's lock keys. Keys that remain are left to

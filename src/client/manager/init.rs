@@ -6,12 +6,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Redlock;
-use crate::node::{Admin, Agreement, ClientId, Fault, Node, Unfit};
+use crate::node::{Agreement, ClientId, Fault, Unfit};
 use crate::options::{
     CLIENT_SUFFIX, MAX_TTL, PROBE_SUFFIX, RECORD_SUFFIX, TABLE_SUFFIX, VIEWS_SUFFIX, literal,
 };
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
+use crate::request::Voter;
 use crate::sys::timer::sleep_until;
 
 /// Why the nodes were not declared new.
@@ -65,7 +66,7 @@ impl Redlock {
     // Never shorten the wait for registrations (M8): a server without connections may have a holder that is about to reconnect.
     pub async fn declare_new(&self) -> Result<(), InitError> {
         self.check_new().await?;
-        let declared = self.ask_all_nodes(|node| node.maintenance().declare_new()).await;
+        let declared = self.ask_all_nodes(|node| node.admin().declare_new()).await;
         declared.map(drop).map_err(unavailable)
     }
 
@@ -148,8 +149,8 @@ fn unavailable((node, fault): (Arc<str>, Fault)) -> InitError {
     InitError::Unavailable { node, fault }
 }
 
-async fn read_use(node: Arc<dyn Node>, pattern: String, guard: Option<Duration>) -> Result<NodeUse, Fault> {
-    let state = node.maintenance().agreement(None).await?;
+async fn read_use(node: Arc<dyn Voter>, pattern: String, guard: Option<Duration>) -> Result<NodeUse, Fault> {
+    let state = node.admin().agreement(None).await?;
     let sign = match sign_in_records(&*node, &state, guard).await? {
         Some(sign) => Some(sign.to_owned()),
         None => sign_in_keys(&*node, &pattern).await?,
@@ -165,18 +166,18 @@ async fn read_use(node: Arc<dyn Node>, pattern: String, guard: Option<Duration>)
 /// Returns evidence of use from the metadata that clients store on the node. A client that has only connected during the new
 /// node's restart guard does not count.
 async fn sign_in_records(
-    node: &dyn Node,
+    node: &dyn Voter,
     state: &Agreement,
     guard: Option<Duration>,
 ) -> Result<Option<&'static str>, Fault> {
     if !state.state.is_empty() {
         return Ok(Some("stores a change of the node set"));
     }
-    Ok(match node.left_out(guard) {
+    Ok(match node.health(guard).left_out {
         Some(Fault::Replaced { .. }) => Some("was emptied or replaced after a client had used it"),
         Some(Fault::OtherNodes(_)) => Some("serves another list of nodes"),
         None if !state.used_lists.is_empty() => Some("already grants locks, and clients use it"),
-        _ if node.maintenance().was_used_before_guard().await? => {
+        _ if node.admin().was_used_before_guard().await? => {
             Some("was used before its restart guard began, with this list of nodes or with another")
         }
         _ => None,
@@ -184,13 +185,13 @@ async fn sign_in_records(
 }
 
 /// Scans the keys that match `pattern`, and describes the first one which shows that a client has taken locks on this node.
-async fn sign_in_keys(node: &dyn Node, pattern: &str) -> Result<Option<String>, Fault> {
+async fn sign_in_keys(node: &dyn Voter, pattern: &str) -> Result<Option<String>, Fault> {
     let mut next = Some(0);
     while let Some(from) = next {
-        let page = node.maintenance().scan(pattern, from).await?;
+        let page = node.admin().scan(pattern, from).await?;
         for key in &page.keys {
             if let Some(client) = key.strip_suffix(CLIENT_SUFFIX).and_then(ClientId::at_end_of) {
-                if node.maintenance().has_held_lock(client).await? {
+                if node.admin().has_held_lock(client).await? {
                     return Ok(Some("is used by a client that has held a lock".into()));
                 }
             } else if key.ends_with(TABLE_SUFFIX)

@@ -8,10 +8,10 @@ use tokio_util::sync::DropGuard;
 use super::partitions::{Partition, Partitions};
 use crate::error::AcquireError;
 use crate::lock::acquire::reentry::ScopeLeases;
-use crate::lock::context::Context;
 use crate::lock::inspect::Inspector;
 use crate::lock::lease::Lease;
 use crate::options::LockOptions;
+use crate::request::context::Context;
 use crate::sys::running_calls::{End, RunningCalls};
 
 tokio::task_local! {

@@ -30,10 +30,10 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::lock::context::Context;
 use crate::node::{Fault, NodeState};
 use crate::options::LockOptions;
 use crate::protocol::set::agreed_view::AgreedView;
+use crate::request::context::Context;
 use inner::Inner;
 use partitions::Partitions;
 pub use request::{LockRequest, One, Several};

@@ -13,9 +13,10 @@ use crate::lock::acquire::attach::Attach;
 use crate::lock::inspect::{Inspection, Inspector, Locks, NodeMarks};
 use crate::lock::lease::{DetachedLease, Lease};
 use crate::node::votes::Votes;
-use crate::node::{Fault, Holder, Node, OwnerToken};
+use crate::node::{Fault, Holder, OwnerToken};
 use crate::options::{self, ConfigError, LockOptions};
 use crate::protocol::group::Kind;
+use crate::request::Voter;
 use crate::schedule::occurrence::Occurrence;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
@@ -28,7 +29,7 @@ impl Redlock {
     /// that failed.
     pub(super) async fn ask_all_nodes<T>(
         &self,
-        ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
+        ask: impl Fn(&Arc<dyn Voter>) -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<Vec<T>, (Arc<str>, Fault)> {
         self.ask_all_nodes_within(ADMIN_TIMEOUT, ask).await
     }
@@ -37,7 +38,7 @@ impl Redlock {
     pub(super) async fn ask_all_nodes_within<T>(
         &self,
         limit: Duration,
-        ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
+        ask: impl Fn(&Arc<dyn Voter>) -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<Vec<T>, (Arc<str>, Fault)> {
         let context = &self.inner.context;
         let mut nodes = Vec::new();
@@ -253,7 +254,7 @@ impl Redlock {
     }
 
     /// Returns the nodes of each partition, in the order of [`nodes`](Self::nodes).
-    pub(crate) fn node_sets(&self) -> Vec<crate::node::Nodes> {
+    pub(crate) fn node_sets(&self) -> Vec<crate::request::Nodes> {
         let partitions = self.inner.partitions.started();
         partitions
             .map(|partition| self.inner.inspector(partition).nodes)

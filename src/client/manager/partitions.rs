@@ -5,12 +5,12 @@
 
 use std::sync::OnceLock;
 
-use crate::lock::context::Context;
 use crate::lock::holders::Clients;
-use crate::lock::keys::cleanup::Cleanup;
 use crate::lock::waiting::Queues;
 use crate::options::LockOptions;
 use crate::redis::partition_of;
+use crate::request::cleanup::Cleanup;
+use crate::request::context::Context;
 
 /// One node set, with the client's state for it: pending key deletions, queues of waiters, and cached client
 /// descriptions.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{NodeStatus, Redlock};
-use crate::node::health::{self, Health};
 use crate::node::votes::{causes, short};
 use crate::node::{Fault, NodeState, guard_advice};
 use crate::options::{ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL};
@@ -16,6 +15,7 @@ use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::{
     FAIL_OVER_TIMEOUT, FIRST_USE_DELAY, READY_TIMEOUT, RECONNECT_GRACE, REGISTRATION_TIMEOUT,
 };
+use crate::request::health::{self, Health};
 
 /// Why the nodes grant no locks. Returned by [`Redlock::ready`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

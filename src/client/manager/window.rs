@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::Redlock;
-use crate::node::{Admin, Agreement, Fault, Node};
+use crate::node::{Agreement, Fault};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
+use crate::request::Voter;
 
 /// Why the [guard window](crate::docs::glossary) was not stored on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -154,24 +155,24 @@ impl Redlock {
     }
 
     async fn read_states(&self) -> Result<Vec<Agreement>, WindowError> {
-        self.on_all_nodes(|node| node.maintenance().agreement(None)).await
+        self.on_all_nodes(|node| node.admin().agreement(None)).await
     }
 
     async fn shorten_registrations(&self, longest: Duration) -> Result<(), WindowError> {
-        self.on_all_nodes(|node| node.maintenance().shorten_registrations(longest))
+        self.on_all_nodes(|node| node.admin().shorten_registrations(longest))
             .await?;
         Ok(())
     }
 
     async fn store_on_all_nodes(&self, window: Window) -> Result<(), WindowError> {
-        self.on_all_nodes(|node| node.maintenance().store_window(window))
+        self.on_all_nodes(|node| node.admin().store_window(window))
             .await?;
         Ok(())
     }
 
     async fn on_all_nodes<T>(
         &self,
-        ask: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<T, Fault>>,
+        ask: impl Fn(&Arc<dyn Voter>) -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<Vec<T>, WindowError> {
         let answers = self.ask_all_nodes(ask).await;
         answers.map_err(|(node, fault)| WindowError::Unavailable { node, fault })

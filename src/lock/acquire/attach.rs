@@ -11,20 +11,22 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use crate::error::{AttachError, LossReason, Lost, ReleaseOutcome};
-use crate::lock::context::Context;
-use crate::lock::keys::claim::{Claim, Keys};
-use crate::lock::keys::cleanup::Cleanup;
+use crate::lock::hold::Hold;
 use crate::lock::lease::renew::repair_missing;
 use crate::lock::lease::shared::{Grant, SharedLease};
 use crate::lock::lease::{DetachedLease, Lease, release};
-use crate::lock::round::{Round, may_retry};
 use crate::lock::waiting::{QueueId, Queues};
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{Counter, Fault, KeyValue, Node, NodeState, Nodes, Reply};
+use crate::node::{Counter, Fault, KeyValue, NodeState, Reply};
 use crate::options::{LockSettings, MAX_TTL};
 use crate::protocol::fencing::credible;
 use crate::protocol::quorum::{HoldVerdict, Vote};
 use crate::protocol::token::FencingToken;
+use crate::request::claim::{Claim, Requester};
+use crate::request::cleanup::Cleanup;
+use crate::request::context::Context;
+use crate::request::round::{Round, may_retry};
+use crate::request::{Nodes, Voter};
 use crate::sys::clock::Moment;
 use crate::sys::spans;
 use crate::sys::spans::Span;
@@ -51,7 +53,7 @@ pub(crate) struct Attach<'a> {
 
 /// An extension's replies, and the keys that it was sent for.
 struct Extended {
-    keys: Keys,
+    requester: Requester,
     round: Round,
 }
 
@@ -67,15 +69,18 @@ impl Attach<'_> {
             .max_until
             .and_then(|until| clock.now().checked_add(self.time_to(until)));
         self.check_max_hold(max_until)?;
-        // Keeps the row in the table, so that a release during the attach leaves its mark there.
-        let own = self.keys();
+        // Keeps the key tracked, so that a release during the attach is noticed.
+        let own = self.requester();
         self.check_not_released(&own)?;
-        let Extended { mut keys, mut round } = self.extend().await;
+        let Extended {
+            mut requester,
+            mut round,
+        } = self.extend().await;
         if round.tally().standing() == HoldVerdict::Unclear
             && !round.tally().needs_copies()
             && may_retry(&round.votes(), request_timeout, context).await
         {
-            Extended { keys, round } = self.extend().await;
+            Extended { requester, round } = self.extend().await;
         }
         if round.tally().members.standing() == HoldVerdict::Confirmed {
             self.check_token(round.nodes().clone(), round.votes()).await?;
@@ -94,8 +99,8 @@ impl Attach<'_> {
                 &self.detached.resource,
                 &mut round,
                 |_, node| {
-                    (clock.now() < valid_until && !own.row().is_given_up())
-                        .then(|| keys.repair(node, &settings))
+                    (clock.now() < valid_until && !own.tracked().is_given_up())
+                        .then(|| requester.repair(node, &settings))
                 },
                 |_, _| (),
             );
@@ -104,7 +109,7 @@ impl Attach<'_> {
             if needs_copies {
                 // The node set is changing. The step above has copied the key to the new nodes, which can confirm this second
                 // extension (N9).
-                Extended { keys, round } = self.extend().await;
+                Extended { requester, round } = self.extend().await;
             }
         }
         self.check_not_released(&own)?;
@@ -128,11 +133,18 @@ impl Attach<'_> {
         }
 
         let id = QueueId::new(&self.key, &settings);
-        let observer = self
-            .queues
-            .granted(&id, keys.owner(), None, settings.location, round.round_trip());
+        let waiters = self.queues.granted(
+            &id,
+            requester.owner(),
+            None,
+            settings.location,
+            round.round_trip(),
+        );
         let (resource, token) = (self.detached.resource.clone(), self.detached.token);
-        let mut claim = Claim::on_all_nodes(keys, Some(observer));
+        let mut claim = Hold {
+            claim: Claim::on_all_nodes(requester),
+            waiters: Some(waiters),
+        };
         claim.set_span(spans::hold(
             &Span::current(),
             &resource,
@@ -184,8 +196,8 @@ impl Attach<'_> {
     }
 
     /// Fails if this client has begun to delete the keys. Such a deletion may arrive at any time, however many nodes still have the key.
-    fn check_not_released(&self, keys: &Keys) -> Result<(), Lost> {
-        if keys.row().is_given_up() {
+    fn check_not_released(&self, requester: &Requester) -> Result<(), Lost> {
+        if requester.tracked().is_given_up() {
             return Err(self.lost(LossReason::Released));
         }
         Ok(())
@@ -200,14 +212,14 @@ impl Attach<'_> {
 
     /// Sends one extension, and waits until the replies decide it or the request times out.
     async fn extend(&self) -> Extended {
-        let mut keys = self.keys();
-        keys.set_fencing_token(self.detached.token);
-        let mut round = keys.extend_detached(&self.settings);
+        let mut requester = self.requester();
+        requester.set_fencing_token(self.detached.token);
+        let mut round = requester.extend_detached(&self.settings);
         round
             .settle(|tally| tally.standing() != HoldVerdict::Pending)
             .await;
         round.void_stale_votes();
-        Extended { keys, round }
+        Extended { requester, round }
     }
 
     /// Fails if the handle's fencing token is larger than the counter of every node that confirmed the extension. Such a token
@@ -244,7 +256,7 @@ impl Attach<'_> {
         Err(AttachError::NoQuorum { votes })
     }
 
-    async fn read_counter(&self, node: &dyn Node) -> Result<Option<Counter>, Fault> {
+    async fn read_counter(&self, node: &dyn Voter) -> Result<Option<Counter>, Fault> {
         let after = self.settings.node_budget;
         let read = node.inspect(Arc::from([self.key.clone()]));
         match timeout(&self.context.runtime, after, read).await {
@@ -261,9 +273,12 @@ impl Attach<'_> {
         if let Some(votes) = self.unknown_nodes() {
             return ReleaseOutcome::Uncertain(votes);
         }
-        let keys = self.keys();
+        let requester = self.requester();
         let min_hold = self.min_hold_left();
-        let mut claim = Claim::on_all_nodes(keys, None);
+        let mut claim = Hold {
+            claim: Claim::on_all_nodes(requester),
+            waiters: None,
+        };
         claim.keep_for(min_hold);
         release::release_claim(claim, true, Instant::now() + min_hold)
             .await
@@ -278,7 +293,7 @@ impl Attach<'_> {
             .iter()
             .map(|node| NodeVote {
                 node: node.name().clone(),
-                answer: match node.status() {
+                answer: match node.health(None).state {
                     NodeState::Down(Fault::OtherNodes(conflict)) if conflict.agreed.is_some() => {
                         Some(Err(Fault::OtherNodes(conflict)))
                     }
@@ -301,9 +316,9 @@ impl Attach<'_> {
         Duration::from_millis(limit_ms).saturating_sub(time)
     }
 
-    fn keys(&self) -> Keys {
+    fn requester(&self) -> Requester {
         let owner = self.detached.owner;
-        Keys::new(
+        Requester::new(
             self.context,
             self.cleanup,
             self.key.clone(),

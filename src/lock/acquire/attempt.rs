@@ -9,16 +9,17 @@ use tokio::time::Instant;
 
 use super::{Acquire, LOG_TARGET, certify, split_vote};
 use crate::lock::failure::{AttemptFailure, FailureKind};
-use crate::lock::keys::claim::PendingClaim;
+use crate::lock::hold::Hold;
 use crate::lock::lease::Lease;
 use crate::lock::lease::shared::{Grant, SharedLease};
-use crate::lock::round::{Round, may_retry, wait_for_emptied};
 use crate::lock::waiting::Attempt;
 use crate::node::votes::Votes;
 use crate::node::{OwnerToken, QueueChange};
 use crate::protocol::expiry::Expiries;
 use crate::protocol::group::{Barrier, distance};
 use crate::protocol::quorum::{Verdict, Vote};
+use crate::request::claim::PendingClaim;
+use crate::request::round::{Round, may_retry, wait_for_emptied};
 use crate::sys::clock::Moment;
 use crate::sys::metrics::{self, Label};
 use crate::sys::spans::{Instrument, Span};
@@ -185,14 +186,17 @@ impl Acquire {
         }
 
         let round_trip = claim.round.round_trip();
-        let observer = self.queues.granted(
+        let waiters = self.queues.granted(
             &self.queue_id,
             owner,
             claim.entry(),
             settings.location,
             round_trip,
         );
-        let mut claim = claim.win(token, observer);
+        let mut claim = Hold {
+            claim: claim.win(token),
+            waiters: Some(waiters),
+        };
         if !settings.min_hold.is_zero() {
             claim.keep_for(settings.min_hold);
         }
@@ -286,7 +290,7 @@ pub(super) fn key_expiries(round: &Round, votes: &Votes, validity: Duration) -> 
 
 /// Returns until when a quorum keeps the key, given the clock jumps that are known by now.
 pub(super) fn kept_until(round: &Round, expiries: &Expiries) -> Moment {
-    round.t0 + expiries.quorum_until(|node| round.nodes()[node].clock_advanced())
+    round.t0 + expiries.quorum_until(|node| round.nodes()[node].baseline().clock_advanced)
 }
 
 /// Logs and counts the outcome of an attempt.

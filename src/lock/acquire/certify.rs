@@ -6,12 +6,13 @@
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use crate::lock::keys::claim::PendingClaim;
+use crate::node::Fault;
 use crate::node::votes::Votes;
-use crate::node::{Answer, Fault, Reply};
 use crate::options::LockSettings;
 use crate::protocol::fencing::{Certification, CertifyStep};
 use crate::protocol::token::FencingToken;
+use crate::request::claim::PendingClaim;
+use crate::request::{Answer, Outcome, public_answer};
 use crate::sys::metrics;
 
 /// Returns the certified token, or `None` if there is none, and each node's last answer.
@@ -116,7 +117,7 @@ async fn raise_lagging(
     };
     let mut votes = claim.round.votes();
     for (node, answer) in raised {
-        votes.replace_answer(node, answer);
+        votes.replace_answer(node, public_answer(&answer));
     }
     (token, votes)
 }
@@ -124,10 +125,11 @@ async fn raise_lagging(
 fn record_answer(certification: &mut Certification, node: usize, answer: &Answer) {
     match answer {
         Ok(
-            Reply::Granted {
+            Outcome::Granted {
                 counter: Some(counter),
+                ..
             }
-            | Reply::Raised { counter },
+            | Outcome::Raised { counter },
         ) => {
             certification.counted(node, *counter);
         }

@@ -28,15 +28,15 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use crate::error::AcquireError;
-use crate::lock::context::Context;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::holders::Clients;
-use crate::lock::keys::cleanup::Cleanup;
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{QueueId, Queues, Retry};
 use crate::node::{Holder, OwnerToken};
 use crate::options::LockSettings;
 use crate::protocol::group::Barrier;
+use crate::request::cleanup::Cleanup;
+use crate::request::context::Context;
 use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::spans::{Instrument, Span};
 use crate::sys::{millis, spans};

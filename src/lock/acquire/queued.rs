@@ -3,10 +3,10 @@
 use super::Acquire;
 use crate::error::AcquireError;
 use crate::lock::failure::AttemptFailure;
-use crate::lock::keys::reservation::Reservation;
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{Attempt, Refusal, Ticket};
 use crate::protocol::group::Kind;
+use crate::request::reservation::Reservation;
 use crate::sys::metrics::GaugeGuard;
 
 impl Acquire {

@@ -13,12 +13,12 @@ use tokio::time::Instant;
 
 use super::{Acquire, log_acquired, report};
 use crate::error::AcquireError;
-use crate::lock::context::Context;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{Attempt, Retry};
-use crate::node::{Nodes, begin_in_one_call, in_one_call};
 use crate::options::LockSettings;
+use crate::request::context::Context;
+use crate::request::{Nodes, begin_in_one_call, in_one_call};
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::spans;
 use crate::sys::spans::Instrument;

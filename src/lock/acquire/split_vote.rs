@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::lock::keys::claim::PendingClaim;
-use crate::lock::round::Round;
-use crate::node::{Answer, Detail, OwnerToken, Reply, time_left};
+use crate::node::OwnerToken;
 use crate::protocol::group::Barrier;
 use crate::protocol::quorum::{Tallies, Verdict, quorum};
 use crate::protocol::tie_break::{self, wins_tie_break};
+use crate::request::claim::PendingClaim;
+use crate::request::round::Round;
+use crate::request::{Answer, Outcome, Refusal, time_left};
 
 /// If only nodes that have not replied could decide a vote that is split between contenders, an attempt waits for them for its
 /// request timeout divided by this.
@@ -109,11 +110,9 @@ fn may_show_holder(attempt: &Round) -> bool {
 }
 
 fn rival(attempt: &Round, node: usize) -> Option<Rival> {
-    let Reply::Held { holder, .. } = attempt.reply(node)? else {
-        return None;
-    };
-    Some(match attempt.detail(node) {
-        Some(Detail::Refused(Some(Barrier::Readers | Barrier::Reservation), _)) => Rival::Group,
+    let Refusal { holder, barrier, .. } = attempt.refusal(node)?;
+    Some(match barrier {
+        Some(Barrier::Readers | Barrier::Reservation) => Rival::Group,
         _ => holder.map_or(Rival::Unknown, Rival::Owner),
     })
 }
@@ -184,8 +183,8 @@ async fn await_deciding_nodes(attempt: &mut Round, last: Option<&LastAttempt>) -
 }
 
 fn has_only_idle_rivals(attempt: &Round, last: &LastAttempt) -> bool {
-    let is_idle = |node| match attempt.reply(node) {
-        Some(Reply::Held {
+    let is_idle = |node| match attempt.refusal(node) {
+        Some(Refusal {
             holder: Some(holder), ..
         }) => last.idle_rivals.contains(&holder),
         _ => true,
@@ -202,7 +201,7 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
     let members = attempt.nodes().lists().members();
     let has_grant = members
         .clone()
-        .any(|node| attempt.reply(node).is_some_and(|reply| reply.is_grant()));
+        .any(|node| attempt.outcome(node).is_some_and(|outcome| outcome.is_grant()));
     let is_contested =
         attempt.tally().members.is_contested() && attempt.tally().members.verdict() != Verdict::Won;
     if !has_grant || !is_contested || shows_holder(attempt) || claim.barrier().is_some_and(Barrier::is_final)
@@ -211,16 +210,16 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
     }
     let mut rivals = Vec::new();
     for node in members {
-        match attempt.reply(node) {
+        match attempt.refusal(node) {
             // A new attempt follows the deletion of this client's leftover key (A6).
-            Some(Reply::Held {
+            Some(Refusal {
                 holder: Some(holder), ..
             }) if claim.is_deleting(node, holder) => return false,
-            Some(Reply::Held {
+            Some(Refusal {
                 holder: Some(holder), ..
             }) => rivals.push(holder),
             // Another library gives its keys up, and the queue decides for itself. Only a new attempt shows when.
-            Some(Reply::Held { holder: None, .. }) => return false,
+            Some(Refusal { holder: None, .. }) => return false,
             _ => {}
         }
     }
@@ -229,10 +228,10 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
 
 /// Returns whether the node refused because the key holds something other than an owner token of this library.
 fn is_refusal_by_other_library(attempt: &Round, node: usize) -> bool {
-    matches!(attempt.reply(node), Some(Reply::Held { holder: None, .. }))
+    matches!(attempt.refusal(node), Some(Refusal { holder: None, .. }))
         && !attempt.place(node).is_some_and(|place| place.is_free)
 }
 
 fn is_held(answer: &Answer) -> bool {
-    matches!(answer, Ok(Reply::Held { .. }))
+    matches!(answer, Ok(Outcome::Refused(_)))
 }

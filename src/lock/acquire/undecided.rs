@@ -16,8 +16,9 @@ use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::Attempt;
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{KeyState, KeyValue, Node, Nodes, OwnerToken, Reply};
+use crate::node::{KeyState, KeyValue, OwnerToken, Reply};
 use crate::protocol::quorum::quorum;
+use crate::request::{Nodes, Voter};
 use crate::sys::timer::{sleep_until, timeout};
 
 /// Reads that take the request timeout divided by this show that the winner of the tie-break is not at work.
@@ -144,7 +145,7 @@ impl Acquire {
     /// Reads the key on one node again and again. A node that is down yields nothing, because an attempt could not use it either.
     fn reads<'a>(
         &'a self,
-        node: &'a Arc<dyn Node>,
+        node: &'a Arc<dyn Voter>,
         round_trip: Duration,
     ) -> impl Stream<Item = Content> + 'a {
         let began = Instant::now();
@@ -161,7 +162,7 @@ impl Acquire {
         stream::unfold((), read).filter_map(ready)
     }
 
-    fn content(&self, node: &Arc<dyn Node>, state: &KeyState) -> Content {
+    fn content(&self, node: &Arc<dyn Voter>, state: &KeyState) -> Content {
         match &state.value {
             KeyValue::Owner(owner) if !self.cleanup.is_deleting(node, &self.key, *owner) => {
                 Content::Owner(*owner, state.remaining)
@@ -179,7 +180,7 @@ impl Acquire {
 
 /// Returns the refusals with which nodes that have these contents would answer an attempt.
 fn refusals(nodes: &Nodes, contents: &[Option<Content>]) -> Votes {
-    let vote = |(number, node): (usize, &Arc<dyn Node>)| NodeVote {
+    let vote = |(number, node): (usize, &Arc<dyn Voter>)| NodeVote {
         node: node.name().clone(),
         answer: match contents.get(number) {
             Some(&Some(Content::Owner(owner, remaining))) => Some(Ok(Reply::Held {

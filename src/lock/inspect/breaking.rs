@@ -12,11 +12,10 @@ use tokio::time::Instant;
 
 use super::inspector::Inspector;
 use crate::MAX_TTL;
-use crate::lock::round::Round;
-use crate::node::{
-    Announcement, ControlMessage, Listening, Nodes, Operation, OwnerToken, ReleaseSink, Reply, listen_to_all,
-};
+use crate::node::{Announcement, ControlMessage, Listening, OwnerToken, ReleaseSink};
 use crate::protocol::quorum::quorum;
+use crate::request::round::Round;
+use crate::request::{Nodes, Operation, Outcome, Request, listen_to_all};
 use crate::sys::timer::timeout;
 
 /// How often the stop request is sent again. The holder may not have subscribed yet when an earlier one is published.
@@ -115,7 +114,7 @@ impl Inspector {
         let mut was_held = false;
         loop {
             let message = ControlMessage::Stop;
-            let request = Operation::SendControlMessage { owner, message }.into_request(key.clone());
+            let request = Request::new(key.clone(), Operation::SendControlMessage { owner, message });
             let mut round = Round::start(&self.nodes, &request, self.context.read_timeout, &self.context);
             round.settle(|_| false).await;
             // The holder may get the message from the fastest node, and release the lock before the request reaches the
@@ -123,7 +122,7 @@ impl Inspector {
             was_held |= round.votes().yes() > 0;
             let members = self.nodes.lists().members();
             let without_key = members
-                .filter(|node| matches!(round.reply(*node), Some(Reply::Missing | Reply::Foreign)))
+                .filter(|node| matches!(round.outcome(*node), Some(Outcome::Missing | Outcome::Foreign)))
                 .count();
             if without_key >= needed {
                 return was_held;

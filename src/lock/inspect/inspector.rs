@@ -10,17 +10,15 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 
 use super::inspection::{Inspection, NodeInspection};
-use crate::lock::context::Context;
 use crate::lock::holders::Clients;
-use crate::lock::round::{Round, ask};
 use crate::node::inspection::WaiterKind;
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{
-    Action, Admin, Fault, KeyState, Node, Nodes, Operation, OwnerToken, ReleaseKind, ReleaseNotice, Reply,
-    Request,
-};
+use crate::node::{Fault, KeyState, OwnerToken, ReleaseNotice, Reply};
 use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
+use crate::request::context::Context;
+use crate::request::round::{Round, ask};
+use crate::request::{Deletion, Nodes, Operation, Request, Voter};
 use crate::sys::timer::timeout;
 
 /// How many of a lock's waiters an inspection looks up. Each lookup is a request to every node.
@@ -46,22 +44,21 @@ impl Inspector {
 
     /// Deletes the key on each node where it holds this owner's token, and publishes a release to wake the waiters.
     pub(crate) async fn break_lock(&self, key: Arc<str>, owner: OwnerToken) -> Votes {
-        let notice = ReleaseNotice::anonymous(ReleaseKind::Free);
-        let request = Request::new(
-            key,
+        let deletion = Deletion {
             owner,
-            Action::Release {
-                counter: None,
-                notice: Some(notice),
-                keep_until: None,
-            },
-        );
+            notice: Some(ReleaseNotice::FREE),
+            keep_until: None,
+        };
+        let request = Request::new(key, Operation::Delete(deletion));
         let mut round = Round::start(&self.nodes, &request, self.context.read_timeout, &self.context);
         round.settle(|_| false).await;
         // While the node set is changing, keys on either the old or the new node list block the lock (N3). Report the
         // new list's votes if that list has no quorum, and otherwise the old list's.
         let lists = self.nodes.lists();
-        let answered = lists.target().filter(|node| round.reply(*node).is_some()).count();
+        let answered = lists
+            .target()
+            .filter(|node| round.outcome(*node).is_some())
+            .count();
         let list = if answered >= quorum(lists.target().len()) {
             lists.members()
         } else {
@@ -82,14 +79,14 @@ impl Inspector {
     /// Counters follow those clocks, so such a value is corrupt (F5).
     pub(crate) async fn break_counter(&self, key: Arc<str>) -> Votes {
         let threshold = self.nodes.time().get().saturating_add(TEN_YEARS);
-        self.delete_on_all(|node| node.maintenance().delete_counter(key.clone(), threshold))
+        self.delete_on_all(|node| node.admin().delete_counter(key.clone(), threshold))
             .await
     }
 
     /// Runs a deletion on all nodes. A node votes `Released` if it deleted something, and `Missing` otherwise.
     pub(super) async fn delete_on_all(
         &self,
-        delete: impl Fn(&Arc<dyn Node>) -> BoxFuture<'static, Result<bool, Fault>>,
+        delete: impl Fn(&Arc<dyn Voter>) -> BoxFuture<'static, Result<bool, Fault>>,
     ) -> Votes {
         let deletions: Vec<_> = self
             .nodes
@@ -107,7 +104,7 @@ impl Inspector {
     /// Sends a test write to each node. Returns the latency or the fault of each write, in the order of the nodes.
     pub(crate) async fn check_writes(&self) -> Vec<Result<Duration, Fault>> {
         let members = self.nodes.members().iter();
-        join_all(members.map(|node| self.with_timeout(node.maintenance().check_write()))).await
+        join_all(members.map(|node| self.with_timeout(node.admin().check_write()))).await
     }
 
     /// Picks the state of one key out of each node's answer. `key` is an index into the keys that were requested.
@@ -166,17 +163,15 @@ impl Inspector {
         Ok(states)
     }
 
-    /// Fails if the node's incarnation has changed since the last heartbeat. Only the lock script checks the incarnation, so this
-    /// function runs the script with a request that changes nothing.
+    /// Fails if the node's incarnation has changed since the last heartbeat.
     pub(super) async fn check_incarnation(&self, node: usize, key: Arc<str>) -> Result<(), Fault> {
-        let request = Operation::CheckIncarnation.into_request(key);
+        let request = Request::new(key, Operation::CheckIncarnation);
         let asked = ask(
             &self.nodes,
             node..node + 1,
             request,
             None,
             self.context.read_timeout,
-            &self.context,
         );
         let answer = self.with_timeout(Box::pin(async { asked.await.1 })).await;
         if let Err(Fault::OtherView(view)) = &answer {

@@ -11,9 +11,10 @@ use futures_util::future::join_all;
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
-use crate::node::{Admin, Fault, KeyState, KeyValue};
+use crate::node::{Fault, KeyState, KeyValue};
 use crate::options::{COUNTER_SUFFIX, is_reserved, literal};
 use crate::protocol::quorum::quorum;
+use crate::request::Voter;
 
 /// How many locks one request reads. A server needs about a millisecond for them, if they are plain locks.
 const MAX_LOCKS_PER_REQUEST: usize = 256;
@@ -98,11 +99,11 @@ impl Listing {
     /// Reads one page of keys.
     async fn read_page(&mut self) {
         let node = &self.inspector.nodes[self.node];
-        let connection = node.connection();
+        let connection = node.delivery().connection;
         if self.cursor == 0 && self.pattern == 0 {
             self.connection = connection;
         }
-        let scan = node.maintenance().scan(&self.patterns[self.pattern], self.cursor);
+        let scan = node.admin().scan(&self.patterns[self.pattern], self.cursor);
         let page = match self.inspector.with_timeout(scan).await {
             Ok(_) if self.connection != connection => Err(Fault::Disconnected {
                 reason: "the connection was reopened while the locks were being listed; list them again"
@@ -304,8 +305,8 @@ mod tests {
 
     use super::*;
     use crate::Redlock;
-    use crate::node::{KeyPage, OwnerToken, Reply, Request};
-    use crate::testing::simulation::Node;
+    use crate::node::{KeyPage, OwnerToken, Reply};
+    use crate::testing::simulation::{Admin, Node, Request};
 
     /// A node with one lock. The lock is released after `held_for` reads, counted over all nodes.
     #[derive(Debug)]

@@ -7,8 +7,9 @@ use futures_util::future::join_all;
 
 use super::inspector::Inspector;
 use crate::node::votes::Votes;
-use crate::node::{Admin, Fault, MarkState, Node};
+use crate::node::{Fault, MarkState};
 use crate::protocol::quorum::quorum;
+use crate::request::Voter;
 use crate::schedule::occurrence::{Occurrence, Progress};
 use crate::schedule::period;
 
@@ -57,14 +58,12 @@ impl Inspector {
         join_all(listings.collect::<Vec<_>>()).await
     }
 
-    async fn marks_on(&self, node: &Arc<dyn Node>, key: &Arc<str>) -> Result<Vec<MarkState>, Fault> {
+    async fn marks_on(&self, node: &Arc<dyn Voter>, key: &Arc<str>) -> Result<Vec<MarkState>, Fault> {
         // `SCAN` may return a key twice, so deduplicate by name.
         let mut by_name = BTreeMap::new();
         let mut next = Some(0);
         while let Some(from) = next {
-            let page = self
-                .with_timeout(node.maintenance().marks(key.clone(), from))
-                .await?;
+            let page = self.with_timeout(node.admin().marks(key.clone(), from)).await?;
             by_name.extend(page.marks.into_iter().map(|mark| (mark.name.clone(), mark)));
             next = page.next;
         }
@@ -72,7 +71,7 @@ impl Inspector {
     }
 
     pub(crate) async fn break_mark(&self, key: Arc<str>, name: Arc<str>) -> Votes {
-        self.delete_on_all(|node| node.maintenance().delete_mark(key.clone(), name.clone()))
+        self.delete_on_all(|node| node.admin().delete_mark(key.clone(), name.clone()))
             .await
     }
 }

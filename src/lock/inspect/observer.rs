@@ -14,11 +14,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
-use crate::node::{Announcement, Fault, Holder, KeyState, KeyValue, OwnerToken, ReleaseSink, listen_to_all};
+use crate::node::{Announcement, Fault, Holder, KeyState, KeyValue, OwnerToken, ReleaseSink};
 use crate::options::{MAX_TTL, TERM_SUFFIX};
 use crate::protocol::format::later_format;
 use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
+use crate::request::listen_to_all;
 use crate::sys::mutex;
 
 /// Longest time between two reads. Polling is needed because pub/sub messages can be lost, and none is published for a
@@ -209,7 +210,8 @@ impl Observer {
         }
         self.inspector.check_incarnation(node, self.key.clone()).await?;
         self.inspector.nodes[node]
-            .left_out(self.guard)
+            .health(self.guard)
+            .left_out
             .map_or(Ok(states), Err)
     }
 

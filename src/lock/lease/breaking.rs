@@ -11,10 +11,9 @@ use tokio::sync::Notify;
 use super::LeaseHandle;
 use super::shared::SharedLease;
 use crate::lock::inspect::breaking::listen;
-use crate::node::{
-    Announcement, ControlMessage, Listening, Operation, OwnerToken, ReleaseSink, listen_to_all,
-};
+use crate::node::{Announcement, ControlMessage, Listening, OwnerToken, ReleaseSink};
 use crate::protocol::quorum::quorum;
+use crate::request::{Operation, Request, listen_to_all};
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
 
@@ -77,7 +76,10 @@ impl LeaseHandle {
     pub(crate) fn send_control_message(&self, message: ControlMessage) {
         let lease = &self.shared;
         let owner = lease.owner;
-        let request = Operation::SendControlMessage { owner, message }.into_request(lease.key.clone());
+        let request = Request::new(
+            lease.key.clone(),
+            Operation::SendControlMessage { owner, message },
+        );
         let mut round = lease.send(&request, lease.settings().node_budget);
         lease
             .runtime()

@@ -8,8 +8,8 @@ use tokio::time::sleep;
 use super::shared::SharedLease;
 use super::{Lease, LeaseHandle};
 use crate::error::ReleaseOutcome;
-use crate::node::{Action, Request};
 use crate::protocol::token::FencingToken;
+use crate::request::{Operation, Request};
 
 const LOG_TARGET: &str = "quorlock::lease::leadership";
 
@@ -90,11 +90,12 @@ impl Deref for Leadership {
 /// Stores the term on all nodes every third of the TTL until the lease ends. Repeating it also reaches nodes that were down.
 async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
     let settings = lease.settings();
-    let action = Action::Proclaim {
+    let proclaim = Operation::Proclaim {
+        owner: lease.owner,
         term,
         ttl: 2 * settings.ttl,
     };
-    let request = Request::new(lease.key.clone(), lease.owner, action);
+    let request = Request::new(lease.key.clone(), proclaim);
     let mut has_warned = false;
     loop {
         let mut round = lease.send(&request, settings.node_budget);

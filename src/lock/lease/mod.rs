@@ -43,12 +43,12 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{ExtendError, LossReason, Lost, ReleaseOutcome};
-use crate::lock::context::owned::Ownership;
 use crate::node::OwnerToken;
 use crate::node::votes::Votes;
 use crate::options::{ConfigError, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
+use crate::request::context::owned::Ownership;
 pub use detached::{DetachedLease, NotAHandle};
 use renew::renew;
 use shared::SharedLease;

@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Lease, LeaseHandle};
 use crate::error::{ExtendError, Lost, ReleaseOutcome};
-use crate::node::{Nodes, begin_in_one_call, in_one_call};
 use crate::protocol::token::FencingToken;
+use crate::request::{Nodes, begin_in_one_call, in_one_call};
 
 /// The locks of several resources, from [`lock_all`](crate::Redlock::lock_all).
 ///

@@ -3,7 +3,7 @@
 //! All three have the same steps:
 //! 1. The `Lease` stops being an owner. Only the last owner of a nested lock goes on.
 //! 2. `SharedLease::give_up` ends the lease, which stops the watchdog, and returns the claim on the keys.
-//! 3. The claim is released, dropped or detached. `keys/claim/deletion.rs` deletes the keys.
+//! 3. The claim is released, dropped or detached, as `src/lock/hold.rs` shows.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::SeqCst;
@@ -14,11 +14,12 @@ use super::shared::{self, SharedLease};
 use super::state::GivenUp;
 use super::{DetachedLease, LOG_TARGET, Lease, LeaseHandle, Left};
 use crate::error::ReleaseOutcome;
-use crate::lock::keys::claim::{Claim, ReleaseResult};
-use crate::lock::round::Round;
-use crate::node::Request;
+use crate::lock::hold::Hold;
 use crate::options::LockSettings;
 use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
+use crate::request::Request;
+use crate::request::claim::ReleaseResult;
+use crate::request::round::Round;
 use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::spans::Instrument;
 use crate::sys::timer::timeout;
@@ -127,16 +128,16 @@ impl LeaseHandle {
 /// While the node set is changing, keys on either the old or the new nodes block the lock (N3). If the key may have been copied to the
 /// new nodes, the release therefore also waits for a quorum of them.
 pub(crate) async fn release_claim(
-    claim: Box<Claim>,
+    claim: Hold,
     may_be_on_new_nodes: bool,
     keep_until: Instant,
 ) -> ReleaseResult {
-    let keys = claim.keys();
-    if !may_be_on_new_nodes || !keys.context().nodes().lists().is_joint() {
+    let requester = claim.requester();
+    if !may_be_on_new_nodes || !requester.context().nodes().lists().is_joint() {
         return claim.release().await;
     }
-    let (context, limit) = (keys.context().clone(), keys.release_timeout);
-    let request = Request::silent_deletion(keys.key().clone(), keys.owner(), Some(keep_until));
+    let (context, limit) = (requester.context().clone(), requester.release_timeout);
+    let request = Request::silent_deletion(requester.key().clone(), requester.owner(), Some(keep_until));
     let result = claim.release().await;
     if result.outcome != ReleaseOutcome::Released {
         return result;
@@ -160,7 +161,7 @@ fn has_quorum_replied(round: &Round) -> bool {
     round
         .nodes()
         .lists()
-        .have_quorum(|node| round.reply(node).is_some())
+        .have_quorum(|node| round.outcome(node).is_some())
 }
 
 /// Logs the outcome of a release. Call it in the release's span.

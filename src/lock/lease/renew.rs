@@ -11,11 +11,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use super::shared::SharedLease;
 use super::state::Extension;
 use crate::error::{ExtendError, LossReason};
-use crate::lock::round::{Round, may_retry};
+use crate::node::Fault;
 use crate::node::votes::Votes;
-use crate::node::{Answer, Fault, Nodes, Outstanding, Reply};
 use crate::options::LockSettings;
 use crate::protocol::quorum::HoldVerdict;
+use crate::request::round::{Round, may_retry};
+use crate::request::{Answer, Nodes, Outcome, Outstanding};
 use crate::sys::clock::Moment;
 use crate::sys::spans::{Instrument, Span};
 use crate::sys::timer::timeout;
@@ -106,7 +107,7 @@ fn confirmed(
     settings: LockSettings,
 ) -> Result<Moment, ExtendError> {
     let confirmations = (0..round.nodes().len())
-        .filter(|node| round.reply(*node) == Some(Reply::Extended))
+        .filter(|node| round.outcome(*node) == Some(Outcome::Extended))
         .map(|node| (node, round.baselines[node].clock_advanced));
     let extension = extension_of(&round, &settings);
     // A confirmation after the deadline must not revive the lease.
@@ -122,7 +123,10 @@ fn confirmed(
     lease.changes.add();
     let sent = round.t0;
     // Repairs are sent only right after a quorum has confirmed, so that they cannot revive a lost lease (E4).
-    if !round.answers().all(|answer| answer == Some(&Ok(Reply::Extended))) {
+    if !round
+        .answers()
+        .all(|answer| answer == Some(&Ok(Outcome::Extended)))
+    {
         let task_lease = lease.clone();
         let task = async move { follow_up(&task_lease, &mut round, &settings).await };
         lease.runtime().spawn(task.instrument(lease.span()));
@@ -171,10 +175,10 @@ fn send_repair(lease: &SharedLease, nodes: &Nodes, node: usize) -> Option<Outsta
     let mut state = lease.lock_current();
     let settings = *state.settings();
     let claim = state.keys_if_held(lease.now())?;
-    if claim.keys().nodes().version() != nodes.version() {
+    if claim.requester().nodes().version() != nodes.version() {
         return None;
     }
-    Some(claim.keys().repair(node, &settings))
+    Some(claim.requester().repair(node, &settings))
 }
 
 /// Goes through all replies to a confirmed extension, including those still to come. Calls `repair` for each node that lacks the key
@@ -194,9 +198,9 @@ pub(crate) async fn repair_missing(
     tokio::pin!(timed_out);
     loop {
         for node in answered.drain(..) {
-            match round.reply(node) {
-                Some(Reply::Extended) if !round.is_stale(node) => on_confirmed(round, node),
-                Some(Reply::Missing | Reply::Unchecked) => {
+            match round.outcome(node) {
+                Some(Outcome::Extended) if !round.is_stale(node) => on_confirmed(round, node),
+                Some(Outcome::Missing | Outcome::Unchecked) => {
                     if let Some(request) = repair(round, node) {
                         repairs.push(timeout(&context.runtime, request_timeout, request));
                     }
@@ -247,7 +251,7 @@ fn log_renewal(lease: &SharedLease, outcome: &Result<Moment, ExtendError>) {
 
 /// A reply does not show whether the node has lost the key or has never got it, so the messages claim neither.
 fn log_repair(resource: &str, node: &str, answer: &Answer) {
-    if answer.as_ref().is_ok_and(Reply::is_grant) {
+    if answer.as_ref().is_ok_and(Outcome::is_grant) {
         metrics::heal("healed");
         tracing::info!(target: LOG_TARGET, resource, node, "key set on a node that lacked it");
     } else {

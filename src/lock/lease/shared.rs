@@ -17,17 +17,18 @@ use tokio::time::Instant;
 
 use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
 use crate::error::{ExtendError, LossReason, Lost};
-use crate::lock::context::Context;
-use crate::lock::keys::claim::Claim;
-use crate::lock::round::Round;
-use crate::node::keys::Dependent;
+use crate::lock::hold::Hold;
+use crate::node::OwnerToken;
 use crate::node::votes::Votes;
-use crate::node::{Nodes, OwnerToken, Request};
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
 use crate::protocol::group::Kind;
 use crate::protocol::quorum::Lists;
 use crate::protocol::token::FencingToken;
+use crate::request::context::Context;
+use crate::request::key::Dependent;
+use crate::request::round::Round;
+use crate::request::{Nodes, Request};
 use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Moment;
 use crate::sys::deferred::Deferral;
@@ -44,11 +45,11 @@ pub(super) const LOG_TARGET: &str = "quorlock::lease::state::ending";
 /// How long an owner waits for the release by another client. The process may exit right afterwards (L10).
 const SUCCESSORS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-type State = LeaseState<Box<Claim>, Nodes>;
+type State = LeaseState<Hold, Nodes>;
 
 /// The result of a successful acquire or attach, from which a lease starts.
 pub(crate) struct Grant {
-    pub(crate) claim: Box<Claim>,
+    pub(crate) claim: Hold,
     pub(crate) votes: Votes,
     pub(crate) token: Option<FencingToken>,
     /// The time just before the request was sent.
@@ -122,7 +123,7 @@ impl NodeView for Nodes {
     }
 
     fn clock_advanced(&self, node: usize) -> Duration {
-        self[node].clock_advanced()
+        self[node].baseline().clock_advanced
     }
 }
 
@@ -137,16 +138,20 @@ impl Dependent for SharedLease {
 
 impl SharedLease {
     pub(crate) fn new(resource: Arc<str>, settings: LockSettings, grant: Grant) -> Arc<SharedLease> {
-        let keys = grant.claim.keys();
-        let (context, nodes, row) = (keys.context().clone(), keys.nodes().clone(), keys.row().clone());
+        let requester = grant.claim.requester();
+        let (context, nodes, tracked) = (
+            requester.context().clone(),
+            requester.nodes().clone(),
+            requester.tracked().clone(),
+        );
         let counters = HeldCounters {
             _clock: context.clock.count_lease(),
             _gauge: GaugeGuard::lease(settings.label),
         };
         let lease = Arc::new(SharedLease {
             resource,
-            key: keys.key().clone(),
-            owner: keys.owner(),
+            key: requester.key().clone(),
+            owner: requester.owner(),
             kind: settings.kind,
             label: settings.label,
             votes: grant.votes,
@@ -173,7 +178,7 @@ impl SharedLease {
             successor: OnceLock::new(),
             context,
         });
-        row.add_dependent(Arc::<SharedLease>::downgrade(&lease));
+        tracked.add_dependent(Arc::<SharedLease>::downgrade(&lease));
         // A node's clock may have jumped during the acquire.
         drop(lease.lock_current());
         lease
@@ -188,7 +193,7 @@ impl SharedLease {
     pub(super) fn lock_current(&self) -> MutexGuard<'_, State> {
         let jumps = self.clock_jumps().count();
         let mut state = self.lock();
-        let has_moved = state.apply_clock_jumps(jumps, |claim, nodes| claim.keys().late_grants(nodes));
+        let has_moved = state.apply_clock_jumps(jumps, |claim, nodes| claim.requester().late_grants(nodes));
         if !has_moved {
             return state;
         }
@@ -322,14 +327,14 @@ impl SharedLease {
             return;
         }
         // After any other loss, the remaining keys stay, to keep the next holder out while the work is stopping (E6).
-        let observer = self.lock().keys().and_then(|claim| claim.observer());
-        if let Some(observer) = observer {
-            observer.lost();
+        let waiters = self.lock().keys().and_then(|hold| hold.waiters.clone());
+        if let Some(waiters) = waiters {
+            waiters.lost();
         }
     }
 
-    /// Ends the lease on behalf of its owner, and returns its [`Claim`].
-    pub(super) fn give_up(&self) -> GivenUp<Box<Claim>> {
+    /// Ends the lease on behalf of its owner, and returns its [`Hold`].
+    pub(super) fn give_up(&self) -> GivenUp<Hold> {
         self.expire_if_due();
         let mut state = self.lock();
         let given_up = state.give_up();

@@ -9,7 +9,7 @@ use super::shared::SharedLease;
 use super::watchdog::retry_delay;
 use super::{DetachedLease, Lease, LeaseHandle};
 use crate::error::{AttachError, LossReason};
-use crate::lock::context::Context;
+use crate::request::context::Context;
 use crate::sys::timer::sleep_until;
 
 /// Returns the client's leases that a watchdog should renew.

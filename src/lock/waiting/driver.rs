@@ -12,11 +12,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::inbox::Inbox;
 use super::queue::{Message, Queue};
 use super::subscription::{Event, Subscription};
-use crate::lock::context::Context;
 use crate::lock::failure::SharedFailure;
-use crate::lock::keys::cleanup::{Cleanup, can_enter_runtime};
-use crate::lock::round::Round;
-use crate::node::{Action, Announcement, Detail, Operation, OwnerToken, Request};
+use crate::node::Announcement;
+use crate::request::cleanup::{Cleanup, can_enter_runtime};
+use crate::request::context::Context;
+use crate::request::round::Round;
+use crate::request::{Operation, Outcome, Request, WaitersLeft};
 use crate::sys::mutex::lock;
 
 /// The timeout of the queue's own requests. No caller waits for their replies.
@@ -144,15 +145,11 @@ impl SharedQueue {
             });
             return;
         }
-        let request = match message {
-            Message::Queue(change) => Operation::ChangeQueue(change).into_request(self.key.clone()),
-            // An announcement concerns no lease.
-            Message::Wait(notice) => Request::new(
-                self.key.clone(),
-                OwnerToken::from(0),
-                Action::Announce(Announcement::Wait(notice)),
-            ),
+        let operation = match message {
+            Message::Queue(change) => Operation::ChangeQueue(change),
+            Message::Wait(notice) => Operation::Announce(Announcement::Wait(notice)),
         };
+        let request = Request::new(self.key.clone(), operation);
         let mut round = Round::start(&context.nodes(), &request, REQUEST_TIMEOUT, context);
         let (shared, unfinished) = (
             self.clone(),
@@ -161,7 +158,7 @@ impl SharedQueue {
         context.runtime.spawn(async move {
             round.settle(|tally| tally.responsive().is_some()).await;
             for node in round.asked() {
-                if let Some(Detail::Waiters { check_after }) = round.detail(node) {
+                if let Some(Outcome::QueueChanged(Some(WaitersLeft { check_after }))) = round.outcome(node) {
                     shared.update(|state, now| state.queue.found_waiters(check_after, now));
                 }
             }

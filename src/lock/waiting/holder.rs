@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use super::driver::SharedQueue;
 use super::registry::{QueueId, Queues};
-use crate::lock::keys::observer::ReleaseObserver;
-use crate::node::{Detail, Entry, OwnerToken, QueueChange, ReleaseKind, ReleaseNotice, Reply};
+use crate::lock::hold::LocalWaiters;
+use crate::node::{Entry, OwnerToken, QueueChange, ReleaseNotice};
 use crate::protocol::group::Kind;
+use crate::request::cleanup::DeletionListener;
+use crate::request::{Outcome, WaitersLeft};
 
 impl Queues {
     /// Records that a task of this process has acquired the lock, a share of it or a permit, by an attempt with this `entry`.
@@ -19,7 +21,7 @@ impl Queues {
         entry: Option<Entry>,
         location: Option<&'static Location<'static>>,
         round_trip: Duration,
-    ) -> Arc<dyn ReleaseObserver> {
+    ) -> Arc<dyn LocalWaiters> {
         if matches!(id.kind, Kind::Reader | Kind::Reservation) {
             return Arc::new(Reader(self.clone(), id.clone()));
         }
@@ -29,7 +31,7 @@ impl Queues {
             state.failure = None;
             state.queue.granted(owner, entry, location, round_trip, now)
         });
-        Arc::new(Holder { shared, number })
+        Arc::new(LocalHolder { shared, number })
     }
 
     /// Records that a search asks for the `wanted` permit, or else for one that is probably free (B9).
@@ -41,13 +43,13 @@ impl Queues {
 }
 
 /// A task of this process that holds a lock or a permit.
-struct Holder {
+struct LocalHolder {
     shared: Arc<SharedQueue>,
     number: u64,
 }
 
-impl ReleaseObserver for Holder {
-    fn notice(&self) -> (ReleaseNotice, Option<QueueChange>) {
+impl LocalWaiters for LocalHolder {
+    fn releasing(&self) -> (ReleaseNotice, Option<QueueChange>) {
         self.shared
             .update(|state, now| state.queue.releasing(self.number, now))
     }
@@ -56,28 +58,33 @@ impl ReleaseObserver for Holder {
         self.shared
             .update(|state, now| state.queue.lost(self.number, now));
     }
+}
 
-    fn freed(&self) {
+impl DeletionListener for LocalHolder {
+    fn deletion_sent(&self) {
         self.shared.update(|state, now| {
             state.failure = None;
             state.queue.released(self.number, now);
         });
     }
 
-    fn answered(&self, reply: Reply, detail: Option<Detail>) {
-        if reply == (Reply::Released { notified: true }) {
+    fn answered(&self, outcome: &Outcome) {
+        let Outcome::Released { notified, waiters } = *outcome else {
+            return;
+        };
+        if notified {
             self.shared
                 .update(|state, now| state.queue.release_was_heard(now));
         }
-        if let Some(Detail::Waiters { check_after }) = detail {
+        if let Some(WaitersLeft { check_after }) = waiters {
             self.shared
                 .update(|state, now| state.queue.found_waiters(check_after, now));
         }
     }
 }
 
-impl Drop for Holder {
-    /// A claim may end without `freed`, for example if the runtime shuts down.
+impl Drop for LocalHolder {
+    /// A claim may end without `deletion_sent`, for example if the runtime shuts down.
     fn drop(&mut self) {
         self.shared
             .update(|state, now| state.queue.released(self.number, now));
@@ -87,17 +94,21 @@ impl Drop for Holder {
 /// A reader needs its queue only if its release starts a turn.
 struct Reader(Queues, QueueId);
 
-impl ReleaseObserver for Reader {
-    fn notice(&self) -> (ReleaseNotice, Option<QueueChange>) {
-        (ReleaseNotice::anonymous(ReleaseKind::Free), None)
+impl LocalWaiters for Reader {
+    fn releasing(&self) -> (ReleaseNotice, Option<QueueChange>) {
+        (ReleaseNotice::FREE, None)
     }
+}
 
-    fn freed(&self) {}
+impl DeletionListener for Reader {
+    fn deletion_sent(&self) {}
 
-    fn answered(&self, _: Reply, detail: Option<Detail>) {
-        if let Some(Detail::Waiters {
-            check_after: check_after @ Some(_),
-        }) = detail
+    fn answered(&self, outcome: &Outcome) {
+        if let Outcome::Released {
+            waiters: Some(WaitersLeft { check_after }),
+            ..
+        } = *outcome
+            && check_after.is_some()
         {
             let Reader(queues, id) = self;
             queues

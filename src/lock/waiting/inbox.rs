@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::subscription::{Event, Subscription};
-use crate::lock::context::Context;
 use crate::node::{InboxState, QueuePlace};
 use crate::options::CLIENT_SUFFIX;
+use crate::request::context::Context;
 use crate::sys::mutex::lock;
 
 /// How long the inbox stays open after a refusal. Longer than any pause of a waiter that relies on it.

@@ -13,10 +13,10 @@ use super::driver::{Client, SharedQueue};
 use super::inbox::Inbox;
 use super::queue::{Identity, Queue};
 use super::subscription::Event;
-use crate::lock::context::Context;
-use crate::lock::keys::cleanup::Cleanup;
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
+use crate::request::cleanup::Cleanup;
+use crate::request::context::Context;
 use crate::sys::mutex::lock;
 use crate::sys::slabs::remove_and_shrink;
 
@@ -211,8 +211,9 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::node::{ClientId, NodeSet, Nodes, OwnerToken};
+    use crate::node::{ClientId, OwnerToken};
     use crate::options::LockOptions;
+    use crate::request::{NodeSet, Nodes};
     use crate::sys::clock::Clock;
     use crate::sys::runtime::Runtime;
 

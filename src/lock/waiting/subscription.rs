@@ -4,9 +4,10 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::lock::context::Context;
-use crate::node::{Announcement, ReleaseSink, WakeUp, listen_to_all};
+use crate::node::{Announcement, ReleaseSink, WakeUp};
 use crate::protocol::quorum::quorum;
+use crate::request::context::Context;
+use crate::request::listen_to_all;
 use crate::sys::mutex::lock;
 
 /// What a subscription reports. Messages come with their node's number.

@@ -30,7 +30,7 @@ use tokio::sync::{Notify, SetOnce};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{Fault, ListConflict, LocalClient, NodeSet, Swap};
+use crate::node::{Fault, ListConflict, LocalClient, Swap};
 use crate::options::DEFAULT_GUARD_WINDOW;
 use crate::protocol::node::admission::Admission;
 use crate::protocol::node::event::Event;
@@ -48,6 +48,7 @@ use crate::redis::connection::link::Link;
 use crate::redis::connection::link::time::UptimeClock;
 use crate::redis::connection::link::window::StoredWindow;
 use crate::redis::scripts::client_info::FurtherNodes;
+use crate::request::NodeSet;
 use crate::sys::millis;
 use crate::sys::mutex::lock;
 use availability::{Availability, Guarded, log_guarded};

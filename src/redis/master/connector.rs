@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::RedisNode;
-use crate::node::{Connector, Fault, ListConflict, Node, NodeSet};
+use crate::node::{Fault, ListConflict};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::Window;
 use crate::redis::config::address_book::AddressBook;
@@ -26,6 +26,7 @@ use crate::redis::scripts::client_info::{self, FurtherNodes};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::hedge::ConnectHedge;
 use crate::redis::wire::stage::Progress;
+use crate::request::{Connector, NodeSet, Voter};
 use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Clock;
 use crate::sys::mutex::lock;
@@ -180,7 +181,7 @@ impl RedisConnector {
 }
 
 impl Connector for RedisConnector {
-    fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Node>> {
+    fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Voter>> {
         let mut nodes = lock(&self.nodes);
         // Disconnect the removed nodes first. The new list may name the same server by another address, which would
         // otherwise be rejected as a duplicate.
@@ -206,7 +207,7 @@ impl Connector for RedisConnector {
             },
         });
         self.health_changes.add();
-        nodes.iter().map(|node| node.clone() as Arc<dyn Node>).collect()
+        nodes.iter().map(|node| node.clone() as Arc<dyn Voter>).collect()
     }
 
     fn health_changed(&self) -> Option<BoxFuture<'static, ()>> {

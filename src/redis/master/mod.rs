@@ -1,4 +1,4 @@
-//! A Redis or Valkey master as a node: [`RedisNode`] implements the `Node` trait of `src/node/`.
+//! A Redis or Valkey master as a node: [`RedisNode`] implements the trait `Voter`.
 //!
 //! | file | job |
 //! |---|---|
@@ -16,14 +16,12 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::node::inspection::StoredQueue;
-use crate::node::keys::NodeId;
 use crate::node::{
-    Admin, Agreement, Answer, Broadcast, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener,
-    Listening, MarkPage, Node, NodeState, Outstanding, Request, Responder, StoredMark, Swap,
+    Admin, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, MarkPage,
+    StoredMark, Swap,
 };
 use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
@@ -38,6 +36,7 @@ use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::heartbeat::{Heartbeat, register};
 use crate::redis::scripts::client_info;
 use crate::redis::wire::resp;
+use crate::request::{Baseline, Delivery, Inspect, NodeHealth, Responder, Voter};
 use crate::sys::changes::ChangeCount;
 use crate::sys::runtime::Runtime;
 use driver::Driver;
@@ -96,14 +95,6 @@ impl RedisNode {
         }
     }
 
-    fn send(&self, responder: Responder) {
-        if responder.is_acquire() && self.heartbeat.only_observes() && !responder.request().is_trial {
-            let fault = Fault::disconnected("this client was built with observe(), and cannot take locks");
-            return responder.answer(Err(fault));
-        }
-        self.handle.pipeline.submit(responder);
-    }
-
     /// Closes the connections permanently, when the node leaves the node set. Dropping is not enough, because older leases
     /// may still refer to the node.
     fn retire(&self) {
@@ -112,24 +103,24 @@ impl RedisNode {
     }
 }
 
-impl Node for RedisNode {
+impl Voter for RedisNode {
     fn name(&self) -> &Arc<str> {
         &self.handle.endpoint.name
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
-        let mut outstanding = Outstanding::of(Broadcast::new(request, None, 1));
-        self.send(outstanding.expect(0, NodeId::of(&self.handle.pipeline), Instant::now(), budget));
-        outstanding.map(|(_, answer)| answer).boxed()
-    }
-
-    fn submit(&self, responder: Responder) -> Option<Responder> {
-        self.send(responder);
+    fn submit(&self, responder: Responder) -> Option<BoxFuture<'static, ()>> {
+        let takes_lock = responder
+            .request()
+            .acquire()
+            .is_some_and(|acquire| !acquire.is_trial);
+        if takes_lock && self.heartbeat.only_observes() {
+            responder.answer(Err(Fault::disconnected(
+                "this client was built with observe(), and cannot take locks",
+            )));
+        } else {
+            self.handle.pipeline.submit(responder);
+        }
         None
-    }
-
-    fn capacity(&self) -> usize {
-        self.handle.pipeline.capacity()
     }
 
     fn batch(&self) -> Option<Box<dyn Send + '_>> {
@@ -143,6 +134,47 @@ impl Node for RedisNode {
         )
     }
 
+    fn delivery(&self) -> Delivery {
+        let pipeline = &self.handle.pipeline;
+        Delivery {
+            connection: Some(pipeline.generation()),
+            late_by: pipeline.time().uncertainty(),
+            capacity: Some(pipeline.capacity()),
+        }
+    }
+
+    fn baseline(&self) -> Baseline {
+        let pipeline = &self.handle.pipeline;
+        Baseline {
+            clock_advanced: pipeline.time().jumped_forward(),
+            epoch: pipeline.epoch(),
+        }
+    }
+
+    fn clock(&self) -> Option<u64> {
+        self.handle.pipeline.clock()
+    }
+
+    fn incarnation(&self) -> Option<IncarnationId> {
+        self.handle.pipeline.incarnation()
+    }
+
+    fn health(&self, guard: Option<Duration>) -> NodeHealth {
+        let pipeline = &self.handle.pipeline;
+        NodeHealth {
+            is_recovering: pipeline.is_recovering(),
+            name: self.name().clone(),
+            state: pipeline.status(),
+            left_out: pipeline.left_out(guard),
+        }
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+}
+
+impl Inspect for RedisNode {
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
         let NodeHandle { endpoint, pipeline } = self.handle.clone();
         let keys: Vec<_> = keys.iter().map(|key| endpoint.key(key)).collect();
@@ -165,46 +197,6 @@ impl Node for RedisNode {
         let key = register::client_key(&node.endpoint.prefix, client);
         let command = resp::eval(PROLONG, &[key], &[ttl.as_millis().to_string()]);
         async move { node.pipeline.ask_one(command).await.map(drop) }.boxed()
-    }
-
-    fn admin(&self) -> &dyn Admin {
-        self
-    }
-
-    fn status(&self) -> NodeState {
-        self.handle.pipeline.status()
-    }
-
-    fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
-        self.handle.pipeline.left_out(guard)
-    }
-
-    fn is_recovering(&self) -> bool {
-        self.handle.pipeline.is_recovering()
-    }
-
-    fn connection(&self) -> Option<u64> {
-        Some(self.handle.pipeline.generation())
-    }
-
-    fn epoch(&self) -> u64 {
-        self.handle.pipeline.epoch()
-    }
-
-    fn memory(&self) -> Option<IncarnationId> {
-        self.handle.pipeline.incarnation()
-    }
-
-    fn clock(&self) -> Option<u64> {
-        self.handle.pipeline.clock()
-    }
-
-    fn late_by(&self) -> Option<Duration> {
-        self.handle.pipeline.time().uncertainty()
-    }
-
-    fn clock_advanced(&self) -> Duration {
-        self.handle.pipeline.time().jumped_forward()
     }
 }
 
@@ -342,7 +334,7 @@ impl fmt::Debug for RedisNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RedisNode")
             .field("name", self.name())
-            .field("state", &self.status())
+            .field("state", &self.handle.pipeline.status())
             .finish()
     }
 }

@@ -54,7 +54,7 @@ pub(super) async fn confirm_votes(
                 _ if vote.link.run_id() != link.run_id() => "the connection has changed".into(),
                 Err(reason) => reason.as_str().into(),
                 Ok(()) => {
-                    answer_when_due(&worker.endpoint, vote.responder, vote.reply);
+                    answer_when_due(&worker.endpoint, vote.responder, vote.outcome);
                     continue;
                 }
             };

@@ -3,11 +3,11 @@
 use tokio_util::bytes::BytesMut;
 
 use super::evictions::{INFO_STATS, needs_info};
-use super::suitable::{has_counter, parameters};
-use crate::node::Encoded;
+use super::suitable::has_counter;
 use crate::options::COUNTER_SUFFIX;
 use crate::redis::scripts::lock::{Item, Target, millis};
 use crate::redis::wire::resp;
+use crate::request::Encoded;
 
 // The fixed words are encoded by hand, because these commands are most of what a busy client writes.
 const SET: &[u8] = b"*6\r\n$3\r\nSET\r\n";
@@ -64,9 +64,9 @@ fn encoded<'a>(item: &Item<'a>, target: &Target) -> (&'a [u8], &'a [u8]) {
     let encoded = item.encoded.get_or_init(|| {
         let mut bytes = BytesMut::with_capacity(200);
         let to = &mut bytes;
-        resp::word(&item.request.owner.text(), to);
+        resp::word(&item.owner_text(), to);
         to.extend_from_slice(NX_PX);
-        resp::number_word(millis(parameters(item).0) as u64, to);
+        resp::number_word(millis(item.request.ttl().unwrap_or_default()) as u64, to);
         let end_of_first = to.len();
         advance_cell(item, target, to);
         Encoded {
@@ -86,11 +86,11 @@ pub(super) fn owner<'a>(item: &Item<'a>, target: &Target) -> &'a [u8] {
 /// Appends the two operations that set the lock's cell to the larger of `cell + 1` and the proposed time: the subtraction of
 /// `time - 1` stops at zero (F1).
 fn advance_cell(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
-    let Some(fencing) = parameters(item).1 else {
+    let Some(counting) = item.request.counting() else {
         return;
     };
     let offset = target.cell(&item.request.key).bit_offset();
-    let time = i64::from(fencing.seed);
+    let time = i64::from(counting.proposed_time);
     for step in [1 - time, time] {
         to.extend_from_slice(INCRBY_CELL);
         resp::number_word(offset, to);

@@ -15,5 +15,5 @@ mod replies;
 mod suitable;
 
 pub(crate) use commands::{command_count, encode};
-pub(crate) use replies::{Outcome, judge, may_have_evicted};
+pub(crate) use replies::{PlainResult, judge, may_have_evicted};
 pub(crate) use suitable::is_suitable;

@@ -2,11 +2,12 @@
 
 use super::commands;
 use super::evictions::{evicted_keys, expected_evictions};
-use super::suitable::{has_counter, parameters};
-use crate::node::{Fault, Reply};
+use super::suitable::has_counter;
+use crate::node::Fault;
 use crate::protocol::token::FencingToken;
 use crate::redis::scripts::lock::{Item, Target};
 use crate::redis::wire::resp::Value;
+use crate::request::Outcome;
 
 /// The length of the incarnation record's prefix that has its format and its ID.
 const STAMP_LENGTH: usize = 34;
@@ -19,18 +20,18 @@ const MAX_CLOCK_DISTANCE: u64 = 1_000_000;
 
 /// The result of one plain acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum PlainResult {
     /// Every check has passed.
-    Granted(Reply),
+    Granted(Outcome),
     /// The `SET` had no effect. The script must find out why.
     NotSet,
     /// The key was set, but the vote does not count. The key must be deleted, and the script must decide.
     Void,
 }
 
-/// The outcome of each acquire, and the node's time in microseconds unless `TIME` has failed.
+/// The result of each acquire, and the node's time in microseconds unless `TIME` has failed.
 pub(crate) struct Judgement {
-    pub(crate) outcomes: Vec<Outcome>,
+    pub(crate) results: Vec<PlainResult>,
     pub(crate) node_time: Option<i64>,
 }
 
@@ -63,20 +64,19 @@ pub(crate) fn judge<'a>(
     let record = values.as_mut().and_then(|values| values.split_off_first());
     let node = node_facts(record, node_time, rest.next(), target);
 
-    let mut outcomes = Vec::with_capacity(sets.len());
+    let mut results = Vec::with_capacity(sets.len());
     for (item, set) in items.zip(sets) {
         let counts = usize::from(has_counter(&item));
         let cell = cells.as_mut().and_then(|cells| cells.split_off(..2 * counts));
         let keys = values.as_mut().and_then(|values| values.split_off(..1 + counts));
-        outcomes.push(match set {
-            Value::Nil | Value::Error(_) => Outcome::NotSet,
-            Value::Text(status) if status == b"OK" => {
-                grant(&item, target, node.as_ref(), keys, cell).map_or(Outcome::Void, Outcome::Granted)
-            }
+        results.push(match set {
+            Value::Nil | Value::Error(_) => PlainResult::NotSet,
+            Value::Text(status) if status == b"OK" => grant(&item, target, node.as_ref(), keys, cell)
+                .map_or(PlainResult::Void, PlainResult::Granted),
             _ => return Err(malformed()),
         });
     }
-    Ok(Judgement { outcomes, node_time })
+    Ok(Judgement { results, node_time })
 }
 
 /// Returns `None` if a read has failed, or if the node has another incarnation than the client expects (M1).
@@ -119,24 +119,24 @@ fn grant(
     node: Option<&NodeFacts>,
     keys: Option<&[Value]>,
     cell: Option<&[Value]>,
-) -> Option<Reply> {
+) -> Option<Outcome> {
     let node = node?;
     let (Value::Text(owner), counter_key) = keys?.split_first()? else {
         return None;
     };
     // If the key was deleted before the cell moved, another attempt may have certified the same token (F1).
     let is_still_ours = owner == commands::owner(item, target);
-    let is_current_view = node.view.is_none_or(|view| view == item.request.view.0);
+    let is_current_view = node.view.is_none_or(|view| view == item.request.view.id.0);
     let has_evicted = may_have_evicted(item, node.evictions);
     let is_in_time = (item.earliest(target)..=item.latest).contains(&node.time);
     if !is_still_ours || !is_current_view || has_evicted || !is_in_time {
         return None;
     }
-    let Some(fencing) = parameters(item).1 else {
-        return Some(Reply::Granted { counter: None });
+    let Some(counting) = item.request.counting() else {
+        return Some(Outcome::granted(None));
     };
     let counter = cell?.last()?.as_i64()?;
-    let proposed = i64::from(fencing.seed);
+    let proposed = i64::from(counting.proposed_time);
     let clock = if node.time.abs_diff(proposed) > MAX_CLOCK_DISTANCE {
         proposed
     } else {
@@ -146,9 +146,7 @@ fn grant(
     if counter_key != [Value::Nil] || !(proposed..=clock).contains(&counter) {
         return None;
     }
-    Some(Reply::Granted {
-        counter: Some(FencingToken::try_from(counter).ok()?),
-    })
+    Some(Outcome::granted(Some(FencingToken::try_from(counter).ok()?)))
 }
 
 /// Returns whether the node may have evicted a key that matters to this request. `evictions` is its count after the request, if known.

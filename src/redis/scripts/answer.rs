@@ -1,15 +1,16 @@
-//! Decodes the lock script's return value into a [`Reply`] or a [`Fault`] for each request. The top of `lock.lua` describes the format.
+//! Decodes the lock script's return value into an [`Outcome`] or a [`Fault`] for each request. The top of `lock.lua` describes the format.
 
 use std::time::Duration;
 
 use super::lock::{Item, Target};
 use super::queue;
-use crate::node::{Action, Fault, LONGEST_TURN, OwnerToken, Reply, Request};
+use crate::node::{Fault, LONGEST_TURN, OwnerToken, QueuePlace};
 use crate::protocol::group::Barrier;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::token::FencingToken;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::Value;
+use crate::request::{Answer, Operation, Outcome, Refusal, Request, WaitersLeft};
 use crate::schedule::period::DoneMark;
 
 // The script's status codes. NOTIFIED cannot be mistaken for a fencing counter of 1: no request can return both.
@@ -21,10 +22,10 @@ const FOREIGN: i64 = -3;
 pub(crate) const OTHER_INCARNATION: i64 = -4;
 const TOO_EARLY: i64 = -5;
 
-/// The script's answer: a reply for each request, and the node's time in microseconds if the script has read it.
+/// The script's return value: an answer for each request, and the node's time in microseconds if the script has read it.
 #[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) replies: Vec<Result<Reply, Fault>>,
+pub(crate) struct Decoded {
+    pub(crate) answers: Vec<Answer>,
     pub(crate) node_time: Option<i64>,
 }
 
@@ -33,12 +34,12 @@ pub(crate) fn read<'a>(
     answer: Value,
     target: &Target,
     items: impl ExactSizeIterator<Item = Item<'a>> + Clone,
-) -> Result<Answer, Fault> {
+) -> Result<Decoded, Fault> {
     let Value::List(mut entries) = answer else {
         return Err(Fault::protocol(format!("{} instead of a list", answer.kind())));
     };
     // If any request made the script read the time, the time is the last entry.
-    let has_time = items.clone().any(|item| item.is_timed());
+    let has_time = items.clone().any(|item| item.request.ttl().is_some());
     if entries.len() != items.len() + usize::from(has_time) {
         let count = entries.len();
         return Err(Fault::protocol(format!(
@@ -51,7 +52,7 @@ pub(crate) fn read<'a>(
         Some(other) => return Err(Fault::protocol(format!("{} instead of the time", other.kind()))),
         None => None,
     };
-    let replies = entries
+    let answers = entries
         .into_iter()
         .zip(items)
         .map(|(entry, item)| match (entry, node_time) {
@@ -60,128 +61,127 @@ pub(crate) fn read<'a>(
                 .unwrap_or_else(|| {
                     Fault::protocol("the script reported a restart guard that has already ended")
                 })),
-            (entry, _) => reply_of(entry, item.request),
+            (entry, _) => answer_of(entry, item.request),
         })
         .collect();
-    Ok(Answer { replies, node_time })
+    Ok(Decoded { answers, node_time })
 }
 
-fn reply_of(entry: Value, request: &Request) -> Result<Reply, Fault> {
-    let (sets_key, has_counter) = match request.action {
-        Action::Acquire { fencing, .. } => (true, fencing.is_some()),
-        Action::Heal { fencing, .. } => (true, fencing.is_some()),
-        _ => (false, false),
-    };
-    let needs_key = !sets_key && !matches!(request.action, Action::Announce(_));
-    match (entry, request.action) {
-        (Value::Text(error), _) => {
-            let text = String::from_utf8_lossy(&error);
-            Err(match text.strip_prefix("VIEW ").and_then(AgreedView::decode) {
+fn answer_of(entry: Value, request: &Request) -> Answer {
+    let outcome = match &entry {
+        Value::Text(error) => {
+            let text = String::from_utf8_lossy(error);
+            return Err(match text.strip_prefix("VIEW ").and_then(AgreedView::decode) {
                 Some(view) => Fault::OtherView(view.into()),
                 None => fault::from_message(&text),
-            })
+            });
         }
-        (Value::Integer(OTHER_INCARNATION), action) if !matches!(action, Action::Release { .. }) => {
-            Err(Fault::OtherMemory)
-        }
-        (Value::Integer(TOO_LATE), action) if sets_key || matches!(action, Action::Extend { .. }) => {
-            Err(Fault::TooLate)
-        }
-        (Value::Integer(DONE), _) if sets_key && !has_counter => Ok(Reply::Granted { counter: None }),
+        Value::Integer(OTHER_INCARNATION) if !request.is_unconditional() => return Err(Fault::OtherMemory),
+        Value::Integer(TOO_LATE) if request.ttl().is_some() => return Err(Fault::TooLate),
+        _ if request.is_write() => outcome_of_write(&entry, request)?,
+        Value::Integer(number) => outcome_of_number(*number, &request.operation)?,
+        Value::List(fields) => outcome_of_list(fields, &request.operation),
+        _ => None,
+    };
+    outcome.ok_or_else(|| Fault::protocol(format!("{} is no answer to this request", entry.kind())))
+}
+
+/// Decodes the answer to an acquire, a repair or a reservation. `None` if the entry is none.
+fn outcome_of_write(entry: &Value, request: &Request) -> Result<Option<Outcome>, Fault> {
+    let has_counter = request.counting().is_some();
+    let counter = |number| has_counter.then(|| counter_of(number)).transpose();
+    Ok(Some(match entry {
         // The key existed at the SET, but had expired by the GET.
-        (Value::Integer(MISSING), _) if sets_key => Ok(Reply::Held {
+        Value::Integer(MISSING) => Outcome::Refused(Refusal {
             remaining: Some(Duration::ZERO),
-            holder: None,
+            ..Refusal::default()
         }),
-        (Value::List(held), _) if sets_key => match held.as_slice() {
-            [Value::Integer(counter), Value::Integer(limit)] if request.share.is_some() => {
-                Ok(Reply::Joined {
-                    counter: has_counter.then(|| counter_of(*counter)).transpose()?,
-                    other_limit: u16::try_from(*limit).unwrap_or(u16::MAX),
-                })
+        Value::Integer(number) if has_counter || *number == DONE => Outcome::granted(counter(*number)?),
+        Value::List(fields) => match &fields[..] {
+            [Value::Integer(number), Value::Integer(limit)] if request.share().is_some() => {
+                Outcome::Granted {
+                    counter: counter(*number)?,
+                    other_limit: Some(u16::try_from(*limit).unwrap_or(u16::MAX)),
+                }
             }
             [
                 Value::Text(tag),
                 Value::Integer(ahead),
                 Value::Integer(flags),
                 rest @ ..,
-            ] if tag == b"q" => {
-                let (remaining, holder, by) = refusal(rest)?;
-                let place = queue::place(*ahead, *flags);
-                Ok(Reply::Queued {
-                    remaining,
-                    holder,
-                    by,
-                    place,
-                })
-            }
-            held => Ok(match refusal(held)? {
-                (remaining, holder, Some(by)) => Reply::Barred {
-                    remaining,
-                    holder,
-                    by,
-                },
-                (remaining, holder, None) => Reply::Held { remaining, holder },
-            }),
+            ] if tag == b"q" => Outcome::Refused(refusal(rest, Some(queue::place(*ahead, *flags)))?),
+            fields => Outcome::Refused(refusal(fields, None)?),
         },
-        (Value::List(passed), Action::Release { .. }) => match passed[..] {
-            [
-                Value::Integer(code @ (DONE | NOTIFIED)),
-                Value::Integer(after @ 0..),
-            ] => Ok(Reply::PassedOn {
-                notified: code == NOTIFIED,
-                check_after: (after > 0).then(|| Duration::from_millis(after as u64).min(LONGEST_TURN)),
-            }),
-            _ => Err(Fault::protocol("a malformed reply to a release")),
+        _ => return Ok(None),
+    }))
+}
+
+fn outcome_of_number(number: i64, operation: &Operation) -> Result<Option<Outcome>, Fault> {
+    Ok(Some(match (operation, number) {
+        (Operation::CheckIncarnation, DONE | MISSING | FOREIGN) => Outcome::IncarnationUnchanged,
+        (Operation::Announce(_) | Operation::Proclaim { .. }, DONE | NOTIFIED) => Outcome::Published,
+        (Operation::Announce(_), _) => return Ok(None),
+        (_, MISSING) => Outcome::Missing,
+        (_, FOREIGN) => Outcome::Foreign,
+        (Operation::Raise { .. }, _) => Outcome::Raised {
+            counter: counter_of(number)?,
         },
-        (Value::Integer(number), _) if has_counter => counter_of(number).map(|counter| Reply::Granted {
-            counter: Some(counter),
-        }),
-        (Value::Integer(DONE), Action::Extend { .. }) => Ok(Reply::Extended),
-        (Value::Integer(code @ (DONE | NOTIFIED)), Action::Release { .. }) => Ok(Reply::Released {
-            notified: code == NOTIFIED,
-        }),
-        (Value::Integer(DONE | NOTIFIED), Action::Announce(_) | Action::Proclaim { .. }) => {
-            Ok(Reply::Announced)
+        (Operation::Extend { .. }, DONE) => Outcome::Extended,
+        (Operation::Mark { .. }, DONE) => Outcome::Mark(None),
+        _ => return Ok(passed_on(number, None, operation)),
+    }))
+}
+
+fn outcome_of_list(fields: &[Value], operation: &Operation) -> Option<Outcome> {
+    let [Value::Integer(first), Value::Integer(second)] = *fields else {
+        return None;
+    };
+    let (first_unsigned, second) = (u64::try_from(first).ok()?, u64::try_from(second).ok()?);
+    match operation {
+        Operation::CheckIncarnation => Some(Outcome::IncarnationUnchanged),
+        Operation::Mark { .. } if first > 0 && second > 0 => Some(Outcome::Mark(Some(DoneMark {
+            end_ms: first_unsigned,
+            length_ms: second,
+        }))),
+        _ => {
+            let check_after = (second > 0).then(|| Duration::from_millis(second).min(LONGEST_TURN));
+            passed_on(first, Some(WaitersLeft { check_after }), operation)
         }
-        (Value::Integer(DONE), Action::Mark { .. }) => Ok(Reply::Mark { mark: None }),
-        (Value::List(mark), Action::Mark { .. }) => match mark.as_slice() {
-            [Value::Integer(end_ms @ 1..), Value::Integer(length_ms @ 1..)] => Ok(Reply::Mark {
-                mark: Some(DoneMark {
-                    end_ms: *end_ms as u64,
-                    length_ms: *length_ms as u64,
-                }),
-            }),
-            _ => Err(Fault::protocol("a malformed completion mark")),
-        },
-        (Value::Integer(MISSING), _) if needs_key => Ok(Reply::Missing),
-        (Value::Integer(FOREIGN), _) if needs_key => Ok(Reply::Foreign),
-        (Value::Integer(number), Action::Raise { .. }) => {
-            counter_of(number).map(|counter| Reply::Raised { counter })
-        }
-        (other, action) => Err(Fault::protocol(format!(
-            "{} in answer to {action:?}",
-            other.kind()
-        ))),
     }
 }
 
-/// A refusal's remaining time, the holder, and the reason that `group.lua` has given, if any.
-type Refusal = (Option<Duration>, Option<OwnerToken>, Option<Barrier>);
+/// Decodes the success of an operation that may wake waiters.
+fn passed_on(code: i64, waiters: Option<WaitersLeft>, operation: &Operation) -> Option<Outcome> {
+    match (operation, code) {
+        (Operation::Release { .. } | Operation::Delete(_), DONE | NOTIFIED) => Some(Outcome::Released {
+            notified: code == NOTIFIED,
+            waiters,
+        }),
+        (Operation::ChangeQueue(_), DONE | NOTIFIED) => Some(Outcome::QueueChanged(waiters)),
+        (Operation::SendControlMessage { .. }, DONE | NOTIFIED) => Some(Outcome::Published),
+        _ => None,
+    }
+}
 
-fn refusal(fields: &[Value]) -> Result<Refusal, Fault> {
+fn refusal(fields: &[Value], place: Option<QueuePlace>) -> Result<Refusal, Fault> {
     let [Value::Integer(left), holder, why @ ..] = fields else {
         return Err(Fault::protocol(
             "a held key without its remaining time and its holder",
         ));
     };
-    let by = barrier(why);
-    if by.is_none() && !why.is_empty() {
+    let barrier = barrier(why);
+    if barrier.is_none() && !why.is_empty() {
         return Err(Fault::protocol("a refusal for an unknown reason"));
     }
     // PTTL returns -1 for a key without an expiry, and -2 if the key has expired in the meantime.
     let remaining = (*left != -1).then(|| Duration::from_millis(u64::try_from(*left).unwrap_or(0)));
-    Ok((remaining, holder.as_str().and_then(OwnerToken::from_value), by))
+    let holder = holder.as_str().and_then(OwnerToken::from_value);
+    Ok(Refusal {
+        remaining,
+        holder,
+        barrier,
+        place,
+    })
 }
 
 /// Decodes why `group.lua` refused a request on a read-write lock or a semaphore.

@@ -10,14 +10,14 @@ use super::announcement::{self, channel_suffix};
 use super::marks::{backup_key, backup_number};
 use super::table::{Cell, TableAccess, table_key};
 use super::{LOCK, Script, queue};
-use crate::node::{Action, Encoded, Fault, Fencing, QueueChange, Request};
-use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, QUEUE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
+use crate::node::{Fault, OwnerToken, QueueChange, ReleaseNotice};
+use crate::options::{BEYOND_ANY_TTL, COUNTER_SUFFIX, DONE_SUFFIX, QUEUE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
 use crate::protocol::group::Share;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::restart_guard::{Guard, after};
 use crate::protocol::token::FencingToken;
 use crate::redis::wire::resp;
-use crate::schedule::period::DoneMark;
+use crate::request::{Acquire, Counting, Deletion, Encoded, Operation, Request, SetMark};
 
 /// The largest integer that Lua represents exactly. As microseconds since 1970, it is in the year 2255.
 const MAX_EXACT: i64 = (1 << 53) - 1;
@@ -144,27 +144,29 @@ pub(crate) struct Item<'a> {
 }
 
 impl Item<'_> {
-    /// Returns whether the script reads the time for the request.
-    pub(super) fn is_timed(&self) -> bool {
-        matches!(
-            self.request.action,
-            Action::Acquire { .. } | Action::Heal { .. } | Action::Extend { .. }
-        )
+    /// Returns the owner token as the script reads it. Every request has that field.
+    pub(crate) fn owner_text(&self) -> [u8; 36] {
+        self.request.owner().unwrap_or(OwnerToken::NOBODY).text()
     }
 
-    /// Returns the key of the completion mark that a request for a mark reads or stores.
+    /// Returns what stands between the lock's name and the suffix in the key of the request's completion mark.
+    fn mark_infix(&self) -> &str {
+        match &self.request.operation {
+            Operation::Mark { mark: Some(mark), .. } => &mark.infix,
+            _ => "",
+        }
+    }
+
     fn mark_key(&self, target: &Target) -> String {
-        let Request { key, mark_key, .. } = self.request;
-        let infix = mark_key.as_ref().map_or("", |mark| &mark.infix);
-        let [prefix, name] = target.key(key);
-        format!("{prefix}{name}{infix}{DONE_SUFFIX}")
+        let [prefix, name] = target.key(&self.request.key);
+        format!("{prefix}{name}{}{DONE_SUFFIX}", self.mark_infix())
     }
 
     /// Returns how many keys [`declare_keys`](Self::declare_keys) appends.
     fn declared_keys(&self, target: &Target) -> usize {
-        match self.request.action {
-            Action::Mark { .. } => 2,
-            Action::Proclaim { .. } => 1,
+        match self.request.operation {
+            Operation::Mark { .. } | Operation::CheckIncarnation => 2,
+            Operation::Proclaim { .. } => 1,
             _ => usize::from(self.uses_counter()) + usize::from(self.declares_queue(target)),
         }
     }
@@ -172,13 +174,13 @@ impl Item<'_> {
     /// Appends the lock's other keys that the script may touch for this request: a mark and its backup, a term, a counter, or a queue.
     fn declare_keys(&self, target: &Target, to: &mut BytesMut) {
         let key = &self.request.key;
-        match self.request.action {
-            Action::Mark { .. } => {
+        match self.request.operation {
+            Operation::Mark { .. } | Operation::CheckIncarnation => {
                 let mark_key = self.mark_key(target);
                 resp::word(mark_key.as_bytes(), to);
                 resp::word(backup_key(&target.prefix, &mark_key).as_bytes(), to);
             }
-            Action::Proclaim { .. } => target.write_key(key, TERM_SUFFIX, to),
+            Operation::Proclaim { .. } => target.write_key(key, TERM_SUFFIX, to),
             _ if self.uses_counter() => target.write_key(key, COUNTER_SUFFIX, to),
             _ => {}
         }
@@ -189,22 +191,24 @@ impl Item<'_> {
 
     /// A user whose key patterns exclude the table of counters may be limited to the keys of an earlier release.
     pub(crate) fn declares_queue(&self, target: &Target) -> bool {
-        (self.request.is_deletion() || self.request.queue.is_some()) && target.table != TableAccess::Forbidden
+        (self.request.is_unconditional() || self.request.queue_change().is_some())
+            && target.table != TableAccess::Forbidden
     }
 
     pub(crate) fn uses_counter(&self) -> bool {
-        matches!(
-            self.request.action,
-            Action::Acquire { fencing: Some(_), .. }
-                | Action::Heal { fencing: Some(_), .. }
-                | Action::Raise { .. }
-        )
+        self.request.counting().is_some() || matches!(self.request.operation, Operation::Raise { .. })
     }
 
     /// Applies when a detached lease is extended on a server that may have been a replica, and so may have missed the lease's
     /// release. Returns the time by which such a stale key has certainly expired (G6).
     fn handles_from(&self, target: &Target) -> Option<i64> {
-        let window = self.request.guard_of_handle?;
+        let Operation::Extend {
+            guard_of_handle: Some(window),
+            ..
+        } = self.request.operation
+        else {
+            return None;
+        };
         let is_copy = target.record.was_promoted() || target.dialect != Dialect::Standalone;
         is_copy.then(|| after(target.record.began(), self.guard.length(window)))
     }
@@ -212,22 +216,22 @@ impl Item<'_> {
     /// Returns the earliest time at which the node may execute this request, in microseconds of its clock. This enforces the
     /// restart guard.
     pub(crate) fn earliest(&self, target: &Target) -> i64 {
-        match self.request.action {
-            Action::Acquire { guard, .. } => self.guard.locks_from(&target.record, guard),
-            Action::Extend { guarded: true, .. } => {
+        match self.request.operation {
+            Operation::Acquire(Acquire { guard, .. }) => self.guard.locks_from(&target.record, guard),
+            Operation::Extend { is_guarded: true, .. } => {
                 let for_handle = self.handles_from(target).unwrap_or(0);
                 self.guard.renewals_from(&target.record).max(for_handle)
             }
-            Action::Heal { .. } => self.guard.repairs_from(&target.record),
+            Operation::Repair { .. } | Operation::Reserve { .. } => self.guard.repairs_from(&target.record),
             _ => 0,
         }
     }
 
     /// Returns the client's guard window. `None` unless the request sets a key and is subject to the restart guard.
     pub(crate) fn guarded(&self) -> Option<Duration> {
-        match self.request.action {
-            Action::Acquire { guard, .. } => guard,
-            Action::Heal { .. } => Some(Duration::ZERO),
+        match self.request.operation {
+            Operation::Acquire(Acquire { guard, .. }) => guard,
+            Operation::Repair { .. } | Operation::Reserve { .. } => Some(Duration::ZERO),
             _ => None,
         }
     }
@@ -250,14 +254,14 @@ pub(crate) fn encode<'a>(
         .sum::<usize>()
         + usize::from(declares_table);
     // A call names one version of the node set. Use the oldest, so that an outdated request cannot pass as a current one (N2).
-    let voting = items.clone().filter(|item| !item.request.is_deletion());
+    let voting = items.clone().filter(|item| !item.request.is_unconditional());
     let view = voting
-        .map(|item| (item.request.view, item.request.origin))
+        .map(|item| (item.request.view.id, item.request.view.origin))
         .min()
         .filter(|(view, _)| view.version() > 0);
     let run_id = target
         .checked_run_id()
-        .filter(|_| items.clone().any(|item| !item.request.is_deletion()));
+        .filter(|_| items.clone().any(|item| !item.request.is_unconditional()));
     resp::head(3 + 2 * keys + declared, to);
     match digest {
         Some(digest) => {
@@ -281,7 +285,11 @@ pub(crate) fn encode<'a>(
         item.declare_keys(target, to);
     }
     for item in items {
-        if matches!(item.request.action, Action::Release { keep_until: None, .. }) {
+        if item
+            .request
+            .deletion()
+            .is_some_and(|deletion| deletion.keep_until.is_none())
+        {
             // Such a release has the same bytes for every node.
             to.extend_from_slice(&item.encoded.get_or_init(|| encode_alone(&item, target)).bytes);
         } else {
@@ -316,134 +324,169 @@ fn encode_alone(item: &Item<'_>, target: &Target) -> Encoded {
 /// Appends a request as `lock.lua` describes it: the operation's letter, the owner token, a text, and numbers.
 fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     let request = item.request;
-    let owner = request.owner.text();
-    let above_floor = request.floor + 1;
-    match request.action {
-        Action::Acquire {
-            ttl, fencing: None, ..
-        }
-        | Action::Heal { ttl, fencing: None } => pack_timed(item, target, &owner, b's', ttl, 0, to),
-        Action::Acquire {
+    let owner = item.owner_text();
+    let above_floor = request.view.floor + 1;
+    // Read once, because the letter and the numbers must agree.
+    let keep = request.deletion().and_then(Deletion::keeps_for);
+    to.put_u8(letter(request, keep.is_some()));
+    to.extend_from_slice(&owner);
+    match request.operation {
+        Operation::Acquire(Acquire {
             ttl,
-            fencing: Some(fencing),
+            counting,
+            share,
+            overtakes,
+            ..
+        }) => {
+            ttl_and_share(ttl, share, overtakes, to);
+            numbers_of_write(item, target, counting.map(|counting| (counting, above_floor)), to);
+        }
+        Operation::Repair {
+            ttl, share, counting, ..
+        } => {
+            ttl_and_share(ttl, share, true, to);
+            numbers_of_write(
+                item,
+                target,
+                counting.map(|(counting, token)| (counting, token.get().max(above_floor))),
+                to,
+            );
+        }
+        Operation::Reserve { ttl, .. } => {
+            ttl_and_share(ttl, Some(Share::WaitingWriter), true, to);
+            numbers_of_write(item, target, None, to);
+        }
+        // In a group, an extension finds the owner's entry by itself.
+        Operation::Extend { ttl, .. } => {
+            resp::digits(millis(ttl) as u64, to);
+            end_of_text(item.handles_from(target).is_some().into(), to);
+            time_window(item, target, to);
+        }
+        Operation::Raise {
+            token,
+            in_table,
+            proposed_time,
             ..
         } => {
-            pack_timed(item, target, &owner, b'a', ttl, above_floor, to);
-            counting(fencing, request, target, to);
-        }
-        Action::Heal {
-            ttl,
-            fencing: Some((fencing, token)),
-        } => {
-            pack_timed(item, target, &owner, b'm', ttl, token.get().max(above_floor), to);
-            counting(fencing, request, target, to);
-        }
-        Action::Extend { ttl, .. } => pack_timed(
-            item,
-            target,
-            &owner,
-            b'e',
-            ttl,
-            item.handles_from(target).is_some().into(),
-            to,
-        ),
-        Action::Raise { token } => {
-            head(b'f', &owner, to);
             end_of_text(token.get(), to);
-            place_of_counter(request, target, to);
-            numbers([request.proposed_time.map_or(0, FencingToken::get)], to);
+            place_of_counter(&request.key, in_table, target, to);
+            numbers([proposed_time.map_or(0, FencingToken::get)], to);
         }
-        Action::Release { notice, .. } => {
-            let keep = item.request.action.keeps_for();
-            let operation = match request.queue {
-                _ if keep.is_some() => b'k',
-                Some(QueueChange::GiveBack(_)) => b'b',
-                Some(_) if !request.is_from_owner => b'q',
-                _ => b'r',
-            };
-            head(operation, &owner, to);
-            if let Some(notice) = notice {
-                announcement::write_release(&owner, notice, to);
-            }
-            end_of_text(kind_of_holder(request), to);
-            // Rounded up, so that the key is never gone early.
-            numbers(keep.map(|keep| (millis(keep) + 1).clamp(0, MAX_EXACT) as u64), to);
+        Operation::Release { deletion, share, .. } => {
+            deletion_fields(&owner, deletion.notice, kind_of_holder(share), keep, to)
         }
-        Action::Mark { set } => {
-            head(b'd', &owner, to);
-            let key = request.mark_key.as_deref();
-            to.extend_from_slice(key.map_or("", |key| &key.infix).as_bytes());
-            end_of_text(0, to);
-            let (mark, life, last) = set.map_or((DoneMark::default(), 0, 0), |set| {
-                (
-                    set.mark,
-                    millis(set.ttl).clamp(1, MAX_EXACT),
-                    set.latest_plausible_ms,
-                )
-            });
-            numbers([mark.end_ms, mark.length_ms, life as u64, last], to);
-            let backup = backup_number(&item.mark_key(target));
-            numbers([backup.into(), item.guard.may_evict.into()], to);
+        Operation::Delete(deletion) => deletion_fields(&owner, deletion.notice, 0, keep, to),
+        // The script's "keep" announces only if the owner has the key, and never extends that key.
+        Operation::SendControlMessage { message, .. } => {
+            deletion_fields(&owner, Some(message.notice()), 0, Some(BEYOND_ANY_TTL), to)
         }
-        Action::Proclaim { term, ttl } => {
-            head(b't', &owner, to);
+        Operation::ChangeQueue(_) => end_of_text(0, to),
+        Operation::Mark { set, .. } => mark_fields(item, target, set, to),
+        // Reading a mark is the script's cheapest operation that checks the incarnation.
+        Operation::CheckIncarnation => mark_fields(item, target, None, to),
+        Operation::Proclaim { term, ttl, .. } => {
             resp::digits(millis(ttl) as u64, to);
             end_of_text(0, to);
             numbers([term.get()], to);
         }
-        Action::Announce(announced) => {
-            head(b'w', &owner, to);
+        Operation::Announce(announced) => {
             announcement::write(announced, to);
             end_of_text(0, to);
         }
     }
-    if let Some(change) = request.queue {
+    if let Some(change) = request.queue_change() {
         queue::write(change, to);
     }
 }
 
-/// Appends the start of a request: the operation's letter and the owner token.
-fn head(operation: u8, owner: &[u8], to: &mut BytesMut) {
-    to.put_u8(operation);
-    to.extend_from_slice(owner);
+/// Returns the letter of the script's operation. An upper-case letter writes an entry of a group.
+fn letter(request: &Request, keeps_key: bool) -> u8 {
+    let letter = match request.operation {
+        Operation::Acquire(_) | Operation::Repair { .. } if request.counting().is_none() => b's',
+        Operation::Acquire(_) => b'a',
+        Operation::Repair { .. } => b'm',
+        Operation::Reserve { .. } => b'S',
+        Operation::Extend { .. } => b'e',
+        Operation::Raise { .. } => b'f',
+        Operation::Release { .. } | Operation::Delete(_) if keeps_key => b'k',
+        Operation::Release {
+            queue: Some(QueueChange::GiveBack(_)),
+            ..
+        } => b'b',
+        Operation::Release { .. } | Operation::Delete(_) => b'r',
+        Operation::SendControlMessage { .. } => b'k',
+        Operation::ChangeQueue(_) => b'q',
+        Operation::Mark { .. } | Operation::CheckIncarnation => b'd',
+        Operation::Proclaim { .. } => b't',
+        Operation::Announce(_) => b'w',
+    };
+    request.share().map_or(letter, |_| letter.to_ascii_uppercase())
 }
 
-/// Appends a request that sets or extends a key, up to and including the times between which the script may execute it.
-fn pack_timed(
-    item: &Item<'_>,
-    target: &Target,
-    owner: &[u8],
-    operation: u8,
-    ttl: Duration,
-    first_number: u64,
-    to: &mut BytesMut,
-) {
-    let request = item.request;
-    // In a key that readers or permits share, an extension finds the owner's entry by itself. The other operations have
-    // upper-case forms that name the kind of entry (`share`).
-    let share = if operation == b'e' { None } else { request.share };
-    let letter = if share.is_some() {
-        operation.to_ascii_uppercase()
-    } else {
-        operation
-    };
-    head(letter, owner, to);
+fn ttl_and_share(ttl: Duration, share: Option<Share>, overtakes: bool, to: &mut BytesMut) {
     resp::digits(millis(ttl) as u64, to);
     if let Some(share) = share {
-        let _ = write!(to, " {share}{}", if request.overtakes { "!" } else { "" });
+        let _ = write!(to, " {share}{}", if overtakes { "!" } else { "" });
     }
-    let window = [item.latest, item.earliest(target)].map(|time| time.clamp(0, MAX_EXACT) as u64);
-    end_of_text(first_number, to);
-    numbers(window, to);
 }
 
-/// Encodes whether a writer, a reader or a permit's holder releases the lock, so that `has_rival` in `group.lua` can detect
-/// a holder that should have been excluded (E7). Zero turns that check off.
-fn kind_of_holder(request: &Request) -> u64 {
-    if !request.is_from_owner {
-        return 0;
+/// Appends the numbers of a request that sets a key. `counting` comes with the counter's least value.
+fn numbers_of_write(item: &Item<'_>, target: &Target, counting: Option<(Counting, u64)>, to: &mut BytesMut) {
+    end_of_text(counting.map_or(0, |(_, least)| least), to);
+    time_window(item, target, to);
+    if let Some((counting, _)) = counting {
+        // This second minimum exceeds any counter that the server may have lost (F5).
+        let first_second = target.record.min_fencing_counter().clamp(0, MAX_EXACT) as u64;
+        let retention = counting.retention.map_or(0, millis).min(MAX_EXACT) as u64;
+        numbers([counting.proposed_time.get(), first_second, retention], to);
+        place_of_counter(&item.request.key, counting.in_table, target, to);
     }
-    match request.share {
+}
+
+/// Appends the times between which the script may execute the request.
+fn time_window(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
+    numbers(
+        [item.latest, item.earliest(target)].map(|time| time.clamp(0, MAX_EXACT) as u64),
+        to,
+    );
+}
+
+fn deletion_fields(
+    owner: &[u8; 36],
+    notice: Option<ReleaseNotice>,
+    kind: u64,
+    keep: Option<Duration>,
+    to: &mut BytesMut,
+) {
+    if let Some(notice) = notice {
+        announcement::write_release(owner, notice, to);
+    }
+    end_of_text(kind, to);
+    // Rounded up, so that the key is never gone early.
+    numbers(keep.map(|keep| (millis(keep) + 1).clamp(0, MAX_EXACT) as u64), to);
+}
+
+fn mark_fields(item: &Item<'_>, target: &Target, set: Option<SetMark>, to: &mut BytesMut) {
+    to.extend_from_slice(item.mark_infix().as_bytes());
+    end_of_text(0, to);
+    let fields = set.map_or([0; 4], |set| {
+        let life = millis(set.ttl).clamp(1, MAX_EXACT) as u64;
+        [set.mark.end_ms, set.mark.length_ms, life, set.latest_plausible_ms]
+    });
+    numbers(fields, to);
+    numbers(
+        [
+            backup_number(&item.mark_key(target)).into(),
+            item.guard.may_evict.into(),
+        ],
+        to,
+    );
+}
+
+/// Encodes whether a writer, a reader or a permit's holder releases the lock, so that the script can detect a holder that should have
+/// been excluded (E7). Zero turns that check off.
+fn kind_of_holder(share: Option<Share>) -> u64 {
+    match share {
         Some(Share::WaitingWriter) => 0,
         None => 1,
         Some(Share::Reader) => 2,
@@ -464,19 +507,10 @@ fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
     }
 }
 
-/// Appends the fencing counter's parameters: the client's time as its proposed minimum, a second minimum that exceeds any
-/// counter that the server may have lost, and how long the counter is kept (F5).
-fn counting(fencing: Fencing, request: &Request, target: &Target, to: &mut BytesMut) {
-    let first_second = target.record.min_fencing_counter().clamp(0, MAX_EXACT) as u64;
-    let retention = fencing.retention.map_or(0, millis).min(MAX_EXACT) as u64;
-    numbers([fencing.seed.get(), first_second, retention], to);
-    place_of_counter(request, target, to);
-}
-
 /// Appends the lock's cell in the table of counters, and whether the request counts in that cell (F7).
-fn place_of_counter(request: &Request, target: &Target, to: &mut BytesMut) {
-    let cell = target.cell(&request.key);
-    let counts_in_table = request.counts_in_table && target.table == TableAccess::Count;
+fn place_of_counter(key: &str, in_table: bool, target: &Target, to: &mut BytesMut) {
+    let cell = target.cell(key);
+    let counts_in_table = in_table && target.table == TableAccess::Count;
     numbers([cell.number().into(), counts_in_table.into()], to);
 }
 

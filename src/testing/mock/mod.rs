@@ -40,10 +40,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::client::manager::Redlock;
 use crate::client::manager::builder::{InMemory, RedlockBuilder};
+use crate::compat::exchange;
+use crate::compat::node::Node;
 use crate::error::ConnectError;
-use crate::node::{KeyValue, LocalClient, Node, OwnerToken};
+use crate::node::{KeyValue, LocalClient, OwnerToken};
 use crate::protocol::group::{MAX_PERMITS, Share};
-use crate::redis::exchange;
 use crate::sys::millis;
 use crate::sys::mutex::lock;
 use node::{Descriptions, MockNode, Time};

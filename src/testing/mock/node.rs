@@ -9,12 +9,13 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::server::{self, Keyspace, Snapshot};
+use crate::compat::exchange::{self, Exchange, Incarnation};
+use crate::compat::node::Node;
+use crate::compat::request::Request;
 use crate::node::inspection::StoredQueue;
 use crate::node::{
-    Admin, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, Node, NodeState,
-    Reply, Request,
+    Admin, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, NodeState, Reply,
 };
-use crate::redis::exchange::{self, Exchange, Incarnation};
 use crate::sys::micros;
 use crate::sys::mutex::lock;
 

@@ -8,10 +8,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 pub use super::keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
 pub use super::lua::Runner;
+use crate::compat::exchange::{self, Exchange, Incarnation, Plain, Replies, Value};
 use crate::node::inspection::StoredQueue;
 use crate::node::{Fault, KeyState, MarkPage};
 use crate::redis::admin::{inspection, marks, queues};
-use crate::redis::exchange::{self, Exchange, Incarnation, Plain, Replies, Value};
 use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK, READ_QUEUES};
 
 thread_local! {

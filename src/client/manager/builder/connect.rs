@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::RedlockBuilder;
@@ -17,17 +18,20 @@ use super::quorum_wait::missing_quorum;
 use crate::change::{Acceptors, Proposer, Times};
 use crate::client::manager::Redlock;
 use crate::client::manager::partitions::Partitions;
+use crate::compat::adapter::CustomConnector;
+use crate::compat::node::{Connector, Node};
 use crate::error::{AcquireError, ConnectError, LossReason};
-use crate::lock::context::{Connecting, Context};
 use crate::lock::waiting::outage_limit;
 use crate::node::owner::OwnerTokens;
-use crate::node::{ClientId, Connector, Fault, LocalClient, Node, NodeSet, Nodes};
+use crate::node::{ClientId, Fault, LocalClient};
 use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, check_count};
 use crate::protocol::set::restart_guard::heartbeat_period;
 use crate::redis::{
     AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, SharedBySlots, partition_of,
     registrations, this_process,
 };
+use crate::request::context::{Connecting, Context};
+use crate::request::{self, NodeSet, Nodes};
 use crate::sys::clock::Clock;
 use crate::sys::metrics;
 use crate::sys::mutex::lock;
@@ -257,7 +261,7 @@ impl RedlockBuilder {
     fn proposer_of(
         self,
         own_list: Vec<Arc<str>>,
-        connector: Arc<dyn Connector>,
+        connector: Arc<dyn request::Connector>,
         runtime: Runtime,
     ) -> Proposer {
         let defaults = self.defaults.into_manager_defaults();
@@ -375,7 +379,9 @@ impl RedlockBuilder {
         options::check_prefix(&self.prefix)?;
         check_count(nodes.len())?;
         let owners = self.owners.unwrap_or_else(|| owner_token_source(client));
-        let set = Arc::new(NodeSet::new(Nodes::initial(nodes), connector));
+        let connector = CustomConnector::new(connector, Handle::clone(&runtime));
+        let voters = nodes.into_iter().map(|node| connector.voter(node)).collect();
+        let set = Arc::new(NodeSet::new(Nodes::initial(voters), connector));
         let context = Context::new(
             runtime,
             clock,
@@ -399,12 +405,14 @@ impl RedlockBuilder {
         connector: Arc<dyn Connector>,
     ) -> Result<Proposer, ConnectError> {
         options::check_addresses(&addresses)?;
-        Ok(self.proposer_of(addresses, connector, Runtime::current()?))
+        let runtime = Runtime::current()?;
+        let connector = CustomConnector::new(connector, Handle::clone(&runtime));
+        Ok(self.proposer_of(addresses, connector, runtime))
     }
 }
 
 /// Returns the source of a client's owner tokens.
-fn owner_token_source(client: ClientId) -> crate::lock::context::Owners {
+fn owner_token_source(client: ClientId) -> crate::request::context::Owners {
     let tokens = OwnerTokens::new(client);
     Arc::new(move || tokens.next())
 }

@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 use super::quorum_wait::wait_for_quorum;
 use crate::change::AgreedView;
 use crate::error::ConnectError;
-use crate::lock::context::{Connecting, Context};
-use crate::node::{Connector, NodeSet, Nodes};
 use crate::redis::{AddressBook, RedisConnector, Settings, SharedBySlots};
+use crate::request::context::{Connecting, Context};
+use crate::request::{Connector, NodeSet, Nodes};
 use crate::sys::clock::Clock;
 use crate::sys::runtime::Runtime;
 

@@ -23,8 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Redlock;
+use crate::compat::node::Node;
 use crate::error::ConnectError;
-use crate::node::{LocalClient, Node};
+use crate::node::LocalClient;
 use crate::options::{self, Backoff, ConfigError, Drift, LockOptions, Wait};
 use crate::redis::{NodeConfig, Participation};
 use crate::sys::clock::{self, Slept};
@@ -67,7 +68,7 @@ pub struct RedlockBuilder {
     name: Option<String>,
     is_anonymous: bool,
     has_own_thread: bool,
-    owners: Option<crate::lock::context::Owners>,
+    owners: Option<crate::request::context::Owners>,
     /// If set, the client uses the in-memory nodes of a mock, and `nodes` is ignored.
     pub(crate) in_memory: Option<InMemory>,
 }

@@ -7,12 +7,13 @@ use futures_util::future::{FutureExt, join_all};
 use tokio::time::Instant;
 
 use crate::error::ConnectError;
-use crate::node::health::{self, Health, NodeHealth};
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{Fault, ListConflict, NodeSet, NodeState, Nodes, Unfit};
+use crate::node::{Fault, ListConflict, NodeState, Unfit};
 use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::FIRST_HEARTBEAT_DELAY;
 use crate::redis::{Participation, RedisConnector, Settings};
+use crate::request::health::{self, Health};
+use crate::request::{NodeHealth, NodeSet, Nodes};
 use crate::sys::runtime::Runtime;
 
 const LOG_TARGET: &str = "quorlock::manager::builder::quorum_wait";

@@ -10,10 +10,10 @@ use tokio::runtime::Builder;
 
 use super::RedlockBuilder;
 use crate::client::manager::inner::KeepLeases;
-use crate::lock::context::Context;
 use crate::lock::lease::LeaseHandle;
 use crate::lock::lease::successor::renewed_leases;
 use crate::options::LockOptions;
+use crate::request::context::Context;
 
 /// Starts the second client when it is dropped, unless no lease is left.
 struct AtRuntimeEnd {

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use super::marks::{self, marks_of};
 use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
-use crate::node::SetMark;
+use crate::request::SetMark;
 use crate::schedule::notes::Note;
 use crate::schedule::occurrence::{Doubt, Occurrence, Standing};
 use crate::schedule::period::{self, DoneMark};

@@ -6,9 +6,9 @@ use std::time::Duration;
 use crate::error::PeriodError;
 use crate::lock::lease::renew::renew;
 use crate::lock::lease::shared::SharedLease;
-use crate::lock::round::Round;
-use crate::node::{Action, Reply, Request, SetMark};
 use crate::protocol::quorum::Verdict;
+use crate::request::round::Round;
+use crate::request::{Operation, Outcome, Request, SetMark};
 use crate::schedule::occurrence::MarkKey;
 use crate::schedule::period::DoneMark;
 use crate::sys::timer::timeout;
@@ -52,8 +52,8 @@ pub(super) async fn set_mark(
 
 /// Returns the completion marks from the nodes that have replied so far.
 pub(super) fn marks_of(round: &Round) -> Vec<Option<DoneMark>> {
-    let marks = (0..round.nodes().len()).filter_map(|node| match round.reply(node) {
-        Some(Reply::Mark { mark }) => Some(mark),
+    let marks = (0..round.nodes().len()).filter_map(|node| match round.outcome(node) {
+        Some(Outcome::Mark(mark)) => Some(mark),
         _ => None,
     });
     marks.collect()
@@ -62,10 +62,12 @@ pub(super) fn marks_of(round: &Round) -> Vec<Option<DoneMark>> {
 /// Sends a request to all nodes that reads the completion mark, or sets it if `set` is given.
 pub(super) fn send(lease: &SharedLease, key: Key<'_>, set: Option<SetMark>) -> Round {
     let settings = lease.settings();
-    let request = Request {
-        mark_key: key.cloned(),
-        ..Request::new(lease.key.clone(), lease.owner, Action::Mark { set })
+    let mark = Operation::Mark {
+        owner: lease.owner,
+        mark: key.cloned(),
+        set,
     };
+    let request = Request::new(lease.key.clone(), mark);
     lease.send(
         &request,
         settings.node_budget.max(settings.ttl.min(ALL_NODES_TIMEOUT)),

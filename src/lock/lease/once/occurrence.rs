@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::marks::{read_marks, set_mark};
 use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
-use crate::node::SetMark;
+use crate::request::SetMark;
 use crate::schedule::occurrence::{Occurrence, Progress, Standing};
 
 const LOG_TARGET: &str = "quorlock::lease::once::occurrence";

@@ -7,7 +7,7 @@ use super::marks::{read_marks, set_mark};
 use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
 use crate::lock::lease::shared::SharedLease;
-use crate::node::SetMark;
+use crate::request::SetMark;
 use crate::schedule::period::{DoneMark, Period};
 
 const LOG_TARGET: &str = "quorlock::lease::once::period";

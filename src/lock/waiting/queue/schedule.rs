@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::refusal::{Cause, Refusal};
-use crate::lock::keys::reservation::RENEWED_WITHIN;
 use crate::node::OwnerToken;
 use crate::protocol::tie_break;
+use crate::request::reservation::RENEWED_WITHIN;
 
 /// The turn of a client with a round trip of zero. It covers the scheduling delays of a busy host. `queue.lua` has the same time.
 pub(super) const SHORTEST_TURN: Duration = Duration::from_millis(50);

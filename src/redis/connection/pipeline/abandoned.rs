@@ -1,4 +1,4 @@
-//! Keeps a connection with unanswered plain `SET`s open (A12), and keeps the rows of unchecked keys in the table (A11).
+//! Keeps a connection with unanswered plain `SET`s open (A12), and keeps unchecked keys tracked (A11).
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Waker};
@@ -6,13 +6,13 @@ use std::task::{Context, Waker};
 use tokio::time::Instant;
 
 use super::call::{PendingRequest, Route};
-use crate::node::keys::{AbandonedConnection, KeyMachine, KeyRow, NodeId};
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::MAX_SILENCE;
 use crate::redis::connection::link::Link;
 use crate::redis::plain::evictions::expected_evictions;
 use crate::redis::scripts::lock::{self, Item};
 use crate::redis::wire::socket::Writer;
+use crate::request::key::{AbandonedConnection, KeyMachine, NodeId, TrackedKey};
 use crate::sys::mutex::lock;
 
 /// After this many heartbeats, the node has read its old connections, and has executed the deletion behind an earlier heartbeat.
@@ -24,7 +24,7 @@ pub(super) struct LostRequests(Vec<LostRequest>);
 
 struct LostRequest {
     /// Outlives the claim, for a lease that this client detaches and attaches again.
-    row: Arc<KeyRow>,
+    tracked: Arc<TrackedKey>,
     node: NodeId,
     /// Stays open, because a server stops reading a closed connection as soon as a reply fails. It would miss the deletion.
     connection: Option<Arc<AbandonedConnection>>,
@@ -35,16 +35,19 @@ struct LostRequest {
 impl LostRequests {
     /// `connection` is the request's, if it may still deliver a plain `SET`.
     pub(super) fn insert(&mut self, pending: &PendingRequest, connection: Option<Arc<AbandonedConnection>>) {
-        let (Some(row), node) = (pending.responder.broadcast.row.clone(), pending.responder.node) else {
+        let (Some(tracked), node) = (
+            pending.responder.broadcast.tracked.clone(),
+            pending.responder.node,
+        ) else {
             return;
         };
-        let is_first = row.update(node, KeyMachine::checks_lost);
+        let is_first = tracked.update(node, KeyMachine::checks_lost);
         if let Some(connection) = &connection {
-            row.set_abandoned(node, connection);
+            tracked.set_abandoned(node, connection);
         }
         if is_first || connection.is_some() {
             self.0.push(LostRequest {
-                row,
+                tracked,
                 node,
                 connection,
                 heartbeats: 0,
@@ -65,7 +68,7 @@ impl LostRequests {
     pub(super) fn has_orphans(&self) -> bool {
         self.0
             .iter()
-            .any(|lost| lost.connection.is_some() && lost.row.is_given_up())
+            .any(|lost| lost.connection.is_some() && lost.tracked.is_given_up())
     }
 
     pub(super) fn connection_changed(&mut self) {
@@ -78,7 +81,7 @@ impl LostRequests {
     pub(super) fn heartbeat_succeeded(&mut self, now: Instant) -> Vec<PendingRequest> {
         let mut deletions = Vec::new();
         self.0.retain_mut(|lost| {
-            let mut state = lost.row.lock();
+            let mut state = lost.tracked.lock();
             let is_expired = state.expired_at <= now;
             if lost.connection.is_none() {
                 return !is_expired;
@@ -94,7 +97,7 @@ impl LostRequests {
             drop(state);
             if is_deleted {
                 deletions.push(PendingRequest::undo(
-                    lost.row.silent_deletion(),
+                    lost.tracked.silent_deletion(),
                     None,
                     lost.node,
                     2 * MAX_SILENCE,

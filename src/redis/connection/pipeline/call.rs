@@ -6,12 +6,13 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::node::keys::{KeyMachine, KeyRow, NodeId};
-use crate::node::{Action, Broadcast, Fault, QueueChange, ReleaseKind, Request, Responder};
+use crate::node::{Fault, QueueChange, ReleaseKind};
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::scripts::lock::Item;
 use crate::redis::wire::resp::Value;
+use crate::request::key::{KeyMachine, NodeId, TrackedKey};
+use crate::request::{Broadcast, Request, Responder};
 
 /// A lock request, and the way back to its caller.
 pub(super) struct PendingRequest {
@@ -41,11 +42,11 @@ impl PendingRequest {
     /// Returns one of the pipeline's own deletions.
     pub(super) fn undo(
         deletion: Request,
-        row: Option<Arc<KeyRow>>,
+        tracked: Option<Arc<TrackedKey>>,
         node: NodeId,
         timeout: Duration,
     ) -> PendingRequest {
-        let responder = Broadcast::new(deletion, row, 1).responder(0, node, Instant::now(), timeout);
+        let responder = Broadcast::new(deletion, tracked, 1).responder(0, node, Instant::now(), timeout);
         PendingRequest {
             responder,
             deadline: 0,
@@ -92,21 +93,27 @@ impl PendingRequest {
     /// removal is given up if the connection has a backlog.
     pub(super) fn is_needless_deletion(&self) -> bool {
         let (request, responder) = (self.request(), &self.responder);
-        let Some(row) = responder.broadcast.row.as_ref().filter(|_| request.is_deletion()) else {
+        let Some(tracked) = responder
+            .broadcast
+            .tracked
+            .as_ref()
+            .filter(|_| request.deletion().is_some())
+        else {
             return false;
         };
-        row.lock().on(responder.node).was_never_written()
-            && (request.queue.is_none() || responder.made.elapsed() > responder.timeout / 2)
+        tracked.lock().on(responder.node).was_never_written()
+            && (request.queue_change().is_none() || responder.made.elapsed() > responder.timeout / 2)
     }
 
     /// Returns whether this is the release of a lease, and not the clean-up of an attempt.
     pub(super) fn ends_hold(&self) -> bool {
-        matches!(self.request().action, Action::Release { notice: Some(notice), .. } if notice.kind != ReleaseKind::Abandoned)
+        let notice = self.request().deletion().and_then(|deletion| deletion.notice);
+        notice.is_some_and(|notice| notice.kind != ReleaseKind::Abandoned)
     }
 
     /// Returns whether this is a release that is followed at once by the next task's acquire (W1).
     pub(super) fn hands_lock_over(&self) -> bool {
-        matches!(self.request().queue, Some(QueueChange::HandOver(_)))
+        matches!(self.request().queue_change(), Some(QueueChange::HandOver(_)))
     }
 }
 

@@ -9,11 +9,12 @@ use tokio::time::Instant;
 use super::Pipeline;
 use super::abandoned::{LostRequests, abandon};
 use super::call::{Route, Sent};
-use crate::node::{Fault, NodeState, Reply};
+use crate::node::{Fault, NodeState};
 use crate::protocol::node::event::{Action, Event};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::connection::link::Link;
 use crate::redis::wire::socket::Writer;
+use crate::request::Outcome;
 
 impl Pipeline {
     /// Passes an event to the node's state machine. The driver carries out the resulting actions.
@@ -111,7 +112,7 @@ impl Pipeline {
         drop(state);
 
         for deletion in needless {
-            deletion.answer(Ok(Reply::Missing));
+            deletion.answer(Ok(Outcome::Missing));
         }
         match status {
             NodeState::Connecting => {}

@@ -37,10 +37,11 @@ use tokio_util::bytes::BytesMut;
 
 use super::link::Link;
 use super::link::time::ServerTime;
-use crate::node::{Action, Fault, Responder};
+use crate::node::Fault;
 use crate::protocol::node::admission::Vote;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::wire::resp::Value;
+use crate::request::{Acquire, Operation, Responder};
 use crate::sys::changes::ChangeCount;
 use crate::sys::metrics::NodeMeter;
 use crate::sys::mutex::lock;
@@ -89,7 +90,7 @@ impl Pipeline {
     ///
     /// A caller that gives up closes no connection. A request that was already sent is still executed (T3).
     pub(crate) fn submit(&self, responder: Responder) {
-        let action = &responder.request().action;
+        let operation = &responder.request().operation;
         let mut state = self.state();
         // Checked under the mutex, so that no acquire is resent behind its deletion (A6).
         if responder.is_abandoned() {
@@ -105,10 +106,10 @@ impl Pipeline {
         let mut rejection = None;
         let mut deadline = 0;
         let mut guard = None;
-        if !responder.request().is_deletion() {
+        if !responder.request().is_unconditional() {
             let uptime = self.time.uptime(responder.made);
             let mut timeout = responder.timeout;
-            if let Some(vote) = vote_of(action) {
+            if let Some(vote) = vote_of(operation) {
                 rejection = admission.rejects(vote, uptime);
                 timeout = admission.limit_timeout(vote, timeout, uptime);
             }
@@ -116,7 +117,7 @@ impl Pipeline {
             guard = Some(admission.guard.clone());
         }
         let mut route = Route::Script;
-        if let Action::Acquire { guard: window, .. } = action {
+        if let Operation::Acquire(Acquire { guard: window, .. }) = operation {
             // An acquire whose vote would not count fails here. Such a renewal is still sent, to keep the key alive, and only
             // its confirmation is discarded.
             if let Some(fault) = rejection {
@@ -212,16 +213,13 @@ impl Drop for Batch<'_> {
 }
 
 /// Returns the kind of vote that a request asks for. `None` for requests that need no recent heartbeat, such as releases.
-fn vote_of(action: &Action) -> Option<Vote> {
-    match *action {
-        Action::Acquire { ttl, guard, .. } => Some(Vote::Grant {
+fn vote_of(operation: &Operation) -> Option<Vote> {
+    match *operation {
+        Operation::Acquire(Acquire { ttl, guard, .. }) => Some(Vote::Grant {
             ttl,
             is_guarded: guard.is_some(),
         }),
-        Action::Extend { ttl, guarded } => Some(Vote::Renewal {
-            ttl,
-            is_guarded: guarded,
-        }),
+        Operation::Extend { ttl, is_guarded, .. } => Some(Vote::Renewal { ttl, is_guarded }),
         _ => None,
     }
 }

@@ -7,16 +7,17 @@ use tokio::time::Instant;
 
 use super::Pipeline;
 use super::call::{PendingRequest, Route, Sent, fail_all, items};
-use crate::node::keys::KeyMachine;
-use crate::node::{Answer, Fault, Reply, Request, Unfit};
+use crate::node::{Fault, Unfit};
 use crate::protocol::node::event::Event;
 use crate::redis::connection::link::Link;
 use crate::redis::plain::evictions::evicted_keys;
-use crate::redis::plain::{self, Outcome};
+use crate::redis::plain::{self, PlainResult};
 use crate::redis::scripts::answer;
 use crate::redis::scripts::lock::Dialect;
 use crate::redis::scripts::table::TableAccess;
 use crate::redis::wire::resp::Value;
+use crate::request::key::KeyMachine;
+use crate::request::{Answer, Outcome};
 
 impl Pipeline {
     /// Hands all `replies` to the oldest call in flight. Fails if they cannot belong to that call.
@@ -88,10 +89,10 @@ impl Pipeline {
             self.time.observe(sent, server_time);
         }
         let mut undecided = Vec::new();
-        for (pending, outcome) in requests.into_iter().zip(judgement.outcomes) {
-            match outcome {
-                Outcome::Granted(reply) => self.votes.pass(link, pending.responder, Ok(reply)),
-                Outcome::NotSet | Outcome::Void => undecided.push((pending, outcome)),
+        for (pending, result) in requests.into_iter().zip(judgement.results) {
+            match result {
+                PlainResult::Granted(outcome) => self.votes.pass(link, pending.responder, Ok(outcome)),
+                PlainResult::NotSet | PlainResult::Void => undecided.push((pending, result)),
             }
         }
         if !undecided.is_empty() {
@@ -101,19 +102,19 @@ impl Pipeline {
     }
 
     /// Deletes the keys whose votes are void, and repeats the acquires whose callers still wait, in one script call.
-    fn repeat_in_script(&self, link: &Arc<Link>, undecided: Vec<(PendingRequest, Outcome)>) {
+    fn repeat_in_script(&self, link: &Arc<Link>, undecided: Vec<(PendingRequest, PlainResult)>) {
         let now = Instant::now();
         let mut requests = Vec::with_capacity(2 * undecided.len());
         // A caller gives up its acquire before it sends the deletion. So under this mutex, no acquire is repeated behind its deletion (A6).
         let mut state = self.state();
-        for (mut pending, outcome) in undecided {
+        for (mut pending, result) in undecided {
             state.scripted_cells.insert(
                 link.target(),
                 &pending.request().key,
-                outcome == Outcome::NotSet,
+                result == PlainResult::NotSet,
                 now,
             );
-            if outcome == Outcome::Void {
+            if result == PlainResult::Void {
                 requests.push(undo(&pending));
             }
             if !pending.is_abandoned() {
@@ -195,7 +196,8 @@ impl Pipeline {
                 if answer.is_err() {
                     self.state().lost.insert(pending, None);
                 }
-            } else if answer.as_ref().is_ok_and(Reply::is_grant) && plain::may_have_evicted(&item, evictions)
+            } else if answer.as_ref().is_ok_and(Outcome::is_grant)
+                && plain::may_have_evicted(&item, evictions)
             {
                 *answer = Err(if evictions.is_some() {
                     deletions.push(undo(pending));
@@ -208,8 +210,8 @@ impl Pipeline {
                     Fault::Server { message }
                 });
             } else if responder.needs_review()
-                && let Ok(reply) = *answer
-                && let Some(reviewed) = responder.update_key(|key| key.review(reply))
+                && let Ok(outcome) = *answer
+                && let Some(reviewed) = responder.update_key(|key| key.review(outcome))
             {
                 *answer = reviewed;
             }
@@ -226,7 +228,7 @@ impl Pipeline {
             let answer = match (answer, pending.rejection) {
                 // The deadline is cut short when the node's last heartbeat expires, which causes `TooLate`. Report the real
                 // cause instead, because it shows whether a retry can help.
-                (Ok(Reply::Extended) | Err(Fault::TooLate), Some(fault)) => Err(*fault),
+                (Ok(Outcome::Extended) | Err(Fault::TooLate), Some(fault)) => Err(*fault),
                 (answer, _) => answer,
             };
             self.votes.pass(link, pending.responder, answer);
@@ -249,12 +251,12 @@ impl Pipeline {
         if let Some(server_time) = decoded.node_time {
             self.time.observe(sent, server_time);
         }
-        for answer in &decoded.replies {
+        for answer in &decoded.answers {
             if let Err(fault) = answer {
                 self.report_if_server_changed(link, fault);
             }
         }
-        Ok(decoded.replies)
+        Ok(decoded.answers)
     }
 
     /// Converts an error reply into a fault, and reports a cluster's redirection to the state machine.
@@ -304,10 +306,10 @@ fn declares_optional_key(pending: &PendingRequest, link: &Link) -> bool {
 fn undo(write: &PendingRequest) -> PendingRequest {
     let (responder, request) = (&write.responder, write.request());
     responder.update_key(KeyMachine::undo_sent);
-    let deletion = Request::silent_deletion(request.key.clone(), request.owner, None);
+    let deletion = request.undo();
     PendingRequest::undo(
         deletion,
-        responder.broadcast.row.clone(),
+        responder.broadcast.tracked.clone(),
         responder.node,
         responder.timeout,
     )

@@ -4,10 +4,10 @@ use std::collections::btree_map::{BTreeMap, Entry};
 
 use tokio::time::Instant;
 
-use crate::node::Request;
 use crate::protocol::timeouts::SCRIPT_PREFERENCE;
 use crate::redis::scripts::lock::Target;
 use crate::redis::scripts::table::Cell;
+use crate::request::Request;
 
 /// The cells whose locks have recently needed the script, so that their acquires go there directly. Cells stand in for the
 /// locks' names, so that the size is bounded.
@@ -38,7 +38,7 @@ impl ScriptedCells {
 
     pub(super) fn contains(&self, target: &Target, request: &Request) -> bool {
         // A waiter knows better whether the lock is still held.
-        let applies = |preference: &Preference| !preference.was_held || request.queue.is_none();
+        let applies = |preference: &Preference| !preference.was_held || request.queue_change().is_none();
         !self.0.is_empty() && self.0.get(&target.cell(&request.key)).is_some_and(applies)
     }
 

@@ -12,6 +12,7 @@ use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::plain::{self, evictions};
 use crate::redis::scripts::lock::{self, Target};
 use crate::redis::scripts::table::TableAccess;
+use crate::request::Operation;
 
 /// An acquire goes without the script only if its timeout covers this many round trips: its own, the script's, and a margin.
 const MIN_ROUND_TRIPS: u32 = 4;
@@ -121,15 +122,15 @@ impl Pipeline {
             let request = pending.request();
             if pending.route != Route::Any {
                 // An owner abandons its acquires before its deletion, so they cannot share a batch (A6).
-                if !(request.is_from_owner && request.is_deletion()) {
-                    later_owners.push(request.owner);
+                if !matches!(request.operation, Operation::Release { .. }) {
+                    later_owners.push(request.owner());
                 }
                 continue;
             }
             let is_plain = plain::is_suitable(&pending.item(), target, node_time)
                 && round_trip.saturating_mul(MIN_ROUND_TRIPS) <= pending.timeout()
                 && !state.scripted_cells.contains(target, request)
-                && !later_owners.contains(&request.owner);
+                && !later_owners.contains(&request.owner());
             if !is_plain {
                 pending.route = Route::Script;
             }

@@ -9,10 +9,11 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Pipeline;
 use super::state::State;
-use crate::node::{Fault, Reply};
+use crate::node::Fault;
 use crate::protocol::node::event::Event;
 use crate::redis::connection::link::Link;
 use crate::redis::wire::socket::Reader;
+use crate::request::Outcome;
 
 /// What the driver must do next.
 enum Work {
@@ -68,7 +69,7 @@ impl Pipeline {
             let needless = std::mem::take(&mut state.needless);
             drop(state);
             for deletion in needless {
-                deletion.answer(Ok(Reply::Missing));
+                deletion.answer(Ok(Outcome::Missing));
             }
             state = self.state();
         }

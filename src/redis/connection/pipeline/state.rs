@@ -13,12 +13,13 @@ use super::abandoned::LostRequests;
 use super::call::{InFlight, PendingRequest, Sent};
 use super::scripted_cells::ScriptedCells;
 use super::window::{MIN_BATCHES, Window};
-use crate::node::{Fault, Responder};
+use crate::node::Fault;
 use crate::protocol::node::event::Action;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::connection::link::Link;
 use crate::redis::wire::resp::Value;
 use crate::redis::wire::socket::Writer;
+use crate::request::Responder;
 
 /// A shorter queue is not searched for abandoned requests.
 pub(super) const MIN_PRUNE_LENGTH: usize = 1_024;

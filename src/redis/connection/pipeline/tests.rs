@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{Action, ClientId, Connector, Fencing, LocalClient, NodeState, OwnerToken, Reply, Request};
+use crate::node::{ClientId, LocalClient, NodeState, OwnerToken};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::token::FencingToken;
 use crate::redis::{AddressBook, NodeConfig, Participation, RedisConnector, Rules, Settings};
+use crate::request::{Acquire, Broadcast, Connector, Counting, Operation, Outcome, Outstanding, Request};
 use crate::sys::clock::{Clock, machine};
 use crate::sys::runtime::Runtime;
 use crate::testing::testbed::Testbed;
@@ -59,26 +60,28 @@ async fn resent_acquire_changes_the_generation() {
     let node = &nodes[0];
     loop {
         let changed = connector.health_changed().unwrap();
-        if matches!(node.status(), NodeState::Up { .. }) {
+        if matches!(node.health(None).state, NodeState::Up { .. }) {
             break;
         }
         changed.await;
     }
     let acquire = async |key: &str| {
-        let before = node.connection();
-        let fencing = Fencing {
-            seed: FencingToken::new(1).unwrap(),
+        let before = node.delivery().connection;
+        let counting = Counting {
+            proposed_time: FencingToken::new(1).unwrap(),
             retention: None,
+            in_table: false,
         };
-        let action = Action::Acquire {
-            ttl: TEST_TIMEOUT,
-            fencing: Some(fencing),
-            guard: None,
-        };
-        let request = Request::new(key.into(), OwnerToken::random(), action);
-        let reply = node.call(request, TEST_TIMEOUT).await.unwrap();
-        assert!(matches!(reply, Reply::Granted { .. }), "{reply:?}");
-        node.connection() != before
+        let acquire = Operation::Acquire(Acquire::exclusive(
+            OwnerToken::random(),
+            TEST_TIMEOUT,
+            Some(counting),
+        ));
+        let mut request = Outstanding::of(Broadcast::new(Request::new(key.into(), acquire), None, 1));
+        request.submit(0, node, tokio::time::Instant::now(), TEST_TIMEOUT);
+        let (_, answer) = request.await;
+        assert!(answer.as_ref().is_ok_and(Outcome::is_grant), "{answer:?}");
+        node.delivery().connection != before
     };
     assert!(!acquire("known").await);
     // The server refuses the digest, and the script's text is sent.

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::node::{Answer, Reply, Responder};
-use crate::protocol::group::Share;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::link::endpoint::Endpoint;
+use crate::request::{Answer, Operation, Outcome, Responder};
 
 pub(crate) struct VoteGate {
     pub(crate) endpoint: Arc<Endpoint>,
@@ -21,56 +20,54 @@ pub(crate) struct PendingVote {
     /// The connection over which the vote has arrived.
     pub(crate) link: Arc<Link>,
     pub(crate) responder: Responder,
-    pub(crate) reply: Reply,
+    pub(crate) outcome: Outcome,
 }
 
 impl VoteGate {
     pub(super) fn pass(&self, link: &Arc<Link>, responder: Responder, answer: Answer) {
         // Nobody counts the votes for a reservation.
-        let is_counted = responder.request().share != Some(Share::WaitingWriter);
+        let is_counted = !matches!(responder.request().operation, Operation::Reserve { .. });
         match (answer, &self.replicas) {
-            (Ok(reply), Some(replicas)) if is_counted && needs_replicas(reply) => {
+            (Ok(outcome), Some(replicas)) if is_counted && needs_replicas(outcome) => {
                 let link = link.clone();
                 // If the worker has ended, dropping the responder fails the vote.
                 let _ = replicas.send(PendingVote {
                     link,
                     responder,
-                    reply,
+                    outcome,
                 });
             }
-            (Ok(reply), _) => answer_when_due(&self.endpoint, responder, reply),
+            (Ok(outcome), _) => answer_when_due(&self.endpoint, responder, outcome),
             (fault, _) => responder.answer(fault),
         }
     }
 }
 
 /// Answers at once, unless a grant must be delayed. Call this within the client's runtime.
-pub(crate) fn answer_when_due(endpoint: &Endpoint, responder: Responder, reply: Reply) {
-    if reply.is_grant()
+pub(crate) fn answer_when_due(endpoint: &Endpoint, responder: Responder, outcome: Outcome) {
+    if outcome.is_grant()
         && responder.is_acquire()
         && let Some(delay) = endpoint.grant_delay(responder.made)
     {
         tokio::spawn(async move {
             sleep(delay).await;
-            responder.answer(Ok(reply));
+            responder.answer(Ok(outcome));
         });
         return;
     }
-    responder.answer(Ok(reply));
+    responder.answer(Ok(outcome));
 }
 
-/// Returns whether a client relies on data behind this reply. The match has no wildcard, so that a new reply forces a decision.
-fn needs_replicas(reply: Reply) -> bool {
-    match reply {
-        Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended => true,
-        Reply::Mark { mark } => mark.is_some(),
+/// Returns whether a client relies on data behind this outcome. The match has no wildcard, so that a new outcome forces a decision.
+fn needs_replicas(outcome: Outcome) -> bool {
+    match outcome {
+        Outcome::Granted { .. } | Outcome::Raised { .. } | Outcome::Extended => true,
+        Outcome::Mark(mark) => mark.is_some(),
         // If a fail-over loses a deletion, the restored key merely delays the next holder.
-        Reply::Released { .. } | Reply::PassedOn { .. } | Reply::Announced => false,
-        Reply::Held { .. }
-        | Reply::Barred { .. }
-        | Reply::Queued { .. }
-        | Reply::Missing
-        | Reply::Unchecked
-        | Reply::Foreign => false,
+        Outcome::Released { .. }
+        | Outcome::QueueChanged(_)
+        | Outcome::Published
+        | Outcome::IncarnationUnchanged => false,
+        Outcome::Refused(_) | Outcome::Missing | Outcome::Unchecked | Outcome::Foreign => false,
     }
 }

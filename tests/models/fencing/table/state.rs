@@ -2,7 +2,6 @@
 
 use std::hash::{Hash, Hasher};
 
-use quorlock::simulation::Reply;
 use quorlock::simulation::lock_script::KeyMachine;
 
 use super::node::Node;
@@ -148,9 +147,8 @@ impl<const A: usize> State<A> {
 
     /// Gives the client the script's grant, which counts only if the key's machine accepts it (A11).
     pub(super) fn review_grant(&mut self, number: usize, node: usize, counter: u8, rules: Rules) {
-        // The machine does not read the counter.
-        match self.attempts[number].keys[node].review(Reply::Granted { counter: None }) {
-            Ok(Reply::Granted { .. }) => self.hear(number, node, counter, rules),
+        match self.attempts[number].keys[node].review_grant() {
+            Ok(()) => self.hear(number, node, counter, rules),
             _ => self.miss(number, node),
         }
     }

@@ -1,0 +1,89 @@
+//! A lease's claim, and the hand-over of its lock to the tasks of this process that wait for it (W1).
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use crate::node::{QueueChange, ReleaseNotice};
+use crate::request::claim::{Claim, HandOver, ReleaseResult};
+use crate::request::cleanup::DeletionListener;
+
+/// This process's waiters for a lock, as the lock's holder sees them.
+pub(crate) trait LocalWaiters: DeletionListener {
+    /// Called once, just before the lock is given up. Returns the release's announcement, and its change to the nodes' queue.
+    fn releasing(&self) -> (ReleaseNotice, Option<QueueChange>);
+
+    /// Called when the lease is lost. Its remaining keys stay until its owner releases or drops it (E6).
+    fn lost(&self) {}
+}
+
+/// Dropping a hold releases the lock in the background.
+pub(crate) struct Hold {
+    pub(crate) claim: Box<Claim>,
+    /// `None` for the release of a detached lease.
+    pub(crate) waiters: Option<Arc<dyn LocalWaiters>>,
+}
+
+impl Hold {
+    /// Deletes the key on all nodes, and returns once the outcome is known (L1). Deletions that are not confirmed by then continue in the
+    /// background, also if this future is dropped.
+    pub(crate) async fn release(mut self) -> ReleaseResult {
+        self.claim.move_to_latest_view();
+        let hand_over = self.hand_over();
+        let mut release = self.claim.send_release(hand_over);
+        self.let_next_waiter_ask();
+        release.outcome().await
+    }
+
+    /// Leaves the key on the nodes, for another process to attach or to expire. For the waiters, the local holder is gone all the same.
+    pub(crate) fn detach(mut self) {
+        self.claim.detach();
+        self.let_next_waiter_ask();
+    }
+
+    fn hand_over(&self) -> HandOver {
+        let (notice, queue) = match &self.waiters {
+            None => (ReleaseNotice::FREE, None),
+            // The key stays until the minimum hold is over. This announcement makes each waiter ask once, and so learn the new expiry.
+            Some(_) if self.claim.has_min_hold_left() => (ReleaseNotice::ABANDONED, None),
+            Some(waiters) => waiters.releasing(),
+        };
+        let listener = self
+            .waiters
+            .clone()
+            .map(|waiters| waiters as Arc<dyn DeletionListener>);
+        HandOver {
+            notice: Some(notice),
+            queue,
+            listener,
+        }
+    }
+
+    fn let_next_waiter_ask(&self) {
+        if let Some(waiters) = &self.waiters {
+            waiters.deletion_sent();
+        }
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        if self.claim.is_responsible() {
+            let hand_over = self.hand_over();
+            self.claim.release_in_background(hand_over);
+        }
+    }
+}
+
+impl Deref for Hold {
+    type Target = Claim;
+
+    fn deref(&self) -> &Claim {
+        &self.claim
+    }
+}
+
+impl DerefMut for Hold {
+    fn deref_mut(&mut self) -> &mut Claim {
+        &mut self.claim
+    }
+}

@@ -1,0 +1,100 @@
+//! A node's reply, as users see it in [`Votes`](crate::Votes), and as their own nodes give it.
+
+use std::time::Duration;
+
+use super::owner::OwnerToken;
+use super::queue::QueuePlace;
+use crate::protocol::group::Barrier;
+use crate::protocol::quorum::Vote;
+use crate::protocol::token::FencingToken;
+use crate::schedule::period::DoneMark;
+
+/// A node's reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reply {
+    /// Acquire, `Heal`: the key holds the owner token.
+    Granted {
+        /// The counter after this grant; `None` if the request asked for none.
+        counter: Option<FencingToken>,
+    },
+    /// Acquire, `Heal`: the key holds another token.
+    Held {
+        /// Until it expires; `None` if it never does.
+        remaining: Option<Duration>,
+        /// That token; `None` if the value was not written by this library.
+        holder: Option<OwnerToken>,
+    },
+    /// Raise: the key holds the owner token.
+    Raised {
+        /// The counter: at least the token that it was to be raised to.
+        counter: FencingToken,
+    },
+    /// Extend: done.
+    Extended,
+    /// Release: the key held the owner token, and is deleted or kept as asked.
+    Released {
+        /// Whether any subscriber received the pub/sub message about the release.
+        notified: bool,
+    },
+    /// Mark: the key holds the owner token.
+    Mark {
+        /// The [completion mark](crate::docs::glossary) that is there now. `None` if there is none. For an
+        /// [`Occurrence`](crate::Occurrence) with a mark of its own, the length is the time until the mark expires.
+        mark: Option<DoneMark>,
+    },
+    /// Announce: published, or the user may not publish. Proclaim: stored.
+    Announced,
+    /// Raise, extend, release, mark or proclaim: there is no such key. Raise: or there is no counter.
+    Missing,
+    /// Raise, extend, release, mark or proclaim: the key holds another token. Release: or readers or permits that rule out
+    /// the owner's entry.
+    Foreign,
+    // The hidden variants carry an outcome's further fields through a simulated node. Only `src/compat/` makes and reads them.
+    #[doc(hidden)]
+    #[non_exhaustive]
+    Barred {
+        remaining: Option<Duration>,
+        holder: Option<OwnerToken>,
+        by: Barrier,
+    },
+    #[doc(hidden)]
+    #[non_exhaustive]
+    Joined {
+        counter: Option<FencingToken>,
+        other_limit: u16,
+    },
+    #[doc(hidden)]
+    #[non_exhaustive]
+    Queued {
+        remaining: Option<Duration>,
+        holder: Option<OwnerToken>,
+        by: Option<Barrier>,
+        place: QueuePlace,
+    },
+    #[doc(hidden)]
+    #[non_exhaustive]
+    PassedOn {
+        notified: bool,
+        check_after: Option<Duration>,
+    },
+    /// Extend: the node has the key, but the client could not check the request that set it. That counts like `Missing`, and the
+    /// lease repairs the key.
+    Unchecked,
+}
+
+impl Reply {
+    /// Returns how the reply counts towards a quorum: "yes" if the node did what was asked.
+    pub(crate) fn vote(&self) -> Vote {
+        match self {
+            Reply::Granted { .. } | Reply::Joined { .. } | Reply::Raised { .. } | Reply::Extended => {
+                Vote::Yes
+            }
+            Reply::Released { .. } | Reply::PassedOn { .. } | Reply::Mark { .. } | Reply::Announced => {
+                Vote::Yes
+            }
+            Reply::Held { .. } | Reply::Barred { .. } | Reply::Queued { .. } => Vote::No,
+            Reply::Missing | Reply::Unchecked | Reply::Foreign => Vote::No,
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Claims: guards that delete the keys of one owner token, whatever happens to the task that set them (A6, L1, L2).
+//!
+//! An attempt has a [`PendingClaim`], which becomes the [`Claim`] of a lease. Both wrap a [`Requester`], and end in `release.rs`.
+
+mod release;
+mod requester;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::cleanup::{Cleanup, DeletionListener};
+use super::context::Context;
+use super::key::NodeId;
+use super::operation::{Acquire, Deletion, Operation, time_left};
+use super::outstanding::{DetachedCalls, Outstanding};
+use super::round::Round;
+use crate::node::{Entry, OwnerToken, QueueChange, ReleaseNotice};
+use crate::options::LockSettings;
+use crate::protocol::group::Barrier;
+use crate::protocol::quorum::quorum;
+use crate::protocol::token::FencingToken;
+use crate::sys::spans::Span;
+pub(crate) use release::ReleaseResult;
+use release::{GivenUpKey, Release};
+pub(crate) use requester::Requester;
+use requester::acquire_timeout;
+
+/// What a release does for the lock's waiters.
+pub(crate) struct HandOver {
+    pub(crate) notice: Option<ReleaseNotice>,
+    pub(crate) queue: Option<QueueChange>,
+    pub(crate) listener: Option<Arc<dyn DeletionListener>>,
+}
+
+/// Whose key a claim has.
+enum Claimant {
+    /// With the entry that a node stores if it refuses the attempt.
+    Attempt(Option<Entry>),
+    /// A lease or a reservation.
+    Owner,
+}
+
+/// Dropping a claim deletes its keys in the background.
+pub(crate) struct Claim {
+    requester: Requester,
+    claimant: Claimant,
+    /// Polls the custom nodes that had not answered when the lock was won.
+    slow_acquires: Option<DetachedCalls>,
+    /// The end of the minimum hold. An earlier release lets the keys expire at this time instead of deleting them (L4).
+    keep_until: Option<Instant>,
+    /// The lease's `tracing` span. It closes with the claim, even if handles to the lease live on.
+    span: Span,
+    /// Cleared when a release or another process takes over the duty to delete the keys.
+    is_responsible: bool,
+}
+
+impl Claim {
+    /// Boxed, because a claim is large and is moved from future to future.
+    fn new(requester: Requester, claimant: Claimant) -> Box<Claim> {
+        Box::new(Claim {
+            requester,
+            claimant,
+            slow_acquires: None,
+            keep_until: None,
+            span: Span::none(),
+            is_responsible: true,
+        })
+    }
+
+    /// Returns a [`Claim`] on keys that no acquire of this process has set. Any node may have the key.
+    pub(crate) fn on_all_nodes(requester: Requester) -> Box<Claim> {
+        requester.assume_set();
+        Claim::new(requester, Claimant::Owner)
+    }
+
+    pub(crate) fn requester(&self) -> &Requester {
+        &self.requester
+    }
+
+    /// Returns whether the key is yet to be released or detached.
+    pub(crate) fn is_responsible(&self) -> bool {
+        self.is_responsible
+    }
+
+    pub(crate) fn has_min_hold_left(&self) -> bool {
+        self.keep_until.and_then(time_left).is_some()
+    }
+
+    pub(crate) fn span(&self) -> &Span {
+        &self.span
+    }
+
+    pub(crate) fn set_span(&mut self, span: Span) {
+        self.span = span;
+    }
+
+    /// Keeps the keys until `min_hold` after the first request was sent, even if the lock is released earlier (L4).
+    pub(crate) fn keep_for(&mut self, min_hold: Duration) {
+        self.keep_until = self.keep_until.max(Some(self.requester.started + min_hold));
+    }
+
+    /// Sends an extension to all nodes of the current node set (E1).
+    pub(crate) fn extend(&mut self, settings: &LockSettings, timeout: Duration) -> Round {
+        self.move_to_latest_view();
+        self.requester.extend(settings, timeout, None)
+    }
+
+    /// Switches to the current nodes if the node set has changed. Keys on nodes that were removed are left to expire (N9).
+    pub(crate) fn move_to_latest_view(&mut self) {
+        if self.requester.context.set.version() == self.requester.nodes.version() {
+            return;
+        }
+        self.requester.nodes = self.requester.context.nodes();
+        // Even a node that has just joined may have the key, if it was a member earlier.
+        self.requester.assume_set();
+    }
+
+    /// Sends the deletion to all nodes (L1).
+    pub(crate) fn send_release(&mut self, hand_over: HandOver) -> Release {
+        Release::send(self.give_up(hand_over))
+    }
+
+    /// Leaves the deletion to the clean-up (L2).
+    pub(crate) fn release_in_background(&mut self, hand_over: HandOver) {
+        self.give_up(hand_over).delete_in_background();
+    }
+
+    /// Leaves the key on the nodes. Acquires of slow nodes continue.
+    pub(crate) fn detach(&mut self) {
+        self.is_responsible = false;
+    }
+
+    /// Cancels the acquires that are not sent yet, and returns the key with its deletion.
+    fn give_up(
+        &mut self,
+        HandOver {
+            notice,
+            queue,
+            listener,
+        }: HandOver,
+    ) -> Box<GivenUpKey> {
+        debug_assert!(self.is_responsible, "the key is deleted only once");
+        self.is_responsible = false;
+        self.requester.tracked.give_up(self.keep_until);
+        if let Some(calls) = &self.slow_acquires {
+            calls.cancel();
+        }
+        let deletion = Deletion {
+            owner: self.requester.owner(),
+            notice,
+            keep_until: self.keep_until,
+        };
+        let request = self.requester.request(Operation::Release {
+            deletion,
+            share: self.requester.share,
+            queue,
+        });
+        Box::new(GivenUpKey {
+            requester: self.requester.clone(),
+            request,
+            listener,
+        })
+    }
+
+    /// Returns the hand-over of a claim that knows no local waiters.
+    fn own_hand_over(&self) -> HandOver {
+        let (notice, queue) = match self.claimant {
+            Claimant::Owner => (Some(ReleaseNotice::FREE), None),
+            Claimant::Attempt(entry) => {
+                // Without a quorum of keys, the attempt cannot have blocked anybody. An announcement would wake waiters for nothing.
+                let may_have_held =
+                    self.requester.to_delete().len() >= quorum(self.requester.nodes.members().len());
+                (
+                    may_have_held.then_some(ReleaseNotice::ABANDONED),
+                    entry.map(QueueChange::GiveBack),
+                )
+            }
+        };
+        HandOver {
+            notice,
+            queue,
+            listener: None,
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if self.is_responsible {
+            self.release_in_background(self.own_hand_over());
+        }
+    }
+}
+
+/// An acquire that was sent to the nodes. Dropping it deletes every key that the acquire has set or may still set (A6).
+pub(crate) struct PendingClaim {
+    /// Declared first, so that the acquires are cancelled before the deletions are sent.
+    pub(crate) round: Round,
+    claim: Box<Claim>,
+}
+
+impl PendingClaim {
+    /// Sends an acquire to all nodes. `owner` must not have been used for this key before (A1).
+    pub(crate) fn acquire(
+        context: &Context,
+        cleanup: &Cleanup,
+        key: Arc<str>,
+        owner: OwnerToken,
+        queue: Option<QueueChange>,
+        settings: &LockSettings,
+    ) -> PendingClaim {
+        let mut requester = Requester::new(context, cleanup, key, owner, settings, Instant::now());
+        let request = requester.request(Operation::Acquire(Acquire {
+            owner,
+            ttl: settings.ttl,
+            counting: settings
+                .fencing
+                .then(|| requester.counting(settings, requester.started)),
+            guard: settings.guard,
+            share: requester.share,
+            overtakes: settings.overtakes,
+            queue,
+            is_trial: false,
+        }));
+        let round = requester.round(request, acquire_timeout(&requester.nodes, settings));
+        requester.started = round.started;
+        // The claim exists before anything is sent, so that it cleans up if a user's `Node::call` panics.
+        let claim = Claim::new(requester, Claimant::Attempt(entry_of(queue)));
+        let mut pending = PendingClaim { round, claim };
+        pending.round.send_to_members_first();
+        pending
+    }
+
+    pub(crate) fn owner(&self) -> OwnerToken {
+        self.claim.requester.owner()
+    }
+
+    /// Returns the entry that a node stores if it refuses this attempt.
+    pub(crate) fn entry(&self) -> Option<Entry> {
+        entry_of(self.round.outstanding.request().queue_change())
+    }
+
+    /// Returns whether the acquire was resent to this node (A8). If so, the first copy may still be executed after the reply.
+    pub(crate) fn was_sent_twice(&self, node: usize) -> bool {
+        let Requester { tracked, nodes, .. } = &self.claim.requester;
+        tracked.lock().on(NodeId::of(&nodes[node])).is_resent()
+    }
+
+    /// Raises a node's counter to `token` (F3).
+    pub(crate) fn raise(&self, node: usize, token: FencingToken, timeout: Duration) -> Outstanding {
+        let counting = self.round.outstanding.request().counting();
+        let raise = Operation::Raise {
+            owner: self.owner(),
+            token,
+            in_table: self.claim.requester.counts_in_table,
+            proposed_time: counting.map(|counting| counting.proposed_time),
+        };
+        self.claim.requester.send(node..node + 1, raise, timeout)
+    }
+
+    /// Returns why the acquire was refused, if readers, a waiting writer or a semaphore are the cause.
+    pub(crate) fn barrier(&self) -> Option<Barrier> {
+        self.round.barrier(self.claim.requester.share)
+    }
+
+    /// Returns whether this client is still deleting the key of an earlier owner token on the node.
+    pub(crate) fn is_deleting(&self, node: usize, owner: OwnerToken) -> bool {
+        let requester = &self.claim.requester;
+        requester
+            .cleanup
+            .is_deleting(&requester.nodes[node], requester.key(), owner)
+    }
+
+    /// Turns a successful attempt into the claim of a lease.
+    ///
+    /// Acquires that are still queued for slow nodes are not cancelled: a lease with keys on a bare quorum would be lost with a
+    /// single node.
+    pub(crate) fn win(self, token: Option<FencingToken>) -> Box<Claim> {
+        let PendingClaim { round, mut claim } = self;
+        let mut tracked = claim.requester.tracked.lock();
+        for number in round.asked() {
+            let node = NodeId::of(&round.nodes()[number]);
+            if round.outstanding.numbers().contains(&number) {
+                tracked
+                    .on(node)
+                    .won_without_answer(round.baselines[number].clock_advanced);
+            } else if round.place(number).is_some_and(|place| place.is_stored) {
+                // A node that has refused keeps the winner's entry, so it needs the release, too (W5).
+                tracked.on(node).assume_set();
+            }
+        }
+        drop(tracked);
+        claim.requester.set_fencing_token(token);
+        claim.claimant = Claimant::Owner;
+        claim.slow_acquires = round.outstanding.detach(&claim.requester.context.runtime);
+        claim
+    }
+
+    /// Deletes the keys, and waits until a quorum has replied or the release has timed out.
+    pub(crate) async fn release(mut self) {
+        self.round.abandon();
+        let hand_over = self.claim.own_hand_over();
+        self.claim.send_release(hand_over).outcome().await;
+    }
+}
+
+fn entry_of(queue: Option<QueueChange>) -> Option<Entry> {
+    match queue? {
+        QueueChange::Wait { entry, enqueues, .. } => enqueues.then_some(entry),
+        _ => None,
+    }
+}

@@ -1,0 +1,217 @@
+//! Deletes the key of a claim on all nodes (A6, L1, L2).
+//!
+//! A release sends one deletion to every node, and waits for a quorum. Whatever is not confirmed by then goes to the clean-up. A dropped
+//! claim goes to the clean-up at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::requester::Requester;
+use crate::error::ReleaseOutcome;
+use crate::node::Fault;
+use crate::node::votes::Votes;
+use crate::protocol::quorum::{HoldVerdict, Tallies, quorum};
+use crate::request::cleanup::{DeletionListener, Leftover, SentLatch, deletion_answered};
+use crate::request::key::{NextStep, NodeId};
+use crate::request::operation::Request;
+use crate::request::outcome::Answer;
+use crate::request::outstanding::Outstanding;
+use crate::request::round::Round;
+
+/// The time between the deletions of a release that follows a slot to its new master. Finding that master takes a few round trips.
+const REDIRECTION_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) struct ReleaseResult {
+    pub(crate) outcome: ReleaseOutcome,
+    /// The nodes' replies, if they show that no quorum had the key. They may prove that another client took the lock (E7).
+    pub(crate) denial: Option<Votes>,
+}
+
+/// A key that is given up, and the request that deletes it.
+pub(super) struct GivenUpKey {
+    pub(super) requester: Requester,
+    pub(super) request: Request,
+    pub(super) listener: Option<Arc<dyn DeletionListener>>,
+}
+
+/// A release that every connection has taken, so that this client's next acquire is executed after it.
+pub(crate) struct Release {
+    round: Round,
+    /// `None` once the clean-up has what is left to do.
+    key: Option<Box<GivenUpKey>>,
+}
+
+impl Release {
+    pub(super) fn send(key: Box<GivenUpKey>) -> Release {
+        let round = key
+            .requester
+            .round(key.request.clone(), key.requester.release_timeout);
+        // The release exists before anything is sent, so that it cleans up if a user's node panics.
+        let mut release = Release {
+            round,
+            key: Some(key),
+        };
+        release.round.send_to(release.round.asked());
+        release
+    }
+
+    /// Waits until the replies decide the outcome, and leaves the rest to the clean-up (L1). Cancel safe.
+    pub(crate) async fn outcome(&mut self) -> ReleaseResult {
+        let round = &mut self.round;
+        let (outcome, denial) = match standing(round).await {
+            HoldVerdict::Confirmed => (ReleaseOutcome::Released, None),
+            HoldVerdict::Refused => (ReleaseOutcome::AlreadyGone, Some(final_denial(round).await)),
+            // Boxed, so that this rare case does not make every release's future larger.
+            HoldVerdict::Unclear | HoldVerdict::Pending => (Box::pin(follow_redirection(round)).await, None),
+        };
+        if let Some(key) = self.key.take() {
+            let unanswered = key.take_answers(round);
+            key.await_slow_nodes(unanswered, round);
+        }
+        ReleaseResult { outcome, denial }
+    }
+}
+
+impl Drop for Release {
+    /// If the release was cancelled, the clean-up awaits its replies.
+    fn drop(&mut self) {
+        if let Some(key) = self.key.take() {
+            let unanswered = key.take_answers(&mut self.round);
+            key.clean_up_unanswered(unanswered, self.round.started);
+        }
+    }
+}
+
+impl GivenUpKey {
+    /// Ends the round, and judges the answer of each node that may have the key. Returns the nodes that have yet to answer.
+    fn take_answers(&self, round: &mut Round) -> Outstanding {
+        let numbers = self.requester.to_delete();
+        let unanswered = round.outstanding.split_off(|number| numbers.contains(&number));
+        round.abandon();
+        for number in numbers {
+            match round.answer(number) {
+                _ if unanswered.numbers().contains(&number) => {}
+                Some(answer) => self.accept(number, answer, round.started),
+                None => self.clean_up(number, None, None),
+            }
+        }
+        unanswered
+    }
+
+    /// Most releases return before the slowest nodes have replied. To spare the clean-up's tasks, the node that answers last, or fails
+    /// first, judges those replies.
+    fn await_slow_nodes(self: Box<Self>, unanswered: Outstanding, round: &Round) {
+        if unanswered.numbers().is_empty() {
+            return;
+        }
+        let (sent, expired_at) = (round.started, self.requester.tracked.lock().expired_at);
+        let unfinished = self
+            .requester
+            .cleanup
+            .postpone_finish(expired_at.max(sent) + round.timeout);
+        unanswered.when_answered(move |unanswered| {
+            self.clean_up_unanswered(unanswered, sent);
+            drop(unfinished);
+        });
+    }
+
+    /// Judges the answers that have arrived meanwhile, and lets the clean-up await the others.
+    fn clean_up_unanswered(&self, mut unanswered: Outstanding, sent: Instant) {
+        while let Some((number, answer)) = unanswered.take(0, None) {
+            self.accept(number, &answer, sent);
+        }
+        while let Some(&number) = unanswered.numbers().first() {
+            let in_flight = unanswered.split_off(|other| other == number);
+            self.clean_up(number, Some((sent, in_flight)), None);
+        }
+    }
+
+    /// Leaves the deletion to the clean-up (L2). The listener is told once a quorum of connections has the deletion.
+    pub(super) fn delete_in_background(&self) {
+        let numbers = self.requester.to_delete();
+        let needed = numbers.len().min(quorum(self.requester.nodes.members().len()));
+        // This function holds one count itself, so that the latch also opens if there is no key to delete.
+        let latch = self
+            .listener
+            .clone()
+            .map(|listener| SentLatch::new(listener, needed + 1));
+        for number in numbers {
+            self.clean_up(number, None, latch.clone());
+        }
+        if let Some(latch) = latch {
+            latch.count_down();
+        }
+    }
+
+    /// Takes a node's answer to the deletion that was `sent`.
+    fn accept(&self, number: usize, answer: &Answer, sent: Instant) {
+        if let (Some(listener), Ok(outcome)) = (&self.listener, answer) {
+            listener.answered(outcome);
+        }
+        let Requester { tracked, nodes, .. } = &self.requester;
+        if deletion_answered(tracked, &nodes[number], answer, sent) != NextStep::Done {
+            self.clean_up(number, None, None);
+        }
+    }
+
+    /// Passes the key to a node's clean-up task, with the deletion that is in flight, if any.
+    fn clean_up(
+        &self,
+        number: usize,
+        in_flight: Option<(Instant, Outstanding)>,
+        latch: Option<Arc<SentLatch>>,
+    ) {
+        let Requester {
+            tracked,
+            nodes,
+            cleanup,
+            ttl,
+            release_timeout,
+            ..
+        } = &self.requester;
+        let node = &nodes[number];
+        let mut leftover = Leftover::new(tracked, NodeId::of(node), &self.request, *ttl, *release_timeout);
+        leftover.in_flight = in_flight.map(Box::new);
+        leftover.latch = latch;
+        leftover.listener = self.listener.clone();
+        cleanup.delete(node, leftover);
+    }
+}
+
+/// Waits for the verdict of the members. A node that is joining the node set may never have had the key.
+async fn standing(round: &mut Round) -> HoldVerdict {
+    let is_decided = |tally: &Tallies| tally.members.standing() != HoldVerdict::Pending;
+    round.settle(is_decided).await;
+    round.tally().members.standing()
+}
+
+/// Returns the outcome of a release that no quorum has confirmed. If a slot has just changed its master, first repeats the failed
+/// deletions until the round's timeout.
+async fn follow_redirection(round: &mut Round) -> ReleaseOutcome {
+    let votes = round.votes();
+    let is_redirected = votes.any_fault(Fault::is_slot_moving);
+    while is_redirected && round.repeat_after(REDIRECTION_PAUSE, Result::is_err).await {
+        match standing(round).await {
+            HoldVerdict::Confirmed => return ReleaseOutcome::Released,
+            // That shows no loss of the lease: an earlier deletion may have been executed without a reply.
+            HoldVerdict::Refused => break,
+            HoldVerdict::Unclear | HoldVerdict::Pending => {}
+        }
+    }
+    ReleaseOutcome::Uncertain(votes)
+}
+
+/// Returns the replies to a refused release. Waits for more replies as long as they could still show that another client holds the
+/// lock on a quorum (E7).
+async fn final_denial(round: &mut Round) -> Votes {
+    loop {
+        let votes = round.votes();
+        if round.is_over() || !votes.may_yet_show_rival() {
+            return votes;
+        }
+        let pending = round.tally().members.pending();
+        round.settle(|tally| tally.members.pending() < pending).await;
+    }
+}

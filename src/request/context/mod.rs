@@ -1,0 +1,157 @@
+//! The state that all lock operations of one client share: the runtime, the clock, the shutdown signal and the node set.
+//!
+//! A client on a partitioned cluster has one [`Context`] for each partition. `history.rs` has the statistics from which TTLs are
+//! learned, and `owned.rs` lists the leases.
+
+mod history;
+pub(crate) mod owned;
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::sync::SetOnce;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::voters::nodes::Nodes;
+use super::voters::set::NodeSet;
+use crate::node::{ClientId, OwnerToken};
+use crate::sys::clock::Clock;
+use crate::sys::deferred::DeferredTasks;
+use crate::sys::mutex::lock;
+use crate::sys::runtime::Runtime;
+use history::History;
+use owned::OwnedLeases;
+
+/// The read timeout at the default connect timeout. A user with slow nodes raises the connect timeout, and this one grows with it.
+const MIN_READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A handle to the client's shared state. Every request to the nodes and every lease clones it, so a clone must be cheap.
+#[derive(Clone)]
+pub(crate) struct Context(Arc<Shared>);
+
+pub(crate) struct Shared {
+    pub(crate) runtime: Runtime,
+    pub(crate) clock: Clock,
+    /// Cancelled when the client shuts down and stops acquiring locks.
+    pub(crate) closed: CancellationToken,
+    pub(crate) set: Arc<NodeSet>,
+    /// The watchdogs of new leases, which have not started yet.
+    pub(crate) deferred: DeferredTasks,
+    pub(crate) leases: Arc<OwnedLeases>,
+    /// How long a node may take to answer a request that has no TTL to derive a timeout from, such as an inspection.
+    pub(crate) read_timeout: Duration,
+    /// Set once the initial wait for a quorum of these nodes has succeeded or timed out.
+    is_connected: Arc<SetOnce<()>>,
+    history: Arc<Mutex<History>>,
+    owners: Owners,
+    /// This client's ID, which is part of each owner token that it creates.
+    pub(crate) client: ClientId,
+}
+
+/// Generates a unique owner token on each call.
+pub(crate) type Owners = Arc<dyn Fn() -> OwnerToken + Send + Sync>;
+
+/// A guard that is held during the initial wait for a quorum of a node set. Dropping it wakes the callers of
+/// [`Context::connected`].
+#[derive(Default)]
+pub(crate) struct Connecting(Arc<SetOnce<()>>);
+
+impl Drop for Connecting {
+    fn drop(&mut self) {
+        let _ = self.0.set(());
+    }
+}
+
+impl Deref for Context {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Context")
+            .field("clock", &self.clock)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Context {
+    pub(crate) fn new(
+        runtime: Runtime,
+        clock: Clock,
+        closed: CancellationToken,
+        set: Arc<NodeSet>,
+        client: ClientId,
+        owners: Owners,
+        connect_timeout: Duration,
+    ) -> Self {
+        Context(Arc::new(Shared {
+            deferred: DeferredTasks::new(runtime.clone(), clock.clone(), closed.clone()),
+            runtime,
+            clock,
+            closed,
+            set,
+            read_timeout: MIN_READ_TIMEOUT.max(connect_timeout / 5 * 2),
+            is_connected: Arc::new(SetOnce::new_with(Some(()))),
+            history: Arc::default(),
+            leases: Arc::default(),
+            owners,
+            client,
+        }))
+    }
+
+    /// Returns a context of the same client for another partition's node set. Its [`connected`](Self::connected) waits until
+    /// `connecting` is dropped.
+    pub(crate) fn with_set(&self, set: Arc<NodeSet>, connecting: &Connecting) -> Context {
+        Context(Arc::new(Shared {
+            runtime: self.runtime.clone(),
+            clock: self.clock.clone(),
+            closed: self.closed.clone(),
+            set,
+            deferred: self.deferred.clone(),
+            read_timeout: self.read_timeout,
+            is_connected: connecting.0.clone(),
+            history: self.history.clone(),
+            leases: self.leases.clone(),
+            owners: self.owners.clone(),
+            client: self.client,
+        }))
+    }
+
+    /// Waits until a quorum of the nodes is connected, or the connect timeout has passed. A cluster's further partitions connect
+    /// on first use, so only the first callers wait.
+    pub(crate) async fn connected(&self) {
+        // Fast path: every acquire calls this function, and after connecting it costs one atomic load.
+        if !self.is_connected.initialized() {
+            self.is_connected.wait().await;
+        }
+    }
+
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+        lock(&self.history)
+    }
+
+    /// Returns a snapshot of the current node list.
+    pub(crate) fn nodes(&self) -> Nodes {
+        self.set.current()
+    }
+
+    /// Returns a new owner token. Each acquire attempt uses its own (A1).
+    pub(crate) fn owner(&self) -> OwnerToken {
+        (self.owners)()
+    }
+
+    /// Spawns `work` on the client's runtime. The task is cancelled after `limit`, or when the client shuts down.
+    pub(crate) fn in_background(&self, limit: Duration, work: impl Future<Output: Send> + Send + 'static) {
+        // Create the timer inside the task, because the caller may be running outside a tokio runtime.
+        let limited = async move { timeout(limit, work).await.ok() };
+        let closed = self.closed.clone();
+        self.runtime.spawn(closed.run_until_cancelled_owned(limited));
+    }
+}

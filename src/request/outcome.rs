@@ -1,0 +1,131 @@
+//! What a node has done with a request.
+
+use std::time::Duration;
+
+use super::operation::{Operation, Request};
+use crate::node::{Fault, OwnerToken, QueuePlace, Reply};
+use crate::protocol::fencing::credible;
+use crate::protocol::group::Barrier;
+use crate::protocol::quorum::Vote;
+use crate::protocol::token::FencingToken;
+use crate::schedule::period::DoneMark;
+
+/// A node's outcome, or why there is none.
+pub(crate) type Answer = Result<Outcome, Fault>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// The key has the owner token. `other_limit` is that of another client of the same semaphore, if it differs.
+    Granted {
+        counter: Option<FencingToken>,
+        other_limit: Option<u16>,
+    },
+    Refused(Refusal),
+    Raised {
+        counter: FencingToken,
+    },
+    Extended,
+    /// The node has extended the key, but the client could not check the request that set the key (A11).
+    Unchecked,
+    /// The owner's key is deleted, or stays only for its minimum hold. `notified` says whether a subscriber has heard of that.
+    Released {
+        notified: bool,
+        waiters: Option<WaitersLeft>,
+    },
+    QueueChanged(Option<WaitersLeft>),
+    Mark(Option<DoneMark>),
+    /// The message is published, unless the user may not publish. A term is also stored.
+    Published,
+    IncarnationUnchanged,
+    /// There is no key with this owner token, or no counter to raise.
+    Missing,
+    /// The key is another owner's.
+    Foreign,
+}
+
+/// Why a node has not set a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    /// The time until the obstacle expires. `None` if it never does.
+    pub(crate) remaining: Option<Duration>,
+    /// `None` if the key's value was not written by this library.
+    pub(crate) holder: Option<OwnerToken>,
+    /// Set if readers, a waiting writer or a semaphore are the cause (B1).
+    pub(crate) barrier: Option<Barrier>,
+    /// A waiter's place in the queue (W2).
+    pub(crate) place: Option<QueuePlace>,
+}
+
+/// The lock's queue still has waiters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WaitersLeft {
+    /// After this time, the request's sender must check that their turn was taken (W6).
+    pub(crate) check_after: Option<Duration>,
+}
+
+impl Outcome {
+    pub(crate) const fn granted(counter: Option<FencingToken>) -> Outcome {
+        Outcome::Granted {
+            counter,
+            other_limit: None,
+        }
+    }
+
+    pub(crate) fn is_grant(&self) -> bool {
+        matches!(self, Outcome::Granted { .. })
+    }
+
+    /// Returns the outcome as users see it in [`Votes`](crate::Votes).
+    pub(crate) fn reply(&self) -> Reply {
+        match *self {
+            Outcome::Granted { counter, .. } => Reply::Granted { counter },
+            Outcome::Refused(Refusal {
+                remaining, holder, ..
+            }) => Reply::Held { remaining, holder },
+            Outcome::Raised { counter } => Reply::Raised { counter },
+            Outcome::Extended => Reply::Extended,
+            Outcome::Unchecked => Reply::Unchecked,
+            Outcome::Released { notified, .. } => Reply::Released { notified },
+            Outcome::Mark(mark) => Reply::Mark { mark },
+            Outcome::QueueChanged(_) | Outcome::Published | Outcome::IncarnationUnchanged => Reply::Announced,
+            Outcome::Missing => Reply::Missing,
+            Outcome::Foreign => Reply::Foreign,
+        }
+    }
+
+    /// Fails if the outcome has a counter from which no token may be issued (F3, F5).
+    pub(super) fn check_counter(&self, request: &Request) -> Result<(), Fault> {
+        match (self, &request.operation) {
+            (Outcome::Raised { counter }, Operation::Raise { token, .. }) if counter < token => Err(
+                Fault::protocol(format!("{self:?} is not a valid reply to this request")),
+            ),
+            (
+                Outcome::Granted {
+                    counter: Some(counter),
+                    ..
+                },
+                _,
+            ) if request
+                .counting()
+                .is_some_and(|counting| !credible(*counter, counting.proposed_time)) =>
+            {
+                Err(Fault::protocol(format!(
+                    "fencing counter {counter}: years ahead of the clock; `quorlock break --counter NAME` deletes it"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns how an answer counts towards a quorum: "yes" if the node did what was asked.
+pub(crate) fn vote(answer: &Answer) -> Vote {
+    answer
+        .as_ref()
+        .map_or(Vote::Fault, |outcome| outcome.reply().vote())
+}
+
+/// Returns an answer as users see it.
+pub(crate) fn public_answer(answer: &Answer) -> Result<Reply, Fault> {
+    answer.as_ref().map(Outcome::reply).map_err(Fault::clone)
+}

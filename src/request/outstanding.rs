@@ -1,0 +1,267 @@
+//! The caller's end of a [`Broadcast`]: sends the request to nodes, and takes their answers. The caller enforces the timeout.
+
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use super::broadcast::{Broadcast, Responder};
+use super::key::{NodeId, PerNode, TrackedKey};
+use super::operation::{Request, SendersView};
+use super::outcome::Answer;
+use super::voters::nodes::Nodes;
+use super::voters::voter::Voter;
+use crate::node::Fault;
+use crate::sys::mutex::lock;
+
+/// The nodes that owe an answer to one request. Dropping this cancels the request where it is not sent yet (T3).
+///
+/// As a future, it yields the next node's number and answer.
+pub(crate) struct Outstanding {
+    broadcast: Arc<Broadcast>,
+    numbers: PerNode<usize>,
+    /// The calls of custom nodes, which answer only while they are polled.
+    calls: Vec<(usize, BoxFuture<'static, ()>)>,
+}
+
+impl Outstanding {
+    /// Sends nothing. The request names the view, so that a node can reject an outdated client (N2).
+    pub(crate) fn new(nodes: &Nodes, mut request: Request, tracked: Option<Arc<TrackedKey>>) -> Outstanding {
+        let view = nodes.view();
+        request.view = SendersView {
+            id: view.id,
+            origin: view.origin,
+            floor: view.floor,
+        };
+        Outstanding::of(Broadcast::new(request, tracked, nodes.len()))
+    }
+
+    pub(crate) fn of(broadcast: Arc<Broadcast>) -> Outstanding {
+        Outstanding {
+            broadcast,
+            numbers: PerNode::new(),
+            calls: Vec::new(),
+        }
+    }
+
+    pub(crate) fn request(&self) -> &Request {
+        &self.broadcast.request
+    }
+
+    pub(crate) fn numbers(&self) -> &[usize] {
+        &self.numbers
+    }
+
+    /// Notes the request with its tracked key, and then queues it on these nodes' connections.
+    pub(crate) fn send(&mut self, nodes: &Nodes, numbers: Range<usize>, now: Instant, timeout: Duration) {
+        if let Some(tracked) = &self.broadcast.tracked
+            && let Some(ttl) = self.request().ttl()
+        {
+            let (mut tracked, deadline) = (tracked.lock(), now + timeout);
+            tracked.may_last_until(deadline + ttl);
+            if self.request().is_write() {
+                for node in &nodes[numbers.clone()] {
+                    let delivery = node.delivery();
+                    tracked.on(NodeId::of(node)).write_sent(
+                        now,
+                        deadline,
+                        delivery.late_by,
+                        delivery.connection,
+                    );
+                }
+            }
+        }
+        for number in numbers {
+            let node = &nodes[number];
+            // A server that lost its data is not the member that the node set names, so it may only execute deletions (N10).
+            if !self.request().is_unconditional() && nodes.excludes(number) {
+                self.expect(number, NodeId::of(node), now, timeout)
+                    .answer(Err(Fault::NoMember));
+            } else {
+                self.submit(number, node, now, timeout);
+            }
+        }
+    }
+
+    /// Hands the request to one node.
+    pub(crate) fn submit(&mut self, number: usize, node: &Arc<dyn Voter>, now: Instant, timeout: Duration) {
+        let responder = self.expect(number, NodeId::of(node), now, timeout);
+        if let Some(call) = node.submit(responder) {
+            self.calls.push((number, call));
+        }
+    }
+
+    /// Returns the way by which one more node answers.
+    fn expect(&mut self, number: usize, node: NodeId, now: Instant, timeout: Duration) -> Responder {
+        self.numbers.push(number);
+        self.broadcast.responder(number, node, now, timeout)
+    }
+
+    /// Lets custom nodes answer.
+    pub(crate) fn poll_calls(&mut self, cx: &mut Context<'_>) {
+        self.calls
+            .retain_mut(|(_, call)| call.poll_unpin(cx).is_pending());
+    }
+
+    /// Takes an answer. If there is none, `waker` is woken after `needed` more answers, or by any but a "yes".
+    pub(crate) fn take(&mut self, needed: usize, waker: Option<&Waker>) -> Option<(usize, Answer)> {
+        if self.numbers.is_empty() {
+            return None;
+        }
+        // Custom nodes wake the task themselves, and answer while it polls them. A second wake-up would find nothing.
+        let waker = waker.filter(|_| self.calls.len() < self.numbers.len());
+        let (number, answer) = self
+            .broadcast
+            .take(&self.numbers, needed.min(self.numbers.len()), waker)?;
+        self.numbers.retain(|other| *other != number);
+        Some((number, answer))
+    }
+
+    /// Moves the chosen nodes to a new value.
+    pub(crate) fn split_off(&mut self, is_chosen: impl Fn(usize) -> bool) -> Outstanding {
+        let (numbers, rest) = self
+            .numbers
+            .iter()
+            .copied()
+            .partition(|number| is_chosen(*number));
+        self.numbers = rest;
+        Outstanding {
+            broadcast: self.broadcast.clone(),
+            numbers,
+            calls: self
+                .calls
+                .extract_if(.., |(number, _)| is_chosen(*number))
+                .collect(),
+        }
+    }
+
+    /// Runs `callback`, which must not block, once all nodes have answered or one has failed. That needs no task. If a custom node
+    /// needs a task, the callback runs at once.
+    pub(crate) fn when_answered(self, callback: impl FnOnce(Outstanding) + Send + 'static) {
+        if !self.calls.is_empty() {
+            return callback(self);
+        }
+        self.broadcast
+            .clone()
+            .call_after(self.numbers.len(), move || callback(self));
+    }
+
+    /// Lets the request continue. Only the tracked key learns the answers. Returns the task that polls custom nodes, if any.
+    pub(crate) fn detach(mut self, runtime: &Handle) -> Option<DetachedCalls> {
+        if !std::mem::take(&mut self.numbers).is_empty() {
+            self.broadcast.forget_wakers();
+        }
+        if self.calls.is_empty() {
+            return None;
+        }
+        let outstanding = Arc::new(Mutex::new(self));
+        let polled = outstanding.clone();
+        let task = runtime.spawn(poll_fn(move |cx| {
+            let mut polled = lock(&polled);
+            polled.poll_calls(cx);
+            if polled.calls.is_empty() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        }));
+        Some(DetachedCalls(outstanding, task.abort_handle()))
+    }
+}
+
+/// Calls of custom nodes that a task polls.
+pub(crate) struct DetachedCalls(Arc<Mutex<Outstanding>>, AbortHandle);
+
+impl DetachedCalls {
+    /// Drops the calls before returning, so that a node sends none of them behind a later request.
+    pub(crate) fn cancel(&self) {
+        lock(&self.0).calls.clear();
+        self.1.abort();
+    }
+}
+
+impl Future for Outstanding {
+    type Output = (usize, Answer);
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.poll_calls(cx);
+        self.take(1, Some(cx.waker())).map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl Drop for Outstanding {
+    fn drop(&mut self) {
+        for number in &self.numbers {
+            self.broadcast.abandon(*number);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use super::*;
+    use crate::request::{Operation, Outcome};
+
+    fn asked() -> (Outstanding, [Responder; 3]) {
+        let broadcast = Broadcast::new(Request::new("a".into(), Operation::CheckIncarnation), None, 4);
+        let (node, mut outstanding) = (NodeId::of(&broadcast), Outstanding::of(broadcast));
+        let responders =
+            std::array::from_fn(|number| outstanding.expect(number, node, Instant::now(), Duration::ZERO));
+        (outstanding, responders)
+    }
+
+    fn count_ends(outstanding: Outstanding) -> Arc<AtomicUsize> {
+        let ends = Arc::new(AtomicUsize::new(0));
+        let counted = ends.clone();
+        outstanding.when_answered(move |_| _ = counted.fetch_add(1, Relaxed));
+        ends
+    }
+
+    #[test]
+    fn each_end_notices_the_other() {
+        let (mut outstanding, [first, second, third]) = asked();
+        assert_eq!(outstanding.take(1, None), None);
+        first.answer(Ok(Outcome::Missing));
+        assert_eq!(outstanding.take(1, None), Some((0, Ok(Outcome::Missing))));
+        drop(second);
+        assert!(matches!(
+            outstanding.take(1, None),
+            Some((1, Err(Fault::ConnectionLost { .. })))
+        ));
+        assert!(!third.is_abandoned());
+        drop(outstanding);
+        assert!(third.is_abandoned());
+    }
+
+    #[test]
+    fn callback_runs_at_the_last_answer() {
+        let (mut outstanding, [first, second, third]) = asked();
+        let empty = outstanding.split_off(|_| false);
+        first.answer(Ok(Outcome::Missing));
+        let ends = count_ends(outstanding);
+        second.answer(Ok(Outcome::Missing));
+        assert_eq!(ends.load(Relaxed), 0);
+        third.answer(Ok(Outcome::Missing));
+        assert_eq!(ends.load(Relaxed), 1);
+        assert_eq!(count_ends(empty).load(Relaxed), 1);
+    }
+
+    #[test]
+    fn callback_runs_once_at_the_first_fault() {
+        let (outstanding, [first, second, _third]) = asked();
+        let ends = count_ends(outstanding);
+        first.answer(Err(Fault::TooLate));
+        assert_eq!(ends.load(Relaxed), 1);
+        second.answer(Err(Fault::TooLate));
+        assert_eq!(ends.load(Relaxed), 1);
+    }
+}

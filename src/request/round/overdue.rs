@@ -1,0 +1,98 @@
+//! Decides whether a failed round is worth repeating, and waits until the nodes are ready for that retry.
+//!
+//! Some faults last only for a moment: a connection was closed and is being reopened, this process was paused and its last heartbeat has
+//! expired, a slow node has reached the request only after that expiry (M3), or the node set has just changed.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::Instant;
+
+use crate::node::Fault;
+use crate::node::votes::Votes;
+use crate::request::context::Context;
+use crate::request::voters::health::{self, Health};
+use crate::request::voters::nodes::Nodes;
+use crate::request::voters::voter::NodeHealth;
+use crate::sys::timer::sleep_until;
+
+/// Returns whether a retry may succeed. If `votes` show a transient fault, such as a closed connection, first waits up to `limit`
+/// for a quorum to recover.
+pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context) -> bool {
+    let nodes = context.nodes();
+    let was_outdated = nodes.lists().is_joint()
+        || votes.any_fault(|fault| {
+            matches!(
+                fault,
+                Fault::Unregistered | Fault::TooLate | Fault::OtherView(_) | Fault::NoMember
+            )
+        });
+    let mut overdue = overdue_of(&nodes);
+    if !was_outdated {
+        let was_closed = votes.any_fault(Fault::is_connection_closed);
+        if !was_closed || (overdue.is_empty() && !Health::of(&context.set, &nodes, None).can_recover()) {
+            return false;
+        }
+    }
+    let has_quorum = |health: &Health| {
+        nodes.lists().have_quorum(|number| {
+            let node = &health.nodes[number];
+            // A new connection does not help a node that has failed for another reason.
+            let failed_otherwise = fault_of(node, votes).is_some_and(|fault| !fault.is_connection_closed());
+            node.grants_locks() && (was_outdated || !failed_otherwise)
+        })
+    };
+    let deadline = Instant::now() + limit;
+    if !overdue.is_empty() {
+        let reconnected = async {
+            // Twice, because a connection may turn out to be closed only after the wait for its node.
+            for _ in 0..2 {
+                while !has_quorum(&Health::of(&context.set, &nodes, None)) && overdue.next().await.is_some() {
+                }
+                overdue.extend(overdue_of(&nodes));
+            }
+        };
+        tokio::select! {
+            biased;
+            () = reconnected => {}
+            () = sleep_until(&context.runtime, deadline) => {}
+        }
+    }
+    let limit = deadline.saturating_duration_since(Instant::now());
+    let health = health::wait_until(&context.runtime, &context.set, &nodes, limit, |health| {
+        has_quorum(health) || !health.nodes.iter().any(|node| node.is_recovering)
+    })
+    .await;
+    // After a change of the node set, even a failing retry is useful: its error names the new nodes that are missing.
+    has_quorum(&health) || votes.any_fault(|fault| matches!(fault, Fault::OtherView(_)))
+}
+
+/// Returns the reconnections of the custom nodes that tell of them.
+fn overdue_of(nodes: &Nodes) -> FuturesUnordered<BoxFuture<'static, ()>> {
+    nodes.iter().filter_map(|node| node.reconnection()).collect()
+}
+
+/// Returns whether `votes` show a flushed node. If so, first waits up to `limit` until the failed nodes have been probed again.
+///
+/// Only a client whose restart guard is off uses this, because only that client gets locks from a flushed node at once.
+pub(crate) async fn wait_for_emptied(votes: &Votes, limit: Duration, context: &Context) -> bool {
+    if !votes.any_fault(|fault| *fault == Fault::OtherMemory) {
+        return false;
+    }
+    let nodes = context.nodes();
+    health::wait_until(&context.runtime, &context.set, &nodes, limit, |health| {
+        !health
+            .nodes
+            .iter()
+            .any(|node| node.is_recovering && fault_of(node, votes).is_some())
+    })
+    .await;
+    true
+}
+
+/// Returns the fault with which this node has answered in `votes`, if any.
+fn fault_of<'a>(node: &NodeHealth, votes: &'a Votes) -> Option<&'a Fault> {
+    let vote = votes.iter().find(|vote| vote.node == node.name)?;
+    vote.answer.as_ref()?.as_ref().err()
+}

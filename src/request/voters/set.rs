@@ -1,0 +1,173 @@
+//! The node set of one client. It holds the current view and follows operators' changes to it (N2, N13).
+
+use std::future::ready;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::sync::watch;
+
+use super::nodes::Nodes;
+use super::voter::{Inspect, NodeHealth, Voter};
+use crate::node::{Admin, KeyPage, KeyState};
+use crate::protocol::node::fault::{Fault, ListConflict};
+use crate::protocol::node::machine::NodeState;
+use crate::protocol::set::agreed_view::AgreedView;
+use crate::protocol::set::restart_guard::Window;
+use crate::request::broadcast::Responder;
+use crate::sys::changes::ChangeCount;
+use crate::sys::metrics;
+use crate::sys::mutex::lock;
+
+const LOG_TARGET: &str = "quorlock::node::set";
+
+/// Creates nodes from their addresses, and tells what concerns all of them.
+pub(crate) trait Connector: Send + Sync + 'static {
+    /// Returns the nodes at `addresses`, for use with `view`, and disconnects all others. Leaves out the addresses that this
+    /// client may not connect to. An address that was also in the previous call keeps its node.
+    fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Voter>>;
+
+    /// Returns a future that completes at the next change of any node's health. `None` if the nodes cannot signal changes.
+    fn health_changed(&self) -> Option<BoxFuture<'static, ()>>;
+
+    /// Returns the guard window that the nodes store, if any.
+    fn window(&self) -> Option<Window>;
+
+    /// Returns whether a configured node replaces a failed master by itself, as a Sentinel group or a cluster does.
+    fn fails_over(&self) -> bool;
+
+    /// Returns whether the nodes are known to have been in use, as opposed to new.
+    fn was_used(&self) -> bool;
+
+    /// Called at shutdown. Withdraws the client's registration, if it would block clients with a different list for long (M4).
+    fn leave(&self) -> BoxFuture<'static, ()>;
+}
+
+/// The nodes of one client.
+pub(crate) struct NodeSet {
+    current: Mutex<Nodes>,
+    /// The addresses that the client was configured with.
+    own_list: Vec<Arc<str>>,
+    pub(crate) connector: Arc<dyn Connector>,
+    /// A copy of [`Connector::fails_over`], which each acquire reads.
+    pub(crate) fails_over: bool,
+    changes: ChangeCount,
+    published: watch::Sender<Arc<AgreedView>>,
+}
+
+impl NodeSet {
+    pub(crate) fn new(nodes: Nodes, connector: Arc<dyn Connector>) -> NodeSet {
+        NodeSet {
+            own_list: nodes.view().members(),
+            published: watch::Sender::new(nodes.view().clone()),
+            current: Mutex::new(nodes),
+            fails_over: connector.fails_over(),
+            connector,
+            changes: ChangeCount::default(),
+        }
+    }
+
+    pub(crate) fn current(&self) -> Nodes {
+        lock(&self.current).clone()
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        lock(&self.current).version()
+    }
+
+    /// Switches to a view that a node stores, if it is newer than the current one.
+    pub(crate) fn learn(&self, view: &Arc<AgreedView>) {
+        self.learn_from(std::slice::from_ref(view));
+    }
+
+    /// Switches to the newest view that the nodes store, if it is newer than the current one.
+    pub(crate) fn learn_from(&self, stored: &[Arc<AgreedView>]) {
+        let mut current = lock(&self.current);
+        let Some(view) = current.view().view_to_follow(stored) else {
+            return;
+        };
+        let addresses = view.addresses();
+        let connected = self.connector.connect(&addresses, view);
+        let conflict = ListConflict::with_agreed(&self.own_list, view);
+        let unknown = |name: &Arc<str>| -> Arc<dyn Voter> {
+            Arc::new(UnknownNode {
+                name: name.clone(),
+                fault: Fault::OtherNodes(conflict.clone()),
+            })
+        };
+        *current = Nodes::of(view.clone(), |address| {
+            let node = connected.iter().find(|node| node.name() == address);
+            node.cloned().unwrap_or_else(|| unknown(address))
+        });
+        drop(current);
+        // Publish outside the mutex: a user may call the client while borrowing from the receiver.
+        self.published.send_if_modified(|known| {
+            let is_later = view.version() > known.version();
+            if is_later {
+                *known = view.clone();
+                metrics::view(view.version(), view.target.is_some());
+            }
+            is_later
+        });
+        self.changes.add();
+        tracing::info!(target: LOG_TARGET, version = view.version(), nodes = %view, "the set of nodes has changed");
+        if connected.len() < addresses.len() {
+            tracing::warn!(target: LOG_TARGET, "some nodes of the set are unknown to this client: {conflict}");
+        }
+    }
+
+    /// Waits until the client has switched to a newer view than that of `nodes`. Cancel safe.
+    pub(crate) async fn changed_since(&self, nodes: &Nodes) {
+        let mut count = self.changes.count();
+        while self.version() == nodes.version() {
+            count = self.changes.after(count).await;
+        }
+    }
+
+    pub(crate) fn watch(&self) -> watch::Receiver<Arc<AgreedView>> {
+        self.published.subscribe()
+    }
+}
+
+/// Stands in for a member of the node list whose address this client may not connect to. It is always down.
+#[derive(Debug)]
+struct UnknownNode {
+    name: Arc<str>,
+    fault: Fault,
+}
+
+impl Voter for UnknownNode {
+    fn name(&self) -> &Arc<str> {
+        &self.name
+    }
+
+    fn submit(&self, responder: Responder) -> Option<BoxFuture<'static, ()>> {
+        responder.answer(Err(self.fault.clone()));
+        None
+    }
+
+    fn health(&self, _: Option<Duration>) -> NodeHealth {
+        NodeHealth {
+            name: self.name.clone(),
+            state: NodeState::Down(self.fault.clone()),
+            left_out: None,
+            is_recovering: false,
+        }
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+}
+
+impl Inspect for UnknownNode {
+    fn inspect(&self, _: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
+        ready(Err(self.fault.clone())).boxed()
+    }
+}
+
+impl Admin for UnknownNode {
+    fn scan(&self, _: &str, _: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
+        ready(Err(self.fault.clone())).boxed()
+    }
+}

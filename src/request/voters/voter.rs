@@ -1,0 +1,114 @@
+//! Everything that the lock algorithm needs from one node.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use crate::node::{Admin, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, NodeState};
+use crate::protocol::set::incarnation::IncarnationId;
+use crate::request::broadcast::Responder;
+
+/// One independent member of the quorum. The defaults describe a node of which nothing is known.
+pub(crate) trait Voter: Inspect + fmt::Debug + Send + Sync + 'static {
+    /// Returns the node's address, without credentials.
+    fn name(&self) -> &Arc<str>;
+
+    /// Takes a request. As long as the connection lasts, the node executes requests in the order of these calls (T1). A user's node
+    /// returns a future, and answers only while that future is polled.
+    fn submit(&self, responder: Responder) -> Option<BoxFuture<'static, ()>>;
+
+    /// Holds requests back until the result is dropped, and then sends them together (C1).
+    fn batch(&self) -> Option<Box<dyn Send + '_>> {
+        None
+    }
+
+    /// Subscribes to the announcements of a key, until the result is dropped. Without a subscription, waiters poll.
+    fn listen(&self, _key: &Arc<str>, _listener: Listener) -> Option<Listening> {
+        None
+    }
+
+    fn delivery(&self) -> Delivery {
+        Delivery::default()
+    }
+
+    fn baseline(&self) -> Baseline {
+        Baseline::default()
+    }
+
+    /// Returns an estimate of the node's clock, in microseconds since 1970.
+    fn clock(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the incarnation that the client has last seen.
+    fn incarnation(&self) -> Option<IncarnationId> {
+        None
+    }
+
+    /// Sends no request. `guard` is the guard window, or `None` to ignore restarts.
+    fn health(&self, guard: Option<Duration>) -> NodeHealth;
+
+    /// Returns a future that completes when the node has reconnected. Only for users' nodes that cannot signal changes of their health.
+    fn reconnection(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
+    fn admin(&self) -> &dyn Admin;
+}
+
+/// What tells who holds a lock. These calls are no votes.
+pub(crate) trait Inspect {
+    fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>>;
+
+    /// Reads a client's description. `None` if that client is unknown or anonymous.
+    fn client_info(&self, _client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Keeps a client's description for at least `ttl` from now (H2).
+    fn keep_client_info(&self, _client: ClientId, _ttl: Duration) -> BoxFuture<'static, Result<(), Fault>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// How a node's requests arrive. The clean-up derives from this when a deletion is final (A6).
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Delivery {
+    /// Rises whenever the order of requests is lost. `None` if there is no order.
+    pub(crate) connection: Option<u64>,
+    /// How long after its timeout a request may still be executed, because the node's clock is only known approximately (A9).
+    pub(crate) late_by: Option<Duration>,
+    /// How many requests may be in flight, if that depends on the node's distance.
+    pub(crate) capacity: Option<usize>,
+}
+
+/// What may void a vote, or shorten its key's life, if it changes after the request was sent. Neither field ever falls.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Baseline {
+    /// Rises when the server is flushed or replaced.
+    pub(crate) epoch: u64,
+    /// How far the node's clock has jumped forward in total (R4).
+    pub(crate) clock_advanced: Duration,
+}
+
+pub(crate) struct NodeHealth {
+    pub(crate) name: Arc<str>,
+    pub(crate) state: NodeState,
+    /// Why the node grants no locks although it is connected.
+    pub(crate) left_out: Option<Fault>,
+    /// Whether the node only lacks a new connection or the next heartbeat, so that it may be usable again soon. Read this first:
+    /// a node that recovers between the reads then does not look down for good.
+    pub(crate) is_recovering: bool,
+}
+
+impl NodeHealth {
+    pub(crate) fn is_up(&self) -> bool {
+        matches!(self.state, NodeState::Up { .. })
+    }
+
+    pub(crate) fn grants_locks(&self) -> bool {
+        self.is_up() && self.left_out.is_none()
+    }
+}
