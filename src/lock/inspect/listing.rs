@@ -14,7 +14,6 @@ use super::inspector::Inspector;
 use crate::node::{Fault, KeyState, KeyValue};
 use crate::options::{COUNTER_SUFFIX, is_reserved, literal};
 use crate::protocol::quorum::quorum;
-use crate::request::Voter;
 
 /// How many locks one request reads. A server needs about a millisecond for them, if they are plain locks.
 const MAX_LOCKS_PER_REQUEST: usize = 256;
