@@ -28,6 +28,7 @@ mod client;
 mod compat;
 #[cfg(doc)]
 pub mod docs;
+#[cfg(feature = "cli")]
 mod doctor;
 mod error;
 mod fencing;
@@ -72,12 +73,14 @@ pub use {connecting::*, errors::*, holding::*, inspecting::*, limits::*, schedul
 #[doc(hidden)]
 pub use {
     client::manager::builder::{typed, url_list::split_urls},
-    doctor::Deployment,
-    doctor::check_up::{CheckUp, CheckedNode},
     node::votes::causes,
     protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip},
     redis::connection::probe::finding::{Finding, Severity},
 };
+
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use doctor::{Deployment, check_up::CheckUp, check_up::CheckedNode};
 
 /// Passwords, TLS and addresses of the nodes.
 pub mod connecting {

@@ -177,7 +177,7 @@ impl Responder {
             .is_some_and(|tracked| tracked.needs_review(self.node))
     }
 
-    /// Passes an event to the request's key on this node. `None` if the request has no row in the table.
+    /// Passes an event to the request's key on this node. `None` if the request sets no key.
     pub(crate) fn update_key<T>(&self, event: impl FnOnce(&mut KeyMachine) -> T) -> Option<T> {
         Some(self.broadcast.tracked.as_ref()?.update(self.node, event))
     }

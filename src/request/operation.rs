@@ -116,6 +116,7 @@ pub(crate) struct Acquire {
     pub(crate) is_trial: bool,
 }
 
+#[cfg(any(test, feature = "cli", feature = "simulation"))]
 impl Acquire {
     /// Returns the acquire of an exclusive lock, without a restart guard and without a queue.
     pub(crate) fn exclusive(owner: OwnerToken, ttl: Duration, counting: Option<Counting>) -> Acquire {

@@ -254,6 +254,7 @@ impl Redlock {
     }
 
     /// Returns the nodes of each partition, in the order of [`nodes`](Self::nodes).
+    #[cfg(feature = "cli")]
     pub(crate) fn node_sets(&self) -> Vec<crate::request::Nodes> {
         let partitions = self.inner.partitions.started();
         partitions

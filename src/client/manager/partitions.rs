@@ -6,7 +6,7 @@
 use std::sync::OnceLock;
 
 use crate::lock::holders::Clients;
-use crate::lock::waiting::Queues;
+use crate::lock::waiting::LocalQueues;
 use crate::options::LockOptions;
 use crate::redis::partition_of;
 use crate::request::cleanup::Cleanup;
@@ -17,7 +17,7 @@ use crate::request::context::Context;
 pub(super) struct Partition {
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
-    pub(super) queues: Queues,
+    pub(super) queues: LocalQueues,
     pub(super) clients: Clients,
 }
 
@@ -25,7 +25,7 @@ impl Partition {
     fn new(prefix: &str, context: Context) -> Partition {
         let cleanup = Cleanup::new(context.clone());
         Partition {
-            queues: Queues::new(prefix, &context, &cleanup),
+            queues: LocalQueues::new(prefix, &context, &cleanup),
             clients: Clients::new(&context),
             cleanup,
             context,

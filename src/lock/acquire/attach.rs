@@ -15,7 +15,7 @@ use crate::lock::hold::Hold;
 use crate::lock::lease::renew::repair_missing;
 use crate::lock::lease::shared::{Grant, SharedLease};
 use crate::lock::lease::{DetachedLease, Lease, release};
-use crate::lock::waiting::{QueueId, Queues};
+use crate::lock::waiting::{LocalQueues, QueueId};
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Counter, Fault, KeyValue, NodeState, Reply};
 use crate::options::{LockSettings, MAX_TTL};
@@ -45,7 +45,7 @@ const MIN_EXPIRED_AGE_MICROS: u64 = 4_000_000;
 pub(crate) struct Attach<'a> {
     pub(crate) context: &'a Context,
     pub(crate) cleanup: &'a Cleanup,
-    pub(crate) queues: &'a Queues,
+    pub(crate) queues: &'a LocalQueues,
     pub(crate) key: Arc<str>,
     pub(crate) settings: LockSettings,
     pub(crate) detached: &'a DetachedLease,

@@ -31,7 +31,7 @@ use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::holders::Clients;
 use crate::lock::lease::Lease;
-use crate::lock::waiting::{QueueId, Queues, Retry};
+use crate::lock::waiting::{LocalQueues, QueueId, Retry};
 use crate::node::{Holder, OwnerToken};
 use crate::options::LockSettings;
 use crate::protocol::group::Barrier;
@@ -49,7 +49,7 @@ const LOG_TARGET: &str = "quorlock::acquire";
 pub(crate) struct Acquire {
     pub(crate) context: Context,
     pub(crate) cleanup: Cleanup,
-    pub(crate) queues: Queues,
+    pub(crate) queues: LocalQueues,
     pub(crate) clients: Clients,
     pub(crate) resource: Arc<str>,
     pub(crate) key: Arc<str>,

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::inbox::Inbox;
-use super::queue::{Message, Queue};
+use super::queue::{LocalQueue, Message};
 use super::subscription::{Event, Subscription};
 use crate::lock::failure::SharedFailure;
 use crate::node::Announcement;
@@ -43,7 +43,7 @@ pub(super) struct SharedQueue {
 }
 
 pub(super) struct State {
-    pub(super) queue: Queue,
+    pub(super) queue: LocalQueue,
     /// The latest failure of any waiter. Others report it if they time out just afterwards.
     pub(super) failure: Option<Arc<SharedFailure>>,
     /// When the driver wakes. `None` while no driver runs.
@@ -56,7 +56,7 @@ impl SharedQueue {
     pub(super) fn new(
         client: Arc<Client>,
         key: Arc<str>,
-        queue: Queue,
+        queue: LocalQueue,
         registration: Box<dyn Send + Sync>,
     ) -> Self {
         SharedQueue {
@@ -146,7 +146,7 @@ impl SharedQueue {
             return;
         }
         let operation = match message {
-            Message::Queue(change) => Operation::ChangeQueue(change),
+            Message::LocalQueue(change) => Operation::ChangeQueue(change),
             Message::Wait(notice) => Operation::Announce(Announcement::Wait(notice)),
         };
         let request = Request::new(self.key.clone(), operation);

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::driver::SharedQueue;
-use super::registry::{QueueId, Queues};
+use super::registry::{LocalQueues, QueueId};
 use crate::lock::hold::LocalWaiters;
 use crate::node::{Entry, OwnerToken, QueueChange, ReleaseNotice};
 use crate::protocol::group::Kind;
 use crate::request::cleanup::DeletionListener;
 use crate::request::{Outcome, WaitersLeft};
 
-impl Queues {
+impl LocalQueues {
     /// Records that a task of this process has acquired the lock, a share of it or a permit, by an attempt with this `entry`.
     pub(crate) fn granted(
         &self,
@@ -92,7 +92,7 @@ impl Drop for LocalHolder {
 }
 
 /// A reader needs its queue only if its release starts a turn.
-struct Reader(Queues, QueueId);
+struct Reader(LocalQueues, QueueId);
 
 impl LocalWaiters for Reader {
     fn releasing(&self) -> (ReleaseNotice, Option<QueueChange>) {

@@ -5,10 +5,10 @@
 //!
 //! | entry | job |
 //! |---|---|
-//! | `ticket.rs` | a waiting task's access to its queue |
-//! | `holder.rs` | a holder's access to its queue |
-//! | `registry.rs` | finds the queue for a lock or for a wake-up |
-//! | `driver.rs` | a queue's mutex and timer, and its requests |
+//! | `ticket.rs` | a waiting task's access to its local queue |
+//! | `holder.rs` | a holder's access to its local queue |
+//! | `registry.rs` | finds the local queue for a lock or for a wake-up |
+//! | `driver.rs` | a local queue's mutex and timer, and its requests |
 //! | `inbox.rs` | the channel in which the nodes wake this client |
 //! | `subscription.rs` | one channel on all nodes |
 //! | `queue/` | the state machine, which decides which task asks the nodes, and when |
@@ -24,6 +24,6 @@ mod subscription;
 mod ticket;
 
 pub(crate) use queue::{Attempt, Refusal};
-pub(crate) use registry::{QueueId, Queues};
+pub(crate) use registry::{LocalQueues, QueueId};
 pub(crate) use retry::{Retry, outage_limit};
 pub(crate) use ticket::Ticket;

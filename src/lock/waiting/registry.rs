@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::driver::{Client, SharedQueue};
 use super::inbox::Inbox;
-use super::queue::{Identity, Queue};
+use super::queue::{Identity, LocalQueue};
 use super::subscription::Event;
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
@@ -22,7 +22,7 @@ use crate::sys::slabs::remove_and_shrink;
 
 /// The queues of one client. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Queues(Arc<Registry>);
+pub(crate) struct LocalQueues(Arc<Registry>);
 
 struct Registry {
     client: Arc<Client>,
@@ -92,9 +92,9 @@ impl Hasher for Prehashed {
     }
 }
 
-impl Queues {
-    pub(crate) fn new(prefix: &str, context: &Context, cleanup: &Cleanup) -> Queues {
-        Queues(Arc::new_cyclic(|registry: &Weak<Registry>| {
+impl LocalQueues {
+    pub(crate) fn new(prefix: &str, context: &Context, cleanup: &Cleanup) -> LocalQueues {
+        LocalQueues(Arc::new_cyclic(|registry: &Weak<Registry>| {
             let registry = registry.clone();
             let inbox = Inbox::new(prefix, context, move |event| {
                 if let Some(registry) = registry.upgrade() {
@@ -153,7 +153,7 @@ impl Queues {
                 ttl: id.ttl,
                 request_timeout: id.node_budget,
             };
-            let queue = Queue::new(identity, client.inbox.state());
+            let queue = LocalQueue::new(identity, client.inbox.state());
             SharedQueue::new(client, id.key.clone(), queue, registration)
         })
     }
@@ -211,6 +211,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::compat::adapter::CustomConnector;
     use crate::node::{ClientId, OwnerToken};
     use crate::options::LockOptions;
     use crate::request::{NodeSet, Nodes};
@@ -219,7 +220,8 @@ mod tests {
 
     #[tokio::test]
     async fn queue_that_two_threads_drop_at_once_is_removed() {
-        let set = NodeSet::new(Nodes::initial(Vec::new()), Arc::new(Vec::new()));
+        let connector = CustomConnector::new(Arc::new(Vec::new()), tokio::runtime::Handle::current());
+        let set = NodeSet::new(Nodes::initial(Vec::new()), connector);
         let context = Context::new(
             Runtime::current().unwrap(),
             Clock::new(Arc::new(|| Duration::ZERO)),
@@ -229,7 +231,7 @@ mod tests {
             Arc::new(OwnerToken::random),
             Duration::ZERO,
         );
-        let queues = Queues::new("", &context, &Cleanup::new(context.clone()));
+        let queues = LocalQueues::new("", &context, &Cleanup::new(context.clone()));
         let id = QueueId::new(&"job".into(), &LockOptions::default().settings().unwrap());
         let barrier = std::sync::Barrier::new(2);
         for _ in 0..2_000 {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::driver::SharedQueue;
 use super::queue::{Attempt, Position, Refusal};
-use super::registry::{QueueId, Queues};
+use super::registry::{LocalQueues, QueueId};
 use super::retry::Retry;
 use crate::lock::failure::{AttemptFailure, SharedFailure};
 use crate::sys::timer::{sleep_until, timeout};
@@ -28,7 +28,7 @@ pub(crate) struct Ticket {
     is_served: bool,
 }
 
-impl Queues {
+impl LocalQueues {
     /// Takes a place by the time at which the acquire began. Also returns the attempt that the task may make at once, if any.
     pub(crate) fn join(&self, id: &QueueId, retry: &Retry) -> (Ticket, Option<Attempt>) {
         let shared = self.get_or_create(id);

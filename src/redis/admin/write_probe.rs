@@ -24,6 +24,7 @@ impl ProbeKey {
         ))
     }
 
+    #[cfg(feature = "cli")]
     pub(crate) fn name(&self) -> &str {
         &self.0
     }

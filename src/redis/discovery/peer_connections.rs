@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio_util::bytes::BytesMut;
 
 use super::peer::Peer;
@@ -123,6 +122,7 @@ impl PeerConnections {
 
     /// Returns the IDs and addresses of the peers that the best-informed server of the URL lists. This is no poll, so use the
     /// result only for reports.
+    #[cfg(feature = "cli")]
     pub(crate) async fn listed_peers(self: &Arc<Self>, question: &Question) -> Vec<(Arc<str>, HostAndPort)> {
         let since = self.tick();
         let queries: Vec<_> = self
@@ -130,7 +130,7 @@ impl PeerConnections {
             .seeds()
             .map(|seed| self.ask(seed, question.clone(), since))
             .collect();
-        let answers = join_all(queries).await.into_iter().flatten();
+        let answers = futures_util::future::join_all(queries).await.into_iter().flatten();
         let Some((_, answer)) = answers.max_by_key(|(_, answer)| answer.peers.len()) else {
             return Vec::new();
         };

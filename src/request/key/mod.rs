@@ -2,6 +2,7 @@
 //!
 //! Requests, connections and the clean-up report what happens, and `machine.rs` decides. Each tracked key has its own mutex, under which no
 //! request is made or answered. A key is tracked as long as a claim, a request, a connection or the clean-up refers to it.
+#![cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 
 mod machine;
 #[cfg(test)]

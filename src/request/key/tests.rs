@@ -106,8 +106,8 @@ fn unchecked_key_counts_only_after_a_grant_behind_all_undos() {
 #[test]
 fn deletion_follows_an_abandoned_set_once() {
     for counts in [false, true] {
-        let table = KeyTracker::default();
-        let (tracked, node) = (table.open("a".into(), 1.into(), Instant::now()), NodeId(0));
+        let tracker = KeyTracker::default();
+        let (tracked, node) = (tracker.open("a".into(), 1.into(), Instant::now()), NodeId(0));
         let writes = Arc::new(AtomicUsize::new(0));
         let counted = writes.clone();
         let connection: Arc<AbandonedConnection> = Arc::new(move |_| _ = counted.fetch_add(1, Relaxed));
@@ -121,7 +121,7 @@ fn deletion_follows_an_abandoned_set_once() {
         assert_eq!(writes.load(Relaxed), 1);
         assert!(tracked.lock().on(node).has_deletion_behind_set());
         drop(tracked);
-        assert!(lock(&table.0).is_empty());
+        assert!(lock(&tracker.0).is_empty());
     }
 }
 

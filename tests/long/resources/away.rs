@@ -12,7 +12,7 @@ use common::connect;
 
 /// Deletions are kept until then.
 const TTL: Duration = Duration::from_secs(600);
-/// As in `src/lock/keys/cleanup/worker.rs`.
+/// As in `src/request/cleanup/worker.rs`.
 const MOST_KEPT: usize = 100_000;
 /// Deletions that may be in flight besides.
 const ON_ITS_WAY: usize = 1_000;

@@ -1,6 +1,6 @@
 //! A heartbeat: a client connects, registers its view, judges the other views, and finds the guards (M3 to M6, M8).
 //!
-//! This follows `src/redis/heartbeat/mod.rs` and `membership/`. Nothing forces a heartbeat, so a client may be stopped at any time.
+//! This follows `src/redis/heartbeat/beat.rs` and `membership/`. Nothing forces a heartbeat, so a client may be stopped at any time.
 
 use crate::identity::library::{Verdict, ViewNumber, Visit};
 use crate::identity::rules::Omitted;

@@ -9,10 +9,10 @@
 //! | `schedule.rs` | when the head asks next |
 //! | `crowd.rs` | how many clients wait, if the nodes keep no queue |
 //! | `refusal.rs` | what a failed attempt shows |
-//! | `waiters.rs`, `holders.rs` | the tasks that wait, and those that hold |
+//! | `waiters.rs`, `grants.rs` | the tasks that wait, and those that hold |
 
 mod crowd;
-mod holders;
+mod grants;
 mod outsiders;
 mod refusal;
 mod schedule;
@@ -31,7 +31,7 @@ use crate::node::{
 };
 use crate::protocol::group::Kind;
 use crowd::Crowd;
-use holders::{Holder, Holders};
+use grants::{Grant, Grants};
 use outsiders::Outsiders;
 use refusal::Cause;
 pub(crate) use refusal::Refusal;
@@ -59,7 +59,7 @@ pub(crate) struct Attempt {
 
 /// A request that the queue sends by itself.
 pub(super) enum Message {
-    Queue(QueueChange),
+    LocalQueue(QueueChange),
     Wait(WaitNotice),
 }
 
@@ -72,13 +72,13 @@ pub(super) struct Identity {
     pub(super) request_timeout: Duration,
 }
 
-pub(super) struct Queue {
+pub(super) struct LocalQueue {
     id: Identity,
     inbox: InboxState,
     /// How long the nodes took to answer last.
     round_trip: Duration,
     waiters: Waiters,
-    holders: Holders,
+    grants: Grants,
     schedule: Schedule,
     outsiders: Outsiders,
     crowd: Crowd,
@@ -104,14 +104,14 @@ enum HeadState {
     Asking(Position, Instant),
 }
 
-impl Queue {
-    pub(super) fn new(id: Identity, inbox: InboxState) -> Queue {
-        Queue {
+impl LocalQueue {
+    pub(super) fn new(id: Identity, inbox: InboxState) -> LocalQueue {
+        LocalQueue {
             id,
             inbox,
             round_trip: Duration::ZERO,
             waiters: Waiters::default(),
-            holders: Holders::default(),
+            grants: Grants::default(),
             schedule: Schedule::default(),
             outsiders: Outsiders::default(),
             crowd: Crowd::default(),
@@ -207,7 +207,7 @@ impl Queue {
         self.messages.extend(notice.map(Message::Wait));
         match refusal.cause {
             Cause::Fault => self.store(None),
-            Cause::Turn(Duration::ZERO) => self.messages.push(Message::Queue(QueueChange::Resume)),
+            Cause::Turn(Duration::ZERO) => self.messages.push(Message::LocalQueue(QueueChange::Resume)),
             _ if refusal.ahead.is_none() => self.stored = None,
             _ => {}
         }
@@ -254,13 +254,13 @@ impl Queue {
     }
 
     pub(super) fn begin_search(&mut self, wanted: Option<u16>, random: u16, now: Instant) -> u16 {
-        let permit = wanted.unwrap_or_else(|| self.holders.unused(random, self.limit(), now));
-        self.holders.begin_search(permit, now + self.id.request_timeout);
+        let permit = wanted.unwrap_or_else(|| self.grants.unused(random, self.limit(), now));
+        self.grants.begin_search(permit, now + self.id.request_timeout);
         permit
     }
 
     pub(super) fn end_search(&mut self, permit: u16) {
-        self.holders.end_search(permit);
+        self.grants.end_search(permit);
     }
 
     // Events of holders.
@@ -280,7 +280,7 @@ impl Queue {
             // The rivals count this client until it signs a release.
             self.outsiders.keep_listening(now);
         }
-        self.holders.insert(Holder {
+        self.grants.insert(Grant {
             permit: self.permit_of(owner),
             since: now,
             until: now + self.id.ttl,
@@ -293,7 +293,7 @@ impl Queue {
     /// Returns the announcement of this holder's release, and its change to the nodes' queue.
     pub(super) fn releasing(&mut self, holder: u64, now: Instant) -> (ReleaseNotice, Option<QueueChange>) {
         let (since, entry) = self
-            .holders
+            .grants
             .get_mut(holder)
             .map_or((now, None), |holder| (holder.since, holder.entry.take()));
         self.was_contended = take(&mut self.has_met_others) || now >= since + LONG_HOLD;
@@ -321,18 +321,18 @@ impl Queue {
 
     /// Records that this holder's deletions are on their way, so that the next attempt is executed after them.
     pub(super) fn released(&mut self, holder: u64, now: Instant) {
-        let Some(holder) = self.holders.remove(holder) else {
+        let Some(holder) = self.grants.remove(holder) else {
             return;
         };
         self.schedule.released(holder.permit, now);
         // The lease was detached, or stays for its minimum hold, so no release has removed the entry.
         self.messages
-            .extend(holder.entry.map(QueueChange::Leave).map(Message::Queue));
+            .extend(holder.entry.map(QueueChange::Leave).map(Message::LocalQueue));
     }
 
     /// Records that this holder's lease is lost, so its permit may be free or another client's (E6).
     pub(super) fn lost(&mut self, holder: u64, now: Instant) {
-        if let Some(holder) = self.holders.get_mut(holder) {
+        if let Some(holder) = self.grants.get_mut(holder) {
             holder.until = now;
             holder.location = None;
             self.schedule.ask_by(now);
@@ -409,7 +409,7 @@ impl Queue {
             of_head,
             self.check_at,
             self.lingers_until,
-            self.holders.next_leave(),
+            self.grants.next_leave(),
             self.outsiders.next_timeout(),
         ]
         .into_iter()
@@ -422,11 +422,11 @@ impl Queue {
         self.outsiders.handle_timeout(now);
         self.lingers_until.take_if(|until| *until <= now);
         if self.check_at.take_if(|at| *at <= now).is_some() {
-            self.messages.push(Message::Queue(QueueChange::Check));
+            self.messages.push(Message::LocalQueue(QueueChange::Check));
         }
-        let entries = self.holders.take_due_entries(now);
+        let entries = self.grants.take_due_entries(now);
         self.messages
-            .extend(entries.map(QueueChange::Leave).map(Message::Queue));
+            .extend(entries.map(QueueChange::Leave).map(Message::LocalQueue));
         if self.head_is_overdue_at().is_some_and(|at| at <= now) {
             // Other clients would leave gaps that nobody uses. A later refusal brings the subscription back.
             self.outsiders.stop_listening();
@@ -446,7 +446,7 @@ impl Queue {
 
     /// Returns whether a new task would have to wait, as far as this client knows.
     pub(super) fn is_busy(&self, now: Instant) -> bool {
-        !self.is_unused() || self.holders.are_full(self.limit(), now) || self.lingers_until.is_some()
+        !self.is_unused() || self.grants.are_full(self.limit(), now) || self.lingers_until.is_some()
     }
 
     pub(super) fn is_listening(&self) -> bool {
@@ -455,15 +455,15 @@ impl Queue {
 
     /// Returns where this client's holder has requested the lock.
     pub(super) fn holder_location(&self) -> Option<&'static Location<'static>> {
-        self.holders.location()
+        self.grants.location()
     }
 
     fn next_attempt(&self, now: Instant) -> Option<Instant> {
         if matches!(self.head, HeadState::Asking(..)) {
             return None;
         }
-        if self.holders.are_full(self.limit(), now) {
-            return self.holders.first_expiry(now);
+        if self.grants.are_full(self.limit(), now) {
+            return self.grants.first_expiry(now);
         }
         self.schedule.next(|signal| match signal {
             Signal::Inbox => self.inbox != InboxState::Closed && self.stored.is_some(),
@@ -542,7 +542,7 @@ impl Queue {
         if self.waiters.role(position) == Some(Role::Overdue) {
             let leave = QueueChange::Leave(self.entry(position.arrival));
             let change = self.stored.map_or(leave, QueueChange::Update);
-            self.messages.push(Message::Queue(change));
+            self.messages.push(Message::LocalQueue(change));
         }
     }
 
@@ -551,7 +551,7 @@ impl Queue {
         let change = entry
             .map(QueueChange::Update)
             .or(self.stored.map(QueueChange::Leave));
-        self.messages.extend(change.map(Message::Queue));
+        self.messages.extend(change.map(Message::LocalQueue));
         self.stored = entry;
     }
 

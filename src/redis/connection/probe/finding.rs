@@ -74,12 +74,14 @@ impl Finding {
     }
 
     /// Returns a finding that `what` could not be checked, for the reason `why`.
+    #[cfg(feature = "cli")]
     pub(crate) fn unknown(what: &str, why: impl fmt::Display, advice: impl Into<String>) -> Finding {
         let seen = format!("could not be checked: {what} ({why})");
         Finding::new(Severity::Unknown, "not_checked", seen, advice)
     }
 
     /// Attributes this finding to the node with this name.
+    #[cfg(feature = "cli")]
     pub(crate) fn on(mut self, node: &Arc<str>) -> Finding {
         self.node = Some(node.clone());
         self
@@ -93,6 +95,7 @@ impl fmt::Display for Finding {
 }
 
 /// Returns "1 thing" or "2 things".
+#[cfg(feature = "cli")]
 pub(crate) fn counted(count: u64, thing: &str) -> String {
     match count {
         1 => format!("1 {thing}"),

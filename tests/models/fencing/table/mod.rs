@@ -1,7 +1,7 @@
 //! Checks the table of counters (F1, F3, F7) and the acquire without a script (A10), and that weaker rules fail.
 //!
 //! The attempts are for one name, and another name moves the same cell. `node.rs` has what the scripts do, `state.rs` the clients, which
-//! decide with `src/protocol/fencing.rs` and `src/node/keys/machine.rs`, and `world.rs` the possible steps.
+//! decide with `src/protocol/fencing.rs` and `src/request/key/machine.rs`, and `world.rs` the possible steps.
 
 mod check;
 mod node;

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::node::Entry;
 
-pub(super) struct Holder {
+pub(super) struct Grant {
     /// Zero for a lock.
     pub(super) permit: u16,
     pub(super) since: Instant,
@@ -22,36 +22,36 @@ pub(super) struct Holder {
 }
 
 #[derive(Default)]
-pub(super) struct Holders {
+pub(super) struct Grants {
     /// Each with its number.
-    all: Vec<(u64, Holder)>,
-    grants: u64,
+    all: Vec<(u64, Grant)>,
+    last_number: u64,
     /// The permits that searches are asking for (B9), each with the time after which its search counts as not being polled.
     searched: Vec<(u16, Instant)>,
 }
 
-impl Holders {
-    /// Returns the holder's number.
-    pub(super) fn insert(&mut self, holder: Holder) -> u64 {
-        self.grants += 1;
+impl Grants {
+    /// Returns the grant's number.
+    pub(super) fn insert(&mut self, grant: Grant) -> u64 {
+        self.last_number += 1;
         // A lock hardly ever has a second holder.
         self.all.reserve_exact(1);
-        self.all.push((self.grants, holder));
-        self.grants
+        self.all.push((self.last_number, grant));
+        self.last_number
     }
 
-    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut Holder> {
-        let (_, holder) = self.all.iter_mut().find(|(own, _)| *own == number)?;
-        Some(holder)
+    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut Grant> {
+        let (_, grant) = self.all.iter_mut().find(|(own, _)| *own == number)?;
+        Some(grant)
     }
 
-    pub(super) fn remove(&mut self, number: u64) -> Option<Holder> {
+    pub(super) fn remove(&mut self, number: u64) -> Option<Grant> {
         let index = self.all.iter().position(|(own, _)| *own == number)?;
         Some(self.all.swap_remove(index).1)
     }
 
     pub(super) fn location(&self) -> Option<&'static Location<'static>> {
-        self.all.iter().find_map(|(_, holder)| holder.location)
+        self.all.iter().find_map(|(_, grant)| grant.location)
     }
 
     /// Returns whether tasks hold or ask for all `limit` permits.
@@ -64,13 +64,13 @@ impl Holders {
     }
 
     pub(super) fn next_leave(&self) -> Option<Instant> {
-        self.all.iter().filter_map(|(_, holder)| holder.leaves_at).min()
+        self.all.iter().filter_map(|(_, grant)| grant.leaves_at).min()
     }
 
     pub(super) fn take_due_entries(&mut self, now: Instant) -> impl Iterator<Item = Entry> {
-        self.all.iter_mut().filter_map(move |(_, holder)| {
-            holder.leaves_at.take_if(|at| *at <= now)?;
-            holder.entry.take()
+        self.all.iter_mut().filter_map(move |(_, grant)| {
+            grant.leaves_at.take_if(|at| *at <= now)?;
+            grant.entry.take()
         })
     }
 
@@ -97,7 +97,7 @@ impl Holders {
 
     /// Returns the permits that tasks hold or ask for, and until when.
     fn in_use(&self, now: Instant) -> impl Iterator<Item = (u16, Instant)> {
-        let held = self.all.iter().map(|(_, holder)| (holder.permit, holder.until));
+        let held = self.all.iter().map(|(_, grant)| (grant.permit, grant.until));
         held.chain(self.searched.iter().copied())
             .filter(move |(_, until)| *until > now)
     }
@@ -109,13 +109,13 @@ mod tests {
 
     #[test]
     fn searches_that_begin_together_ask_for_different_permits() {
-        let (mut holders, now) = (Holders::default(), Instant::now());
+        let (mut grants, now) = (Grants::default(), Instant::now());
         for expected in [1, 2, 0] {
-            assert_eq!(holders.unused(7, 3, now), expected);
-            holders.begin_search(expected, now + std::time::Duration::from_secs(1));
+            assert_eq!(grants.unused(7, 3, now), expected);
+            grants.begin_search(expected, now + std::time::Duration::from_secs(1));
         }
-        assert!(holders.are_full(3, now));
-        holders.end_search(2);
-        assert_eq!(holders.unused(7, 3, now), 2);
+        assert!(grants.are_full(3, now));
+        grants.end_search(2);
+        assert_eq!(grants.unused(7, 3, now), 2);
     }
 }
