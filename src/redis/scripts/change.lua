@@ -1,4 +1,4 @@
--- One node's side of a change of the node set: stores the consensus state, and copies counters and completion marks (N). Follows marks.lua.
+-- One node's side of a change of the node set: stores the consensus state, and copies counters and completion marks (N).
 --
 --   KEYS   the node's record; the lists of nodes in use; the operation's keys
 --   ARGV   the 34 characters that the record begins with; the operation; its arguments
@@ -13,7 +13,7 @@
 --
 -- Returns -4 if the server may have lost its keys. Fails with "FORMAT" and the key if a counter, a table or a mark cannot be parsed.
 
-local record, operation = redis.call('GET', KEYS[1]), ARGV[2]
+local marks, record, operation = require('marks'), redis.call('GET', KEYS[1]), ARGV[2]
 if not record or record:sub(1, 34) ~= ARGV[1] then return -4 end
 
 if operation == 'state' then
@@ -29,13 +29,13 @@ end
 local function any_key() return true end
 
 if operation == 'export' then
-  local page, counters, marks, tables = redis.call('SCAN', ARGV[3], 'MATCH', ARGV[4], 'COUNT', 200), {}, {}, {}
+  local page, counters, found, tables = redis.call('SCAN', ARGV[3], 'MATCH', ARGV[4], 'COUNT', 200), {}, {}, {}
   for _, key in ipairs(page[2]) do
-    local failure = collect_marks(key, any_key, marks)
+    local failure = marks.collect(key, any_key, found)
     if key:find('#fence$') then
       -- A counter that the user may not read is an error, too: skipping it could make fencing tokens go backwards.
       local counter
-      counter, failure = read_string(key)
+      counter, failure = marks.read_string(key)
       if counter and (not counter:find('^%-?%d+$') or counter:find(('%d'):rep(17))) then failure = 'FORMAT ' .. key end
       counters[#counters + 1] = counter or nil
     elseif key:find('#counters:1#views$') then
@@ -43,11 +43,11 @@ if operation == 'export' then
     end
     if failure then return { err = failure } end
   end
-  return { page[1], counters, marks, redis.call('TIME')[1], tables }
+  return { page[1], counters, found, redis.call('TIME')[1], tables }
 end
 
 if operation == 'table' then
-  local cells, failure = read_string(KEYS[3])
+  local cells, failure = marks.read_string(KEYS[3])
   return failure and { err = failure } or { cells or '' }
 end
 
@@ -55,14 +55,14 @@ local function its_end(mark) return tonumber(mark:match('^(%d+):')) end
 local may_evict = ARGV[3] == '1'
 for i = 3, #KEYS, 2 do
   local key, backup, value, life = KEYS[i], KEYS[i + 1], ARGV[i + 1], ARGV[i + 2] + 0
-  local stored, left = read_mark(key, backup)
+  local stored, left = marks.read(key, backup)
   if stored == nil then return { err = left } end
   local failure
   if not stored or its_end(stored) < its_end(value) then
-    failure = store_mark(key, backup, value, life, may_evict)
+    failure = marks.store(key, backup, value, life, may_evict)
   elseif may_evict and left > 0 then
     -- The mark may have no backup copy, if an earlier version set it or the eviction policy has changed since.
-    failure = store_mark(key, backup, stored, left, true)
+    failure = marks.store(key, backup, stored, left, true)
   end
   if failure then return { err = failure } end
 end

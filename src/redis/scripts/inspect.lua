@@ -1,4 +1,4 @@
--- Reads the state of locks on a node, without changing anything. Follows marks.lua.
+-- Reads the state of locks on a node, without changing anything.
 --
 --   KEYS   the keys of locks; then the other keys that the script reads, unless the user may not declare them
 --   ARGV   the table of counters; then for each lock, the number of its cell and the backup of its mark
@@ -51,7 +51,7 @@ for i = 1, (#ARGV - 1) / 2 do
   answer[n + 1], answer[n + 2], answer[n + 3] = kind, kind == 1 and value:sub(1, value:find(GROUP) and 65536 or 64) or '', left
   answer[n + 4], answer[n + 5] = count, count ~= '' and redis.call('PTTL', counter) or -2
   answer[n + 6] = matching(key .. '#done', '^%d+:%d+$', 15)
-  if answer[n + 6] == '' then answer[n + 6] = read_mark(key .. '#done', ARGV[2 * i + 1]) or '' end
+  if answer[n + 6] == '' then answer[n + 6] = require('marks').read(key .. '#done', ARGV[2 * i + 1]) or '' end
   local term = matching(key .. '#term', TERM, 52)
   answer[n + 7] = term == '?' and term or term:sub(1, 36) == value and term:sub(37) or ''
   answer[n + 8] = cell(tonumber(ARGV[2 * i]))

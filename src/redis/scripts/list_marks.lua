@@ -1,4 +1,4 @@
--- Lists one SCAN page of a lock's completion marks, without changing anything (L7). Follows marks.lua.
+-- Lists one SCAN page of a lock's completion marks, without changing anything (L7).
 --
 --   KEYS   the lock
 --   ARGV   the cursor; a pattern that matches the lock's marks and all backups
@@ -12,7 +12,7 @@ end
 
 local page, found = redis.call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', 200), {}
 for _, key in ipairs(page[2]) do
-  local failure = collect_marks(key, is_of_the_lock, found)
+  local failure = require('marks').collect(key, is_of_the_lock, found)
   if failure then return { err = failure } end
 end
 return { page[1], found }

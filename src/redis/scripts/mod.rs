@@ -1,6 +1,6 @@
 //! All Lua scripts, and the encoding of their arguments and replies. Each script documents its keys and arguments in its first lines.
 //!
-//! The *lock script* is `short.lua`, `busy.lua`, `group.lua`, `queue.lua`, `counter.lua`, `marks.lua` and `lock.lua`, concatenated. The constants below describe the others.
+//! The *lock script* is `lock.lua` with the Lua modules in `modules/`. The constants below describe the others.
 //! `docs/design/README.md` says what a change to a script may touch.
 //!
 //! | file | job |
@@ -12,7 +12,7 @@
 //! | `client_info.rs` | encodes a client's description of itself |
 //! | `marks.rs` | chooses the backup key of a completion mark |
 //! | `table.rs` | chooses a lock's cell in the table of fencing counters |
-//! | `script.rs` | strips a script's comments, and computes its SHA-1 |
+//! | `script.rs` | joins a script with its modules, strips its comments, and computes its SHA-1 |
 
 pub(crate) mod announcement;
 pub(crate) mod answer;
@@ -24,16 +24,12 @@ mod script;
 pub(crate) mod table;
 
 pub(crate) use script::Script;
+use script::with_modules;
 
 /// Acquires, renews and releases locks.
-pub(crate) const LOCK: &str = concat!(
-    include_str!("short.lua"),
-    include_str!("busy.lua"),
-    include_str!("group.lua"),
-    include_str!("queue.lua"),
-    include_str!("counter.lua"),
-    include_str!("marks.lua"),
-    include_str!("lock.lua")
+pub(crate) const LOCK: &str = with_modules!(
+    "lock.lua", "request", "call", "queue", "permits", "turns", "waiter", "guards", "acquire", "counter",
+    "owner", "group", "marks"
 );
 /// Creates or replaces a node's incarnation record (M1).
 pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());
@@ -46,12 +42,12 @@ pub(crate) const SWAP: &str = include_str!("swap.lua");
 /// Reads the registered views.
 pub(crate) const LISTS: &str = include_str!("lists.lua");
 /// Reads locks without taking them (H4).
-pub(crate) const INSPECT: &str = concat!(include_str!("marks.lua"), include_str!("inspect.lua"));
+pub(crate) const INSPECT: &str = with_modules!("inspect.lua", "marks");
 /// Reads who waits for locks.
-pub(crate) const READ_QUEUES: &str = include_str!("read_queues.lua");
+pub(crate) const READ_QUEUES: &str = with_modules!("read_queues.lua", "queue");
 /// Lists a lock's completion marks (L7).
-pub(crate) const LIST_MARKS: &str = concat!(include_str!("marks.lua"), include_str!("list_marks.lua"));
+pub(crate) const LIST_MARKS: &str = with_modules!("list_marks.lua", "marks");
 /// Deletes a completion mark, so that the job may run again (L7).
-pub(crate) const DELETE_MARK: &str = concat!(include_str!("marks.lua"), include_str!("delete_mark.lua"));
+pub(crate) const DELETE_MARK: &str = with_modules!("delete_mark.lua", "marks");
 /// One node's side of a change of the node set (N).
-pub(crate) const CHANGE: &str = concat!(include_str!("marks.lua"), include_str!("change.lua"));
+pub(crate) const CHANGE: &str = with_modules!("change.lua", "marks");

@@ -1,10 +1,31 @@
-//! Prepares a Lua script for sending: strips its comments, and computes the SHA-1 for `EVALSHA`.
+//! Prepares a Lua script for sending: adds its modules, strips its comments, and computes the SHA-1 for `EVALSHA`.
 
 use std::sync::OnceLock;
 
 use tokio_util::bytes::BytesMut;
 
 use crate::redis::wire::resp;
+
+/// Returns the text of a script, after the files of `modules/` that it may `require`. Redis has no `require` of its own. This one
+/// runs a module when a call first needs it, so the call does not pay for allocating the functions of other modules.
+///
+/// The constructor of `loaded` reserves room for eight modules, which is cheaper than letting the table grow.
+macro_rules! with_modules {
+    ($script:literal, $($module:literal),+) => {
+        concat!(
+            "local loaded local function require(name, runs) if runs then\n",
+            $("if name == '", $module, "' then\n", include_str!(concat!("modules/", $module, ".lua")), "end\n",)+
+            "end
+            loaded = loaded or { _ = nil, _ = nil, _ = nil, _ = nil, _ = nil }
+            local module = loaded[name]
+            if module then return module end
+            loaded[name] = require(name, true)
+            return loaded[name] end\n",
+            include_str!($script)
+        )
+    };
+}
+pub(super) use with_modules;
 
 /// A Lua script. Its text and digest are computed on first use.
 pub(crate) struct Script {

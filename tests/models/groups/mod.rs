@@ -57,25 +57,25 @@ fn weaker_rules_for_entries_give_two_holders() {
         // A release deletes the whole key.
         (
             readers,
-            "if not group then return refused or",
-            "if true then return refused or",
+            "groups.write(request.key, rest)",
+            "groups.write(request.key, '')",
         ),
         // A renewal lengthens nothing.
         (
             readers,
-            "group = with_expiry(group, token, math.max, millis() + ttl)\n    failure",
-            "failure",
+            "groups.with_expiry(group, request.token, choose, call.millis() + wanted)",
+            "group",
         ),
         // A reader or a reservation replaces a writer.
         (
             [WRITER, "r", "w"],
-            "not value and '' or read_group(value)\n  if not group",
-            "read_group(value) or ''\n  if not group",
+            "not holder and '' or groups.read(holder)",
+            "groups.read(holder) or ''",
         ),
         // Each node counts the permits, and does not tell them apart.
         (
             ["0/2", "1/2", "0/2"],
-            "if not has_share(group, ':' .. wanted .. '/') then",
+            "if not has(group, ':' .. wanted .. '/') then",
             "if select(2, those(group, '/')) >= limit + 0 then return (those(group, '/', TOO_MANY)) else",
         ),
     ] {
@@ -102,10 +102,13 @@ fn tokens_stay_ordered_with_concurrent_sharers() {
 fn weaker_rules_for_tokens_fail() {
     use tokens::Rule::{AnyGrantCounts, Complete, NoCertification};
     let without_entry = (
-        "if refused then return refused end\n  local raised",
+        "if refusal then return refusal end\n  local raised",
         "local raised",
     );
-    let uncounted = ("count(key, operation == 'A', ...)", "count(key, false, ...)");
+    let uncounted = (
+        "count(request, request.operation == 'a')",
+        "count(request, not request.is_shared)",
+    );
     for (shares, edit, rule) in [
         (["r", WRITER], None, NoCertification),
         (["0/2", "0/2"], None, AnyGrantCounts),

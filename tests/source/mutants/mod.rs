@@ -1,5 +1,5 @@
-//! Hand-written mutants: deliberate faults that the tests must catch (`scripts/mutants`). The TOML files in this folder list them as
-//! text replacements, and the test here checks that each replacement still applies.
+//! Hand-written mutants: deliberate faults that the tests must catch (`scripts/mutants`). The TOML files in this folder list them, and the
+//! test here checks that each still applies. A mutant replaces the result of a Lua function, or else a text.
 //!
 //! A mutant that quotes source text breaks whenever that text is refactored. So these mutants may only edit Lua scripts, which
 //! cargo-mutants cannot mutate, `src/protocol/`, and [`PLAIN_REPLIES`]. For other Rust code, use `make trial NAME=mutants-rust`.
@@ -28,8 +28,12 @@ struct Mutant {
     /// How the faulty code behaves.
     why: String,
     file: String,
-    old: String,
-    new: String,
+    /// A local function of a Lua file, which does nothing but return the expression `returns`.
+    function: Option<String>,
+    returns: Option<String>,
+    /// Otherwise, an [`Edit`].
+    old: Option<String>,
+    new: Option<String>,
     /// Further edits of the same fault.
     #[serde(default)]
     also: Vec<Edit>,
@@ -79,8 +83,10 @@ fn mutant_outside_lua_and_protocol_is_rejected() {
     let mutant = Mutant {
         why: String::new(),
         file: "src/sys/mutex.rs".into(),
-        old: "mutex.lock()".into(),
-        new: "mutex.try_lock()".into(),
+        function: None,
+        returns: None,
+        old: Some("mutex.lock()".into()),
+        new: Some("mutex.try_lock()".into()),
         also: Vec::new(),
         suites: vec!["unit".into()],
     };
@@ -94,10 +100,11 @@ impl Mutant {
         if let Some(suite) = self.suites.iter().find(|suite| !suite_exists(suite)) {
             return Err(format!("there is no suite {suite}").into());
         }
-        let first = Edit {
-            file: self.file,
-            old: self.old,
-            new: self.new,
+        let file = self.file;
+        let first = match (self.function.zip(self.returns), self.old.zip(self.new)) {
+            (Some((function, result)), None) => Edit::early_return(file, &function, &result)?,
+            (None, Some((old, new))) => Edit { file, old, new },
+            _ => return Err("give either `function` and `returns`, or `old` and `new`".into()),
         };
         let mut changed: BTreeMap<String, String> = BTreeMap::new();
         for Edit { file, old, new } in [first].into_iter().chain(self.also) {
@@ -130,6 +137,22 @@ impl Mutant {
         fs::write(into.join("suites"), self.suites.join(" "))?;
         fs::write(into.join("why"), self.why)?;
         Ok(())
+    }
+}
+
+impl Edit {
+    /// Returns the edit that makes a Lua function return `result` at once.
+    fn early_return(file: String, function: &str, result: &str) -> Result<Edit, Box<dyn Error>> {
+        let text = fs::read_to_string(root().join(&file)).map_err(|error| format!("{file}: {error}"))?;
+        let head = text
+            .find(&format!("local function {function}("))
+            .and_then(|start| text[start..].split_inclusive(')').next())
+            .ok_or_else(|| format!("{file} has no function {function}"))?;
+        Ok(Edit {
+            old: head.into(),
+            new: format!("{head} do return {result} end"),
+            file,
+        })
     }
 }
 

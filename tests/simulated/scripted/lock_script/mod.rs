@@ -1,11 +1,12 @@
 //! Edge cases of `lock.lua`, request by request.
 
 mod announcements;
+mod batches;
 mod counters;
 mod incarnations;
 mod keys;
 mod plain;
-mod short_way;
+mod queues;
 mod table;
 
 use std::time::Duration;

@@ -1,11 +1,15 @@
--- Fencing counters (F1, F3, F5, F7). lock.lua follows this text, and calls `count` and `raise`.
+-- Fencing counters (F1, F3, F5, F7).
 --
--- A lock's counter is the larger of its cell in the table and its counter key. `cell` is the cell's number. `in_table` is 1 if the client
--- counts in the cell, and 0 if it counts in the key. Times are in microseconds, and expiries in milliseconds.
+-- A lock's counter is the larger of its cell in the table and its counter key. A request has the number of the `cell`, the client's
+-- `proposed` time, and `least`, a lower bound for the counter. `in_table` is 1 if the client counts in the cell, and 0 if it counts in
+-- the key. Times are in microseconds, and expiries in milliseconds.
 
-local COUNTER, TEN_YEARS, MAX_LEAD, DAY_MS = '#fence', 315360000000000, 60000000, 86400000
+local call = require('call')
+local try, failed, digits = redis.pcall, call.failed, call.digits
+local COUNTER, TABLE, TEN_YEARS, MAX_LEAD, DAY_MS = '#fence', call.prefix .. '#counters:1#views', 315360000000000, 60000000, 86400000
 
-local function table_key() return sub(KEYS[last], 1, -#'#node' - 1) .. '#counters:1#views' end
+-- A cell has 64 bits, and its counter is the last 53 of them.
+local function bit_offset(cell) return ('%d'):format(64 * cell + 64 - 53) end
 
 -- Returns the text of an error. If the key's value caused it, the text is "FORMAT" and the key.
 local function counter_error(key, reply)
@@ -17,18 +21,18 @@ local cells
 
 -- Returns a cell, or an error's text. Needs only the right +get. A user who may not read the table counts as earlier versions do.
 local function read_cell(cell)
-  cells = cells or try('GET', table_key()) or ''
-  if failed(cells) then return cells.err:find('^WRONGTYPE') and counter_error(table_key(), cells) or 0 end
+  cells = cells or try('GET', TABLE) or ''
+  if failed(cells) then return cells.err:find('^WRONGTYPE') and counter_error(TABLE, cells) or 0 end
   local value = 0
-  for place = 8 * cell + 1, 8 * cell + 8 do value = value * 256 + (byte(cells, place) or 0) end
+  for place = 8 * cell + 1, 8 * cell + 8 do value = value * 256 + (cells:byte(place) or 0) end
   return value % 2 ^ 53
 end
 
 -- Sets a cell to the larger of `least` and its value plus `step`, and returns the result. Returns false if BITFIELD fails, for example
 -- because the user has lost the right to it. The caller then counts in the key, and meets any other error again there.
 local function advance_cell(cell, step, least)
-  local offset = digits(64 * cell + 11)
-  local reply = try('BITFIELD', table_key(), 'OVERFLOW', 'SAT',
+  local offset = bit_offset(cell)
+  local reply = try('BITFIELD', TABLE, 'OVERFLOW', 'SAT',
     'INCRBY', 'u53', offset, digits(step - least), 'INCRBY', 'u53', offset, digits(least))
   cells = nil
   return not failed(reply) and reply[2]
@@ -55,12 +59,13 @@ end
 local function trusted_clock(time, proposed) return math.abs(proposed - time) > 1000000 and proposed or time end
 
 -- Advances a lock's counter to the proposed time and to `least`, and by at least one for a grant (F1, E4). Returns the value, or an
--- error's text.
-local function count(key, is_grant, least, proposed, first_second, retention, cell, in_table)
+-- error's text. `retention` is the life of a counter key, or zero for ever.
+local function count(request, is_grant)
+  local now, proposed, cell, retention = call.micros(), request.proposed, request.cell, request.retention
   -- A lost counter may have been a second ahead, so skip the rest of the incarnation's first second.
   local clock = trusted_clock(now, proposed)
-  local time = math.max(proposed, clock + math.min(first_second - now, 1000001))
-  local counter, step = key .. COUNTER, is_grant and 1 or 0
+  local time = math.max(proposed, clock + math.min(request.first_second - now, 1000001))
+  local counter, step = request.key .. COUNTER, is_grant and 1 or 0
   local left = try('PTTL', counter)
   if failed(left) then return left.err end
   -- INCR and INCRBY fail on a value that is not an integer, and leave it unchanged.
@@ -68,9 +73,9 @@ local function count(key, is_grant, least, proposed, first_second, retention, ce
   if failed(stored) then return counter_error(counter, stored) end
   -- Clients reject a counter that is ten years ahead. Neither copy it nor renew its expiry, or their attempts would keep it for ever.
   if stored - time >= TEN_YEARS then return stored end
-  least = math.max(stored, time, least)
+  local least = math.max(stored, time, request.least)
 
-  local value = in_table > 0 and (is_far_ahead(cell, least, time) and least or advance_cell(cell, step, least))
+  local value = request.in_table > 0 and (is_far_ahead(cell, least, time) and least or advance_cell(cell, step, least))
   if value then
     return value - time < TEN_YEARS and copy_to_key(counter, left, value, math.max(clock, proposed)) or value
   end
@@ -84,14 +89,15 @@ local function count(key, is_grant, least, proposed, first_second, retention, ce
   return failed(try('SET', counter, digits(value), 'PX', digits(life))) or value
 end
 
--- Raises a lock's counter to `to` (F3). Returns the counter, or an error's text. Returns nothing if the counter is missing, because the
+-- Raises a lock's counter to `least` (F3). Returns the counter, or an error's text. Returns nothing if the counter is missing, because the
 -- node then cannot vouch for the token.
-local function raise(key, to, cell, in_table, proposed)
-  local counter = key .. COUNTER
+local function raise(request)
+  local to, cell, proposed = request.least, request.cell, request.proposed
+  local counter = request.key .. COUNTER
   local from = tonumber(try('GET', counter))
-  local shared = in_table > 0 and try('BITFIELD', table_key(), 'GET', 'u53', digits(64 * cell + 11))
+  local shared = request.in_table > 0 and try('BITFIELD', TABLE, 'GET', 'u53', bit_offset(cell))
   if shared and not failed(shared) and shared[1] > 0 then
-    local left, time = try('PTTL', counter), micros()
+    local left, time = try('PTTL', counter), call.micros()
     local clock = proposed > 0 and math.max(trusted_clock(time, proposed), proposed) or time
     if is_far_ahead(cell, to, clock) or advance_cell(cell, 0, to) then
       -- Other locks may have raised the cell further. That is harmless, so reply with the requested value.
@@ -107,3 +113,5 @@ local function raise(key, to, cell, in_table, proposed)
   local raised = try('INCRBY', counter, digits(math.max(to - from, 0)))
   return failed(raised) or raised
 end
+
+return { count = count, raise = raise }

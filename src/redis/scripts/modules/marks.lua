@@ -1,4 +1,4 @@
--- Reads and stores completion marks, which record that scheduled work is done (L5 to L7). Prepended to the scripts that use it.
+-- Reads and stores completion marks, which record that scheduled work is done (L5 to L7).
 --
 -- A mark's key always has an expiry, so a volatile-* policy can evict the key. A node that may evict therefore keeps a copy in a backup:
 -- a key without an expiry, whose value is "1", and "\nEXPIRES_MS VALUE KEY" for each mark. marks.rs chooses a mark's backup.
@@ -92,3 +92,5 @@ local function collect_marks(key, is_wanted, found)
   end
 end
 
+return { read = read_mark, store = store_mark, collect = collect_marks, read_string = read_string, read_backup = read_backup,
+  write_backup = write_backup }

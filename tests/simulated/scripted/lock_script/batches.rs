@@ -1,4 +1,5 @@
-//! Checks on random keyspaces and calls that the fast paths, `short.lua` and `busy.lua`, have the same effect as the general `lock.lua`.
+//! Checks on random keyspaces and calls that a batch has the same effect as its requests one by one. The script keeps the time, the
+//! table of counters and its verdict on the incarnation for a whole call.
 
 use super::*;
 use crate::node_model::Runner;
@@ -6,22 +7,6 @@ use crate::scripted::runs::seeds;
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const RETENTION: Duration = ms(100_000);
-
-/// Returns the lock script without its fast path, or the fast path alone.
-fn variant(has_short_way: bool) -> Runner {
-    let text = lock_script::TEXT;
-    let [begin, end, general] =
-        ["if open == 1 and", "if open == 0 then", "local GROUP"].map(|line| text.find(line).unwrap());
-    Runner::new(&match has_short_way {
-        true => format!("{} return 'general'", &text[..general]),
-        false => format!(
-            "{}{}",
-            &text[..begin],
-            text[end..].replacen("if not answer[i] then", "if false then", 1)
-        ),
-    })
-    .unwrap()
-}
 
 fn node(random: &mut Rng) -> Script {
     let mut script = Script::since(mostly(random, &[0, NOW - 2 * SECOND, NOW - SECOND / 2]));
@@ -58,8 +43,8 @@ fn node(random: &mut Rng) -> Script {
         1 => drop(script.command(&["DEL", &lock_script::record_key()])),
         _ => drop(script.command(&["SET", &lock_script::record_key(), &lock_script::record(2, 0)])),
     }
-    // Never forbid GET or INCR, which the fast path may skip, or DEL, which it needs to undo a grant.
-    let forbidden = Trouble::Forbidden(["SET", "PTTL", "PUBLISH", "MGET"][random.usize(..4)]);
+    let commands = ["GET", "SET", "DEL", "INCR", "PTTL", "PUBLISH"];
+    let forbidden = Trouble::Forbidden(random.choice(commands).unwrap());
     script.keyspace.trouble = mostly(
         random,
         &[Trouble::None, Trouble::ReadOnly, Trouble::OutOfMemory, forbidden],
@@ -148,67 +133,51 @@ fn exchange(random: &mut Rng) -> Exchange {
             heal_without_tokens(),
         ],
     );
+    let request = lock_script::request(KEYS[random.usize(..KEYS.len())], owner(random.u128(1..3)), action);
     Exchange {
-        request: lock_script::request(KEYS[random.usize(..KEYS.len())], owner(random.u128(1..3)), action),
+        request: match random.bool() {
+            true => lock_script::counting_in_table(request),
+            false => request,
+        },
         latest: mostly(random, &[NOW, NOW - 1]),
     }
 }
 
-/// Runs the random call for this seed. Returns the reply, and all its effects on the node.
-fn run(runner: &Runner, seed: u64) -> (Resp, String) {
+/// Runs the random requests for this seed, in calls of at most `size`. Returns their answers, and all their effects on the node.
+fn run(runner: &Runner, seed: u64, size: usize) -> (Vec<Resp>, String) {
     let random = &mut Rng::with_seed(seed);
     let mut script = node(random);
-    let exchanges = Vec::from_iter((0..random.usize(1..5)).map(|_| exchange(random)));
-    let (keys, mut args) = lock_script::arguments(&script.incarnation, &exchanges);
+    let exchanges = Vec::from_iter((0..random.usize(2..6)).map(|_| exchange(random)));
+    let (_, mut requests) = lock_script::arguments(&script.incarnation, &exchanges);
+    let stamp = requests.pop().unwrap();
     if seed % 2 == 1 {
-        add_waiters(&mut script, &mut args[..exchanges.len()], random);
+        add_waiters(&mut script, &mut requests, random);
     }
-    let answer = runner.run(
-        &mut script.keyspace,
-        keys.iter().map(Vec::as_slice),
-        args.iter().map(Vec::as_slice),
-    );
-    let published = &mut script.keyspace.effects.published;
-    // Only the order within a channel counts.
-    published.sort_by_key(|(channel, _)| channel.clone());
-    let published = format!("{published:?}");
-    (answer, format!("{published} {:?}", script.keyspace.snapshot()))
-}
-
-#[test]
-fn fast_path_matches_the_general_script() {
-    let (whole, general) = (Runner::new(lock_script::TEXT).unwrap(), variant(false));
-    for seed in seeds(1_000, 4_000, 20_000) {
-        assert_eq!(run(&whole, seed), run(&general, seed), "seed {seed}");
-    }
-}
-
-#[test]
-fn fast_path_handles_releases() {
-    let (short, mut script) = (variant(true), Script::new());
-    for key in KEYS {
-        script.command(&["SET", key, &owner(1).value()]);
-    }
-    let mut call = |requests: &[(&str, Action)]| {
-        let exchange = |(key, action): &(&str, Action)| Exchange {
-            request: lock_script::request(key, owner(1), *action),
-            latest: NOW,
-        };
-        let (keys, args) = lock_script::arguments(
-            &script.incarnation,
-            &Vec::from_iter(requests.iter().map(exchange)),
-        );
-        short.run(
+    let mut answers = Vec::new();
+    for (exchanges, requests) in exchanges.chunks(size).zip(requests.chunks(size)) {
+        let (keys, _) = lock_script::arguments(&script.incarnation, exchanges);
+        let reply = runner.run(
             &mut script.keyspace,
             keys.iter().map(Vec::as_slice),
-            args.iter().map(Vec::as_slice),
-        )
-    };
-    let numbers = |numbers: &[i64]| Resp::Array(numbers.iter().copied().map(Resp::Integer).collect());
-    assert_eq!(
-        call(&[("b", release(None)), ("c", release(None))]),
-        numbers(&[0, 0])
-    );
-    assert_eq!(call(&[("a", release(None))]), numbers(&[0]));
-    assert_eq!(call(&[("b", extend(TTL))]), Resp::Bulk(b"general"[..].into()));
+            requests.iter().chain([&stamp]).map(Vec::as_slice),
+        );
+        let Resp::Array(reply) = reply else {
+            panic!("seed {seed}: {reply:?}");
+        };
+        answers.extend(reply.into_iter().take(requests.len()));
+    }
+    let published = format!("{:?}", script.keyspace.effects.published);
+    (answers, format!("{published} {:?}", script.keyspace.snapshot()))
+}
+
+#[test]
+fn batch_has_the_effect_of_its_requests_one_by_one() {
+    let runner = Runner::new(lock_script::TEXT).unwrap();
+    for seed in seeds(1_000, 4_000, 20_000) {
+        assert_eq!(
+            run(&runner, seed, usize::MAX),
+            run(&runner, seed, 1),
+            "seed {seed}"
+        );
+    }
 }

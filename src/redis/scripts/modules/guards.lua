@@ -1,0 +1,43 @@
+-- The checks that decide whether this node may vote on a request. The script does not look for evictions, because some services
+-- refuse INFO in a script. The client does that (A10).
+--
+-- The *stamp* is the last argument of a call. It says what the client expects of the node's incarnation record:
+--   1. The beginning of the record, with the incarnation.
+--   2. The suffix of this database's channels.
+--   3. If the call has a view: a space, the view's ID, and the set's origin. An ID is a version and a nonce.
+--   4. For a Sentinel group or a slot: a view as above, zeros if there is none, then a space and the server's run ID.
+
+local call = require('call')
+local TOO_LATE, OTHER_INCARNATION, TOO_EARLY, INCARNATION_WIDTH = -1, -4, -5, 34
+
+-- M1: the incarnation changes if the server may have lost keys. G12: after a planned fail-over, only the run ID changes.
+local function is_other_incarnation(record, incarnation, run_id)
+  if type(record) ~= 'string' or record:sub(1, #incarnation) ~= incarnation then return true end
+  return run_id and not record:find(run_id, #incarnation + 1, true)
+end
+
+-- N2: returns the refusal if the node's view is later than the one that was sent, or belongs to another set.
+local function view_refusal(record, sent)
+  local ID_WIDTH, VERSION_WIDTH = 16, 8
+  -- A record's last line is its view, if it has one. That line begins with the origin, and ends with "@" and the ID.
+  local id = record:match('^@(.*)', -ID_WIDTH - 1)
+  if not id or id == sent:sub(1, ID_WIDTH) then return end
+  local view = record:match('.*\n(.*)')
+  local is_same_set = view:match('^%d+') == sent:sub(ID_WIDTH + 1)
+  local is_earlier = tonumber(id:sub(1, VERSION_WIDTH)) < tonumber(sent:sub(1, VERSION_WIDTH))
+  if not (is_same_set and is_earlier) then return 'VIEW ' .. view end
+end
+
+-- A9: after `latest`, the client has timed out, and may already have sent the deletion that cleans up. Returns the refusal, or false.
+local function deadline(request) return request.latest and call.micros() > request.latest and TOO_LATE end
+
+-- M2: before `earliest`, a lock that this server has lost may still be held. Returns the refusal, or false.
+local function restart_guard(request) return call.micros() < request.earliest and TOO_EARLY end
+
+-- No request changes the record, so one check of M1 and N2 serves the whole call.
+local stamp, record = ARGV[#ARGV], redis.pcall('GET', call.record_key)
+local sent_view, run_id = stamp:match(' (%d+)(.*)$', INCARNATION_WIDTH + 1)
+local is_other = is_other_incarnation(record, stamp:sub(1, INCARNATION_WIDTH), run_id)
+local refusal_of_call = is_other and OTHER_INCARNATION or view_refusal(record, sent_view or '0')
+
+return { refusal_of_call = refusal_of_call, deadline = deadline, restart_guard = restart_guard }

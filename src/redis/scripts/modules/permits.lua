@@ -1,0 +1,42 @@
+-- The queue's rules for the waiters of a semaphore (W2, B10).
+
+local queues, groups = require('queue'), require('group')
+
+-- Returns the numbers of the permits that are free for this entry. A hand-over asks for each entry, so the last result is kept.
+local known_group, known_limit, known_free
+local function free_for(entry, group)
+  if group == known_group and entry.last_permit == known_limit then return known_free end
+  local taken, free = {}, {}
+  for number in groups.taken_permits(group) do taken[tonumber(number)] = true end
+  for number = 0, tonumber(entry.last_permit, 16) or 0 do
+    if not taken[number] then free[#free + 1] = number end
+  end
+  known_group, known_limit, known_free = group, entry.last_permit, free
+  return free
+end
+
+-- W2: returns whether older entries wait for all the permits that are free for this entry.
+local function are_kept(queue, index, entry, group)
+  local free = free_for(entry, group)
+  if #free == 0 or index < #free then return false end
+  local rivals = 0
+  for older = 0, index - 1 do
+    local other = queues.entry_at(queue, older)
+    -- An older entry with a lower limit may have no use for any of these permits (B5).
+    local last_permit = other.kind == 'p' and tonumber(other.last_permit, 16)
+    if not last_permit or last_permit >= free[1] then rivals = rivals + 1 end
+    if rivals == #free then return true end
+  end
+  return false
+end
+
+-- B10: returns a free permit for this entry, if there is any. Woken clients should ask for different permits.
+local function to_offer(entry, group, offered)
+  local free = free_for(entry, group)
+  for _, permit in ipairs(free) do
+    if not offered[permit] then return permit end
+  end
+  return free[#free]
+end
+
+return { are_kept = are_kept, to_offer = to_offer }

@@ -1,0 +1,120 @@
+-- The format of a lock's queue of waiters (docs/reference/formats.md), and its order.
+--
+-- In Lua, a queue keeps its `turns` and `entries` as text, so that no operation decodes more than a few. Entries have a fixed width, and
+-- are sorted by arrival. An entry's index is the number of older entries.
+-- A queue must never fail a request. So errors of commands are ignored, and fields that are no numbers get defaults.
+
+-- Every waiter asks several times within the queue's life.
+local ENTRY_WIDTH, MOST_WAITERS, LIFE_MS = 39, 1024, '60000'
+
+-- `id` names the client and its entry. `kind` is "w", "r" or "p". `inbox` is "+" if PUBLISH counts the client.
+local function decode_entry(text)
+  local id, arrival, kind, last_permit, turn, inbox = struct.unpack('<c17c16c1c2c2c1', text)
+  return { text = text, id = id, arrival = arrival, kind = kind, last_permit = last_permit, turn = turn, inbox = inbox }
+end
+
+-- Returns the stored turns by their entries' IDs. Each has the ms that are `left` at the time `now`, and the `permit` that was offered.
+local function decode_turns(queue, now)
+  local ID_WIDTH, END_WIDTH, LONGEST_TURN_MS = 17, 13, 990
+  local turns = {}
+  for text in queue.turns:gmatch(' %x+') do
+    local ends, permit = tonumber(text:sub(ID_WIDTH + 1, ID_WIDTH + END_WIDTH)), tonumber(text:sub(ID_WIDTH + END_WIDTH + 1))
+    local left = math.max((ends or 0) - now, 0)
+    -- A clock that was set back must not prolong the turn.
+    turns[text:sub(1, ID_WIDTH)] = { left = left <= LONGEST_TURN_MS and left or 0, permit = permit or 0 }
+  end
+  return turns
+end
+
+local function start_turn(queue, id, ends, permit)
+  queue.turns, queue.is_changed = queue.turns .. id .. ('%013.0f%03d'):format(ends, permit), true
+end
+
+-- Returns the queue for the reply to GET. Returns nothing if the value may not be read, or has another format.
+local function decode(key, value)
+  if not value then value = '1;' elseif type(value) ~= 'string' then return end
+  local turns, start = value:match('^1([ %x]*);()')
+  local entries = turns and value:sub(start)
+  if not entries or #entries % ENTRY_WIDTH ~= 0 then return end
+  return { key = key, turns = turns, entries = entries, length = #entries / ENTRY_WIDTH, is_changed = false }
+end
+
+-- Stores the queue if it has changed. With `renews`, an unchanged queue gets a new life. Returns whether the node has the queue.
+local function write(queue, renews)
+  local reply
+  if not queue.is_changed then
+    reply = renews and redis.pcall('PEXPIRE', queue.key, LIFE_MS)
+  elseif queue.length == 0 then
+    reply = redis.pcall('DEL', queue.key)
+  else
+    reply = redis.pcall('SET', queue.key, '1' .. queue.turns .. ';' .. queue.entries, 'PX', LIFE_MS)
+  end
+  return type(reply) ~= 'table' or not reply.err
+end
+
+local function entry_at(queue, index) return decode_entry(queue.entries:sub(index * ENTRY_WIDTH + 1, (index + 1) * ENTRY_WIDTH)) end
+
+-- Returns the two parts of the ID that the text has at this index: the client, and the client's number for its entry.
+local function address(entries, index)
+  local _, client, number = struct.unpack('<c1c10c6', entries, index * ENTRY_WIDTH + 1)
+  return client, number
+end
+
+-- Returns the index of the first entry that contains the text, if any: an ID, or a writer's "w", which occurs nowhere else in an entry.
+local function find(queue, text)
+  local place = queue.entries:find(text, 1, true)
+  return place and math.floor(place / ENTRY_WIDTH)
+end
+
+-- Returns how many entries are older. The ID decides between equal arrivals.
+local function count_older(queue, entry)
+  -- Most new entries are the youngest, so the search begins at that end.
+  local low, high, middle = 0, queue.length, queue.length - 1
+  while low < high do
+    local other = entry_at(queue, middle)
+    local is_older = other.arrival < entry.arrival or other.arrival == entry.arrival and other.text < entry.text
+    if is_older then low = middle + 1 else high = middle end
+    middle = math.floor((low + high) / 2)
+  end
+  return low
+end
+
+local function end_turn(queue, id)
+  local TURN_WIDTH, place = 33, queue.turns:find(id, 1, true)
+  if place then queue.turns, queue.is_changed = queue.turns:sub(1, place - 1) .. queue.turns:sub(place + TURN_WIDTH), true end
+end
+
+-- Removes the entry that has this index and ID, and its turn.
+local function remove(queue, index, id)
+  end_turn(queue, id)
+  queue.entries = queue.entries:sub(1, index * ENTRY_WIDTH) .. queue.entries:sub((index + 1) * ENTRY_WIDTH + 1)
+  queue.length, queue.is_changed = queue.length - 1, true
+end
+
+-- Puts the entry in the place of its earlier version, and ends its turn. Returns its index, and whether the queue had room.
+local function put(queue, entry)
+  local index = find(queue, entry.text)
+  if index then
+    end_turn(queue, entry.id)
+    return index, index < MOST_WAITERS
+  end
+  index = find(queue, entry.id)
+  if index then remove(queue, index, entry.id) end
+  index = count_older(queue, entry)
+  if index >= MOST_WAITERS then return index, false end
+  local younger = queue.entries:sub(index * ENTRY_WIDTH + 1, (MOST_WAITERS - 1) * ENTRY_WIDTH)
+  queue.entries = queue.entries:sub(1, index * ENTRY_WIDTH) .. entry.text .. younger
+  queue.length, queue.is_changed = #queue.entries / ENTRY_WIDTH, true
+  return index, true
+end
+
+-- W2: returns whether the entry at this index must leave the lock to older entries. A permit needs the lock's `group`.
+local function must_yield(queue, index, entry, group)
+  if entry.kind == 'p' then return require('permits').are_kept(queue, index, entry, group) end
+  if entry.kind == 'r' then return (find(queue, 'w') or index) < index end
+  return index > 0
+end
+
+return { decode_entry = decode_entry, decode_turns = decode_turns, start_turn = start_turn, decode = decode, write = write, find = find,
+  entry_at = entry_at, address = address, count_older = count_older, end_turn = end_turn, remove = remove, put = put,
+  must_yield = must_yield, MOST_WAITERS = MOST_WAITERS }

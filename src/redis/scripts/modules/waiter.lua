@@ -1,0 +1,42 @@
+-- A waiter's attempt: the lock is granted in the queue's order, or the waiter's entry is stored (W2).
+
+local call, queues, acquire = require('call'), require('queue'), require('acquire')
+
+-- Returns the answer of `acquire`. A refusal gets the waiter's place in front.
+return function(request)
+  local queue_key = request.key .. '#queue#views'
+  local queue = queues.decode(queue_key, redis.pcall('GET', queue_key))
+  if not queue then return acquire(request) end
+  local entry, enqueues, was_empty = request.entry, request.change == 'e', queue.length == 0
+
+  -- If the entry does not know ("?") whether PUBLISH counts its client on this node ("+"), find that out (W5).
+  local subscribers = enqueues and entry.inbox == '?' and call.tell(queues.address(entry.text, 0), request.channel_suffix, '')
+  local is_counted = subscribers and type(subscribers) == 'number' and subscribers > 0
+  if is_counted then entry = queues.decode_entry((entry.text:gsub('%?$', '+'))) end
+  local index, has_entry = (enqueues and queues.put or queues.count_older)(queue, entry)
+
+  local group = entry.kind == 'p' and require('group').read(redis.pcall('GET', request.key)) or ''
+  local queue_refusal = queues.must_yield(queue, index, entry, group) and { 0, '' }
+  -- A younger writer waits for this reader, so its reservation must not keep this reader out (B7).
+  local passes_reservations = not queue_refusal and entry.kind == 'r' and queues.find(queue, 'w')
+  local answer = acquire(request, queue_refusal, passes_reservations)
+
+  -- Only a refusal names a holder.
+  if type(answer) ~= 'table' or type(answer[2]) ~= 'string' then
+    if has_entry then queues.remove(queue, index, entry.id) end
+    if not was_empty then queues.write(queue) end
+    return answer
+  end
+  local is_free, is_written = answer == queue_refusal, queues.write(queue, has_entry)
+  -- No turn would ever end on a node that cannot write the queue. If the node refuses all writes, the client must see that error.
+  if is_free and not is_written then return acquire(request) end
+  if is_free then
+    -- The lock is kept for older waiters, so the refusal has the ms until the first turn ends, and no holder.
+    local soonest
+    for _, turn in pairs(queues.decode_turns(queue, call.millis())) do soonest = math.min(soonest or turn.left, turn.left) end
+    answer = { soonest or 0, '' }
+  end
+  local STORED, LAST, FREE, COUNTED = 1, 2, 4, 8
+  local flags = (has_entry and is_written and STORED or 0) + (index + 1 >= queue.length and LAST or 0)
+  return { 'q', index, flags + (is_free and FREE or 0) + (is_counted and COUNTED or 0), unpack(answer) }
+end
