@@ -1,0 +1,214 @@
+"""Counts a Redis server's instructions for the lock script's common calls, and compares them with another version of the script.
+
+    python3 scripts/script_cost.py [BASE]
+
+BASE is a Git revision, HEAD by default, or a file with a whole script. It must take the same arguments as the working tree's script.
+Needs redis-server and valgrind. A figure covers the whole server process, from reading a call to writing its reply.
+"""
+
+import re
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+Reply = int | bytes | None | list["Reply"]
+Request = tuple[str, bytes]
+
+ROOT = Path(__file__).resolve().parent.parent
+FOLDER = "src/redis/scripts"
+RECORD, TABLE, STAMP = "quorlock:#node", "quorlock:#counters:1#views", "1 " + "7" * 32
+REQUESTS, BATCH, WAITERS = 1600, 32, 8
+GRANTED_OR_DONE = 0
+STRING = r'"([^"]*)"'
+
+
+def lock_script(read: Callable[[str], str]) -> str:
+    """Expands the constant LOCK of mod.rs. `read` returns a file of the scripts' folder."""
+    definition = read("mod.rs").split("const LOCK: &str = ")[1].split(";")[0]
+    names = re.findall(STRING, definition)
+    if definition.startswith("concat!"):
+        return "".join(map(read, names))
+    # The texts that the macro `with_modules` puts around the files.
+    macro = read("script.rs").split("concat!(", 1)[1].split("};")[0].replace("\\n", "\n")
+    texts: list[str] = re.findall(STRING, macro)
+    head, before_name, after_name, folder, extension, after_module, tail = texts
+    modules = (before_name + name + after_name + read(folder + name + extension) + after_module for name in names[1:])
+    return head + "".join(modules) + tail + read(names[0])
+
+
+def script_of(base: str) -> str:
+    if Path(base).is_file():
+        return Path(base).read_text()
+    return lock_script(lambda name: subprocess.check_output(["git", "show", f"{base}:{FOLDER}/{name}"], cwd=ROOT, text=True))
+
+
+class Connection:
+    def __init__(self, path: Path) -> None:
+        self.socket = socket.socket(socket.AF_UNIX)
+        self.socket.connect(str(path))
+        self.replies = self.socket.makefile("rb")
+
+    def close(self) -> None:
+        self.socket.shutdown(socket.SHUT_RDWR)
+
+    def send(self, *commands: Sequence[str | bytes]) -> None:
+        data = b""
+        for words in commands:
+            encoded = [word.encode() if isinstance(word, str) else word for word in words]
+            data += b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in encoded)
+        self.socket.sendall(data)
+
+    def ask(self, *words: str | bytes) -> Reply:
+        self.send(words)
+        return self.read()
+
+    def read(self) -> Reply:
+        line = self.replies.readline().rstrip()
+        kind, rest = line[:1], line[1:]
+        match kind:
+            case b"+":
+                return rest
+            case b":":
+                return int(rest)
+            case b"$":
+                return None if int(rest) < 0 else self.replies.read(int(rest) + 2)[:-2]
+            case b"*":
+                return [self.read() for _ in range(int(rest))]
+        raise RuntimeError(f"the server replied {line!r}")
+
+
+class Node:
+    """A server under callgrind, which writes its counts to a new file at each ECHO."""
+
+    def __init__(self, folder: Path, script: str) -> None:
+        self.folder, self.connection, self.dumps = folder, Connection(folder / "socket"), 0
+        digest = self.connection.ask("SCRIPT", "LOAD", script)
+        assert isinstance(digest, bytes)
+        self.digest = digest
+
+    def instructions(self) -> int:
+        """Returns the instructions since the last call of this method."""
+        self.connection.ask("ECHO", "")
+        self.dumps += 1
+        return int(re.findall(r"^totals: (\d+)", (self.folder / f"counts.{self.dumps}").read_text(), re.MULTILINE)[0])
+
+    def call(self, requests: list[Request], *suffixes: str) -> list[Reply]:
+        """Runs the script. Returns the answers without the node's time."""
+        locks = [key for key, _ in requests]
+        keys = [*locks, RECORD, *([TABLE] if "#fence" in suffixes else []), *(key + suffix for key in locks for suffix in suffixes)]
+        answers = self.connection.ask("EVALSHA", self.digest, str(len(keys)), *keys, *(request for _, request in requests), STAMP)
+        assert isinstance(answers, list)
+        return answers[: len(requests)]
+
+    def succeed(self, requests: list[Request], *suffixes: str) -> None:
+        answers = self.call(requests, *suffixes)
+        assert all(isinstance(answer, int) and answer >= GRANTED_OR_DONE for answer in answers), answers
+
+
+@contextmanager
+def running(script: str) -> Iterator[Node]:
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        valgrind = ["valgrind", "--quiet", "--tool=callgrind", "--dump-before=echoCommand", "--callgrind-out-file=counts"]
+        redis = ["redis-server", "--port", "0", "--unixsocket", "socket", "--save", "", "--hz", "1"]
+        with subprocess.Popen(valgrind + redis, cwd=folder, stdout=subprocess.DEVNULL) as server:
+            try:
+                while not (folder / "socket").exists() and server.poll() is None:
+                    time.sleep(0.1)
+                yield Node(folder, script)
+            finally:
+                server.kill()
+
+
+def token(number: int) -> str:
+    return f"{number:08x}-0000-8000-8000-000000000000"
+
+
+def request(operation: str, owner: int, text: str, *numbers: int) -> bytes:
+    return f"{operation}{token(owner)}{text}\0".encode() + struct.pack(f"<{len(numbers)}d", *numbers)
+
+
+def acquire(owner: int) -> bytes:
+    now = time.time_ns() // 1000
+    return request("a", owner, "600000", 1, now + 60_000_000, 0, now, 0, 0, 7, 1)
+
+
+def release(owner: int) -> bytes:
+    return request("r", owner, "f" + token(owner), 1)
+
+
+def extend(owner: int) -> bytes:
+    return request("e", owner, "600000", 0, time.time_ns() // 1000 + 60_000_000, 0)
+
+
+def uncontended(node: Node, size: int) -> Iterator[tuple[str, float]]:
+    batches = [range(first, first + size) for first in range(0, REQUESTS, size)]
+    for operation, suffix in ((acquire, ["#fence"]), (extend, []), (release, ["#queue#views"])):
+        node.instructions()
+        for owners in batches:
+            node.succeed([(f"quorlock:lock-{owner}", operation(owner)) for owner in owners], *suffix)
+        yield operation.__name__ + (f", in a batch of {size}" if size > 1 else ", alone"), node.instructions() / REQUESTS
+
+
+def contended(node: Node, is_plain: bool) -> tuple[str, float]:
+    """Writers take turns: the holder releases, the woken waiter acquires, and the old holder joins the end of the queue.
+
+    A waiter that acquires with plain commands (A10) leaves its entry for its release to remove.
+    """
+    key = f"quorlock:busy-{is_plain}"
+
+    def entry(owner: int) -> bytes:
+        # The longest turn, so that none ends under valgrind.
+        return f" {owner % (WAITERS + 1):010x}{owner:06x}{owner:016}w0099+".encode()
+
+    def wait(owner: int) -> Reply:
+        return node.call([(key, acquire(owner) + b"e" + entry(owner))], "#fence", "#queue#views")[0]
+
+    def take(owner: int) -> Reply:
+        count = ["OVERFLOW", "SAT", "INCRBY", "u53", "459", "-" + "1" * 16, "INCRBY", "u53", "459", "1" * 16]
+        commands = [["SET", key, token(owner), "NX", "PX", "600000"], ["BITFIELD", TABLE, *count], ["MGET", RECORD, key, key + "#fence"]]
+        node.connection.send(*commands, ["TIME"])
+        granted, *_ = (node.connection.read() for _ in range(len(commands) + 1))
+        return granted
+
+    inboxes = Connection(node.folder / "socket")
+    for client in range(WAITERS + 1):
+        inboxes.ask("SUBSCRIBE", f"quorlock:{client:010x}#client#free")
+        wait(client)
+    node.instructions()
+    grants = REQUESTS // 4
+    for holder in range(grants):
+        leave = b"l" + entry(holder) if is_plain else b""
+        assert node.call([(key, release(holder) + leave)], "#queue#views") == [[GRANTED_OR_DONE, 990]]
+        for _ in ("the woken waiter", "the next one", "the youngest"):
+            inboxes.read()
+        assert take(holder + 1) == b"OK" if is_plain else isinstance(wait(holder + 1), int)
+        refusal = wait(holder + WAITERS + 1)
+        assert isinstance(refusal, list) and refusal[:2] == [b"q", WAITERS - 1 + is_plain], refusal
+    cost = node.instructions() / grants
+    inboxes.close()
+    return "contended grant, " + ("plain commands" if is_plain else "by the script"), cost
+
+
+def measure(script: str) -> dict[str, float]:
+    with running(script) as node:
+        node.connection.ask("SET", RECORD, STAMP + " " + "0" * 64)
+        return dict([*uncontended(node, 1), *uncontended(node, BATCH), contended(node, False), contended(node, True)])
+
+
+def main() -> None:
+    base = measure(script_of(sys.argv[1] if len(sys.argv) > 1 else "HEAD"))
+    new = measure(lock_script(lambda name: (ROOT / FOLDER / name).read_text()))
+    print(f"{'instructions for each':34}{'base':>9}{'now':>9}")
+    for name, before in base.items():
+        print(f"{name:34}{before:9.0f}{new[name]:9.0f}{new[name] / before - 1:+9.1%}")
+
+
+if __name__ == "__main__":
+    main()
