@@ -67,10 +67,12 @@ SCRIPTS := .ci/run tests/released/script.sh $(wildcard deploy/kubernetes/*.sh de
 # The program of the releases compiles without features in the first clippy line, and with all in the second.
 lint: ## formats, linters, licences, and that released programs compile
 	@scripts/tools cargo-deny shellcheck ruff mypy kubernetes-validate actionlint
+	@command -v luacheck >/dev/null || scripts/setup lua-check
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --quiet --package quorlock --package quorlock-released -- -D warnings
 	$(CARGO) clippy --quiet --workspace --features tested --all-targets -- -D warnings
 	shellcheck $(SCRIPTS)
+	luacheck --quiet src/redis/scripts/lock.lua src/redis/scripts/read_queues.lua src/redis/scripts/modules
 	actionlint .github/workflows/*
 	kubernetes-validate --strict $(filter-out %/kustomization.yaml,$(wildcard deploy/kubernetes/*.yaml))
 	ruff check --no-cache --target-version py311 scripts
