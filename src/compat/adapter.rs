@@ -1,5 +1,6 @@
 //! Makes a user's [`Node`] a voter, and a user's [`Connector`] the source of such voters.
 
+use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -81,11 +82,17 @@ impl request::Connector for CustomConnector {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct CustomNode {
     node: Arc<dyn Node>,
     /// `Node::call` is promised a tokio runtime, but callers may have none (T6).
     runtime: Handle,
+}
+
+impl fmt::Debug for CustomNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.node.fmt(f)
+    }
 }
 
 impl CustomNode {
@@ -211,6 +218,10 @@ impl Admin for CustomNode {
 
     fn delete_counter(&self, key: Arc<str>, least: u64) -> Call<bool> {
         self.node.delete_counter(key, least)
+    }
+
+    fn check_address(&self) -> Call<()> {
+        self.node.admin().check_address()
     }
 
     fn check_write(&self) -> Call<Duration> {

@@ -66,21 +66,23 @@ impl Release {
             // Boxed, so that this rare case does not make every release's future larger.
             HoldVerdict::Unclear | HoldVerdict::Pending => (Box::pin(follow_redirection(round)).await, None),
         };
-        if let Some(key) = self.key.take() {
-            let unanswered = key.take_answers(round);
-            key.await_slow_nodes(unanswered, round);
-        }
+        self.finish();
         ReleaseResult { outcome, denial }
+    }
+
+    /// Judges the answers so far, and arranges for the others to be judged when they arrive.
+    fn finish(&mut self) {
+        if let Some(key) = self.key.take() {
+            let unanswered = key.take_answers(&mut self.round);
+            key.await_slow_nodes(unanswered, &self.round);
+        }
     }
 }
 
 impl Drop for Release {
-    /// If the release was cancelled, the clean-up awaits its replies.
+    /// Does something only if the release was cancelled.
     fn drop(&mut self) {
-        if let Some(key) = self.key.take() {
-            let unanswered = key.take_answers(&mut self.round);
-            key.clean_up_unanswered(unanswered, self.round.started);
-        }
+        self.finish();
     }
 }
 

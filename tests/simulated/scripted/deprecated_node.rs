@@ -71,6 +71,10 @@ impl simulation::Admin for Current {
         self.note("check_write", Ok(ms(7)))
     }
 
+    fn check_address(&self) -> Call<()> {
+        self.note("check_address", Err(closed()))
+    }
+
     fn store_window(&self, _: Window) -> Call<()> {
         self.note("store_window", Ok(()))
     }
@@ -245,4 +249,13 @@ async fn attempt_waits_for_overdue_node_within_request_timeout() {
         let waited = started.elapsed();
         assert!((waits..waits + ms(10)).contains(&waited), "{waited:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_adapter_adds_nothing_to_a_users_node() {
+    let node: Arc<dyn Node> = Arc::new(Current::new(0, &Calls::default()));
+    let redlock = seeded().custom_nodes(vec![node]).unwrap();
+    assert!(redlock.check_addresses().await.is_err());
+    let shown = format!("{redlock:?}");
+    assert!(shown.contains("nodes: [Current {"), "{shown}");
 }
