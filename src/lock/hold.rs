@@ -1,10 +1,10 @@
-//! A lease's claim, and the hand-over of its lock to the tasks of this process that wait for it (W1).
+//! A lease's claim, and what its release tells the tasks of this process that wait for the lock (W1).
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use crate::node::{QueueChange, ReleaseNotice};
-use crate::request::claim::{Claim, HandOver, ReleaseResult};
+use crate::request::claim::{Claim, ReleaseEffects, ReleaseResult};
 use crate::request::cleanup::DeletionListener;
 
 /// This process's waiters for a lock, as the lock's holder sees them.
@@ -28,8 +28,8 @@ impl Hold {
     /// background, also if this future is dropped.
     pub(crate) async fn release(mut self) -> ReleaseResult {
         self.claim.move_to_latest_view();
-        let hand_over = self.hand_over();
-        let mut release = self.claim.send_release(hand_over);
+        let effects = self.effects();
+        let mut release = self.claim.send_release(effects);
         self.let_next_waiter_ask();
         release.outcome().await
     }
@@ -40,7 +40,7 @@ impl Hold {
         self.let_next_waiter_ask();
     }
 
-    fn hand_over(&self) -> HandOver {
+    fn effects(&self) -> ReleaseEffects {
         let (notice, queue) = match &self.waiters {
             None => (ReleaseNotice::FREE, None),
             // The key stays until the minimum hold is over. This announcement makes each waiter ask once, and so learn the new expiry.
@@ -51,7 +51,7 @@ impl Hold {
             .waiters
             .clone()
             .map(|waiters| waiters as Arc<dyn DeletionListener>);
-        HandOver {
+        ReleaseEffects {
             notice: Some(notice),
             queue,
             listener,
@@ -68,8 +68,8 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         if self.claim.is_responsible() {
-            let hand_over = self.hand_over();
-            self.claim.release_in_background(hand_over);
+            let effects = self.effects();
+            self.claim.release_in_background(effects);
         }
     }
 }

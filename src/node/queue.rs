@@ -48,7 +48,7 @@ pub(crate) enum QueueChange {
     /// With the deletion of a failed attempt's key: restore the entry, and wake the oldest entry if that is another (W3).
     GiveBack(Entry),
     /// With a release that the next task's acquire follows: store that task's entry first, if others wait.
-    HandOver(Entry),
+    StoreNextHead(Entry),
     /// With a release: remove the entry, and leave the lock free for one turn (W8).
     Gap(Option<Entry>),
     /// With a release, or alone: remove the entry.

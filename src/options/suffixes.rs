@@ -3,7 +3,7 @@
 /// Suffix of a lock's fencing counter. `src/redis/scripts/lock.lua` has the same text.
 pub(crate) const COUNTER_SUFFIX: &str = "#fence";
 /// Follows the key prefix to name a node's table of fencing counters. It contains the table's format number, and ends in `#views`,
-/// which older versions reserve. `src/redis/scripts/counter.lua` has the same text.
+/// which older versions reserve. `src/redis/scripts/modules/counter.lua` has the same text.
 pub(crate) const TABLE_SUFFIX: &str = "#counters:1#views";
 /// Follows the key prefix to name a node's incarnation record.
 pub(crate) const RECORD_SUFFIX: &str = "#node";
@@ -23,7 +23,7 @@ pub(crate) const CLIENT_SUFFIX: &str = "#client";
 pub(crate) const DONE_SUFFIX: &str = "#done";
 /// Suffix of the key with an election leader's term. `lock.lua` has the same text.
 pub(crate) const TERM_SUFFIX: &str = "#term";
-/// Suffix of the key with a lock's waiters. It ends in `#views`, which older versions reserve. `short.lua` has the same text.
+/// Suffix of the key with a lock's waiters. It ends in `#views`, which older versions reserve. `lock.lua` and `waiter.lua` have the same text.
 pub(crate) const QUEUE_SUFFIX: &str = "#queue#views";
 /// Suffix of the temporary keys that test whether a node accepts writes.
 pub(crate) const PROBE_SUFFIX: &str = "#probe";

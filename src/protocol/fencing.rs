@@ -1,9 +1,9 @@
 //! Decides which fencing token an acquire may return (F2 to F4).
 //!
-//! Each node keeps a counter per resource, and increments it with every grant. Taking the largest counter among the
+//! A grant raises the lock's counter on that node by one, and at least to the proposed time (F1). Taking the largest counter among the
 //! grants is not enough: the next lock may be granted by nodes whose counters lag, and get a smaller token. So a token
-//! is issued only once a quorum of nodes is *certified* for it. A node is certified if, at some moment of this attempt,
-//! its counter equalled the token while it held the attempt's key. Any later quorum contains a certified node, and
+//! is issued only once a quorum of nodes is *certified* for it. A node is certified if it granted the token, or if it
+//! granted less and reached at least the token while it held the attempt's key. Any later quorum contains a certified node, and
 //! therefore yields a larger token.
 
 use super::quorum::Lists;

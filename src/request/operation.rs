@@ -1,4 +1,6 @@
-//! What the lock algorithm asks of a node. Each request is one atomic operation on one lock's key.
+//! What the lock algorithm asks of a node. Each request concerns one lock's key.
+//!
+//! The script executes a request atomically. An uncontended acquire is several plain commands, which the client checks afterwards (A10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +37,8 @@ pub(crate) struct SendersView {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Acquire(Acquire),
-    /// Set the key of a lease that a quorum is known to hold, if the key is free. This is no grant, so the counter is only raised to the
-    /// lease's token. A reader's repair passes reservations (E4, B7).
+    /// Set the key of a lease that a quorum is known to hold, if the key is free. This is no grant, so the counter is raised to the
+    /// lease's token and the proposed time, but not incremented. A reader's repair passes reservations (E4, B7).
     Repair {
         owner: OwnerToken,
         ttl: Duration,

@@ -6,7 +6,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use crate::protocol::node::admission::{Admission, Vote};
+use crate::protocol::node::admission::{Admission, VoteKind};
 use crate::protocol::node::event::{ConnectionId, Event, Probed};
 use crate::protocol::node::fault::ListConflict;
 use crate::protocol::node::machine::NodeMachine;
@@ -64,8 +64,11 @@ impl Decided {
         let machine = self.machine();
         let ttl = TICK;
         let is_guarded = true;
-        [Vote::Grant { ttl, is_guarded }, Vote::Renewal { ttl, is_guarded }]
-            .map(|vote| machine.admission().rejects(vote, NOW).is_none())
+        [
+            VoteKind::Grant { ttl, is_guarded },
+            VoteKind::Renewal { ttl, is_guarded },
+        ]
+        .map(|vote| machine.admission().rejects(vote, NOW).is_none())
     }
 
     /// Returns a machine that is connected to incarnation 1, and has received this decision.

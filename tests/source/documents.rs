@@ -144,3 +144,34 @@ fn pages_have_no_hidden_lines() {
         assert_eq!(hidden_lines(&text), [""; 0], "{}", page.display());
     }
 }
+
+/// The counts are rounded, so that not every edit changes the page.
+#[test]
+fn the_reviewers_table_counts_the_lines_of_its_files() {
+    let page = fs::read_to_string(crate::root().join("docs/design/README.md")).unwrap();
+    let (_, table) = page.split_once("| subject | files | lines |\n").unwrap();
+    let rows: Vec<_> = table
+        .lines()
+        .skip(1)
+        .take_while(|row| row.starts_with('|'))
+        .collect();
+    assert!(!rows.is_empty());
+    for row in rows {
+        let lines_of = |file| {
+            fs::read_to_string(crate::root().join(file))
+                .unwrap()
+                .lines()
+                .count()
+        };
+        let counted: usize = paths(row).into_iter().map(lines_of).sum();
+        let stated: usize = row
+            .split('|')
+            .nth(3)
+            .unwrap()
+            .trim()
+            .replace(',', "")
+            .parse()
+            .unwrap();
+        assert!(counted.abs_diff(stated) <= 100, "{counted} lines: {row}");
+    }
+}

@@ -193,21 +193,21 @@ impl Acquire {
             settings.location,
             round_trip,
         );
-        let mut claim = Hold {
+        let mut hold = Hold {
             claim: claim.win(token),
             waiters: Some(waiters),
         };
         if !settings.min_hold.is_zero() {
-            claim.keep_for(settings.min_hold);
+            hold.keep_for(settings.min_hold);
         }
-        claim.set_span(spans::hold(
+        hold.set_span(spans::hold(
             &self.caller,
             &self.resource,
             settings.label,
             token.map(u64::from),
         ));
         let grant = Grant {
-            claim,
+            claim: hold,
             votes,
             token,
             started,

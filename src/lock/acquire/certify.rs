@@ -1,6 +1,6 @@
 //! Agrees on a fencing token after a quorum has granted the lock (F2, F3).
 //!
-//! Each node increments its own counter with a grant. A token is *certified* once a quorum of nodes has granted that value, or was raised to
+//! Each node advances its own counter with a grant. A token is *certified* once a quorum of nodes has granted that value, or was raised to
 //! it while holding this attempt's key. Any later quorum overlaps with that one, so later tokens are larger.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};

@@ -1,6 +1,6 @@
 //! Acquires locks: makes attempts (A1 to A6), and waits between them (W1, W2).
 //!
-//! [`Acquire::run`] is the entry point. This folder connects `keys/` and `lease/` with `waiting/`.
+//! [`Acquire::run`] is the entry point. This folder connects `src/request/claim/` and `lease/` with `waiting/`.
 //!
 //! | file | job |
 //! |---|---|

@@ -146,7 +146,7 @@ impl SharedQueue {
             return;
         }
         let operation = match message {
-            Message::LocalQueue(change) => Operation::ChangeQueue(change),
+            Message::ChangeQueue(change) => Operation::ChangeQueue(change),
             Message::Wait(notice) => Operation::Announce(Announcement::Wait(notice)),
         };
         let request = Request::new(self.key.clone(), operation);

@@ -10,9 +10,9 @@ use super::fault::{Fault, ListConflict};
 use super::uptime::Uptime;
 use crate::protocol::set::restart_guard::Guard;
 
-/// The kind of vote that a request needs from a node. Releases and reads need none, and are always allowed.
+/// The kind of vote that a request needs from a node. Only acquires and extensions need one. All other requests are always allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Vote {
+pub(crate) enum VoteKind {
     /// The grant of a new lock. `is_guarded` is false if the client has turned off the restart guard.
     Grant { ttl: Duration, is_guarded: bool },
     /// The confirmation of a renewal.
@@ -33,8 +33,7 @@ pub(crate) struct Admission {
     /// Set if the last heartbeat found data in an unknown format, which might hide another client's conflicting node
     /// list.
     pub(crate) unreadable: Option<Fault>,
-    /// Determines the node's restart guard. Each request carries the end of the guard to the server, which enforces it by its own
-    /// clock.
+    /// Determines the node's restart guard. The end of the guard is compared with the server's own clock.
     pub(crate) guard: Arc<Guard>,
     /// Until when a node list that no client has used before gets no locks, because its nodes that have not replied yet
     /// might report another client's conflicting list (M8).
@@ -64,8 +63,8 @@ impl Admission {
     }
 
     /// Returns why this vote would not count, or `None` if it would.
-    pub(crate) fn rejects(&self, vote: Vote, now: Uptime) -> Option<Fault> {
-        let (Vote::Grant { ttl, is_guarded } | Vote::Renewal { ttl, is_guarded }) = vote;
+    pub(crate) fn rejects(&self, vote: VoteKind, now: Uptime) -> Option<Fault> {
+        let (VoteKind::Grant { ttl, is_guarded } | VoteKind::Renewal { ttl, is_guarded }) = vote;
         // The caller chose its TTL before the client read the nodes' guard window.
         if let Some(window) = self.guard.window
             && ttl > window.shortest
@@ -75,14 +74,14 @@ impl Admission {
             });
         }
         match vote {
-            Vote::Grant { .. } => self.rejects_grants(is_guarded, now),
-            Vote::Renewal { .. } if is_guarded => self.rejects_renewals(now),
-            Vote::Renewal { .. } => None,
+            VoteKind::Grant { .. } => self.rejects_grants(is_guarded, now),
+            VoteKind::Renewal { .. } if is_guarded => self.rejects_renewals(now),
+            VoteKind::Renewal { .. } => None,
         }
     }
 
-    /// Returns why the node may grant no lock, or `None` if it may. The restart guard is not checked here, because the server
-    /// enforces it.
+    /// Returns why the node may grant no lock, or `None` if it may. The restart guard is not checked here, because that needs the
+    /// server's clock.
     pub(crate) fn rejects_grants(&self, is_guarded: bool, now: Uptime) -> Option<Fault> {
         if let Some(conflict) = &self.conflict {
             return Some(Fault::OtherNodes(conflict.clone()));
@@ -122,10 +121,10 @@ impl Admission {
 
     /// Shortens a request's timeout, so that the server does not vote once the last heartbeat is too old for the vote
     /// to count.
-    pub(crate) fn limit_timeout(&self, vote: Vote, timeout: Duration, now: Uptime) -> Duration {
+    pub(crate) fn limit_timeout(&self, vote: VoteKind, timeout: Duration, now: Uptime) -> Duration {
         let is_exempt = matches!(
             vote,
-            Vote::Renewal {
+            VoteKind::Renewal {
                 is_guarded: false,
                 ..
             }
@@ -177,15 +176,15 @@ mod tests {
         admission
     }
 
-    fn grant(is_guarded: bool) -> Vote {
-        Vote::Grant {
+    fn grant(is_guarded: bool) -> VoteKind {
+        VoteKind::Grant {
             ttl: SECOND,
             is_guarded,
         }
     }
 
-    fn renewal(is_guarded: bool) -> Vote {
-        Vote::Renewal {
+    fn renewal(is_guarded: bool) -> VoteKind {
+        VoteKind::Renewal {
             ttl: SECOND,
             is_guarded,
         }

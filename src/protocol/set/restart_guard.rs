@@ -4,8 +4,8 @@
 //! clients could each have a quorum. So after the last such event, the node grants nothing for the *guard window*,
 //! which no TTL exceeds, plus one *heartbeat period*, within which every client notices the event.
 //!
-//! This file computes when the guard ends. Each request carries that time, and the node's Lua script enforces it. All
-//! times are in microseconds of the node's clock.
+//! This file computes when the guard ends. A scripted request carries that time, and the script enforces it. For a plain `SET`, the
+//! client checks it before sending, and again against the reply to `TIME`. All times are in microseconds of the node's clock.
 
 use std::time::Duration;
 

@@ -130,7 +130,10 @@ impl PeerConnections {
             .seeds()
             .map(|seed| self.ask(seed, question.clone(), since))
             .collect();
-        let answers = futures_util::future::join_all(queries).await.into_iter().flatten();
+        let answers = futures_util::future::join_all(queries)
+            .await
+            .into_iter()
+            .flatten();
         let Some((_, answer)) = answers.max_by_key(|(_, answer)| answer.peers.len()) else {
             return Vec::new();
         };

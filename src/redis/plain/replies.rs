@@ -10,7 +10,7 @@ use crate::redis::wire::resp::Value;
 use crate::request::Outcome;
 
 /// The length of the incarnation record's prefix that has its format and its ID.
-const STAMP_LENGTH: usize = 34;
+const INCARNATION_WIDTH: usize = 34;
 /// The place of the run ID among the fields of that record.
 const RUN_ID_FIELD: usize = 5;
 /// The number of digits of a view's ID, at the end of the incarnation record.
@@ -89,7 +89,7 @@ fn node_facts(
     let Value::Text(record) = record? else {
         return None;
     };
-    if record.get(..STAMP_LENGTH)? != target.stamp.as_bytes().get(..STAMP_LENGTH)? {
+    if record.get(..INCARNATION_WIDTH)? != target.stamp.as_bytes().get(..INCARNATION_WIDTH)? {
         return None;
     }
     if let Some(run_id) = target.checked_run_id()

@@ -19,7 +19,7 @@ pub(super) fn write(change: QueueChange, to: &mut BytesMut) {
     let (letter, entry) = match change {
         QueueChange::Wait { entry, enqueues, .. } => (if enqueues { b'e' } else { b'o' }, Some(entry)),
         QueueChange::GiveBack(entry) => (b'b', Some(entry)),
-        QueueChange::HandOver(entry) => (b'h', Some(entry)),
+        QueueChange::StoreNextHead(entry) => (b'h', Some(entry)),
         QueueChange::Gap(entry) => (b'y', entry),
         QueueChange::Leave(entry) => (b'l', Some(entry)),
         QueueChange::Update(entry) => (b'u', Some(entry)),

@@ -28,7 +28,7 @@ pub(crate) use requester::Requester;
 use requester::acquire_timeout;
 
 /// What a release does for the lock's waiters.
-pub(crate) struct HandOver {
+pub(crate) struct ReleaseEffects {
     pub(crate) notice: Option<ReleaseNotice>,
     pub(crate) queue: Option<QueueChange>,
     pub(crate) listener: Option<Arc<dyn DeletionListener>>,
@@ -118,13 +118,13 @@ impl Claim {
     }
 
     /// Sends the deletion to all nodes (L1).
-    pub(crate) fn send_release(&mut self, hand_over: HandOver) -> Release {
-        Release::send(self.give_up(hand_over))
+    pub(crate) fn send_release(&mut self, effects: ReleaseEffects) -> Release {
+        Release::send(self.give_up(effects))
     }
 
     /// Leaves the deletion to the clean-up (L2).
-    pub(crate) fn release_in_background(&mut self, hand_over: HandOver) {
-        self.give_up(hand_over).delete_in_background();
+    pub(crate) fn release_in_background(&mut self, effects: ReleaseEffects) {
+        self.give_up(effects).delete_in_background();
     }
 
     /// Leaves the key on the nodes. Acquires of slow nodes continue.
@@ -135,11 +135,11 @@ impl Claim {
     /// Cancels the acquires that are not sent yet, and returns the key with its deletion.
     fn give_up(
         &mut self,
-        HandOver {
+        ReleaseEffects {
             notice,
             queue,
             listener,
-        }: HandOver,
+        }: ReleaseEffects,
     ) -> Box<GivenUpKey> {
         debug_assert!(self.is_responsible, "the key is deleted only once");
         self.is_responsible = false;
@@ -164,8 +164,8 @@ impl Claim {
         })
     }
 
-    /// Returns the hand-over of a claim that knows no local waiters.
-    fn own_hand_over(&self) -> HandOver {
+    /// Returns the effects of the release of a claim that knows no local waiters.
+    fn own_effects(&self) -> ReleaseEffects {
         let (notice, queue) = match self.claimant {
             Claimant::Owner => (Some(ReleaseNotice::FREE), None),
             Claimant::Attempt(entry) => {
@@ -178,7 +178,7 @@ impl Claim {
                 )
             }
         };
-        HandOver {
+        ReleaseEffects {
             notice,
             queue,
             listener: None,
@@ -189,7 +189,7 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         if self.is_responsible {
-            self.release_in_background(self.own_hand_over());
+            self.release_in_background(self.own_effects());
         }
     }
 }
@@ -301,8 +301,8 @@ impl PendingClaim {
     /// Deletes the keys, and waits until a quorum has replied or the release has timed out.
     pub(crate) async fn release(mut self) {
         self.round.abandon();
-        let hand_over = self.claim.own_hand_over();
-        self.claim.send_release(hand_over).outcome().await;
+        let effects = self.claim.own_effects();
+        self.claim.send_release(effects).outcome().await;
     }
 }
 

@@ -93,7 +93,7 @@ impl Leftover {
 pub(super) fn belated(deletion: &Request) -> Request {
     let mut deletion = deletion.clone();
     if let Operation::Release { queue, .. } = &mut deletion.operation {
-        queue.take_if(|change| matches!(change, QueueChange::GiveBack(_) | QueueChange::HandOver(_)));
+        queue.take_if(|change| matches!(change, QueueChange::GiveBack(_) | QueueChange::StoreNextHead(_)));
     }
     deletion
 }

@@ -283,7 +283,7 @@ impl Round {
         self.tally.verdict()
     }
 
-    /// Turns a "yes" into a fault if the node was flushed or replaced since it was asked, because such a node may grant the same lock to
+    /// Turns a "yes" into a fault if the node's epoch has risen since it was asked, because such a node may grant the same lock to
     /// another client. Returns whether there was such a node.
     pub(crate) fn void_stale_votes(&mut self) -> bool {
         let mut has_stale_vote = false;

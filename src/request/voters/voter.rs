@@ -87,7 +87,7 @@ pub(crate) struct Delivery {
 /// What may void a vote, or shorten its key's life, if it changes after the request was sent. Neither field ever falls.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Baseline {
-    /// Rises when the server is flushed or replaced.
+    /// Rises when the node's earlier votes stop counting: after a flush, an eviction, a new server or a conflict of lists.
     pub(crate) epoch: u64,
     /// How far the node's clock has jumped forward in total (R4).
     pub(crate) clock_advanced: Duration,

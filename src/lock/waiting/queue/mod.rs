@@ -59,7 +59,7 @@ pub(crate) struct Attempt {
 
 /// A request that the queue sends by itself.
 pub(super) enum Message {
-    LocalQueue(QueueChange),
+    ChangeQueue(QueueChange),
     Wait(WaitNotice),
 }
 
@@ -207,7 +207,7 @@ impl LocalQueue {
         self.messages.extend(notice.map(Message::Wait));
         match refusal.cause {
             Cause::Fault => self.store(None),
-            Cause::Turn(Duration::ZERO) => self.messages.push(Message::LocalQueue(QueueChange::Resume)),
+            Cause::Turn(Duration::ZERO) => self.messages.push(Message::ChangeQueue(QueueChange::Resume)),
             _ if refusal.ahead.is_none() => self.stored = None,
             _ => {}
         }
@@ -312,7 +312,7 @@ impl LocalQueue {
             }
             Some(head) if !matches!(self.head, HeadState::Asking(..)) => {
                 self.stored = Some(self.entry(head.arrival));
-                self.stored.map(QueueChange::HandOver)
+                self.stored.map(QueueChange::StoreNextHead)
             }
             _ => entry.map(QueueChange::Leave),
         };
@@ -327,7 +327,7 @@ impl LocalQueue {
         self.schedule.released(holder.permit, now);
         // The lease was detached, or stays for its minimum hold, so no release has removed the entry.
         self.messages
-            .extend(holder.entry.map(QueueChange::Leave).map(Message::LocalQueue));
+            .extend(holder.entry.map(QueueChange::Leave).map(Message::ChangeQueue));
     }
 
     /// Records that this holder's lease is lost, so its permit may be free or another client's (E6).
@@ -422,11 +422,11 @@ impl LocalQueue {
         self.outsiders.handle_timeout(now);
         self.lingers_until.take_if(|until| *until <= now);
         if self.check_at.take_if(|at| *at <= now).is_some() {
-            self.messages.push(Message::LocalQueue(QueueChange::Check));
+            self.messages.push(Message::ChangeQueue(QueueChange::Check));
         }
         let entries = self.grants.take_due_entries(now);
         self.messages
-            .extend(entries.map(QueueChange::Leave).map(Message::LocalQueue));
+            .extend(entries.map(QueueChange::Leave).map(Message::ChangeQueue));
         if self.head_is_overdue_at().is_some_and(|at| at <= now) {
             // Other clients would leave gaps that nobody uses. A later refusal brings the subscription back.
             self.outsiders.stop_listening();
@@ -542,7 +542,7 @@ impl LocalQueue {
         if self.waiters.role(position) == Some(Role::Overdue) {
             let leave = QueueChange::Leave(self.entry(position.arrival));
             let change = self.stored.map_or(leave, QueueChange::Update);
-            self.messages.push(Message::LocalQueue(change));
+            self.messages.push(Message::ChangeQueue(change));
         }
     }
 
@@ -551,7 +551,7 @@ impl LocalQueue {
         let change = entry
             .map(QueueChange::Update)
             .or(self.stored.map(QueueChange::Leave));
-        self.messages.extend(change.map(Message::LocalQueue));
+        self.messages.extend(change.map(Message::ChangeQueue));
         self.stored = entry;
     }
 

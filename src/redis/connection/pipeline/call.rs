@@ -25,7 +25,7 @@ pub(super) struct PendingRequest {
     pub(super) rejection: Option<Box<Fault>>,
     pub(super) route: Route,
     /// Whether the call must not declare the table of counters or a queue, because the user may lack the right to them.
-    pub(super) omits_table: bool,
+    pub(super) omits_optional_keys: bool,
 }
 
 /// How a request may be sent.
@@ -53,7 +53,7 @@ impl PendingRequest {
             guard: None,
             rejection: None,
             route: Route::Undo,
-            omits_table: false,
+            omits_optional_keys: false,
         }
     }
 
@@ -113,7 +113,7 @@ impl PendingRequest {
 
     /// Returns whether this is a release that is followed at once by the next task's acquire (W1).
     pub(super) fn hands_lock_over(&self) -> bool {
-        matches!(self.request().queue_change(), Some(QueueChange::HandOver(_)))
+        matches!(self.request().queue_change(), Some(QueueChange::StoreNextHead(_)))
     }
 }
 

@@ -38,7 +38,7 @@ use tokio_util::bytes::BytesMut;
 use super::link::Link;
 use super::link::time::ServerTime;
 use crate::node::Fault;
-use crate::protocol::node::admission::Vote;
+use crate::protocol::node::admission::VoteKind;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::wire::resp::Value;
 use crate::request::{Acquire, Operation, Responder};
@@ -135,7 +135,7 @@ impl Pipeline {
             guard,
             rejection: rejection.map(Box::new),
             route,
-            omits_table: false,
+            omits_optional_keys: false,
             responder,
         };
         // A release that hands the lock to a local waiter is queued, so that it shares a batch with that waiter's acquire.
@@ -213,14 +213,18 @@ impl Drop for Batch<'_> {
 }
 
 /// Returns the kind of vote that a request asks for. `None` for requests that need no recent heartbeat, such as releases.
-fn vote_of(operation: &Operation) -> Option<Vote> {
+fn vote_of(operation: &Operation) -> Option<VoteKind> {
     match *operation {
-        Operation::Acquire(Acquire { ttl, guard, .. }) => Some(Vote::Grant {
+        Operation::Acquire(Acquire { ttl, guard, .. }) => Some(VoteKind::Grant {
             ttl,
             is_guarded: guard.is_some(),
         }),
-        Operation::Extend { ttl, is_guarded, .. } => Some(Vote::Renewal { ttl, is_guarded }),
-        _ => None,
+        Operation::Extend { ttl, is_guarded, .. } => Some(VoteKind::Renewal { ttl, is_guarded }),
+        // No wildcard, so that a new operation needs a decision here.
+        Operation::Repair { .. } | Operation::Raise { .. } | Operation::Reserve { .. } => None,
+        Operation::Release { .. } | Operation::Delete(_) | Operation::ChangeQueue(_) => None,
+        Operation::Mark { .. } | Operation::Proclaim { .. } | Operation::CheckIncarnation => None,
+        Operation::SendControlMessage { .. } | Operation::Announce(_) => None,
     }
 }
 

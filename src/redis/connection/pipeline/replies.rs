@@ -164,7 +164,7 @@ impl Pipeline {
                     .any(|pending| declares_optional_key(pending, link)) =>
             {
                 for pending in &mut requests {
-                    pending.omits_table = true;
+                    pending.omits_optional_keys = true;
                 }
                 self.resend(link, requests, has_text);
             }
@@ -299,7 +299,7 @@ impl Pipeline {
 fn declares_optional_key(pending: &PendingRequest, link: &Link) -> bool {
     let (item, target) = (pending.item(), link.target());
     let declares_table = item.uses_counter() && target.table != TableAccess::Forbidden;
-    !pending.omits_table && (declares_table || item.declares_queue(target))
+    !pending.omits_optional_keys && (declares_table || item.declares_queue(target))
 }
 
 /// Marks the key of a void acquire or repair as unchecked, and returns its deletion.

@@ -146,7 +146,7 @@ impl Pipeline {
 
 /// Returns the target for a script call: without the table of counters if one of the requests must omit it.
 fn target_for<'a>(requests: &[PendingRequest], target: &'a Target) -> Cow<'a, Target> {
-    if !requests.iter().any(|pending| pending.omits_table) {
+    if !requests.iter().any(|pending| pending.omits_optional_keys) {
         return Cow::Borrowed(target);
     }
     Cow::Owned(Target {
