@@ -49,7 +49,7 @@ for i = 1, #ARGV - 1 do
   local is_done = not answer
   if is_done then
     local listeners = announcement ~= '' and try('PUBLISH', key .. channel_suffix, announcement)
-    answer = type(listeners) == 'number' and listeners > 0 and NOTIFIED or DONE
+    answer = listeners ~= 0 and type(listeners) == 'number' and NOTIFIED or DONE
   end
 
   -- After a deletion, pass the lock on to its waiters (W5). An ordinary release has nothing to do without a queue.
@@ -57,7 +57,10 @@ for i = 1, #ARGV - 1 do
   local stored = is_deletion and try('GET', key .. QUEUE)
   if stored or is_deletion and letter ~= 'r' then
     local queue = require('queue').decode(key .. QUEUE, stored)
-    request = request or require('request').decode(key, channel_suffix, bytes, letter, token, text, start)
+    if not request then
+      request = require('request').decode(key, channel_suffix, bytes, letter, token, text, start)
+      request.has_deleted_key = is_done
+    end
     local check_after = queue and require('turns')(request, is_done, queue)
     if is_done and check_after then answer = { answer, check_after } end
   end

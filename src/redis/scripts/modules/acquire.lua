@@ -1,18 +1,17 @@
 -- Grants a lock, or says who holds it: the operations a, s and m, and their forms for a group.
 
-local call, guards = require('call'), require('guards')
-local try, failed = redis.pcall, call.failed
+local call, try = require('call'), redis.pcall
 local DONE, MISSING, TOKEN_WIDTH = 0, -2, 36
 
 -- Returns the refusal for a key that holds no group. `holder` is the reply to GET. The refusal includes the holder's token, so that
 -- contenders can resolve a split vote (W3).
 local function held_by(key, holder, why)
-  if failed(holder) then
+  if holder.err then
     local left = require('owner').life_of_foreign_lock(key, holder)
     return left and { left, '' } or holder.err
   end
   local left = try('PTTL', key)
-  return failed(left) or { left, #holder == TOKEN_WIDTH and holder or '', why }
+  return call.failed(left) or { left, #holder == TOKEN_WIDTH and holder or '', why }
 end
 
 -- Returns the new fencing counter, DONE if the request has none, or an error's text.
@@ -36,7 +35,7 @@ local function take_key(request, queue_refusal)
     if refusal then return refusal end
     set = try('SET', key, token, 'PX', ttl)
   end
-  if failed(set) then return set.err end
+  if set and set.err then return set.err end
   local counted = count(request)
   -- A grant without its counter is undone (F1).
   if set and type(counted) == 'string' then try('DEL', key) end
@@ -70,5 +69,5 @@ end
 -- Returns the request's answer. `queue_refusal` is the answer for a lock that is free, but kept for older waiters (W2).
 return function(request, queue_refusal, passes_reservations)
   local grant = request.is_shared and join_group or take_key
-  return guards.restart_guard(request) or grant(request, queue_refusal, passes_reservations)
+  return require('guards').restart_guard(request) or grant(request, queue_refusal, passes_reservations)
 end

@@ -4,8 +4,7 @@
 -- are sorted by arrival. An entry's index is the number of older entries.
 -- A queue must never fail a request. So errors of commands are ignored, and fields that are no numbers get defaults.
 
--- Every waiter asks several times within the queue's life.
-local ENTRY_WIDTH, MOST_WAITERS, LIFE_MS = 39, 1024, '60000'
+local ENTRY_WIDTH, MOST_WAITERS = 39, 1024
 
 -- `id` names the client and its entry. `kind` is "w", "r" or "p". `inbox` is "+" if PUBLISH counts the client.
 local function decode_entry(text)
@@ -41,23 +40,21 @@ end
 
 -- Stores the queue if it has changed. With `renews`, an unchanged queue gets a new life. Returns whether the node has the queue.
 local function write(queue, renews)
-  local reply
-  if not queue.is_changed then
-    reply = renews and redis.pcall('PEXPIRE', queue.key, LIFE_MS)
-  elseif queue.length == 0 then
-    reply = redis.pcall('DEL', queue.key)
-  else
-    reply = redis.pcall('SET', queue.key, '1' .. queue.turns .. ';' .. queue.entries, 'PX', LIFE_MS)
+  -- Every waiter asks several times within the queue's life.
+  local LIFE_MS = '60000'
+  if queue.is_changed and queue.length > 0 then
+    return not redis.pcall('SET', queue.key, '1' .. queue.turns .. ';' .. queue.entries, 'PX', LIFE_MS).err
   end
+  local reply = queue.is_changed and redis.pcall('DEL', queue.key) or renews and redis.pcall('PEXPIRE', queue.key, LIFE_MS)
   return type(reply) ~= 'table' or not reply.err
 end
 
 local function entry_at(queue, index) return decode_entry(queue.entries:sub(index * ENTRY_WIDTH + 1, (index + 1) * ENTRY_WIDTH)) end
 
--- Returns the two parts of the ID that the text has at this index: the client, and the client's number for its entry.
-local function address(entries, index)
-  local _, client, number = struct.unpack('<c1c10c6', entries, index * ENTRY_WIDTH + 1)
-  return client, number
+-- Returns the client, the client's number and the arrival of the entry at this index. That costs half as much as `entry_at`.
+local function head_at(entries, index)
+  local _, client, number, arrival = struct.unpack('<c1c10c6c16', entries, index * ENTRY_WIDTH + 1)
+  return client, number, arrival
 end
 
 -- Returns the index of the first entry that contains the text, if any: an ID, or a writer's "w", which occurs nowhere else in an entry.
@@ -71,8 +68,8 @@ local function count_older(queue, entry)
   -- Most new entries are the youngest, so the search begins at that end.
   local low, high, middle = 0, queue.length, queue.length - 1
   while low < high do
-    local other = entry_at(queue, middle)
-    local is_older = other.arrival < entry.arrival or other.arrival == entry.arrival and other.text < entry.text
+    local _, _, arrival = head_at(queue.entries, middle)
+    local is_older = arrival < entry.arrival or arrival == entry.arrival and entry_at(queue, middle).text < entry.text
     if is_older then low = middle + 1 else high = middle end
     middle = math.floor((low + high) / 2)
   end
@@ -80,7 +77,7 @@ local function count_older(queue, entry)
 end
 
 local function end_turn(queue, id)
-  local TURN_WIDTH, place = 33, queue.turns:find(id, 1, true)
+  local TURN_WIDTH, place = 33, queue.turns ~= '' and queue.turns:find(id, 1, true)
   if place then queue.turns, queue.is_changed = queue.turns:sub(1, place - 1) .. queue.turns:sub(place + TURN_WIDTH), true end
 end
 
@@ -93,12 +90,11 @@ end
 
 -- Puts the entry in the place of its earlier version, and ends its turn. Returns its index, and whether the queue had room.
 local function put(queue, entry)
-  local index = find(queue, entry.text)
-  if index then
+  local index = find(queue, entry.id)
+  if index and queue.entries:find(entry.text, 1, true) then
     end_turn(queue, entry.id)
     return index, index < MOST_WAITERS
   end
-  index = find(queue, entry.id)
   if index then remove(queue, index, entry.id) end
   index = count_older(queue, entry)
   if index >= MOST_WAITERS then return index, false end
@@ -116,5 +112,5 @@ local function must_yield(queue, index, entry, group)
 end
 
 return { decode_entry = decode_entry, decode_turns = decode_turns, start_turn = start_turn, decode = decode, write = write, find = find,
-  entry_at = entry_at, address = address, count_older = count_older, end_turn = end_turn, remove = remove, put = put,
+  entry_at = entry_at, head_at = head_at, count_older = count_older, end_turn = end_turn, remove = remove, put = put,
   must_yield = must_yield, MOST_WAITERS = MOST_WAITERS }

@@ -5,9 +5,9 @@ local call, queues = require('call'), require('queue')
 local TURN, BACKUP, SHORTEST_TURN_MS = 'n', 'b', 50
 
 -- W5: sends a wake-up to an entry. If its client is known to be gone, drops the entry and returns nothing. Otherwise returns true.
-local function wake(request, queue, index, letter, value)
-  local client, number = queues.address(queue.entries, index)
-  if call.tell(client, request.channel_suffix, letter .. number .. ('%03d'):format(value)) ~= 0 then return true end
+local function wake(request, queue, index, letter, digits)
+  local client, number = queues.head_at(queue.entries, index)
+  if call.tell(client, request.channel_suffix, letter .. number .. digits) ~= 0 then return true end
   local entry = queues.entry_at(queue, index)
   if entry.inbox ~= '+' then return true end
   queues.remove(queue, index, entry.id)
@@ -15,8 +15,9 @@ end
 
 -- W5: tells the entry at `index` and the youngest one to ask after `delay`. If one is dropped, its neighbour takes its place.
 local function tell_backups(request, queue, index, delay)
-  repeat until index >= queue.length or wake(request, queue, index, BACKUP, delay)
-  repeat until index + 1 >= queue.length or wake(request, queue, queue.length - 1, BACKUP, delay)
+  local digits = ('%03d'):format(delay)
+  repeat until index >= queue.length or wake(request, queue, index, BACKUP, digits)
+  repeat until index + 1 >= queue.length or wake(request, queue, queue.length - 1, BACKUP, digits)
 end
 
 -- W6: drops the entries that have missed their turns. Returns how many entries must be woken in any case: twice as many as were dropped.
@@ -48,7 +49,7 @@ end
 -- W5: starts a turn for each of the first `most` entries that can be granted, and for `least` entries in any case. Returns the index
 -- behind the last entry with a turn, and the ms until all these turns have ended.
 local function start_turns(request, queue, least, most)
-  local group = open_group(request.key)
+  local group = request.has_deleted_key and '' or open_group(request.key)
   if not group then return 0, 0 end
   local now, running, offered = call.millis(), {}, {}
   if queue.turns ~= '' then
@@ -66,7 +67,7 @@ local function start_turns(request, queue, least, most)
     elseif running[entry.id] then
       index, behind, longest = index + 1, index + 1, math.max(longest, running[entry.id].left)
     -- An entry that must yield is only told to ask, because a woken writer may bypass the queue.
-    elseif wake(request, queue, index, yields and BACKUP or TURN, yields and 0 or permit) then
+    elseif wake(request, queue, index, yields and BACKUP or TURN, ('%03d'):format(yields and 0 or permit)) then
       local length = entry.turn:find('%d%d') and 10 * entry.turn or SHORTEST_TURN_MS
       queues.start_turn(queue, entry.id, now + length, permit)
       index, behind, longest, offered[permit] = index + 1, index + 1, math.max(longest, length), true

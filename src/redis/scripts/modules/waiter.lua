@@ -10,7 +10,7 @@ return function(request)
   local entry, enqueues, was_empty = request.entry, request.change == 'e', queue.length == 0
 
   -- If the entry does not know ("?") whether PUBLISH counts its client on this node ("+"), find that out (W5).
-  local subscribers = enqueues and entry.inbox == '?' and call.tell(queues.address(entry.text, 0), request.channel_suffix, '')
+  local subscribers = enqueues and entry.inbox == '?' and call.tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
   local is_counted = subscribers and type(subscribers) == 'number' and subscribers > 0
   if is_counted then entry = queues.decode_entry((entry.text:gsub('%?$', '+'))) end
   local index, has_entry = (enqueues and queues.put or queues.count_older)(queue, entry)
