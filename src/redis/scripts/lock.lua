@@ -33,7 +33,7 @@ for i = 1, #ARGV - 1 do
   local letter, token, text, start = unpack_fields('<c1c36s', bytes)
   local answer, announcement, request
 
-  -- Execute the request. Only the owner's release deletes a key (L1).
+  -- Execute the request. Only the owner's release deletes a key (L1). No answer means success.
   local is_release = letter == 'r' or letter == 'b'
   if is_release and try('GET', key) == token then
     local deleted = try('DEL', key)
@@ -52,7 +52,7 @@ for i = 1, #ARGV - 1 do
     answer = listeners ~= 0 and type(listeners) == 'number' and NOTIFIED or DONE
   end
 
-  -- After a deletion, pass the lock on to its waiters (W5). An ordinary release has nothing to do without a queue.
+  -- After a deletion, pass the lock on to its waiters (W5). Only b, k and q go on without a queue, because they may create it.
   local is_deletion = is_release or request.is_deletion
   local stored = is_deletion and try('GET', key .. QUEUE)
   if stored or is_deletion and letter ~= 'r' then

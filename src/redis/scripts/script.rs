@@ -66,7 +66,7 @@ impl Script {
     fn sent(&self) -> &(String, String) {
         self.sent.get_or_init(|| {
             let source = (self.source)();
-            // A comment becomes an empty line, so that the line numbers in a server's error match the source.
+            // A comment becomes an empty line, so that the line numbers in a server's error match the joined script.
             let code = source
                 .lines()
                 .map(str::trim)

@@ -23,10 +23,11 @@ end
 -- B3: a writer gets a key that is free, or that holds only reservations.
 local function take_key(request, queue_refusal)
   local key, token, ttl = request.key, request.token, request.text
+  -- `set` is false, OK or an error. An error is returned below, before anything is counted.
   local set = not queue_refusal and try('SET', key, token, 'NX', 'PX', ttl)
   local holder = set and token or try('GET', key)
   if not holder then return queue_refusal or MISSING end
-  -- If the key already holds this owner token, the request was resent, and counts as granted (A7).
+  -- Only another value can refuse the request. With this owner token, the request was resent, and counts as granted (A7).
   if holder ~= token then
     -- A token is too short for a group.
     local group = #holder > TOKEN_WIDTH and require('group').read(holder)

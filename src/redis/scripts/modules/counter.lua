@@ -32,6 +32,7 @@ end
 -- because the user has lost the right to it. The caller then counts in the key, and meets any other error again there.
 local function advance_cell(cell, step, least)
   local offset = bit_offset(cell)
+  -- BITFIELD has no maximum. But the first INCRBY stops at zero, so the two leave max(cell + step, least).
   local reply = try('BITFIELD', TABLE, 'OVERFLOW', 'SAT',
     'INCRBY', 'u53', offset, digits(step - least), 'INCRBY', 'u53', offset, digits(least))
   cells = nil
@@ -62,7 +63,8 @@ local function trusted_clock(time, proposed) return math.abs(proposed - time) > 
 -- error's text. `retention` is the life of a counter key, or zero for ever.
 local function count(request, is_grant)
   local now, proposed, cell, retention = call.micros(), request.proposed, request.cell, request.retention
-  -- A lost counter may have been a second ahead, so skip the rest of the incarnation's first second.
+  -- A lost counter may have been a second ahead, so skip the rest of the incarnation's first second, which ends at `first_second`.
+  -- Afterwards that rest is negative. 1000001 is COUNTER_LEAD of incarnation.rs.
   local clock = trusted_clock(now, proposed)
   local time = math.max(proposed, clock + math.min(request.first_second - now, 1000001))
   local counter, step = request.key .. COUNTER, is_grant and 1 or 0

@@ -1,10 +1,11 @@
 -- The checks that decide whether this node may vote on a request. The script does not look for evictions, because some services
 -- refuse INFO in a script. The client does that (A10).
 --
--- The *stamp* is the last argument of a call. It says what the client expects of the node's incarnation record:
---   1. The beginning of the record, with the incarnation.
+-- The *stamp* is the last argument of a call. It says what the client expects of the node's incarnation record
+-- (docs/reference/formats.md):
+--   1. The beginning of the record: "1 ", and the incarnation in 32 hexadecimal digits.
 --   2. The suffix of this database's channels.
---   3. If the call has a view: a space, the view's ID, and the set's origin. An ID is a version and a nonce.
+--   3. If the call has a view: a space, the view's ID, and the set's origin. An ID (the record's VERSION) is a version and a nonce.
 --   4. For a Sentinel group or a slot: a view as above, zeros if there is none, then a space and the server's run ID.
 
 local call = require('call')
@@ -35,6 +36,7 @@ local function deadline(request) return request.latest and call.micros() > reque
 local function restart_guard(request) return call.micros() < request.earliest and TOO_EARLY end
 
 -- No request changes the record, so one check of M1 and N2 serves the whole call.
+-- `run_id` keeps its leading space. A call without a view counts as view '0', which a node with a view refuses.
 local stamp, record = ARGV[#ARGV], redis.pcall('GET', call.record_key)
 local sent_view, run_id = stamp:match(' (%d+)(.*)$', INCARNATION_WIDTH + 1)
 local is_other = is_other_incarnation(record, stamp:sub(1, INCARNATION_WIDTH), run_id)

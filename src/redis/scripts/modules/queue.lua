@@ -6,7 +6,8 @@
 
 local ENTRY_WIDTH, MOST_WAITERS = 39, 1024
 
--- `id` names the client and its entry. `kind` is "w", "r" or "p". `inbox` is "+" if PUBLISH counts the client.
+-- `id` is a blank, the client (10) and the client's number for its entry (6). `turn` is the length of its turns, in 10 ms.
+-- `kind` is "w", "r" or "p". `inbox` is "+" if PUBLISH counts the client.
 local function decode_entry(text)
   local id, arrival, kind, last_permit, turn, inbox = struct.unpack('<c17c16c1c2c2c1', text)
   return { text = text, id = id, arrival = arrival, kind = kind, last_permit = last_permit, turn = turn, inbox = inbox }

@@ -19,13 +19,15 @@
 --   w  wait        publish a waiter's announcement                                the announcement
 --
 -- r, b, k and q are the *deletions*. An acquire or a deletion may end with a change of the queue: a letter, and an entry (queue.lua).
+-- These letters are unrelated to those above. A q without a change only starts the turns that are due.
 --
 --   e  yield to older entries, and store the entry if refused    l  remove the entry
 --   o  yield to older entries                                    u  store the entry
 --   b  restore the entry, and wake only the oldest               h  store the entry, if others wait
 --   c  (no entry) wake only if a turn was missed                 y  remove the entry, if given, and tell only the backups
 
--- Returns a request as a table. lock.lua has decoded `bytes` up to the numbers, which begin at `start`. Their users explain them.
+-- Returns a request as a table. lock.lua has decoded `bytes` up to the numbers, which begin at `start`. guards.lua explains
+-- `latest` and `earliest`, counter.lua the numbers of a, m and f, and owner.lua the others.
 local function decode(key, channel_suffix, bytes, letter, token, text, start)
   local is_shared = letter == 'A' or letter == 'S' or letter == 'M'
   local operation = is_shared and letter:lower() or letter
