@@ -34,6 +34,9 @@ jobs:
       # The targets fetch their servers and tools with it.
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
+      # conda-forge has no luacheck.
+      - if: contains(matrix.targets, 'lint')
+        run: sudo apt-get update && sudo apt-get install --yes lua-check
       - run: make ${{ matrix.targets }}
 
   library:

@@ -1,6 +1,6 @@
 //! The suffixes of the auxiliary keys that quorlock stores beside locks. A lock's key must not end in one of them.
 
-/// Suffix of a lock's fencing counter. `src/redis/scripts/lock.lua` has the same text.
+/// Suffix of a lock's fencing counter. `src/redis/scripts/modules/counter.lua` has the same text.
 pub(crate) const COUNTER_SUFFIX: &str = "#fence";
 /// Follows the key prefix to name a node's table of fencing counters. It contains the table's format number, and ends in `#views`,
 /// which older versions reserve. `src/redis/scripts/modules/counter.lua` has the same text.
@@ -19,11 +19,12 @@ pub(crate) const MASTER_SUFFIX: &str = "#master#views";
 pub(crate) const PARTITIONS_SUFFIX: &str = "#partitions#views";
 /// Suffix of the key with a client's description: its name, host and process ID.
 pub(crate) const CLIENT_SUFFIX: &str = "#client";
-/// Suffix of a completion mark. `lock.lua` has the same text.
+/// Suffix of a completion mark. `owner.lua` has the same text.
 pub(crate) const DONE_SUFFIX: &str = "#done";
-/// Suffix of the key with an election leader's term. `lock.lua` has the same text.
+/// Suffix of the key with an election leader's term. `owner.lua` has the same text.
 pub(crate) const TERM_SUFFIX: &str = "#term";
-/// Suffix of the key with a lock's waiters. It ends in `#views`, which older versions reserve. `lock.lua` and `waiter.lua` have the same text.
+/// Suffix of the key with a lock's waiters. It ends in `#views`, which older versions reserve.
+/// `lock.lua` and `waiter.lua` have the same text.
 pub(crate) const QUEUE_SUFFIX: &str = "#queue#views";
 /// Suffix of the temporary keys that test whether a node accepts writes.
 pub(crate) const PROBE_SUFFIX: &str = "#probe";

@@ -137,7 +137,7 @@ fn parse_state(prefix: &str, key: &str, entries: &[Value], now: SystemTime) -> O
         0 => KeyValue::Free,
         1 => parse_value(text, parse_pttl(remaining)?)?,
         // A key of another type: with an expiry it is taken for another library's lock, and without one for unrelated
-        // data. `lock.lua` decides the same way.
+        // data. `owner.lua` decides the same way.
         2 if parse_pttl(remaining)?.is_some() => KeyValue::Other(NOT_A_STRING.into()),
         2 => KeyValue::WrongType,
         _ => return None,

@@ -1,4 +1,4 @@
-//! Judges the replies to a batch of plain acquires. It checks afterwards what `lock.lua` checks beforehand (A10).
+//! Judges the replies to a batch of plain acquires. It checks afterwards what `guards.lua` checks beforehand (A10).
 
 use super::commands;
 use super::evictions::{evicted_keys, expected_evictions};

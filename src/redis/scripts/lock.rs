@@ -1,4 +1,4 @@
-//! Encodes a batch of requests as one call of the lock script. The top of `lock.lua` describes the format.
+//! Encodes a batch of requests as one call of the lock script. The top of `request.lua` describes the format.
 
 use std::fmt::Write;
 use std::sync::{Arc, OnceLock};
@@ -321,7 +321,7 @@ fn encode_alone(item: &Item<'_>, target: &Target) -> Encoded {
     }
 }
 
-/// Appends a request as `lock.lua` describes it: the operation's letter, the owner token, a text, and numbers.
+/// Appends a request as `request.lua` describes it: the operation's letter, the owner token, a text, and numbers.
 fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     let request = item.request;
     let owner = item.owner_text();

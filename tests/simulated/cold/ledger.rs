@@ -77,7 +77,7 @@ impl Ledger {
         }
     }
 
-    /// `lock.lua` describes the format of a request.
+    /// `request.lua` describes the format of a request.
     fn note_request(&mut self, time: u64, client: usize, request: &[u8]) {
         match request {
             [b'a' | b'A' | b's' | b'S' | b'e', rest @ ..] => {

@@ -1,4 +1,4 @@
-//! Names what happens on a server, so that a simulation can require these events. `lock.lua` defines the requests and answers.
+//! Names what happens on a server, so that a simulation can require these events. `request.lua` and `lock.lua` define the formats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
