@@ -2,13 +2,16 @@
 
 local queues, groups = require('queue'), require('group')
 
+-- Returns nothing for a malformed field. `tonumber` would read "-1" as 2^64, and a loop up to that number would block the server.
+local function last_permit_of(entry) return entry.last_permit:find('%x%x') and tonumber(entry.last_permit, 16) end
+
 -- Returns the numbers of the permits that are free for this entry. A hand-over asks for each entry, so the last result is kept.
 local known_group, known_limit, known_free
 local function free_for(entry, group)
   if group == known_group and entry.last_permit == known_limit then return known_free end
   local taken, free = {}, {}
   for number in groups.taken_permits(group) do taken[tonumber(number)] = true end
-  for number = 0, tonumber(entry.last_permit, 16) or 0 do
+  for number = 0, last_permit_of(entry) or 0 do
     if not taken[number] then free[#free + 1] = number end
   end
   known_group, known_limit, known_free = group, entry.last_permit, free
@@ -23,7 +26,7 @@ local function are_kept(queue, index, entry, group)
   for older = 0, index - 1 do
     local other = queues.entry_at(queue, older)
     -- An older entry with a lower limit may have no use for any of these permits (B5).
-    local last_permit = other.kind == 'p' and tonumber(other.last_permit, 16)
+    local last_permit = other.kind == 'p' and last_permit_of(other)
     if not last_permit or last_permit >= free[1] then rivals = rivals + 1 end
     if rivals == #free then return true end
   end

@@ -224,3 +224,12 @@ fn repeated_release_changes_nothing() {
     script.assert_told(&[]);
     script.assert_queue("", &entries(2..4, WRITER));
 }
+
+#[test]
+fn a_malformed_last_permit_counts_as_zero() {
+    for kind in ["p-105+", "pzz05+", "p 105+"] {
+        let mut script = held_by(1, with_queue("", &entry(2, kind)));
+        assert_eq!(script.delete('r', ""), numbers([0, 0]), "{kind}");
+        script.assert_told(&[(2, 'n', 0)]);
+    }
+}
