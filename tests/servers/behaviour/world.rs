@@ -112,6 +112,11 @@ impl World {
     /// all, and a few hundred would overload the servers.
     async fn store_window(&self) {
         let operator = self.connect(self.builder().observe()).await;
+        // The first change stores 30 s before the new window. Beside a second change, that could reach a test that has already begun.
+        // So the test processes take turns, by a lock on their program's file.
+        let program = std::fs::File::open(env::current_exe().unwrap()).unwrap();
+        let take_turn = move || program.lock().map(|()| program);
+        let _turn = tokio::task::spawn_blocking(take_turn).await.unwrap().unwrap();
         eventually("the window is stored", async || {
             operator.guard_window() == Some(MAX_TTL) || operator.set_guard_window(MAX_TTL).await.is_ok()
         })
