@@ -85,6 +85,7 @@ pub mod design {
     page!(groups, "../docs/design/groups.md");
     page!(holders, "../docs/design/holders.md");
     page!(leases, "../docs/design/leases.md");
+    page!(parking, "../docs/design/parking.md");
     page!(testing, "../docs/design/testing.md");
     page!(waiting, "../docs/design/waiting.md");
     page!(walk, "../docs/design/walk.md");
