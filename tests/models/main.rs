@@ -7,8 +7,10 @@ mod fencing;
 mod groups;
 mod identity;
 mod node;
+mod parking;
 mod partitions;
 mod reconfiguration;
+mod search;
 mod successions;
 
 /// The library's own module, not a copy.

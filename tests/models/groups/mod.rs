@@ -7,21 +7,7 @@ mod exclusion;
 mod server;
 mod tokens;
 
-use std::collections::HashSet;
-use std::hash::Hash;
-
-/// Visits all states. `steps` adds a state's successors, or fails. Returns the number of states, or the first violation.
-fn search<S: Clone + Eq + Hash>(
-    first: S,
-    mut steps: impl FnMut(&S, &mut Vec<S>) -> Result<(), &'static str>,
-) -> Result<usize, &'static str> {
-    let (mut seen, mut open, mut next) = (HashSet::from([first.clone()]), vec![first], Vec::new());
-    while let Some(state) = open.pop() {
-        steps(&state, &mut next)?;
-        open.extend(next.drain(..).filter(|state| seen.insert(state.clone())));
-    }
-    Ok(seen.len())
-}
+use crate::search::search;
 
 /// The share of a writer, which takes the whole key.
 const WRITER: &str = "";
