@@ -19,7 +19,7 @@ use crate::protocol::set::incarnation::{Continuity, Durability, IncarnationId, P
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::token::FencingToken;
 use crate::redis::plain::{self, PlainResult};
-use crate::redis::scripts::lock::{self, Item, Target};
+use crate::redis::scripts::lock::{self, Item, Parking, Target};
 use crate::redis::scripts::table::{Cell, table_key};
 use crate::redis::scripts::{announcement, answer};
 use crate::redis::wire::resp;
@@ -117,6 +117,8 @@ impl Exchange {
             request: &self.request.original,
             latest: self.latest,
             guard: &incarnation.1,
+            // A custom node's replies have no room for a nonce.
+            parking: Parking::Forbidden,
             encoded,
         }
     }

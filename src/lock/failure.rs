@@ -18,12 +18,8 @@ pub(crate) struct SharedFailure {
 }
 
 impl SharedFailure {
-    /// Returns the failure, with the remaining TTLs in its votes reduced by the time that has passed.
     pub(crate) fn failure_now(&self) -> AttemptFailure {
-        AttemptFailure {
-            votes: self.failure.votes.aged(self.at.elapsed()),
-            ..self.failure.clone()
-        }
+        self.failure.clone().aged(self.at.elapsed())
     }
 }
 
@@ -121,14 +117,27 @@ impl AttemptFailure {
         }
     }
 
+    /// Reduces the remaining TTLs in the votes by the time that has passed.
+    pub(crate) fn aged(self, age: Duration) -> AttemptFailure {
+        AttemptFailure {
+            votes: self.votes.aged(age),
+            ..self
+        }
+    }
+
     pub(crate) fn is_held(&self) -> bool {
         self.kind.is_held()
     }
 
-    /// Returns whether the lock may be free: the votes are split, or the lock is merely kept for older waiters. A caller must not be
-    /// told that such a lock is held.
+    /// Returns whether the lock may be free: the votes are split, the lock is merely kept for older waiters, or the replies are as
+    /// old as a parked request. A caller must not be told that such a lock is held.
     pub(crate) fn is_inconclusive(&self) -> bool {
-        self.kind.is_split() || self.places.iter().flatten().any(|place| place.is_free)
+        self.kind.is_split()
+            || self
+                .places
+                .iter()
+                .flatten()
+                .any(|place| place.is_free || place.nonce.is_some())
     }
 
     /// Returns `false` if the failure is an outage: so many nodes have failed that no quorum is left.

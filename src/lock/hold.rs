@@ -3,14 +3,14 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use crate::node::{QueueChange, ReleaseNotice};
+use crate::node::ReleaseNotice;
 use crate::request::claim::{Claim, ReleaseEffects, ReleaseResult};
 use crate::request::cleanup::DeletionListener;
 
 /// This process's waiters for a lock, as the lock's holder sees them.
 pub(crate) trait LocalWaiters: DeletionListener {
-    /// Called once, just before the lock is given up. Returns the release's announcement, and its change to the nodes' queue.
-    fn releasing(&self) -> (ReleaseNotice, Option<QueueChange>);
+    /// Called once, just before the lock is given up. Returns what the release does, except for its listener.
+    fn releasing(&self) -> ReleaseEffects;
 
     /// Called when the lease is lost. Its remaining keys stay until its owner releases or drops it (E6).
     fn lost(&self) {}
@@ -41,21 +41,17 @@ impl Hold {
     }
 
     fn effects(&self) -> ReleaseEffects {
-        let (notice, queue) = match &self.waiters {
-            None => (ReleaseNotice::FREE, None),
+        let mut effects = match &self.waiters {
+            None => ReleaseEffects::announcing(ReleaseNotice::FREE),
             // The key stays until the minimum hold is over. This announcement makes each waiter ask once, and so learn the new expiry.
-            Some(_) if self.claim.has_min_hold_left() => (ReleaseNotice::ABANDONED, None),
+            Some(_) if self.claim.has_min_hold_left() => ReleaseEffects::announcing(ReleaseNotice::ABANDONED),
             Some(waiters) => waiters.releasing(),
         };
-        let listener = self
+        effects.listener = self
             .waiters
             .clone()
             .map(|waiters| waiters as Arc<dyn DeletionListener>);
-        ReleaseEffects {
-            notice: Some(notice),
-            queue,
-            listener,
-        }
+        effects
     }
 
     fn let_next_waiter_ask(&self) {

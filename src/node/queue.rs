@@ -1,9 +1,10 @@
-//! What requests, replies and wake-ups say about the queue of waiters that each node keeps beside a lock (W2, W5, W6).
+//! What requests, replies and wake-ups say about the queue of waiters that each node keeps beside a lock (W2, W5, W6, P1).
 
 use std::time::Duration;
 
 use super::client::ClientId;
 use crate::protocol::group::Kind;
+use crate::protocol::token::FencingToken;
 
 /// The longest turn that an entry can store.
 pub(crate) const LONGEST_TURN: Duration = Duration::from_millis(990);
@@ -45,6 +46,8 @@ pub(crate) enum QueueChange {
         /// Whether plain commands may be tried first, which ignore the queue (A10): the client has its turn, or knows of no other waiter.
         may_bypass: bool,
     },
+    /// With an acquire: yield to older entries, store the entry if refused, and park the request for at most `limit` (P1).
+    Park { entry: Entry, limit: Duration },
     /// With the deletion of a failed attempt's key: restore the entry, and wake the oldest entry if that is another (W3).
     GiveBack(Entry),
     /// With a release that the next task's acquire follows: store that task's entry first, if others wait.
@@ -61,6 +64,17 @@ pub(crate) enum QueueChange {
     Check,
 }
 
+impl QueueChange {
+    /// Returns the entry that a node stores if it refuses the acquire.
+    pub(crate) fn stored_if_refused(self) -> Option<Entry> {
+        match self {
+            QueueChange::Wait { entry, enqueues, .. } => enqueues.then_some(entry),
+            QueueChange::Park { entry, .. } => Some(entry),
+            _ => None,
+        }
+    }
+}
+
 /// A refused waiter's place in one node's queue.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +88,8 @@ pub struct QueuePlace {
     pub(crate) is_free: bool,
     /// Whether the node has tested the client's inbox, and has counted a subscriber.
     pub(crate) is_counted: bool,
+    /// If the node has parked the request: the random number of that copy (P8).
+    pub(crate) nonce: Option<u64>,
 }
 
 /// A node's message in a client's inbox.
@@ -83,4 +99,14 @@ pub(crate) enum WakeUp {
     Turn { permit: u16 },
     /// The entry is a backup, and must ask after this time.
     Backup { after: Duration },
+    /// A release has executed the entry's parked request.
+    Grant(ParkedGrant),
+}
+
+/// The answer to a parked request. Anybody may have published it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ParkedGrant {
+    pub(crate) nonce: u64,
+    /// `None` for a lock without fencing tokens.
+    pub(crate) counter: Option<FencingToken>,
 }

@@ -56,6 +56,14 @@ impl LockSettings {
         }
     }
 
+    /// Returns whether a waiter's request may be parked. The minimum and the maximum hold count from the attempt's start, and a
+    /// provisional lease gets them later.
+    pub(crate) fn may_park(&self) -> bool {
+        self.held_from.is_some()
+            && self.min_hold.is_zero()
+            && self.max_hold.is_none_or(|limit| limit >= self.ttl)
+    }
+
     /// Fails if the TTL was shortened to the guard window. `relying` names the feature that needs the full TTL, for the error
     /// message.
     pub(crate) fn check_full_ttl(&self, relying: &'static str) -> Result<(), ConfigError> {

@@ -66,6 +66,7 @@ pub(crate) enum Operation {
         deletion: Deletion,
         share: Option<Share>,
         queue: Option<QueueChange>,
+        parked: OnParked,
     },
     /// An operator or the client's own clean-up removes a key.
     Delete(Deletion),
@@ -163,6 +164,16 @@ impl Deletion {
     }
 }
 
+/// What a release does about the lock's parked request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OnParked {
+    Ignore,
+    /// Remove the request if it is this owner's (P6).
+    Withdraw,
+    /// The same, and execute another owner's request (P2).
+    Execute,
+}
+
 /// A completion mark to set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetMark {
@@ -254,6 +265,26 @@ impl Request {
             Operation::ChangeQueue(change) => Some(change),
             _ => None,
         }
+    }
+
+    /// Returns how long a node may park this acquire. `None` if it may not.
+    pub(crate) fn parking_limit(&self) -> Option<Duration> {
+        match self.acquire()?.queue {
+            Some(QueueChange::Park { limit, .. }) => Some(limit),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn on_parked(&self) -> OnParked {
+        match self.operation {
+            Operation::Release { parked, .. } => parked,
+            _ => OnParked::Ignore,
+        }
+    }
+
+    /// Returns whether the request may read or write the lock's parked request.
+    pub(crate) fn concerns_parking(&self) -> bool {
+        self.parking_limit().is_some() || self.on_parked() != OnParked::Ignore
     }
 
     pub(crate) fn acquire(&self) -> Option<&Acquire> {

@@ -75,6 +75,14 @@ impl Outcome {
         matches!(self, Outcome::Granted { .. })
     }
 
+    /// Returns the random number of a request that the node has parked (P8).
+    pub(crate) fn nonce(&self) -> Option<u64> {
+        match self {
+            Outcome::Refused(refusal) => refusal.place?.nonce,
+            _ => None,
+        }
+    }
+
     /// Returns the outcome as users see it in [`Votes`](crate::Votes).
     pub(crate) fn reply(&self) -> Reply {
         match *self {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Acquire, LOG_TARGET, certify, split_vote};
+use super::{Acquire, LOG_TARGET, SLOW_REPLIES, certify, parked, split_vote};
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::hold::Hold;
 use crate::lock::lease::Lease;
@@ -26,8 +26,6 @@ use crate::sys::spans::{Instrument, Span};
 use crate::sys::timer::timeout;
 use crate::sys::{host, spans};
 
-/// How long a refused waiter waits for the replies of the slower nodes, unless the others have taken longer.
-const SLOW_REPLIES: Duration = Duration::from_millis(10);
 /// Behind this many entries, a waiter does not look up a holder that has had the lock for less than `NEW_HOLD`.
 const FAR_BACK: u16 = 4;
 const NEW_HOLD: Duration = Duration::from_millis(40);
@@ -108,21 +106,23 @@ impl Acquire {
         owner: OwnerToken,
         queue: Option<QueueChange>,
     ) -> Result<Lease, AttemptFailure> {
-        let (span, began) = (spans::attempt(), Instant::now());
+        let (span, began, mut parked_for) = (spans::attempt(), Instant::now(), None);
         // Boxed, so that a waiter's future is small between attempts.
-        let outcome = Box::pin(self.run_attempt(owner, queue))
+        let outcome = Box::pin(self.run_attempt(owner, queue, &mut parked_for))
             .instrument(span.clone())
             .await;
-        let took = began.elapsed();
+        let took = began.elapsed().saturating_sub(parked_for.unwrap_or_default());
         self.context.history().record_attempt(took);
         log_attempt(&span, &outcome, self.settings.label, took);
         outcome
     }
 
+    /// Sets `parked_for` if the attempt has waited for a release.
     async fn run_attempt(
         &self,
         owner: OwnerToken,
         queue: Option<QueueChange>,
+        parked_for: &mut Option<Duration>,
     ) -> Result<Lease, AttemptFailure> {
         let (settings, clock) = (&self.settings, &self.context.clock);
         // Every early return drops `claim`, which deletes the keys (A6).
@@ -134,6 +134,15 @@ impl Acquire {
             queue,
             settings,
         );
+        if let Some(limit) = claim.round.outstanding.request().parking_limit() {
+            claim.round.settle(|tally| tally.responsive().is_some()).await;
+            if parked::is_parked(&claim.round) {
+                let began = Instant::now();
+                let outcome = Box::pin(self.await_release(claim, limit)).await;
+                *parked_for = Some(began.elapsed());
+                claim = outcome?;
+            }
+        }
         if split_vote::verdict(&mut claim, self.last.as_ref()).await != Verdict::Won {
             // More replies may be needed to distinguish a held lock from unreachable nodes. A quorum of replies is enough (R5).
             claim.round.settle(|tally| tally.responsive().is_some()).await;
@@ -147,7 +156,7 @@ impl Acquire {
                 ))
                 .await;
             }
-            return Err(self.explain_refusal(&claim));
+            return Err(self.explain_refusal(&claim.round));
         }
         let (token, votes) = if settings.fencing {
             certify::certify(&mut claim, settings).await
@@ -185,6 +194,9 @@ impl Acquire {
             return Err(failure);
         }
 
+        if parked_for.is_some() && !self.retry.is_contended() {
+            metrics::contended(settings.label);
+        }
         let round_trip = claim.round.round_trip();
         let waiters = self.queues.granted(
             &self.queue_id,
@@ -212,7 +224,8 @@ impl Acquire {
             token,
             started,
             expiries,
-            attempts: self.retry.attempts() + 1,
+            // To users, a single attempt means that the lock was free.
+            attempts: self.retry.attempts() + 1 + u32::from(parked_for.is_some()),
             waited: self.retry.waited(),
         };
         Ok(Lease::start(SharedLease::new(
@@ -224,8 +237,7 @@ impl Acquire {
 
     /// Classifies an attempt that got no quorum of grants. If this client's own keys from an earlier attempt or lease were in the
     /// way, resends their deletions.
-    fn explain_refusal(&self, claim: &PendingClaim) -> AttemptFailure {
-        let round = &claim.round;
+    pub(super) fn explain_refusal(&self, round: &Round) -> AttemptFailure {
         let mut votes = round.votes();
         let is_responsive = votes.responsive();
         let mut own_keys_remain = false;
@@ -236,7 +248,7 @@ impl Acquire {
             own_keys_remain |= is_own && self.cleanup.is_failing(node);
             is_own
         });
-        let barrier = claim.barrier();
+        let barrier = round.barrier(round.outstanding.request().share());
         // A node names only one of its readers. Even if this client is already deleting that entry, others may hold the lock.
         let is_held_by_readers = barrier == Some(Barrier::Readers);
         // A node whose deletions succeed is not faulty, however many of this client's tasks compete.

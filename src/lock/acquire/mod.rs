@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `attempt.rs` | one attempt, from the request to the lease |
 //! | `split_vote.rs` | waits for the attempt's verdict, and breaks ties between contenders |
+//! | `parked.rs` | waits for a release to execute the attempt's parked request |
 //! | `undecided.rs` | waits for the outcome of a split vote before the caller is told "held" |
 //! | `certify.rs` | agrees on the attempt's fencing token |
 //! | `queued.rs` | makes attempts whenever the queue allows one |
@@ -16,6 +17,7 @@
 pub(crate) mod attach;
 mod attempt;
 mod certify;
+mod parked;
 mod queued;
 pub(crate) mod reentry;
 pub(crate) mod several;
@@ -23,6 +25,7 @@ mod split_vote;
 mod undecided;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
@@ -43,6 +46,8 @@ use crate::sys::{millis, spans};
 use split_vote::LastAttempt;
 
 const LOG_TARGET: &str = "quorlock::acquire";
+/// How long a refused waiter waits for the replies of the slower nodes, unless the others have taken longer.
+const SLOW_REPLIES: Duration = Duration::from_millis(10);
 
 /// One call to acquire a resource, with its settings and its retry state.
 #[derive(Clone)]

@@ -5,6 +5,7 @@ use crate::error::AcquireError;
 use crate::lock::failure::AttemptFailure;
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{Attempt, Refusal, Ticket};
+use crate::node::QueueChange;
 use crate::protocol::group::Kind;
 use crate::request::reservation::Reservation;
 use crate::sys::metrics::GaugeGuard;
@@ -69,6 +70,15 @@ impl Acquire {
     fn attempt_in_order(&self, mut attempt: Attempt) -> impl Future<Output = Result<Lease, AttemptFailure>> {
         // A writer in the nodes' queue may be waiting for the reader in which this one is nested.
         attempt.queue.take_if(|_| self.settings.overtakes);
+        if let Some(QueueChange::Park { entry, .. }) = attempt.queue
+            && (!self.settings.may_park() || self.context.nodes().lists().is_joint())
+        {
+            attempt.queue = Some(QueueChange::Wait {
+                entry,
+                enqueues: true,
+                may_bypass: false,
+            });
+        }
         self.attempt(attempt)
     }
 

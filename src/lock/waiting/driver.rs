@@ -9,11 +9,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::contention::Contention;
 use super::inbox::Inbox;
 use super::queue::{LocalQueue, Message};
 use super::subscription::{Event, Subscription};
 use crate::lock::failure::SharedFailure;
 use crate::node::Announcement;
+use crate::request::claim::Claim;
 use crate::request::cleanup::{Cleanup, can_enter_runtime};
 use crate::request::context::Context;
 use crate::request::round::Round;
@@ -30,6 +32,7 @@ pub(super) struct Client {
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
     pub(super) inbox: Arc<Inbox>,
+    pub(super) contention: Contention,
 }
 
 /// A queue that tasks, subscriptions and the driver share.
@@ -46,6 +49,8 @@ pub(super) struct State {
     pub(super) queue: LocalQueue,
     /// The latest failure of any waiter. Others report it if they time out just afterwards.
     pub(super) failure: Option<Arc<SharedFailure>>,
+    /// The claim of the head's attempt, while that is parked (P10).
+    pub(super) parked: Option<Box<Claim>>,
     /// When the driver wakes. `None` while no driver runs.
     timer: Option<Instant>,
     /// To the lock's own channel (W8).
@@ -65,6 +70,7 @@ impl SharedQueue {
             state: Mutex::new(State {
                 queue,
                 failure: None,
+                parked: None,
                 timer: None,
                 subscription: None,
             }),
@@ -97,8 +103,12 @@ impl SharedQueue {
         if is_sooner {
             state.timer = wanted;
         }
+        let is_parked = state.queue.is_parked();
+        let given_back = state.parked.take_if(|_| !is_parked);
         drop(state);
 
+        // This restores the entry, so it must precede the messages.
+        drop(given_back);
         for message in messages {
             self.send(message);
         }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use super::driver::SharedQueue;
 use super::registry::{LocalQueues, QueueId};
 use crate::lock::hold::LocalWaiters;
-use crate::node::{Entry, OwnerToken, QueueChange, ReleaseNotice};
+use crate::node::{Entry, OwnerToken, ReleaseNotice};
 use crate::protocol::group::Kind;
+use crate::request::claim::ReleaseEffects;
 use crate::request::cleanup::DeletionListener;
 use crate::request::{Outcome, WaitersLeft};
 
@@ -49,9 +50,10 @@ struct LocalHolder {
 }
 
 impl LocalWaiters for LocalHolder {
-    fn releasing(&self) -> (ReleaseNotice, Option<QueueChange>) {
+    fn releasing(&self) -> ReleaseEffects {
+        let expects_others = self.shared.client.contention.count_release();
         self.shared
-            .update(|state, now| state.queue.releasing(self.number, now))
+            .update(|state, now| state.queue.releasing(self.number, expects_others, now))
     }
 
     fn lost(&self) {
@@ -77,6 +79,7 @@ impl DeletionListener for LocalHolder {
                 .update(|state, now| state.queue.release_was_heard(now));
         }
         if let Some(WaitersLeft { check_after }) = waiters {
+            self.shared.client.contention.met_others();
             self.shared
                 .update(|state, now| state.queue.found_waiters(check_after, now));
         }
@@ -95,8 +98,8 @@ impl Drop for LocalHolder {
 struct Reader(LocalQueues, QueueId);
 
 impl LocalWaiters for Reader {
-    fn releasing(&self) -> (ReleaseNotice, Option<QueueChange>) {
-        (ReleaseNotice::FREE, None)
+    fn releasing(&self) -> ReleaseEffects {
+        ReleaseEffects::announcing(ReleaseNotice::FREE)
     }
 }
 

@@ -7,23 +7,27 @@
 //! |---|---|
 //! | `ticket.rs` | a waiting task's access to its local queue |
 //! | `holder.rs` | a holder's access to its local queue |
+//! | `parked.rs` | a parked attempt's access to its local queue |
 //! | `registry.rs` | finds the local queue for a lock or for a wake-up |
 //! | `driver.rs` | a local queue's mutex and timer, and its requests |
 //! | `inbox.rs` | the channel in which the nodes wake this client |
+//! | `contention.rs` | whether this client often meets others |
 //! | `subscription.rs` | one channel on all nodes |
 //! | `queue/` | the state machine, which decides which task asks the nodes, and when |
 //! | `retry.rs` | the back-off and the time limit of one acquire |
 
+mod contention;
 mod driver;
 mod holder;
 mod inbox;
+mod parked;
 mod queue;
 mod registry;
 mod retry;
 mod subscription;
 mod ticket;
 
-pub(crate) use queue::{Attempt, Refusal};
+pub(crate) use queue::{Attempt, NodeMessage, Refusal, TICK};
 pub(crate) use registry::{LocalQueues, QueueId};
 pub(crate) use retry::{Retry, outage_limit};
 pub(crate) use ticket::Ticket;

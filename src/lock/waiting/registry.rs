@@ -9,6 +9,7 @@ use std::time::Duration;
 use slab::Slab;
 use tokio::time::Instant;
 
+use super::contention::Contention;
 use super::driver::{Client, SharedQueue};
 use super::inbox::Inbox;
 use super::queue::{Identity, LocalQueue};
@@ -105,6 +106,7 @@ impl LocalQueues {
                 context: context.clone(),
                 cleanup: cleanup.clone(),
                 inbox,
+                contention: Contention::default(),
             };
             Registry {
                 client: Arc::new(client),

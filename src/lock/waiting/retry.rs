@@ -86,6 +86,10 @@ impl Retry {
         !std::mem::replace(&mut self.is_contended, true)
     }
 
+    pub(crate) fn is_contended(&self) -> bool {
+        self.is_contended
+    }
+
     /// Starts with short delays again. Called when there is a reason for an attempt.
     pub(crate) fn reset_backoff(&mut self) {
         self.failures = 0;

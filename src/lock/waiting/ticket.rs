@@ -35,7 +35,12 @@ impl LocalQueues {
         let arrival = arrival(&shared, retry);
         let (position, attempt) = shared.update(|state, now| {
             let position = state.queue.join(retry.started(), arrival, now);
-            (position, state.queue.poll(position, Waker::noop(), now))
+            (
+                position,
+                state
+                    .queue
+                    .poll(position, Waker::noop(), shared.client.contention.is_usual(), now),
+            )
         });
         let ticket = Ticket {
             shared,
@@ -82,7 +87,8 @@ impl Ticket {
                 if end.is_some_and(|end| end <= now) {
                     return Poll::Ready(None);
                 }
-                match state.queue.poll(self.position, cx.waker(), now) {
+                let expects_others = self.shared.client.contention.is_usual();
+                match state.queue.poll(self.position, cx.waker(), expects_others, now) {
                     Some(attempt) => Poll::Ready(Some(attempt)),
                     None => Poll::Pending,
                 }
@@ -100,6 +106,7 @@ impl Ticket {
         let (delays, inbox) = (retry.delays(fastrand::u32(..)), &self.shared.client.inbox);
         if failure.places.iter().any(Option::is_some) {
             inbox.keep_open(&failure.places);
+            self.shared.client.contention.met_others();
         }
         self.shared.update(|state, now| {
             state.queue.set_inbox(inbox.state());

@@ -12,10 +12,12 @@ pub(crate) fn is_suitable(item: &Item<'_>, target: &Target, now: i64) -> bool {
     };
     let must_yield = matches!(
         acquire.queue,
-        Some(QueueChange::Wait {
-            may_bypass: false,
-            ..
-        })
+        Some(
+            QueueChange::Wait {
+                may_bypass: false,
+                ..
+            } | QueueChange::Park { .. }
+        )
     );
     if acquire.share.is_some()
         || must_yield

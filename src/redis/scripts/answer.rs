@@ -109,7 +109,14 @@ fn outcome_of_write(entry: &Value, request: &Request) -> Result<Option<Outcome>,
                 Value::Integer(ahead),
                 Value::Integer(flags),
                 rest @ ..,
-            ] if tag == b"q" => Outcome::Refused(refusal(rest, Some(queue::place(*ahead, *flags)))?),
+            ] => {
+                let (nonce, rest) = match (&tag[..], rest) {
+                    (b"q", _) => (None, rest),
+                    (b"p", [nonce, rest @ ..]) => (nonce.as_str(), rest),
+                    _ => return Ok(None),
+                };
+                Outcome::Refused(refusal(rest, Some(queue::place(*ahead, *flags, nonce)))?)
+            }
             fields => Outcome::Refused(refusal(fields, None)?),
         },
         _ => return Ok(None),

@@ -13,6 +13,7 @@
 --   counter, or {counter, limit}       a grant or a raise; with the limit of other permits, if that differs
 --   {ms left, holder, ...}             a refusal; group.lua adds a reason
 --   {'q', older entries, flags, ...}   a waiter's place, and its refusal
+--   {'p', older, flags, nonce, ...}    the same, if the request is parked
 --   {DONE or NOTIFIED, ms}             a deletion that leaves waiters, and when the caller must check the turn (zero: never)
 --   {end, length or ms left}           a completion mark; with the ms left if it has an infix
 --   a text                             an error, which fails only this request. "FORMAT" and a key: the value is unknown, and is kept
@@ -34,7 +35,7 @@ for i = 1, #ARGV - 1 do
   local answer, announcement, request
 
   -- Execute the request. Only the owner's release deletes a key (L1). No answer means success.
-  local is_release = letter == 'r' or letter == 'b'
+  local is_release = letter == 'r' or letter == 'h' or letter == 'b'
   if is_release and try('GET', key) == token then
     local deleted = try('DEL', key)
     answer, announcement = deleted ~= 1 and type(deleted) == 'table' and deleted.err, text
@@ -52,16 +53,17 @@ for i = 1, #ARGV - 1 do
     answer = listeners ~= 0 and type(listeners) == 'number' and NOTIFIED or DONE
   end
 
-  -- After a deletion, pass the lock on to its waiters (W5). Only b, k and q go on without a queue, because they may create it.
+  -- After a deletion, pass the lock on to its waiters (W5). Without a queue, r has nothing to do, and h only if a request is parked.
   local is_deletion = is_release or request.is_deletion
   local stored = is_deletion and try('GET', key .. QUEUE)
-  if stored or is_deletion and letter ~= 'r' then
+  if stored or is_deletion and letter ~= 'r' and (letter ~= 'h' or try('GET', key .. '#parked#views')) then
     local queue = require('queue').decode(key .. QUEUE, stored)
     if not request then
       request = require('request').decode(key, channel_suffix, bytes, letter, token, text, start)
       request.has_deleted_key = is_done
     end
-    local check_after = queue and require('turns')(request, is_done, queue)
+    local parked = request.parking and require('parked').withdraw(request)
+    local check_after = queue and require('turns')(request, is_done, queue, parked)
     if is_done and check_after then answer = { answer, check_after } end
   end
   answers[i] = answer

@@ -11,13 +11,15 @@ use super::marks::{backup_key, backup_number};
 use super::table::{Cell, TableAccess, table_key};
 use super::{LOCK, Script, queue};
 use crate::node::{Fault, OwnerToken, QueueChange, ReleaseNotice};
-use crate::options::{BEYOND_ANY_TTL, COUNTER_SUFFIX, DONE_SUFFIX, QUEUE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX};
+use crate::options::{
+    BEYOND_ANY_TTL, COUNTER_SUFFIX, DONE_SUFFIX, PARKED_SUFFIX, QUEUE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX,
+};
 use crate::protocol::group::Share;
 use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::restart_guard::{Guard, after};
 use crate::protocol::token::FencingToken;
 use crate::redis::wire::resp;
-use crate::request::{Acquire, Counting, Deletion, Encoded, Operation, Request, SetMark};
+use crate::request::{Acquire, Counting, Deletion, Encoded, OnParked, Operation, Request, SetMark};
 
 /// The largest integer that Lua represents exactly. As microseconds since 1970, it is in the year 2255.
 const MAX_EXACT: i64 = (1 << 53) - 1;
@@ -132,6 +134,16 @@ fn micros_between(earlier: i64, later: i64) -> Duration {
     Duration::from_micros(u64::try_from(later.saturating_sub(earlier)).unwrap_or(0))
 }
 
+/// Whether a node takes part in parking (P1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Parking {
+    Allowed,
+    /// The node's grants need checks that only a reply gets. A request may have been parked before that was known.
+    Unsuitable,
+    /// The user may not declare the keys.
+    Forbidden,
+}
+
 /// One request in a call of the script.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Item<'a> {
@@ -139,6 +151,7 @@ pub(crate) struct Item<'a> {
     /// The request's deadline, in microseconds of the node's clock. After it, the script neither sets nor extends the key (A9).
     pub(crate) latest: i64,
     pub(crate) guard: &'a Guard,
+    pub(crate) parking: Parking,
     /// The request's bytes, if another node has encoded them. Only for an acquire as plain commands, and for a release.
     pub(crate) encoded: &'a OnceLock<Encoded>,
 }
@@ -167,11 +180,19 @@ impl Item<'_> {
         match self.request.operation {
             Operation::Mark { .. } | Operation::CheckIncarnation => 2,
             Operation::Proclaim { .. } => 1,
-            _ => usize::from(self.uses_counter()) + usize::from(self.declares_queue(target)),
+            _ => [
+                self.uses_counter(),
+                self.declares_queue(target),
+                self.declares_parked(),
+            ]
+            .map(usize::from)
+            .iter()
+            .sum(),
         }
     }
 
-    /// Appends the lock's other keys that the script may touch for this request: a mark and its backup, a term, a counter, or a queue.
+    /// Appends the lock's other keys that the script may touch for this request: a mark and its backup, a term, a counter, a queue, or a
+    /// parked request.
     fn declare_keys(&self, target: &Target, to: &mut BytesMut) {
         let key = &self.request.key;
         match self.request.operation {
@@ -187,6 +208,20 @@ impl Item<'_> {
         if self.declares_queue(target) {
             target.write_key(key, QUEUE_SUFFIX, to);
         }
+        if self.declares_parked() {
+            target.write_key(key, PARKED_SUFFIX, to);
+        }
+    }
+
+    pub(crate) fn declares_parked(&self) -> bool {
+        self.parking != Parking::Forbidden && self.request.concerns_parking()
+    }
+
+    fn on_parked(&self) -> OnParked {
+        match self.parking {
+            Parking::Allowed => self.request.on_parked(),
+            Parking::Unsuitable | Parking::Forbidden => self.request.on_parked().min(OnParked::Withdraw),
+        }
     }
 
     /// A user whose key patterns exclude the table of counters may be limited to the keys of an earlier release.
@@ -196,7 +231,9 @@ impl Item<'_> {
     }
 
     pub(crate) fn uses_counter(&self) -> bool {
-        self.request.counting().is_some() || matches!(self.request.operation, Operation::Raise { .. })
+        self.request.counting().is_some()
+            || matches!(self.request.operation, Operation::Raise { .. })
+            || self.on_parked() == OnParked::Execute
     }
 
     /// Applies when a detached lease is extended on a server that may have been a replica, and so may have missed the lease's
@@ -289,6 +326,7 @@ pub(crate) fn encode<'a>(
             .request
             .deletion()
             .is_some_and(|deletion| deletion.keep_until.is_none())
+            && item.on_parked() == item.request.on_parked()
         {
             // Such a release has the same bytes for every node.
             to.extend_from_slice(&item.encoded.get_or_init(|| encode_alone(&item, target)).bytes);
@@ -394,8 +432,13 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             end_of_text(0, to);
         }
     }
+    match item.on_parked() {
+        OnParked::Ignore => {}
+        OnParked::Withdraw => to.put_u8(b'1'),
+        OnParked::Execute => to.put_u8(b'2'),
+    }
     if let Some(change) = request.queue_change() {
-        queue::write(change, to);
+        queue::write(change, item.parking == Parking::Allowed, to);
     }
 }
 
@@ -413,6 +456,7 @@ fn letter(request: &Request, keeps_key: bool) -> u8 {
             queue: Some(QueueChange::GiveBack(_)),
             ..
         } => b'b',
+        Operation::Release { .. } if request.concerns_parking() => b'h',
         Operation::Release { .. } | Operation::Delete(_) => b'r',
         Operation::SendControlMessage { .. } => b'k',
         Operation::ChangeQueue(_) => b'q',

@@ -29,7 +29,7 @@ use script::with_modules;
 /// Acquires, renews and releases locks.
 pub(crate) const LOCK: &str = with_modules!(
     "lock.lua", "request", "call", "queue", "permits", "turns", "waiter", "guards", "acquire", "counter",
-    "owner", "group", "marks"
+    "parked", "owner", "group", "marks"
 );
 /// Creates or replaces a node's incarnation record (M1).
 pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
 
-use crate::node::{Entry, InboxState, LONGEST_TURN, QueueChange, QueuePlace, WakeUp};
+use crate::node::{Entry, InboxState, LONGEST_TURN, ParkedGrant, QueueChange, QueuePlace, WakeUp};
 use crate::protocol::group::Kind;
+use crate::protocol::token::FencingToken;
+use crate::sys::host;
 
 // The flags of a place.
 const STORED: i64 = 1;
@@ -14,9 +16,18 @@ const LAST: i64 = 2;
 const FREE: i64 = 4;
 const COUNTED: i64 = 8;
 
-/// Appends the change's letter and its entry.
-pub(super) fn write(change: QueueChange, to: &mut BytesMut) {
+/// Appends the change's letter and its entry. Unless the node `may_park`, a waiter only stores its entry.
+pub(super) fn write(change: QueueChange, may_park: bool, to: &mut BytesMut) {
     let (letter, entry) = match change {
+        QueueChange::Park { entry, limit } if may_park => {
+            to.put_u8(b'p');
+            write_entry(entry, to);
+            // Drawn here, so that each copy of the request has its own (P8).
+            let (high, low) = host::random_uuid().as_u64_pair();
+            let _ = write!(to, "{:016x}{}", high ^ low, limit.as_millis().max(1));
+            return;
+        }
+        QueueChange::Park { entry, .. } => (b'e', Some(entry)),
         QueueChange::Wait { entry, enqueues, .. } => (if enqueues { b'e' } else { b'o' }, Some(entry)),
         QueueChange::GiveBack(entry) => (b'b', Some(entry)),
         QueueChange::StoreNextHead(entry) => (b'h', Some(entry)),
@@ -52,25 +63,32 @@ fn write_entry(entry: Entry, to: &mut BytesMut) {
     );
 }
 
-pub(super) fn place(ahead: i64, flags: i64) -> QueuePlace {
+pub(super) fn place(ahead: i64, flags: i64, nonce: Option<&str>) -> QueuePlace {
     QueuePlace {
         ahead: u16::try_from(ahead).unwrap_or(u16::MAX),
         is_stored: flags & STORED != 0,
         is_last: flags & LAST != 0,
         is_free: flags & FREE != 0,
         is_counted: flags & COUNTED != 0,
+        nonce: nonce.and_then(|nonce| u64::from_str_radix(nonce, 16).ok()),
     }
 }
 
 /// Decodes a message of an inbox into the entry's number and its wake-up. Returns `None` for any other text.
 pub(super) fn wake_up(text: &str) -> Option<(u32, WakeUp)> {
     let number = u32::from_str_radix(text.get(1..7)?, 16).ok()?;
-    let value: u16 = text.get(7..)?.parse().ok()?;
+    let rest = text.get(7..)?;
     let wake_up = match text.get(..1)? {
-        "n" => WakeUp::Turn { permit: value },
-        "b" => WakeUp::Backup {
-            after: Duration::from_millis(value.into()).min(LONGEST_TURN),
+        "n" => WakeUp::Turn {
+            permit: rest.parse().ok()?,
         },
+        "b" => WakeUp::Backup {
+            after: Duration::from_millis(rest.parse().ok()?).min(LONGEST_TURN),
+        },
+        "h" => WakeUp::Grant(ParkedGrant {
+            nonce: u64::from_str_radix(rest.get(..16)?, 16).ok()?,
+            counter: FencingToken::try_from(rest.get(16..)?.parse::<i64>().ok()?).ok(),
+        }),
         _ => return None,
     };
     Some((number, wake_up))

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::cleanup::{Cleanup, DeletionListener};
 use super::context::Context;
 use super::key::NodeId;
-use super::operation::{Acquire, Deletion, Operation, time_left};
+use super::operation::{Acquire, Deletion, OnParked, Operation, time_left};
 use super::outstanding::{DetachedCalls, Outstanding};
 use super::round::Round;
 use crate::node::{Entry, OwnerToken, QueueChange, ReleaseNotice};
@@ -31,7 +31,20 @@ use requester::acquire_timeout;
 pub(crate) struct ReleaseEffects {
     pub(crate) notice: Option<ReleaseNotice>,
     pub(crate) queue: Option<QueueChange>,
+    /// Whether the nodes look for a parked request to execute, which costs time if there is none (P2).
+    pub(crate) hands_over: bool,
     pub(crate) listener: Option<Arc<dyn DeletionListener>>,
+}
+
+impl ReleaseEffects {
+    pub(crate) fn announcing(notice: ReleaseNotice) -> ReleaseEffects {
+        ReleaseEffects {
+            notice: Some(notice),
+            queue: None,
+            hands_over: false,
+            listener: None,
+        }
+    }
 }
 
 /// Whose key a claim has.
@@ -46,6 +59,8 @@ enum Claimant {
 pub(crate) struct Claim {
     requester: Requester,
     claimant: Claimant,
+    /// Whether nodes may have parked the acquire.
+    may_be_parked: bool,
     /// Polls the custom nodes that had not answered when the lock was won.
     slow_acquires: Option<DetachedCalls>,
     /// The end of the minimum hold. An earlier release lets the keys expire at this time instead of deleting them (L4).
@@ -62,6 +77,7 @@ impl Claim {
         Box::new(Claim {
             requester,
             claimant,
+            may_be_parked: false,
             slow_acquires: None,
             keep_until: None,
             span: Span::none(),
@@ -138,6 +154,7 @@ impl Claim {
         ReleaseEffects {
             notice,
             queue,
+            hands_over,
             listener,
         }: ReleaseEffects,
     ) -> Box<GivenUpKey> {
@@ -156,6 +173,11 @@ impl Claim {
             deletion,
             share: self.requester.share,
             queue,
+            parked: match (hands_over, self.may_be_parked) {
+                (true, _) => OnParked::Execute,
+                (false, true) => OnParked::Withdraw,
+                (false, false) => OnParked::Ignore,
+            },
         });
         Box::new(GivenUpKey {
             requester: self.requester.clone(),
@@ -181,6 +203,7 @@ impl Claim {
         ReleaseEffects {
             notice,
             queue,
+            hands_over: false,
             listener: None,
         }
     }
@@ -227,10 +250,21 @@ impl PendingClaim {
         let round = requester.round(request, acquire_timeout(&requester.nodes, settings));
         requester.started = round.started;
         // The claim exists before anything is sent, so that it cleans up if a user's `Node::call` panics.
-        let claim = Claim::new(requester, Claimant::Attempt(entry_of(queue)));
+        let entry = queue.and_then(QueueChange::stored_if_refused);
+        let mut claim = Claim::new(requester, Claimant::Attempt(entry));
+        claim.may_be_parked = matches!(queue, Some(QueueChange::Park { .. }));
         let mut pending = PendingClaim { round, claim };
         pending.round.send_to_members_first();
         pending
+    }
+
+    /// Separates the duty to delete the keys from the round, which must not win without it (P10).
+    pub(crate) fn into_parts(self) -> (Round, Box<Claim>) {
+        (self.round, self.claim)
+    }
+
+    pub(crate) fn from_parts(round: Round, claim: Box<Claim>) -> PendingClaim {
+        PendingClaim { round, claim }
     }
 
     pub(crate) fn owner(&self) -> OwnerToken {
@@ -239,7 +273,11 @@ impl PendingClaim {
 
     /// Returns the entry that a node stores if it refuses this attempt.
     pub(crate) fn entry(&self) -> Option<Entry> {
-        entry_of(self.round.outstanding.request().queue_change())
+        self.round
+            .outstanding
+            .request()
+            .queue_change()?
+            .stored_if_refused()
     }
 
     /// Returns whether the acquire was resent to this node (A8). If so, the first copy may still be executed after the reply.
@@ -303,12 +341,5 @@ impl PendingClaim {
         self.round.abandon();
         let effects = self.claim.own_effects();
         self.claim.send_release(effects).outcome().await;
-    }
-}
-
-fn entry_of(queue: Option<QueueChange>) -> Option<Entry> {
-    match queue? {
-        QueueChange::Wait { entry, enqueues, .. } => enqueues.then_some(entry),
-        _ => None,
     }
 }

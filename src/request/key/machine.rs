@@ -111,6 +111,10 @@ impl KeyMachine {
         if self.phase != Phase::Owned || answer.as_ref().is_err_and(Fault::may_have_executed) {
             return;
         }
+        // A release may execute a parked write until its deadline (P7).
+        if answer.as_ref().is_ok_and(|outcome| outcome.nonce().is_some()) {
+            return;
+        }
         if answer.as_ref().is_ok_and(Outcome::is_grant) {
             self.may_exist = true;
             self.has_granted_acquire |= is_acquire;

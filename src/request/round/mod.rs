@@ -23,7 +23,7 @@ use super::outstanding::Outstanding;
 use super::voters::nodes::Nodes;
 use super::voters::voter::Baseline;
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{Fault, QueuePlace};
+use crate::node::{Fault, ParkedGrant, QueuePlace};
 use crate::protocol::group::{self, AttemptResponse, Barrier, Share};
 use crate::protocol::quorum::{Tallies, Verdict, Vote, quorum};
 use crate::sys::clock::Moment;
@@ -174,7 +174,7 @@ impl Round {
     }
 
     /// Takes the answers that have arrived. The others wake `cx`, as soon as they could decide something.
-    fn take_answers(&mut self, cx: &mut task::Context<'_>) {
+    pub(crate) fn take_answers(&mut self, cx: &mut task::Context<'_>) {
         self.outstanding.poll_calls(cx);
         let mut has_answer = false;
         while let Some((number, answer)) = self.outstanding.take(self.missing_for_quorum(), Some(cx.waker()))
@@ -215,6 +215,19 @@ impl Round {
             self.sent_at = Instant::now();
             self.send_to(self.nodes.members().len()..self.nodes.len());
         }
+    }
+
+    /// Replaces the refusal of the node that has parked the request under the grant's nonce (P8). Returns whether there is such a node.
+    pub(crate) fn accept_parked(&mut self, ParkedGrant { nonce, counter }: ParkedGrant) -> bool {
+        let request = self.outstanding.request();
+        let node = self.asked().find(|node| self.nonce(*node) == Some(nonce));
+        let Some(node) = node.filter(|_| counter.is_some() == request.counting().is_some()) else {
+            return false;
+        };
+        let grant = Outcome::granted(counter);
+        self.answers[node] = Some(grant.check_counter(request).map(|()| grant));
+        self.recount();
+        true
     }
 
     /// Warns, once for each semaphore and limit, that clients disagree about the number of permits.
@@ -396,6 +409,11 @@ impl Round {
     /// Returns the place in a node's queue, if that node has refused a waiter.
     pub(crate) fn place(&self, number: usize) -> Option<QueuePlace> {
         self.refusal(number)?.place
+    }
+
+    /// Returns the random number under which a node has parked the request, if it has.
+    pub(crate) fn nonce(&self, number: usize) -> Option<u64> {
+        self.outcome(number)?.nonce()
     }
 
     /// Returns why a request for `share` was refused, if readers, a waiting writer or a semaphore are the cause.

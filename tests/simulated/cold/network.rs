@@ -320,6 +320,13 @@ impl World {
         }
     }
 
+    /// Resets the connections that have a subscription. The node counts the subscriber until the client closes its end.
+    pub(super) fn reset_subscriptions(&mut self, client: usize, node: usize) {
+        for connection in self.network.of_client(client) {
+            connection.is_reset |= connection.node == node && connection.is_subscribed;
+        }
+    }
+
     /// Resets the connections between a client and a node. Both keep running.
     pub(super) fn reset_connections(&mut self, client: usize, node: usize) {
         for connection in self.network.of_client(client) {

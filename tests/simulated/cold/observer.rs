@@ -76,6 +76,14 @@ impl Observer {
         {
             self.events.push("turn started");
         }
+        if keyspace
+            .effects
+            .published
+            .iter()
+            .any(|(_, text)| text.starts_with(b"h"))
+        {
+            self.events.push("parked request executed");
+        }
     }
 
     pub(super) fn note_plain_set(&mut self, command: &[&[u8]], reply: &Resp) {
@@ -104,7 +112,7 @@ impl Observer {
                 b'a' | b's' => {
                     self.note_acquire((owner, key.to_vec()), deletions.contains(&(owner, key)), answer)
                 }
-                b'r' | b'b' => {
+                b'r' | b'h' | b'b' => {
                     deletions.push((owner, key));
                     self.note_deletion(owner, answer);
                 }
@@ -157,6 +165,9 @@ fn event_of(operation: u8, answer: &Resp) -> Option<&'static str> {
         (b'a' | b's' | b'e', Resp::Integer(-4)) => "rejected by another incarnation",
         (b'a' | b's', Resp::Integer(-5)) => "rejected by the restart guard",
         (b'e', Resp::Integer(-5)) => "extended within the restart guard",
+        (b'a' | b's', Resp::Array(fields)) if matches!(&fields[0], Resp::Bulk(tag) if **tag == *b"p") => {
+            "request parked"
+        }
         (b'm', Resp::Integer(0..)) => "repaired",
         (b'f', Resp::Integer(0..)) => "counter raised",
         (_, Resp::Bulk(text)) if text.starts_with(b"VIEW") => "earlier view rejected",

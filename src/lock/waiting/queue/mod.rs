@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `outsiders.rs` | shares the lock with clients that do not use the nodes' queue |
 //! | `schedule.rs` | when the head asks next |
+//! | `parking.rs` | what the nodes tell a parked attempt |
 //! | `crowd.rs` | how many clients wait, if the nodes keep no queue |
 //! | `refusal.rs` | what a failed attempt shows |
 //! | `waiters.rs`, `grants.rs` | the tasks that wait, and those that hold |
@@ -14,6 +15,7 @@
 mod crowd;
 mod grants;
 mod outsiders;
+mod parking;
 mod refusal;
 mod schedule;
 mod waiters;
@@ -27,16 +29,20 @@ use tokio::time::Instant;
 
 use crate::node::{
     Announcement, ClientId, Entry, InboxState, LONGEST_TURN, OwnerToken, QueueChange, ReleaseKind,
-    ReleaseNotice, WaitNotice, WakeUp,
+    WaitNotice, WakeUp,
 };
 use crate::protocol::group::Kind;
+use crate::request::claim::ReleaseEffects;
 use crowd::Crowd;
 use grants::{Grant, Grants};
 use outsiders::Outsiders;
+pub(crate) use parking::NodeMessage;
+use parking::{PARKED_BEYOND_TURN, Parking};
 use refusal::Cause;
 pub(crate) use refusal::Refusal;
 pub(super) use schedule::Delays;
-use schedule::{SHORTEST_TURN, Schedule, Signal, TICK};
+pub(crate) use schedule::TICK;
+use schedule::{SHORTEST_TURN, Schedule, Signal};
 pub(super) use waiters::Position;
 use waiters::{Role, Waiters};
 
@@ -82,6 +88,7 @@ pub(super) struct LocalQueue {
     schedule: Schedule,
     outsiders: Outsiders,
     crowd: Crowd,
+    parking: Parking,
     head: HeadState,
     /// This client's entry, if the nodes may have one.
     stored: Option<Entry>,
@@ -115,6 +122,7 @@ impl LocalQueue {
             schedule: Schedule::default(),
             outsiders: Outsiders::default(),
             crowd: Crowd::default(),
+            parking: Parking::default(),
             head: HeadState::Asleep,
             stored: None,
             has_met_others: false,
@@ -134,8 +142,14 @@ impl LocalQueue {
         self.waiters.join(since, arrival)
     }
 
-    /// Returns this task's attempt, or `None` if `waker` is woken for it.
-    pub(super) fn poll(&mut self, position: Position, waker: &Waker, now: Instant) -> Option<Attempt> {
+    /// Returns this task's attempt, or `None` if `waker` is woken for it. A client that `expects_others` begins with the script (W10).
+    pub(super) fn poll(
+        &mut self,
+        position: Position,
+        waker: &Waker,
+        expects_others: bool,
+        now: Instant,
+    ) -> Option<Attempt> {
         match self.waiters.role(position) {
             Some(Role::Admitted(arrival)) => {
                 self.waiters.set_role(position, Role::Asking);
@@ -159,15 +173,49 @@ impl LocalQueue {
         self.stored = enqueues.then_some(entry);
         // On the lock's channel, a release wakes more than one waiter.
         let has_turn = self.schedule.has_turn() && !self.is_listening();
-        let may_bypass = has_turn || !self.has_met_others && !self.was_contended;
-        Some(Attempt {
-            queue: Some(QueueChange::Wait {
+        let may_bypass = has_turn || !(self.has_met_others || self.was_contended || expects_others);
+        let may_park = self.id.kind == Kind::Exclusive && self.inbox != InboxState::Closed;
+        let change = if may_park && !may_bypass && self.parking.is_worthwhile() {
+            let limit = (self.turn() + PARKED_BEYOND_TURN)
+                .min(self.id.request_timeout)
+                .min(self.id.ttl / 10);
+            QueueChange::Park { entry, limit }
+        } else {
+            QueueChange::Wait {
                 entry,
                 enqueues,
                 may_bypass,
-            }),
+            }
+        };
+        self.parking.attempt_began();
+        Some(Attempt {
+            queue: Some(change),
             permit: self.schedule.asked(),
         })
+    }
+
+    /// Records that the attempt with this `entry` is parked until `end`. Returns `false` if its task was passed over.
+    pub(super) fn park(&mut self, entry: Option<Entry>, round_trip: Duration, end: Instant) -> bool {
+        let arrival = entry.map(|entry| entry.arrival);
+        if !matches!(self.head, HeadState::Asking(head, _) if Some(head.arrival) == arrival) {
+            return false;
+        }
+        self.set_round_trip(round_trip);
+        self.has_met_others = true;
+        self.parking.begin(end);
+        true
+    }
+
+    /// Returns the messages for the parked head. `waker` is woken for the next one.
+    pub(super) fn poll_parked(&mut self, waker: &Waker) -> Vec<(usize, NodeMessage)> {
+        if let HeadState::Asking(head, _) = self.head {
+            self.waiters.set_waker(head, waker);
+        }
+        self.parking.take_messages()
+    }
+
+    pub(super) fn end_parking(&mut self) {
+        self.parking.end();
     }
 
     /// Returns an attempt that yields to older entries, and may run beside the head's.
@@ -286,18 +334,19 @@ impl LocalQueue {
             until: now + self.id.ttl,
             location: location.filter(|_| self.id.kind == Kind::Exclusive),
             entry,
+            was_parked: entry.is_some() && self.parking.was_parked(),
             leaves_at: (entry.is_some() && self.has_met_others).then(|| now + self.turn()),
         })
     }
 
-    /// Returns the announcement of this holder's release, and its change to the nodes' queue.
-    pub(super) fn releasing(&mut self, holder: u64, now: Instant) -> (ReleaseNotice, Option<QueueChange>) {
-        let (since, entry) = self
-            .grants
-            .get_mut(holder)
-            .map_or((now, None), |holder| (holder.since, holder.entry.take()));
+    /// Returns what this holder's release does for the lock's waiters.
+    pub(super) fn releasing(&mut self, holder: u64, expects_others: bool, now: Instant) -> ReleaseEffects {
+        let (since, entry, was_parked) = self.grants.get_mut(holder).map_or((now, None, false), |holder| {
+            (holder.since, holder.entry.take(), holder.was_parked)
+        });
         self.was_contended = take(&mut self.has_met_others) || now >= since + LONG_HOLD;
-        let (notice, leaves_gap) = self.outsiders.releasing(now);
+        let (notice, mut leaves_gap) = self.outsiders.releasing(now);
+        leaves_gap |= was_parked && parking::draws_gap(now - since + self.round_trip);
         let mut gap_end = now + self.turn();
         // A client that asked again at once would always be ahead of a crowd.
         let is_in_crowd = self.schedule.is_in_crowd();
@@ -316,7 +365,11 @@ impl LocalQueue {
             }
             _ => entry.map(QueueChange::Leave),
         };
-        (notice, change)
+        ReleaseEffects {
+            queue: change,
+            hands_over: self.id.kind == Kind::Exclusive && expects_others,
+            ..ReleaseEffects::announcing(notice)
+        }
     }
 
     /// Records that this holder's deletions are on their way, so that the next attempt is executed after them.
@@ -354,10 +407,22 @@ impl LocalQueue {
     }
 
     pub(super) fn woken(&mut self, node: usize, wake_up: WakeUp, now: Instant) {
+        if self.stored.is_none() {
+            return;
+        }
         match wake_up {
-            _ if self.stored.is_none() => {}
             WakeUp::Turn { permit } => self.schedule.woken(node, permit, now),
+            // If the attempt has ended, it has given this grant back, and the lock is free.
+            WakeUp::Grant(_) => self.schedule.woken(node, 0, now),
+            WakeUp::Backup {
+                after: Duration::ZERO,
+            } => self.schedule.ask_by(now),
             WakeUp::Backup { after } => self.schedule.ask_by(now + after + TICK),
+        }
+        if self.parking.woken(node, wake_up, now)
+            && let HeadState::Asking(head, _) = self.head
+        {
+            self.waiters.wake(head);
         }
     }
 
@@ -430,6 +495,10 @@ impl LocalQueue {
         if self.head_is_overdue_at().is_some_and(|at| at <= now) {
             // Other clients would leave gaps that nobody uses. A later refusal brings the subscription back.
             self.outsiders.stop_listening();
+            if self.parking.is_parked() {
+                self.parking.end();
+                self.store(None);
+            }
             self.pass_over_head(now);
         }
         self.wake_head_if_due(now);
@@ -447,6 +516,10 @@ impl LocalQueue {
     /// Returns whether a new task would have to wait, as far as this client knows.
     pub(super) fn is_busy(&self, now: Instant) -> bool {
         !self.is_unused() || self.grants.are_full(self.limit(), now) || self.lingers_until.is_some()
+    }
+
+    pub(super) fn is_parked(&self) -> bool {
+        self.parking.is_parked()
     }
 
     pub(super) fn is_listening(&self) -> bool {
@@ -490,6 +563,9 @@ impl LocalQueue {
     fn head_is_overdue_at(&self) -> Option<Instant> {
         match self.head {
             HeadState::Woken(at) => Some(at + 2 * self.turn()),
+            HeadState::Asking(..) if self.parking.is_parked() => {
+                Some(self.parking.due_at()? + 2 * self.turn())
+            }
             HeadState::Asking(_, at) if self.waiters.len() > 1 || self.is_listening() => {
                 Some(at + self.id.request_timeout + 2 * self.turn())
             }

@@ -12,7 +12,7 @@ use crate::request::reservation::RENEWED_WITHIN;
 /// The turn of a client with a round trip of zero. It covers the scheduling delays of a busy host. `turns.lua` has the same time.
 pub(super) const SHORTEST_TURN: Duration = Duration::from_millis(50);
 /// The resolution of the nodes' times.
-pub(super) const TICK: Duration = Duration::from_millis(1);
+pub(crate) const TICK: Duration = Duration::from_millis(1);
 /// How long after the first wake-up a client asks without a quorum of them. The other nodes may be down, or lack the entry.
 const WAKE_UP_DELAY: Duration = Duration::from_millis(5);
 /// How much later than the entry before it a waiter asks unprompted, so that a crowd does not ask at once.

@@ -10,7 +10,7 @@ use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::MAX_SILENCE;
 use crate::redis::connection::link::Link;
 use crate::redis::plain::evictions::expected_evictions;
-use crate::redis::scripts::lock::{self, Item};
+use crate::redis::scripts::lock::{self, Item, Parking};
 use crate::redis::wire::socket::Writer;
 use crate::request::key::{AbandonedConnection, KeyMachine, NodeId, TrackedKey};
 use crate::sys::mutex::lock;
@@ -118,6 +118,7 @@ pub(super) fn abandon((link, writer): (Arc<Link>, Writer)) -> Arc<AbandonedConne
             request,
             latest: 0,
             guard: &Guard::NONE,
+            parking: Parking::Forbidden,
             encoded: &OnceLock::new(),
         };
         lock::encode(

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::node::{Fault, QueueChange, ReleaseKind};
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
-use crate::redis::scripts::lock::Item;
+use crate::redis::scripts::lock::{Item, Parking};
 use crate::redis::wire::resp::Value;
 use crate::request::key::{KeyMachine, NodeId, TrackedKey};
 use crate::request::{Broadcast, Request, Responder};
@@ -24,6 +24,7 @@ pub(super) struct PendingRequest {
     /// For a renewal: why this node's confirmation will not count. Boxed, because requests are moved often.
     pub(super) rejection: Option<Box<Fault>>,
     pub(super) route: Route,
+    pub(super) parking: Parking,
     /// Whether the call must not declare the table of counters or a queue, because the user may lack the right to them.
     pub(super) omits_optional_keys: bool,
 }
@@ -53,6 +54,7 @@ impl PendingRequest {
             guard: None,
             rejection: None,
             route: Route::Undo,
+            parking: Parking::Forbidden,
             omits_optional_keys: false,
         }
     }
@@ -71,6 +73,7 @@ impl PendingRequest {
             request: self.request(),
             latest: self.deadline,
             guard: self.guard.as_deref().unwrap_or(&Guard::NONE),
+            parking: self.parking,
             encoded: &self.responder.broadcast.encoded,
         }
     }

@@ -52,6 +52,7 @@ impl Pipeline {
                     abandoned = std::mem::replace(&mut state.socket, new_socket.take());
                     state.last_reply = now;
                     state.write_error = None;
+                    state.is_parking_forbidden = false;
                     let replaced =
                         Fault::connection_lost("no answer, and another connection has taken its place");
                     (replaced, (!keeps_queue).then_some(Fault::Unregistered))

@@ -40,6 +40,8 @@ use super::link::time::ServerTime;
 use crate::node::Fault;
 use crate::protocol::node::admission::VoteKind;
 use crate::protocol::node::machine::NodeMachine;
+use crate::redis::scripts::lock::Parking;
+use crate::redis::scripts::table::TableAccess;
 use crate::redis::wire::resp::Value;
 use crate::request::{Acquire, Operation, Responder};
 use crate::sys::changes::ChangeCount;
@@ -135,6 +137,7 @@ impl Pipeline {
             guard,
             rejection: rejection.map(Box::new),
             route,
+            parking: self.parking(&state, &responder),
             omits_optional_keys: false,
             responder,
         };
@@ -143,6 +146,20 @@ impl Pipeline {
             self.send(&mut state, vec![request], false);
         } else {
             state.enqueue(request);
+        }
+    }
+
+    fn parking(&self, state: &State, responder: &Responder) -> Parking {
+        let has_table = |link: &Arc<Link>| link.target().table != TableAccess::Forbidden;
+        if !responder.request().concerns_parking()
+            || state.is_parking_forbidden
+            || !state.link().is_some_and(has_table)
+        {
+            Parking::Forbidden
+        } else if state.node.admission().guard.may_evict || self.votes.holds_back_grant(responder) {
+            Parking::Unsuitable
+        } else {
+            Parking::Allowed
         }
     }
 

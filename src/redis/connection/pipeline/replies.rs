@@ -13,7 +13,7 @@ use crate::redis::connection::link::Link;
 use crate::redis::plain::evictions::evicted_keys;
 use crate::redis::plain::{self, PlainResult};
 use crate::redis::scripts::answer;
-use crate::redis::scripts::lock::Dialect;
+use crate::redis::scripts::lock::{Dialect, Parking};
 use crate::redis::scripts::table::TableAccess;
 use crate::redis::wire::resp::Value;
 use crate::request::key::KeyMachine;
@@ -156,6 +156,15 @@ impl Pipeline {
                 for request in requests {
                     self.resend(link, vec![request], has_text);
                 }
+            }
+            Err(Fault::NoPermission { .. })
+                if requests.iter().any(|pending| pending.item().declares_parked()) =>
+            {
+                self.state().is_parking_forbidden = true;
+                for pending in &mut requests {
+                    pending.parking = Parking::Forbidden;
+                }
+                self.resend(link, requests, has_text);
             }
             // The forbidden key may be the table or a queue, which a lock can do without (F7, W2).
             Err(Fault::NoPermission { .. })

@@ -51,6 +51,8 @@ pub(super) struct State {
     pub(super) silence_deadline: Option<Instant>,
 
     pub(super) scripted_cells: ScriptedCells,
+    /// Whether this connection's user may be limited to the keys of a release without parked requests.
+    pub(super) is_parking_forbidden: bool,
     pub(super) lost: LostRequests,
 
     /// Wakes the driver.
@@ -74,6 +76,7 @@ impl State {
             open_batches: 0,
             is_batching: false,
             scripted_cells: ScriptedCells::default(),
+            is_parking_forbidden: false,
             lost: LostRequests::default(),
             in_flight: VecDeque::new(),
             last_reply: Instant::now(),

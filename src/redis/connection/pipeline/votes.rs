@@ -24,6 +24,10 @@ pub(crate) struct PendingVote {
 }
 
 impl VoteGate {
+    pub(super) fn holds_back_grant(&self, responder: &Responder) -> bool {
+        self.replicas.is_some() || self.endpoint.grant_delay(responder.made).is_some()
+    }
+
     pub(super) fn pass(&self, link: &Arc<Link>, responder: Responder, answer: Answer) {
         // Nobody counts the votes for a reservation.
         let is_counted = !matches!(responder.request().operation, Operation::Reserve { .. });

@@ -20,9 +20,10 @@ end
 local cells
 
 -- Returns a cell, or an error's text. Needs only the right +get. A user who may not read the table counts as earlier versions do.
-local function read_cell(cell)
+-- But a parked request runs with another user's rights than its owner's (P3).
+local function read_cell(cell, is_parked)
   cells = cells or try('GET', TABLE) or ''
-  if failed(cells) then return cells.err:find('^WRONGTYPE') and counter_error(TABLE, cells) or 0 end
+  if failed(cells) then return (is_parked or cells.err:find('^WRONGTYPE')) and counter_error(TABLE, cells) or 0 end
   local value = 0
   for place = 8 * cell + 1, 8 * cell + 8 do value = value * 256 + (cells:byte(place) or 0) end
   return value % 2 ^ 53
@@ -50,9 +51,9 @@ local function copy_to_key(counter, left, value, clock)
 end
 
 -- Returns whether `value` must stay out of the cell, because it would lift the tokens of the cell's other locks far ahead (F8).
-local function is_far_ahead(cell, value, clock)
+local function is_far_ahead(cell, value, clock, is_parked)
   if value - clock <= MAX_LEAD then return false end
-  local shared = read_cell(cell)
+  local shared = read_cell(cell, is_parked)
   return type(shared) == 'number' and value - shared > MAX_LEAD
 end
 
@@ -77,12 +78,13 @@ local function count(request, is_grant)
   if stored - time >= TEN_YEARS then return stored end
   local least = math.max(stored, time, request.least)
 
-  local value = request.in_table > 0 and (is_far_ahead(cell, least, time) and least or advance_cell(cell, step, least))
+  local value = request.in_table > 0 and (is_far_ahead(cell, least, time, request.is_parked) and least or advance_cell(cell, step, least))
   if value then
     return value - time < TEN_YEARS and copy_to_key(counter, left, value, math.max(clock, proposed)) or value
   end
 
-  local shared = read_cell(cell)
+  if request.is_parked and request.in_table > 0 then return 'the table of counters cannot be written' end
+  local shared = read_cell(cell, request.is_parked)
   if type(shared) == 'string' then return shared end
   value = math.max(least, shared + step)
   if value - time >= TEN_YEARS then return value end

@@ -42,4 +42,4 @@ local sent_view, run_id = stamp:match(' (%d+)(.*)$', INCARNATION_WIDTH + 1)
 local is_other = is_other_incarnation(record, stamp:sub(1, INCARNATION_WIDTH), run_id)
 local refusal_of_call = is_other and OTHER_INCARNATION or view_refusal(record, sent_view or '0')
 
-return { refusal_of_call = refusal_of_call, deadline = deadline, restart_guard = restart_guard }
+return { record = record, refusal_of_call = refusal_of_call, deadline = deadline, restart_guard = restart_guard }

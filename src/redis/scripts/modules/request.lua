@@ -11,6 +11,7 @@
 --   e  extend      if the owner has the key, set its TTL, but never lower         the TTL
 --   f  fence       if the owner has the key, raise the counter
 --   r  release     if the owner has the key, delete it                            the announcement, if any
+--   h  hand over   as r, where a request may be parked                            as r
 --   b  give back   as r, for a waiter's failed attempt                            as r
 --   k  keep        as r, but let the key expire earlier instead of deleting it    as r
 --   q  queue       change only the queue
@@ -18,13 +19,15 @@
 --   t  term        if the owner has the key, store the owner token and the term   the TTL
 --   w  wait        publish a waiter's announcement                                the announcement
 --
--- r, b, k and q are the *deletions*. An acquire or a deletion may end with a change of the queue: a letter, and an entry (queue.lua).
+-- r, h, b, k and q are the *deletions*. A digit may follow their numbers: 1 removes the owner's parked request, and 2 also executes
+-- another owner's. An acquire or a deletion may end with a change of the queue: a letter, and an entry (queue.lua).
 -- These letters are unrelated to those above. A q without a change only starts the turns that are due.
 --
 --   e  yield to older entries, and store the entry if refused    l  remove the entry
 --   o  yield to older entries                                    u  store the entry
 --   b  restore the entry, and wake only the oldest               h  store the entry, if others wait
 --   c  (no entry) wake only if a turn was missed                 y  remove the entry, if given, and tell only the backups
+--   p  as e, and park the request; the entry is followed by a nonce of 16 characters, and the ms for which the request stays
 
 -- Returns a request as a table. lock.lua has decoded `bytes` up to the numbers, which begin at `start`. guards.lua explains
 -- `latest` and `earliest`, counter.lua the numbers of a, m and f, and owner.lua the others.
@@ -32,7 +35,7 @@ local function decode(key, channel_suffix, bytes, letter, token, text, start)
   local is_shared = letter == 'A' or letter == 'S' or letter == 'M'
   local operation = is_shared and letter:lower() or letter
   local r = { key = key, channel_suffix = channel_suffix, operation = operation, is_shared = is_shared, token = token, text = text,
-    latest = false, change = false, entry = false }
+    latest = false, change = false, entry = false, parking = false }
   local fields, rest, _ = struct.unpack, nil, nil
   if operation == 'a' or operation == 'm' then
     r.least, r.latest, r.earliest, r.proposed, r.first_second, r.retention, r.cell, r.in_table, rest = fields('<dddddddd', bytes, start)
@@ -42,7 +45,7 @@ local function decode(key, channel_suffix, bytes, letter, token, text, start)
     r.may_be_released, r.latest, r.earliest = fields('<ddd', bytes, start)
   elseif operation == 'f' then
     r.least, r.cell, r.in_table, r.proposed = fields('<dddd', bytes, start)
-  elseif operation == 'r' or operation == 'b' or operation == 'q' then
+  elseif operation == 'r' or operation == 'h' or operation == 'b' or operation == 'q' then
     r.is_deletion, r.holder_kind, rest = true, fields('<d', bytes, start)
   elseif operation == 'k' then
     r.is_deletion, r.holder_kind, r.keep_ms, rest = true, fields('<dd', bytes, start)
@@ -51,9 +54,13 @@ local function decode(key, channel_suffix, bytes, letter, token, text, start)
   elseif operation == 't' then
     _, r.term = fields('<dd', bytes, start)
   end
+  r.parking = r.is_deletion and tonumber(bytes:sub(rest, rest))
+  if r.parking then rest = rest + 1 end
   if rest and rest <= #bytes then
     r.change = bytes:sub(rest, rest)
-    r.entry = rest < #bytes and require('queue').decode_entry(bytes:sub(rest + 1))
+    local text_of_entry = bytes:sub(rest + 1, rest + 39)
+    r.entry = text_of_entry ~= '' and require('queue').decode_entry(text_of_entry)
+    if r.change == 'p' then r.bytes, r.nonce, r.parked_ms = bytes, bytes:sub(rest + 40, rest + 55), bytes:sub(rest + 56) end
   end
   return r
 end
@@ -62,7 +69,7 @@ end
 local function execute(request)
   local operation = request.operation
   -- These operations grant nothing, so they need no guard. lock.lua has already released a key that holds the owner token itself.
-  if operation == 'r' or operation == 'b' then return require('owner').leave_group(request) end
+  if operation == 'r' or operation == 'h' or operation == 'b' then return require('owner').leave_group(request) end
   if operation == 'k' then return require('owner').keep(request) end
   if operation == 'q' then return nil, '' end
   if operation == 'w' then return nil, request.text end

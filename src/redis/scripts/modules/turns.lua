@@ -1,4 +1,4 @@
--- A deletion's change of the queue, and the hand-over to the next waiters (W3, W5, W6). request.lua lists the changes.
+-- A deletion's change of the queue, and the hand-over to the next waiters (W3, W5, W6, P2, P5). request.lua lists the changes.
 
 local call, queues = require('call'), require('queue')
 -- A wake-up says "your turn, for this permit" (TURN), or "ask after this many ms" (BACKUP).
@@ -14,9 +14,10 @@ local function wake(request, queue, index, letter, digits)
 end
 
 -- W5: tells the entry at `index` and the youngest one to ask after `delay`. If one is dropped, its neighbour takes its place.
-local function tell_backups(request, queue, index, delay)
+-- P5: the entry at `index` asks at once if it `can_park`.
+local function tell_backups(request, queue, index, delay, can_park)
   local digits = ('%03d'):format(delay)
-  repeat until index >= queue.length or wake(request, queue, index, BACKUP, digits)
+  repeat until index >= queue.length or wake(request, queue, index, BACKUP, can_park and '000' or digits)
   repeat until index + 1 >= queue.length or wake(request, queue, queue.length - 1, BACKUP, digits)
 end
 
@@ -102,9 +103,19 @@ local function change_entry(request, queue, index)
   return needs_backups
 end
 
--- Follows a deletion, which has succeeded if `is_done`. Returns after how many ms the caller must check the turn, or zero if it need
--- not. Returns nothing if nobody waits.
-return function(request, is_done, queue)
+-- P2: grants the lock to the first entry, if the `parked` request is that entry's. Returns whether it has.
+local function hand_over(request, queue, parked)
+  local first = queue.length > 0 and queues.entry_at(queue, 0)
+  if not (first and require('parked').execute(request, parked, first)) then return false end
+  queues.remove(queue, 0, first.id)
+  tell_backups(request, queue, 0, SHORTEST_TURN_MS, true)
+  queues.write(queue)
+  return true
+end
+
+-- Follows a deletion, which has succeeded if `is_done`. `parked` is another owner's parked request, if any. Returns after how many ms
+-- the caller must check the turn, or zero if it need not. Returns nothing if nobody has waited.
+return function(request, is_done, queue, parked)
   local change, entry = request.change, request.entry
   -- A node that has refused the holder still has its entry. Apart from that, a late or repeated deletion changes nothing.
   if not is_done and (not entry or change == 'b') then return end
@@ -115,8 +126,12 @@ return function(request, is_done, queue)
 
   local least, woken, delay = queue.turns ~= '' and drop_late(queue) or 0, 0, 0
   local wakes = change ~= 'y' and (change ~= 'c' or least > 0)
+  local hands_over = wakes and request.parking == 2
+  if hands_over and parked and hand_over(request, queue, parked) then return 0 end
   if wakes and queue.length > 0 then woken, delay = start_turns(request, queue, least, queues.MOST_WAITERS) end
-  if woken > 0 or needs_backups then tell_backups(request, queue, woken, woken > 0 and delay or SHORTEST_TURN_MS) end
+  if woken > 0 or needs_backups then
+    tell_backups(request, queue, woken, woken > 0 and delay or SHORTEST_TURN_MS, hands_over and woken == 1)
+  end
   local is_written = queues.write(queue)
   -- The caller checks if there are more waiters than the woken ones and the two backups (W6).
   if queue.length > 0 then return is_written and queue.length > woken + 2 and delay or 0 end

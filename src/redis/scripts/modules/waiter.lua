@@ -7,7 +7,7 @@ return function(request)
   local queue_key = request.key .. '#queue#views'
   local queue = queues.decode(queue_key, redis.pcall('GET', queue_key))
   if not queue then return acquire(request) end
-  local entry, enqueues, was_empty = request.entry, request.change == 'e', queue.length == 0
+  local entry, enqueues, was_empty = request.entry, request.change ~= 'o', queue.length == 0
 
   -- If the entry does not know ("?") whether PUBLISH counts its client on this node ("+"), find that out (W5).
   local subscribers = enqueues and entry.inbox == '?' and call.tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
@@ -36,7 +36,11 @@ return function(request)
     for _, turn in pairs(queues.decode_turns(queue, call.millis())) do soonest = math.min(soonest or turn.left, turn.left) end
     answer = { soonest or 0, '' }
   end
+  local is_stored = has_entry and is_written
+  local is_parked = request.nonce and is_stored and index <= 1 and require('parked').park(request, queue, index, entry, answer, is_free)
   local STORED, LAST, FREE, COUNTED = 1, 2, 4, 8
-  local flags = (has_entry and is_written and STORED or 0) + (index + 1 >= queue.length and LAST or 0)
-  return { 'q', index, flags + (is_free and FREE or 0) + (is_counted and COUNTED or 0), unpack(answer) }
+  local flags = (is_stored and STORED or 0) + (index + 1 >= queue.length and LAST or 0)
+  flags = flags + (is_free and FREE or 0) + (is_counted and COUNTED or 0)
+  if is_parked then return { 'p', index, flags, request.nonce, unpack(answer) } end
+  return { 'q', index, flags, unpack(answer) }
 end

@@ -68,6 +68,8 @@ pub(super) const BUSY: Simulation = Simulation {
         "counter expired",
         "connection given up",
         "turn started",
+        "request parked",
+        "parked request executed",
         "message lost",
         "message overtook",
         "asked again after a refusal",

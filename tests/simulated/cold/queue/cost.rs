@@ -24,7 +24,7 @@ fn messages_for_a_grant_do_not_grow_with_the_waiters() {
 /// Returns the calls and deliveries on all nodes together. Each waiter comes back, so the queue keeps its length.
 fn messages_for_a_grant(seed: u64, ledger: SharedLedger, waiters: usize, grants: usize) -> u64 {
     let mut room = Room::new(seed, ledger.clone(), Kind::Lock, DEFAULT_TTL);
-    room.has_jitter = false;
+    room.latencies.clear();
     let clients = room.add_waiters(&vec![Waiter::Repeats; waiters], 1);
     for node in &mut room.world.nodes {
         node.server.counted_lock = Some(NAME);

@@ -10,6 +10,7 @@
 //! | `cost.rs` | messages for a grant |
 //! | `idle.rs` | how long a free lock idles under faults |
 //! | `order.rs` | the order of grants |
+//! | `parked.rs` | hand-overs by parked requests: their round trips, and their faults |
 //! | `leftovers.rs` | the queue's key goes with its last waiter |
 //! | `missing.rs` | waiters on nodes that cannot keep a queue |
 
@@ -18,6 +19,7 @@ mod idle;
 mod leftovers;
 mod missing;
 mod order;
+mod parked;
 mod room;
 
 use super::{Scenario, Simulation};

@@ -25,7 +25,7 @@ pub(super) const CLEARLY_LATER: u64 = 50;
 /// Longer than a waiter's slowest poll, so that a missed wake-up shows as a time and not as a hang.
 pub(super) const PATIENCE: u64 = 20_000;
 const PERMITS: usize = 3;
-const HOLD: u64 = 5;
+pub(super) const HOLD: u64 = 5;
 /// Enough for a client to connect, ask and subscribe.
 const START_UP: u64 = 100;
 
@@ -89,8 +89,10 @@ pub(super) struct Room {
     pub(super) world: World,
     pub(super) kind: Kind,
     pub(super) waiter_ttl: u64,
-    /// Whether further clients get random latencies. Otherwise each node's latency is constant.
-    pub(super) has_jitter: bool,
+    /// The latencies of further clients. If empty, each node has a constant one.
+    pub(super) latencies: Vec<Latency>,
+    /// How long further waiters have to connect.
+    pub(super) start_up: u64,
     holders: Vec<Holder>,
     grants: Grants,
 }
@@ -110,7 +112,8 @@ impl Room {
             world,
             kind,
             waiter_ttl: DEFAULT_TTL,
-            has_jitter: true,
+            latencies: vec![Latency::Jitter(1, 3); NODES],
+            start_up: START_UP,
             holders: Vec::new(),
             grants: Grants::default(),
         };
@@ -121,12 +124,10 @@ impl Room {
     }
 
     /// Starts a client with the library's default settings. Returns its number.
-    fn start(&mut self, job: impl AsyncFnOnce(&Host, &Redlock) + 'static) -> usize {
+    pub(super) fn start(&mut self, job: impl AsyncFnOnce(&Host, &Redlock) + 'static) -> usize {
         let members = self.world.members.clone();
         let process = self.world.spawn();
-        if self.has_jitter {
-            process.routes.latencies = vec![Latency::Jitter(1, 3); NODES];
-        }
+        process.routes.latencies = self.latencies.clone();
         let host = process.host.clone();
         process.set_job(async move {
             let redlock = host.builder(&members).connect().await.unwrap();
@@ -158,7 +159,7 @@ impl Room {
     /// Lets waiters arrive, `apart` from each other and clearly before any later ones. Returns the numbers of their clients.
     pub(super) fn add_waiters(&mut self, waiters: &[Waiter], apart: u64) -> Vec<usize> {
         let mut clients = Vec::new();
-        let mut arrival = self.world.now + START_UP;
+        let mut arrival = self.world.now + self.start_up;
         for &waiter in waiters {
             let (kind, ttl, grants) = (self.kind, self.waiter_ttl, self.grants.clone());
             let is_reader = kind == Kind::Readers && !self.world.one_in(3);
@@ -181,6 +182,18 @@ impl Room {
         self.world.pass(arrival + START_UP - self.world.now);
         self.world.subscriber_step = 1;
         clients
+    }
+
+    /// Starts a client that is a waiter of the kind `Once` from `arrival` on. Its inbox is open by then.
+    pub(super) fn add_waiter_at(&mut self, arrival: u64) -> usize {
+        let grants = self.grants.clone();
+        self.start(async move |host, redlock| {
+            assert!(redlock.lock(NAME).within(ms(START_UP)).acquire().await.is_err());
+            sleep(ms(arrival.checked_sub(host.now()).expect("ready in time"))).await;
+            host.note("arrived", "");
+            let lease = redlock.lock(NAME).forever().acquire().await.unwrap();
+            hold(host, &grants, lease, false, sleep(ms(HOLD))).await;
+        })
     }
 
     /// Starts a client whose tasks wait together. They are polled and cancelled at random moments, all within three seconds.

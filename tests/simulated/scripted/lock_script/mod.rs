@@ -5,6 +5,7 @@ mod batches;
 mod counters;
 mod incarnations;
 mod keys;
+mod parked;
 mod plain;
 mod queues;
 mod table;

@@ -4,7 +4,7 @@ use super::*;
 use crate::node_model::Runner;
 
 const QUEUE: &str = "lock#queue#views";
-const WRITER: &str = "w0005+";
+pub(super) const WRITER: &str = "w0005+";
 const READER: &str = "r0005+";
 /// A waiter for one of two permits.
 const PERMIT: &str = "p0105+";
@@ -14,24 +14,24 @@ const LAST: i64 = 2;
 const FREE: i64 = 4;
 
 /// Clients arrive in the order of their numbers.
-fn entry(client: u64, kind: &str) -> String {
+pub(super) fn entry(client: u64, kind: &str) -> String {
     format!(" {client:010x}000007{:016}{kind}", 10 * client)
 }
 
-fn entries(clients: impl IntoIterator<Item = u64>, kind: &str) -> String {
+pub(super) fn entries(clients: impl IntoIterator<Item = u64>, kind: &str) -> String {
     clients.into_iter().map(|client| entry(client, kind)).collect()
 }
 
-fn turn(client: u64, left_ms: i64) -> String {
+pub(super) fn turn(client: u64, left_ms: i64) -> String {
     format!(" {client:010x}000007{}000", NOW / MILLISECOND + left_ms)
 }
 
-fn inbox(client: u64) -> String {
+pub(super) fn inbox(client: u64) -> String {
     lock_script::channel(&format!("{client:010x}#client"))
 }
 
 /// Returns a node with this queue, whose lock is free. The first ten clients are subscribed.
-fn with_queue(turns: &str, entries: &str) -> Script {
+pub(super) fn with_queue(turns: &str, entries: &str) -> Script {
     let mut script = Script::new();
     script.command(&["SET", QUEUE, &format!("1{turns};{entries}"), "PX", "9000"]);
     let inboxes = (0..10).map(|client| (inbox(client), 1));
@@ -39,7 +39,7 @@ fn with_queue(turns: &str, entries: &str) -> Script {
     script
 }
 
-fn held_by(holder: u128, mut script: Script) -> Script {
+pub(super) fn held_by(holder: u128, mut script: Script) -> Script {
     script.command(&["SET", KEY, &owner(holder).value(), "PX", "5000"]);
     script
 }
@@ -58,9 +58,20 @@ fn kept(older: i64, flags: i64, left_ms: i64) -> Resp {
 impl Script {
     /// Sends a request of owner 1, and returns its answer.
     fn send(&mut self, letter: char, text: &str, numbers: &[i64], change: &str) -> Resp {
+        self.send_as(owner(1), letter, text, numbers, change)
+    }
+
+    pub(super) fn send_as(
+        &mut self,
+        sender: OwnerToken,
+        letter: char,
+        text: &str,
+        numbers: &[i64],
+        change: &str,
+    ) -> Resp {
         let (keys, mut args) =
             lock_script::arguments(&self.incarnation, &[self.exchange(owner(1), release(None), NOW)]);
-        args[0] = format!("{letter}{}{text}\0", owner(1).value()).into_bytes();
+        args[0] = format!("{letter}{}{text}\0", sender.value()).into_bytes();
         args[0].extend(numbers.iter().flat_map(|number| (*number as f64).to_le_bytes()));
         args[0].extend(change.bytes());
         let reply = Runner::new(lock_script::TEXT).unwrap().run(
@@ -88,7 +99,7 @@ impl Script {
     }
 
     #[track_caller]
-    fn assert_queue(&self, turns: &str, entries: &str) {
+    pub(super) fn assert_queue(&self, turns: &str, entries: &str) {
         assert_eq!(self.keyspace.string(QUEUE), Some(&*format!("1{turns};{entries}")));
     }
 

@@ -1,0 +1,97 @@
+//! What the nodes tell the head while its attempt is in flight or parked (P8 to P11).
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::schedule::TICK;
+use crate::node::{ParkedGrant, WakeUp};
+
+/// A request stays parked for a turn and this time. A waiter that hangs meanwhile gets the lock, and blocks it for a TTL.
+pub(super) const PARKED_BEYOND_TURN: Duration = Duration::from_millis(200);
+/// The mean time between the gaps of a lock that is never free otherwise.
+const TIME_BETWEEN_GAPS: Duration = Duration::from_secs(3);
+
+/// What a node's wake-up means for a request that the node has parked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NodeMessage {
+    Grant(ParkedGrant),
+    /// No release will execute the request, or none after this time.
+    AskBy(Instant),
+}
+
+#[derive(Default)]
+pub(super) struct Parking {
+    /// The latest one of each node. A grant may overtake the reply that says "parked".
+    messages: Vec<(usize, NodeMessage)>,
+    /// When the wait ends. `None` unless the head is parked.
+    end: Option<Instant>,
+    /// When the oldest message arrived that the head has not seen.
+    unseen_since: Option<Instant>,
+    /// Whether the head's latest attempt was parked.
+    was_parked: bool,
+    /// Whether the holder has outlasted a parked request, and no node has spoken since.
+    is_hold_long: bool,
+}
+
+impl Parking {
+    pub(super) fn attempt_began(&mut self) {
+        self.messages.clear();
+        (self.was_parked, self.unseen_since) = (false, None);
+    }
+
+    pub(super) fn begin(&mut self, end: Instant) {
+        (self.end, self.was_parked) = (Some(end), true);
+    }
+
+    pub(super) fn end(&mut self) {
+        self.end = None;
+        self.is_hold_long = self.messages.is_empty();
+    }
+
+    /// Takes a wake-up. Returns whether a parked head must look at it.
+    pub(super) fn woken(&mut self, node: usize, wake_up: WakeUp, now: Instant) -> bool {
+        self.is_hold_long = false;
+        let message = match wake_up {
+            WakeUp::Grant(grant) => NodeMessage::Grant(grant),
+            WakeUp::Turn { .. } => NodeMessage::AskBy(now),
+            // The attempt in flight is the answer to this wake-up (P5).
+            WakeUp::Backup {
+                after: Duration::ZERO,
+            } => return false,
+            WakeUp::Backup { after } => NodeMessage::AskBy(now + after + TICK),
+        };
+        self.messages.retain(|(other, _)| *other != node);
+        self.messages.push((node, message));
+        self.unseen_since.get_or_insert(now);
+        self.is_parked()
+    }
+
+    pub(super) fn take_messages(&mut self) -> Vec<(usize, NodeMessage)> {
+        self.unseen_since = None;
+        self.messages.clone()
+    }
+
+    pub(super) fn is_parked(&self) -> bool {
+        self.end.is_some()
+    }
+
+    pub(super) fn was_parked(&self) -> bool {
+        self.was_parked
+    }
+
+    pub(super) fn is_worthwhile(&self) -> bool {
+        !self.is_hold_long
+    }
+
+    /// Returns since when a parked head should have been polled.
+    pub(super) fn due_at(&self) -> Option<Instant> {
+        let end = self.end?;
+        Some(self.unseen_since.map_or(end, |since| end.min(since)))
+    }
+}
+
+/// Decides whether a release leaves a gap. The holders' times add up to the lock's, so the holders need not agree on anything.
+pub(super) fn draws_gap(hold_and_hand_over: Duration) -> bool {
+    TIME_BETWEEN_GAPS.mul_f64(fastrand::f64()) < hold_and_hand_over
+}
