@@ -18,8 +18,12 @@ pub(crate) struct SharedFailure {
 }
 
 impl SharedFailure {
+    /// Returns the failure, with the remaining TTLs in its votes reduced by the time that has passed.
     pub(crate) fn failure_now(&self) -> AttemptFailure {
-        self.failure.clone().aged(self.at.elapsed())
+        AttemptFailure {
+            votes: self.failure.votes.aged(self.at.elapsed()),
+            ..self.failure.clone()
+        }
     }
 }
 
@@ -114,14 +118,6 @@ impl AttemptFailure {
         match error {
             ExtendError::NoQuorum { votes } => AttemptFailure::after(FailureKind::NoQuorum, &votes),
             _ => AttemptFailure::after(FailureKind::TooLate, granted),
-        }
-    }
-
-    /// Reduces the remaining TTLs in the votes by the time that has passed.
-    pub(crate) fn aged(self, age: Duration) -> AttemptFailure {
-        AttemptFailure {
-            votes: self.votes.aged(age),
-            ..self
         }
     }
 

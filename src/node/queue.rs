@@ -45,9 +45,9 @@ pub(crate) enum QueueChange {
         enqueues: bool,
         /// Whether plain commands may be tried first, which ignore the queue (A10): the client has its turn, or knows of no other waiter.
         may_bypass: bool,
+        /// For how long a node may park the refused request (P1). Plain commands are not tried then.
+        parks_for: Option<Duration>,
     },
-    /// With an acquire: yield to older entries, store the entry if refused, and park the request for at most `limit` (P1).
-    Park { entry: Entry, limit: Duration },
     /// With the deletion of a failed attempt's key: restore the entry, and wake the oldest entry if that is another (W3).
     GiveBack(Entry),
     /// With a release that the next task's acquire follows: store that task's entry first, if others wait.
@@ -62,17 +62,6 @@ pub(crate) enum QueueChange {
     Resume,
     /// Alone: start new turns only if an entry has missed its turn (W6).
     Check,
-}
-
-impl QueueChange {
-    /// Returns the entry that a node stores if it refuses the acquire.
-    pub(crate) fn stored_if_refused(self) -> Option<Entry> {
-        match self {
-            QueueChange::Wait { entry, enqueues, .. } => enqueues.then_some(entry),
-            QueueChange::Park { entry, .. } => Some(entry),
-            _ => None,
-        }
-    }
 }
 
 /// A refused waiter's place in one node's queue.

@@ -66,7 +66,8 @@ pub(crate) enum Operation {
         deletion: Deletion,
         share: Option<Share>,
         queue: Option<QueueChange>,
-        parked: OnParked,
+        /// Whether the node looks for a parked request: to remove the owner's own (P6), or to execute another's (P2).
+        hands_over: bool,
     },
     /// An operator or the client's own clean-up removes a key.
     Delete(Deletion),
@@ -162,16 +163,6 @@ impl Deletion {
     pub(crate) fn keeps_for(&self) -> Option<Duration> {
         self.keep_until.and_then(time_left)
     }
-}
-
-/// What a release does about the lock's parked request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum OnParked {
-    Ignore,
-    /// Remove the request if it is this owner's (P6).
-    Withdraw,
-    /// The same, and execute another owner's request (P2).
-    Execute,
 }
 
 /// A completion mark to set.
@@ -270,21 +261,18 @@ impl Request {
     /// Returns how long a node may park this acquire. `None` if it may not.
     pub(crate) fn parking_limit(&self) -> Option<Duration> {
         match self.acquire()?.queue {
-            Some(QueueChange::Park { limit, .. }) => Some(limit),
+            Some(QueueChange::Wait { parks_for, .. }) => parks_for,
             _ => None,
         }
     }
 
-    pub(crate) fn on_parked(&self) -> OnParked {
-        match self.operation {
-            Operation::Release { parked, .. } => parked,
-            _ => OnParked::Ignore,
-        }
+    pub(crate) fn hands_over(&self) -> bool {
+        matches!(self.operation, Operation::Release { hands_over: true, .. })
     }
 
     /// Returns whether the request may read or write the lock's parked request.
     pub(crate) fn concerns_parking(&self) -> bool {
-        self.parking_limit().is_some() || self.on_parked() != OnParked::Ignore
+        self.parking_limit().is_some() || self.hands_over()
     }
 
     pub(crate) fn acquire(&self) -> Option<&Acquire> {

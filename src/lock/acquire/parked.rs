@@ -32,9 +32,9 @@ impl Acquire {
     ) -> Result<PendingClaim, AttemptFailure> {
         // A task that has been refused before is counted already.
         let _waiter = (!self.retry.is_contended()).then(|| GaugeGuard::waiter(self.settings.label));
-        let (mut round, claim) = pending.into_parts();
+        let (entry, PendingClaim { mut round, claim }) = (pending.entry(), pending);
         let mut wait = Wait::new(&round, limit, self.retry.end());
-        let parked = self.queues.park(&self.queue_id, &round, claim, wait.end);
+        let parked = self.queues.park(&self.queue_id, entry, &round, claim, wait.end);
         let (mut timer, mut armed_for) = (pin!(None), None);
         poll_fn(|cx| {
             round.take_answers(cx);
@@ -51,12 +51,15 @@ impl Acquire {
                 .map_or(Poll::Ready(()), |timer| timer.poll(cx))
         })
         .await;
-        match parked.take_claim() {
-            Some(claim) if round.tally().verdict() == Verdict::Won => {
-                Ok(PendingClaim::from_parts(round, claim))
-            }
-            _ => Err(self.explain_refusal(&round).aged(wait.began.elapsed())),
+        if let Some(claim) = parked
+            .take_claim()
+            .filter(|_| round.tally().verdict() == Verdict::Won)
+        {
+            return Ok(PendingClaim { round, claim });
         }
+        let mut failure = self.explain_refusal(&round);
+        failure.votes = failure.votes.aged(wait.began.elapsed());
+        Err(failure)
     }
 }
 

@@ -70,14 +70,8 @@ impl Acquire {
     fn attempt_in_order(&self, mut attempt: Attempt) -> impl Future<Output = Result<Lease, AttemptFailure>> {
         // A writer in the nodes' queue may be waiting for the reader in which this one is nested.
         attempt.queue.take_if(|_| self.settings.overtakes);
-        if let Some(QueueChange::Park { entry, .. }) = attempt.queue
-            && (!self.settings.may_park() || self.context.nodes().lists().is_joint())
-        {
-            attempt.queue = Some(QueueChange::Wait {
-                entry,
-                enqueues: true,
-                may_bypass: false,
-            });
+        if let Some(QueueChange::Wait { parks_for, .. }) = &mut attempt.queue {
+            parks_for.take_if(|_| !self.settings.may_park() || self.context.nodes().lists().is_joint());
         }
         self.attempt(attempt)
     }

@@ -103,7 +103,7 @@ impl SharedQueue {
         if is_sooner {
             state.timer = wanted;
         }
-        let is_parked = state.queue.is_parked();
+        let is_parked = state.queue.parking.is_parked();
         let given_back = state.parked.take_if(|_| !is_parked);
         drop(state);
 

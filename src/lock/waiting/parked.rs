@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::driver::{SharedQueue, State};
 use super::queue::NodeMessage;
 use super::registry::{LocalQueues, QueueId};
-use crate::node::{OwnerToken, QueueChange};
+use crate::node::{Entry, OwnerToken};
 use crate::request::claim::Claim;
 use crate::request::round::Round;
 
@@ -20,16 +20,18 @@ pub(crate) struct Parked {
 
 impl LocalQueues {
     /// Takes the claim of an attempt that waits for a release until `end`.
-    pub(crate) fn park(&self, id: &QueueId, round: &Round, claim: Box<Claim>, end: Instant) -> Parked {
+    pub(crate) fn park(
+        &self,
+        id: &QueueId,
+        entry: Option<Entry>,
+        round: &Round,
+        claim: Box<Claim>,
+        end: Instant,
+    ) -> Parked {
         let (shared, owner) = (self.get_or_create(id), claim.requester().owner());
         let places: Vec<_> = round.asked().map(|node| round.place(node)).collect();
         shared.client.inbox.keep_open(&places);
         shared.client.contention.met_others();
-        let entry = round
-            .outstanding
-            .request()
-            .queue_change()
-            .and_then(QueueChange::stored_if_refused);
         // A claim sends requests when it is dropped, so it leaves the mutex first.
         let _passed_over = shared.update(|state, _| {
             state.queue.set_inbox(shared.client.inbox.state());
@@ -56,7 +58,7 @@ impl Parked {
             if !self.has_claim(state) {
                 return None;
             }
-            state.queue.end_parking();
+            state.queue.parking.end();
             state.parked.take()
         })
     }

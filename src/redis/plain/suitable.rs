@@ -12,12 +12,10 @@ pub(crate) fn is_suitable(item: &Item<'_>, target: &Target, now: i64) -> bool {
     };
     let must_yield = matches!(
         acquire.queue,
-        Some(
-            QueueChange::Wait {
-                may_bypass: false,
-                ..
-            } | QueueChange::Park { .. }
-        )
+        Some(QueueChange::Wait {
+            may_bypass: false,
+            ..
+        })
     );
     if acquire.share.is_some()
         || must_yield

@@ -19,7 +19,7 @@ use crate::protocol::set::incarnation::Record;
 use crate::protocol::set::restart_guard::{Guard, after};
 use crate::protocol::token::FencingToken;
 use crate::redis::wire::resp;
-use crate::request::{Acquire, Counting, Deletion, Encoded, OnParked, Operation, Request, SetMark};
+use crate::request::{Acquire, Counting, Deletion, Encoded, Operation, Request, SetMark};
 
 /// The largest integer that Lua represents exactly. As microseconds since 1970, it is in the year 2255.
 const MAX_EXACT: i64 = (1 << 53) - 1;
@@ -180,14 +180,11 @@ impl Item<'_> {
         match self.request.operation {
             Operation::Mark { .. } | Operation::CheckIncarnation => 2,
             Operation::Proclaim { .. } => 1,
-            _ => [
-                self.uses_counter(),
-                self.declares_queue(target),
-                self.declares_parked(),
-            ]
-            .map(usize::from)
-            .iter()
-            .sum(),
+            _ => {
+                let of_waiters =
+                    usize::from(self.declares_queue(target)) + usize::from(self.declares_parked());
+                usize::from(self.uses_counter()) + of_waiters
+            }
         }
     }
 
@@ -217,11 +214,8 @@ impl Item<'_> {
         self.parking != Parking::Forbidden && self.request.concerns_parking()
     }
 
-    fn on_parked(&self) -> OnParked {
-        match self.parking {
-            Parking::Allowed => self.request.on_parked(),
-            Parking::Unsuitable | Parking::Forbidden => self.request.on_parked().min(OnParked::Withdraw),
-        }
+    fn executes_parked(&self) -> bool {
+        self.parking == Parking::Allowed && letter(self.request, false) == b'h'
     }
 
     /// A user whose key patterns exclude the table of counters may be limited to the keys of an earlier release.
@@ -233,7 +227,7 @@ impl Item<'_> {
     pub(crate) fn uses_counter(&self) -> bool {
         self.request.counting().is_some()
             || matches!(self.request.operation, Operation::Raise { .. })
-            || self.on_parked() == OnParked::Execute
+            || self.executes_parked()
     }
 
     /// Applies when a detached lease is extended on a server that may have been a replica, and so may have missed the lease's
@@ -326,7 +320,7 @@ pub(crate) fn encode<'a>(
             .request
             .deletion()
             .is_some_and(|deletion| deletion.keep_until.is_none())
-            && item.on_parked() == item.request.on_parked()
+            && !item.request.hands_over()
         {
             // Such a release has the same bytes for every node.
             to.extend_from_slice(&item.encoded.get_or_init(|| encode_alone(&item, target)).bytes);
@@ -432,10 +426,12 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             end_of_text(0, to);
         }
     }
-    match item.on_parked() {
-        OnParked::Ignore => {}
-        OnParked::Withdraw => to.put_u8(b'1'),
-        OnParked::Execute => to.put_u8(b'2'),
+    if request.hands_over() {
+        to.put_u8(if item.executes_parked() && keep.is_none() {
+            b'2'
+        } else {
+            b'1'
+        });
     }
     if let Some(change) = request.queue_change() {
         queue::write(change, item.parking == Parking::Allowed, to);
@@ -456,7 +452,7 @@ fn letter(request: &Request, keeps_key: bool) -> u8 {
             queue: Some(QueueChange::GiveBack(_)),
             ..
         } => b'b',
-        Operation::Release { .. } if request.concerns_parking() => b'h',
+        Operation::Release { hands_over: true, .. } => b'h',
         Operation::Release { .. } | Operation::Delete(_) => b'r',
         Operation::SendControlMessage { .. } => b'k',
         Operation::ChangeQueue(_) => b'q',

@@ -19,7 +19,11 @@ const COUNTED: i64 = 8;
 /// Appends the change's letter and its entry. Unless the node `may_park`, a waiter only stores its entry.
 pub(super) fn write(change: QueueChange, may_park: bool, to: &mut BytesMut) {
     let (letter, entry) = match change {
-        QueueChange::Park { entry, limit } if may_park => {
+        QueueChange::Wait {
+            entry,
+            parks_for: Some(limit),
+            ..
+        } if may_park => {
             to.put_u8(b'p');
             write_entry(entry, to);
             // Drawn here, so that each copy of the request has its own (P8).
@@ -27,7 +31,6 @@ pub(super) fn write(change: QueueChange, may_park: bool, to: &mut BytesMut) {
             let _ = write!(to, "{:016x}{}", high ^ low, limit.as_millis().max(1));
             return;
         }
-        QueueChange::Park { entry, .. } => (b'e', Some(entry)),
         QueueChange::Wait { entry, enqueues, .. } => (if enqueues { b'e' } else { b'o' }, Some(entry)),
         QueueChange::GiveBack(entry) => (b'b', Some(entry)),
         QueueChange::StoreNextHead(entry) => (b'h', Some(entry)),

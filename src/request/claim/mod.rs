@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::cleanup::{Cleanup, DeletionListener};
 use super::context::Context;
 use super::key::NodeId;
-use super::operation::{Acquire, Deletion, OnParked, Operation, time_left};
+use super::operation::{Acquire, Deletion, Operation, time_left};
 use super::outstanding::{DetachedCalls, Outstanding};
 use super::round::Round;
 use crate::node::{Entry, OwnerToken, QueueChange, ReleaseNotice};
@@ -173,11 +173,7 @@ impl Claim {
             deletion,
             share: self.requester.share,
             queue,
-            parked: match (hands_over, self.may_be_parked) {
-                (true, _) => OnParked::Execute,
-                (false, true) => OnParked::Withdraw,
-                (false, false) => OnParked::Ignore,
-            },
+            hands_over: hands_over || self.may_be_parked,
         });
         Box::new(GivenUpKey {
             requester: self.requester.clone(),
@@ -221,7 +217,7 @@ impl Drop for Claim {
 pub(crate) struct PendingClaim {
     /// Declared first, so that the acquires are cancelled before the deletions are sent.
     pub(crate) round: Round,
-    claim: Box<Claim>,
+    pub(crate) claim: Box<Claim>,
 }
 
 impl PendingClaim {
@@ -250,21 +246,11 @@ impl PendingClaim {
         let round = requester.round(request, acquire_timeout(&requester.nodes, settings));
         requester.started = round.started;
         // The claim exists before anything is sent, so that it cleans up if a user's `Node::call` panics.
-        let entry = queue.and_then(QueueChange::stored_if_refused);
-        let mut claim = Claim::new(requester, Claimant::Attempt(entry));
-        claim.may_be_parked = matches!(queue, Some(QueueChange::Park { .. }));
+        let mut claim = Claim::new(requester, Claimant::Attempt(entry_of(queue)));
+        claim.may_be_parked = round.outstanding.request().parking_limit().is_some();
         let mut pending = PendingClaim { round, claim };
         pending.round.send_to_members_first();
         pending
-    }
-
-    /// Separates the duty to delete the keys from the round, which must not win without it (P10).
-    pub(crate) fn into_parts(self) -> (Round, Box<Claim>) {
-        (self.round, self.claim)
-    }
-
-    pub(crate) fn from_parts(round: Round, claim: Box<Claim>) -> PendingClaim {
-        PendingClaim { round, claim }
     }
 
     pub(crate) fn owner(&self) -> OwnerToken {
@@ -273,11 +259,7 @@ impl PendingClaim {
 
     /// Returns the entry that a node stores if it refuses this attempt.
     pub(crate) fn entry(&self) -> Option<Entry> {
-        self.round
-            .outstanding
-            .request()
-            .queue_change()?
-            .stored_if_refused()
+        entry_of(self.round.outstanding.request().queue_change())
     }
 
     /// Returns whether the acquire was resent to this node (A8). If so, the first copy may still be executed after the reply.
@@ -341,5 +323,12 @@ impl PendingClaim {
         self.round.abandon();
         let effects = self.claim.own_effects();
         self.claim.send_release(effects).outcome().await;
+    }
+}
+
+fn entry_of(queue: Option<QueueChange>) -> Option<Entry> {
+    match queue? {
+        QueueChange::Wait { entry, enqueues, .. } => enqueues.then_some(entry),
+        _ => None,
     }
 }

@@ -17,8 +17,6 @@ pub(super) struct Grant {
     pub(super) location: Option<&'static Location<'static>>,
     /// The entry that nodes may have kept, because they refused this holder or granted its plain `SET`.
     pub(super) entry: Option<Entry>,
-    /// Whether the attempt was parked, so that the lock may not have been free before it (P11).
-    pub(super) was_parked: bool,
     /// When to remove that entry, unless the release has done so.
     pub(super) leaves_at: Option<Instant>,
 }

@@ -88,7 +88,7 @@ pub(super) struct LocalQueue {
     schedule: Schedule,
     outsiders: Outsiders,
     crowd: Crowd,
-    parking: Parking,
+    pub(super) parking: Parking,
     head: HeadState,
     /// This client's entry, if the nodes may have one.
     stored: Option<Entry>,
@@ -174,22 +174,16 @@ impl LocalQueue {
         // On the lock's channel, a release wakes more than one waiter.
         let has_turn = self.schedule.has_turn() && !self.is_listening();
         let may_bypass = has_turn || !(self.has_met_others || self.was_contended || expects_others);
-        let may_park = self.id.kind == Kind::Exclusive && self.inbox != InboxState::Closed;
-        let change = if may_park && !may_bypass && self.parking.is_worthwhile() {
-            let limit = (self.turn() + PARKED_BEYOND_TURN)
-                .min(self.id.request_timeout)
-                .min(self.id.ttl / 10);
-            QueueChange::Park { entry, limit }
-        } else {
-            QueueChange::Wait {
+        let may_park = self.id.kind == Kind::Exclusive && self.inbox != InboxState::Closed && !may_bypass;
+        let limit = (self.turn() + PARKED_BEYOND_TURN).min(self.id.request_timeout.min(self.id.ttl / 10));
+        self.parking.attempt_began();
+        Some(Attempt {
+            queue: Some(QueueChange::Wait {
                 entry,
                 enqueues,
                 may_bypass,
-            }
-        };
-        self.parking.attempt_began();
-        Some(Attempt {
-            queue: Some(change),
+                parks_for: (may_park && self.parking.is_worthwhile()).then_some(limit),
+            }),
             permit: self.schedule.asked(),
         })
     }
@@ -214,16 +208,13 @@ impl LocalQueue {
         self.parking.take_messages()
     }
 
-    pub(super) fn end_parking(&mut self) {
-        self.parking.end();
-    }
-
     /// Returns an attempt that yields to older entries, and may run beside the head's.
     pub(super) fn attempt_without_entry(&self, arrival: u64) -> Attempt {
         let change = QueueChange::Wait {
             entry: self.entry(arrival),
             enqueues: false,
             may_bypass: false,
+            parks_for: None,
         };
         Attempt {
             queue: Some(change),
@@ -334,19 +325,19 @@ impl LocalQueue {
             until: now + self.id.ttl,
             location: location.filter(|_| self.id.kind == Kind::Exclusive),
             entry,
-            was_parked: entry.is_some() && self.parking.was_parked(),
             leaves_at: (entry.is_some() && self.has_met_others).then(|| now + self.turn()),
         })
     }
 
     /// Returns what this holder's release does for the lock's waiters.
     pub(super) fn releasing(&mut self, holder: u64, expects_others: bool, now: Instant) -> ReleaseEffects {
-        let (since, entry, was_parked) = self.grants.get_mut(holder).map_or((now, None, false), |holder| {
-            (holder.since, holder.entry.take(), holder.was_parked)
-        });
+        let (since, entry) = self
+            .grants
+            .get_mut(holder)
+            .map_or((now, None), |holder| (holder.since, holder.entry.take()));
         self.was_contended = take(&mut self.has_met_others) || now >= since + LONG_HOLD;
         let (notice, mut leaves_gap) = self.outsiders.releasing(now);
-        leaves_gap |= was_parked && parking::draws_gap(now - since + self.round_trip);
+        leaves_gap |= self.parking.draws_gap(now - since + self.round_trip);
         let mut gap_end = now + self.turn();
         // A client that asked again at once would always be ahead of a crowd.
         let is_in_crowd = self.schedule.is_in_crowd();
@@ -407,16 +398,12 @@ impl LocalQueue {
     }
 
     pub(super) fn woken(&mut self, node: usize, wake_up: WakeUp, now: Instant) {
-        if self.stored.is_none() {
-            return;
-        }
         match wake_up {
+            _ if self.stored.is_none() => return,
             WakeUp::Turn { permit } => self.schedule.woken(node, permit, now),
             // If the attempt has ended, it has given this grant back, and the lock is free.
             WakeUp::Grant(_) => self.schedule.woken(node, 0, now),
-            WakeUp::Backup {
-                after: Duration::ZERO,
-            } => self.schedule.ask_by(now),
+            WakeUp::Backup { after } if after.is_zero() => self.schedule.ask_by(now),
             WakeUp::Backup { after } => self.schedule.ask_by(now + after + TICK),
         }
         if self.parking.woken(node, wake_up, now)
@@ -516,10 +503,6 @@ impl LocalQueue {
     /// Returns whether a new task would have to wait, as far as this client knows.
     pub(super) fn is_busy(&self, now: Instant) -> bool {
         !self.is_unused() || self.grants.are_full(self.limit(), now) || self.lingers_until.is_some()
-    }
-
-    pub(super) fn is_parked(&self) -> bool {
-        self.parking.is_parked()
     }
 
     pub(super) fn is_listening(&self) -> bool {

@@ -21,15 +21,13 @@ pub(crate) enum NodeMessage {
 }
 
 #[derive(Default)]
-pub(super) struct Parking {
+pub(crate) struct Parking {
     /// The latest one of each node. A grant may overtake the reply that says "parked".
     messages: Vec<(usize, NodeMessage)>,
     /// When the wait ends. `None` unless the head is parked.
     end: Option<Instant>,
     /// When the oldest message arrived that the head has not seen.
     unseen_since: Option<Instant>,
-    /// Whether the head's latest attempt was parked.
-    was_parked: bool,
     /// Whether the holder has outlasted a parked request, and no node has spoken since.
     is_hold_long: bool,
 }
@@ -37,14 +35,14 @@ pub(super) struct Parking {
 impl Parking {
     pub(super) fn attempt_began(&mut self) {
         self.messages.clear();
-        (self.was_parked, self.unseen_since) = (false, None);
+        self.unseen_since = None;
     }
 
     pub(super) fn begin(&mut self, end: Instant) {
-        (self.end, self.was_parked) = (Some(end), true);
+        self.end = Some(end);
     }
 
-    pub(super) fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.end = None;
         self.is_hold_long = self.messages.is_empty();
     }
@@ -56,9 +54,7 @@ impl Parking {
             WakeUp::Grant(grant) => NodeMessage::Grant(grant),
             WakeUp::Turn { .. } => NodeMessage::AskBy(now),
             // The attempt in flight is the answer to this wake-up (P5).
-            WakeUp::Backup {
-                after: Duration::ZERO,
-            } => return false,
+            WakeUp::Backup { after } if after.is_zero() => return false,
             WakeUp::Backup { after } => NodeMessage::AskBy(now + after + TICK),
         };
         self.messages.retain(|(other, _)| *other != node);
@@ -72,12 +68,8 @@ impl Parking {
         self.messages.clone()
     }
 
-    pub(super) fn is_parked(&self) -> bool {
+    pub(crate) fn is_parked(&self) -> bool {
         self.end.is_some()
-    }
-
-    pub(super) fn was_parked(&self) -> bool {
-        self.was_parked
     }
 
     pub(super) fn is_worthwhile(&self) -> bool {
@@ -89,9 +81,11 @@ impl Parking {
         let end = self.end?;
         Some(self.unseen_since.map_or(end, |since| end.min(since)))
     }
-}
 
-/// Decides whether a release leaves a gap. The holders' times add up to the lock's, so the holders need not agree on anything.
-pub(super) fn draws_gap(hold_and_hand_over: Duration) -> bool {
-    TIME_BETWEEN_GAPS.mul_f64(fastrand::f64()) < hold_and_hand_over
+    /// Decides whether the release of the latest attempt's lease leaves a gap. The holders' times add up to the lock's, so the holders
+    /// need not agree on anything.
+    pub(super) fn draws_gap(&self, hold_and_hand_over: Duration) -> bool {
+        let is_grant = |(_, message): &(_, _)| matches!(message, NodeMessage::Grant(_));
+        self.messages.iter().any(is_grant) && TIME_BETWEEN_GAPS.mul_f64(fastrand::f64()) < hold_and_hand_over
+    }
 }
