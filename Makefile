@@ -109,8 +109,8 @@ advisories: ## known vulnerabilities of the dependencies; needs the internet
 binary: ## the optimised tool, in target/release
 	$(CARGO) build --locked --release --features cli,tls --bin quorlock
 
-bench: ## speed beside a raw floor and peers, written into docs/reference/benchmarks/
-	@scripts/setup postgresql etcd-server
+bench: ## speed beside peers, on loopback and simulated networks, written into docs/reference/benchmarks/
+	@scripts/setup postgresql
 	scripts/bench
 
 release-check: ## what a release must pass beside .ci/run

@@ -51,7 +51,6 @@ pub mod reference {
     #[doc = text!("../docs/reference/benchmarks/README.md")]
     pub mod benchmarks {
         page!(composite, "../docs/reference/benchmarks/composite.md");
-        page!(contended, "../docs/reference/benchmarks/contended.md");
         page!(fleet, "../docs/reference/benchmarks/fleet.md");
         page!(partitions, "../docs/reference/benchmarks/partitions.md");
         page!(uncontended, "../docs/reference/benchmarks/uncontended.md");

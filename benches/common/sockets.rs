@@ -1,4 +1,4 @@
-//! The floors' connections: blocking sockets, without runtime, timers or real error handling.
+//! The floor's connections: blocking sockets, without runtime, timers or real error handling.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -61,15 +61,11 @@ impl Connections {
         Ok(())
     }
 
-    pub(crate) fn send(&mut self, commands: &[Vec<u8>]) -> Result<(), String> {
+    fn send(&mut self, commands: &[Vec<u8>]) -> Result<(), String> {
         let bytes = commands.concat();
         self.nodes
             .iter_mut()
             .try_for_each(|node| node.write(&bytes, commands.len()))
-    }
-
-    pub(crate) fn send_to(&mut self, node: usize, command: &[u8]) -> Result<(), String> {
-        self.nodes[node].write(command, 1)
     }
 
     pub(crate) fn drain(&mut self) -> Result<(), String> {

@@ -11,10 +11,6 @@ pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     }
 }
 
-pub(crate) fn percentile(sorted: &[f64], percentile: f64) -> f64 {
-    rank(sorted.len(), percentile).map_or(f64::NAN, |rank| sorted[rank])
-}
-
 pub(crate) fn percentile_us(sorted: &[Duration], percentile: f64) -> f64 {
     rank(sorted.len(), percentile).map_or(f64::NAN, |rank| sorted[rank].as_secs_f64() * 1e6)
 }

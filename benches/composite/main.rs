@@ -57,7 +57,7 @@ async fn main() -> Outcome {
     };
     // `cargo test` only shows that it runs.
     let (rounds, length) = if words.iter().any(|word| word == "--bench") {
-        (5, 2_000)
+        (3, 1_000)
     } else {
         (1, 100)
     };

@@ -5,10 +5,14 @@ use std::time::Duration;
 
 use crate::common::Outcome;
 use crate::contender::ContenderKind;
-use crate::plan::{COLLIDING, CONTENDERS, HOLD, Load, ONE_NAME, Plan, QUICK};
+use crate::load::{CONTENDED, DURABLE, FEW_WAITERS, Load, MANY_WAITERS, UNCONTENDED};
+use crate::network::Network;
+use crate::plan::{HOLD, Plan};
 
-const KNOWN: &str = "known: --quick --load LOAD --only NAME --seconds N --warm-up SECONDS --rounds N --hold MS --acquires N \
-                     --json FILE --charts FOLDER";
+const KNOWN: &str = "known: --quick --rows ROWS --only NAME --seconds N --warm-up SECONDS --rounds N --hold MS --json FILE \
+                     --charts FOLDER";
+const ALL_ROWS: [&str; 5] = ["contended", "durable", "uncontended", "one-name", "bursts"];
+const QUICK_ROWS: [&str; 4] = ["regions:3,2,2", "loopback:4,2,4", "durable", "bursts"];
 
 pub(crate) struct Arguments {
     pub(crate) plan: Plan,
@@ -29,13 +33,12 @@ impl Arguments {
             match word.as_str() {
                 "--bench" => benched = true,
                 "--quick" => plan.quick = true,
-                "--load" => plan.loads.extend(loads(&value()?)?),
-                "--only" => only.extend(contenders(&value()?)?),
+                "--rows" => add_rows(&value()?, &mut plan)?,
+                "--only" => only.push(contender(&value()?)?),
                 "--seconds" => plan.window = Some(seconds(&value()?)?),
                 "--warm-up" => plan.warm_up = Some(seconds(&value()?)?),
                 "--rounds" => plan.rounds = Some(count(&value()?)?),
                 "--hold" => plan.hold = seconds(&value()?)? / 1_000,
-                "--acquires" => plan.acquires = Some(count(&value()?)?),
                 "--json" => json = Some(value()?.into()),
                 "--charts" => charts = Some(value()?.into()),
                 _ => return Err(format!("unknown argument `{word}`; {KNOWN}").into()),
@@ -43,42 +46,60 @@ impl Arguments {
         }
         // `cargo test --all-targets` runs benchmarks too, only to check that they run.
         plan.quick |= !benched;
-        if plan.loads.is_empty() {
-            plan.loads = match plan.quick {
-                true => QUICK.to_vec(),
-                false => [&COLLIDING[..], &ONE_NAME[..]].concat(),
-            };
+        if plan.loads.is_empty() && !plan.bursts {
+            for rows in if plan.quick {
+                &QUICK_ROWS[..]
+            } else {
+                &ALL_ROWS[..]
+            } {
+                add_rows(rows, &mut plan)?;
+            }
         }
-        plan.loads.sort_unstable();
-        plan.loads.dedup();
-        plan.contenders = CONTENDERS.to_vec();
+        plan.contenders = ContenderKind::ALL.to_vec();
         plan.contenders
             .retain(|who| only.is_empty() || only.contains(who));
         Ok(Arguments { plan, json, charts })
     }
 }
 
-fn loads(word: &str) -> Outcome<Vec<Load>> {
-    let numbers: Outcome<Vec<usize>> = word.split(',').map(count).collect();
-    match (word, numbers.as_deref()) {
-        ("colliding", _) => Ok(COLLIDING.to_vec()),
-        ("one-name", _) => Ok(ONE_NAME.to_vec()),
-        (_, Ok(&[clients])) => Ok(vec![Load::new(clients, 1, 1)]),
-        (_, Ok(&[clients, tasks, names])) => Ok(vec![Load::new(clients, tasks, names)]),
-        _ => Err(
-            format!("`{word}` is no load; known: colliding; one-name; CLIENTS; CLIENTS,TASKS,NAMES").into(),
-        ),
+fn add_rows(word: &str, plan: &mut Plan) -> Outcome {
+    let loads = match word {
+        "contended" => CONTENDED.to_vec(),
+        "durable" => vec![DURABLE],
+        "uncontended" => UNCONTENDED.to_vec(),
+        "one-name" => vec![FEW_WAITERS, MANY_WAITERS],
+        "bursts" => {
+            plan.bursts = true;
+            Vec::new()
+        }
+        _ => vec![load(word).ok_or_else(|| {
+            let (rows, networks) = (ALL_ROWS.join("; "), Network::ALL.map(Network::name).join("|"));
+            format!("no rows are called `{word}`; known: {rows}; {networks}:CLIENTS,TASKS,NAMES")
+        })?],
+    };
+    for load in loads {
+        if !plan.loads.contains(&load) {
+            plan.loads.push(load);
+        }
     }
+    Ok(())
 }
 
-fn contenders(word: &str) -> Outcome<Vec<ContenderKind>> {
-    let mut found = ContenderKind::matching(word);
-    found.retain(|who| CONTENDERS.contains(who));
-    if found.is_empty() {
-        let names = CONTENDERS.map(ContenderKind::name).join("; ");
-        return Err(format!("no contender is called `{word}`; known: {names}").into());
+fn load(word: &str) -> Option<Load> {
+    let (name, numbers) = word.split_once(':')?;
+    let network = Network::ALL.into_iter().find(|network| network.name() == name)?;
+    let numbers: Outcome<Vec<usize>> = numbers.split(',').map(count).collect();
+    let [clients, tasks, names] = numbers.ok()?.try_into().ok()?;
+    Some(Load::shared(network, clients, tasks, names))
+}
+
+fn contender(word: &str) -> Outcome<ContenderKind> {
+    match word {
+        "quorlock" => Ok(ContenderKind::Quorlock),
+        "rslock" => Ok(ContenderKind::Rslock),
+        "postgres" => Ok(ContenderKind::Postgres),
+        _ => Err(format!("no contender is called `{word}`; known: quorlock; rslock; postgres").into()),
     }
-    Ok(found)
 }
 
 fn count(word: &str) -> Outcome<usize> {

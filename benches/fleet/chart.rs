@@ -1,36 +1,71 @@
-//! The chart of this benchmark: the rates under both kinds of load.
+//! The chart: the rate and the waiting time under each contended load, side by side.
 
 use std::path::Path;
 
-use crate::common::charts::{Drawn, Panel, canvas};
+use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
+
+use crate::common::charts::{Area, COLOURS, Drawn, FONT, canvas};
+use crate::common::report::number;
 use crate::contender::ContenderKind;
-use crate::figures::{RATE, Series};
+use crate::figures::{Figure, P99, RATE, Series};
+use crate::load::{CONTENDED, Load};
+
+/// With the pixels from the left edge to the bars.
+const PANELS: [(&str, Figure, i32); 2] = [
+    ("grants a second; more is better", RATE, 220),
+    ("wait in ms, 99th percentile; less is better", P99, 520),
+];
+const LONGEST_BAR: f64 = 230.0;
+const BAR_HEIGHT: i32 = 16;
+const LOAD_HEIGHT: i32 = 64;
+const TOP: i32 = 42;
 
 pub(crate) fn draw(folder: &Path, contenders: &[ContenderKind], all: &[Series]) -> Drawn {
     std::fs::create_dir_all(folder)?;
     let file = folder.join("fleet.svg");
     let names: Vec<String> = contenders.iter().map(|who| who.name().to_owned()).collect();
-    let (root, left) = canvas(
-        &file,
-        "Grants per second among many clients (median of the rounds)",
-        &names,
-    )?;
-    let panels = [("names that collide", false), ("clients on one name", true)];
-    for (area, (x, one_name)) in left.split_evenly((1, 2)).iter().zip(panels) {
-        let here = || all.iter().filter(|series| (series.load.names == 1) == one_name);
-        let point = |series: &Series| {
-            let load = series.load;
-            let size = if one_name { load.clients } else { load.names };
-            (size as f64, series.median(RATE))
-        };
-        let line = |&who| here().filter(|series| series.who == who).map(point).collect();
-        Panel {
-            x,
-            y: "grants per second; more is better",
-            top: 1.15 * here().map(|series| series.median(RATE)).fold(1.0, f64::max),
-            lines: contenders.iter().map(line).collect(),
+    let title = "Contended locks, by network and clients x tasks. Each group of bars has its own scale";
+    let (root, area) = canvas(&file, title, &names)?;
+    for (heading, _, left) in PANELS {
+        write(&area, heading, (left, TOP - 18))?;
+    }
+    let is_measured = |load: &Load| all.iter().any(|series| series.load == *load);
+    for (place, load) in (0..).zip(CONTENDED.into_iter().filter(is_measured)) {
+        let top = TOP + place * LOAD_HEIGHT;
+        write(&area, &load.to_string(), (15, top + 3 * BAR_HEIGHT / 2))?;
+        for (_, figure, left) in PANELS {
+            let value = |&who| Series::find(all, load, who).map_or(f64::NAN, |series| series.median(figure));
+            bars(
+                &area,
+                &contenders.iter().map(value).collect::<Vec<_>>(),
+                (left, top),
+            )?;
         }
-        .draw(area)?;
     }
     Ok(root.present()?)
+}
+
+/// Scales the bars to the longest, because the loads' figures lie a hundred times apart.
+fn bars(area: &Area<'_>, values: &[f64], (left, top): (i32, i32)) -> Drawn {
+    let most = values.iter().copied().fold(0.0, f64::max);
+    for ((place, &value), colour) in (0..).zip(values).zip(COLOURS) {
+        let (right, top) = (
+            left + (LONGEST_BAR * value / most) as i32,
+            top + place * BAR_HEIGHT,
+        );
+        area.draw(&Rectangle::new(
+            [(left, top), (right, top + BAR_HEIGHT - 2)],
+            colour.filled(),
+        ))?;
+        write(area, &number(value, 0), (right + 6, top + BAR_HEIGHT / 2))?;
+    }
+    Ok(())
+}
+
+fn write(area: &Area<'_>, text: &str, at: (i32, i32)) -> Drawn {
+    let style = (FONT, 16)
+        .into_text_style(area)
+        .pos(Pos::new(HPos::Left, VPos::Center));
+    Ok(area.draw(&Text::new(text, at, style))?)
 }

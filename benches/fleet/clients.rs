@@ -13,14 +13,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::common::Outcome;
-use crate::contender::addresses::Addresses;
 use crate::contender::advisory::Advisory;
-use crate::contender::etcd::Etcd;
 use crate::contender::quorlock::Quorlock;
 use crate::contender::rslock::Rslock;
 use crate::contender::{Contender, ContenderKind, Failure};
 use crate::ledger::Ledger;
-use crate::plan::Load;
+use crate::load::Load;
+use crate::network::Addresses;
 
 /// A thousand at once would overflow the servers' queues of new connections.
 const CONNECTING_AT_ONCE: usize = 64;
@@ -56,11 +55,6 @@ impl Clients {
         Ok(None)
     }
 
-    /// Waits for this long, or until the tasks have ended by themselves.
-    pub(crate) async fn run_for(&mut self, time: Duration) {
-        let _ = timeout(time, self.stop.closed()).await;
-    }
-
     pub(crate) async fn stop(self) -> Outcome {
         drop(self.stop);
         match timeout(TIMEOUT, self.ended).await {
@@ -75,12 +69,9 @@ fn run(job: &Arc<Job>, ready: oneshot::Sender<()>, stopped: oneshot::Receiver<()
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let competing = async {
         match job.who {
-            ContenderKind::Quorlock | ContenderKind::QuorlockPlain => compete::<Quorlock>(job, ready).await,
-            ContenderKind::Rslock | ContenderKind::RslockTuned => compete::<Rslock>(job, ready).await,
-            ContenderKind::PostgresBlocking | ContenderKind::PostgresPolling => {
-                compete::<Advisory>(job, ready).await
-            }
-            ContenderKind::Etcd => compete::<Etcd>(job, ready).await,
+            ContenderKind::Quorlock => compete::<Quorlock>(job, ready).await,
+            ContenderKind::Rslock => compete::<Rslock>(job, ready).await,
+            ContenderKind::Postgres => compete::<Advisory>(job, ready).await,
         }
     };
     runtime.map_err(|error| error.to_string())?.block_on(async {
@@ -92,10 +83,12 @@ fn run(job: &Arc<Job>, ready: oneshot::Sender<()>, stopped: oneshot::Receiver<()
 }
 
 async fn compete<C: Contender>(job: &Arc<Job>, ready: oneshot::Sender<()>) -> Result<(), Failure> {
-    let connecting = stream::iter(0..job.load.clients).map(|client| connect::<C>(job, client));
+    let sites = job.load.network.sites(&job.addresses).await;
+    let sites = sites.map_err(|error| error.to_string())?;
+    let clients = sites.iter().cycle().take(job.load.clients).enumerate();
+    let connecting = stream::iter(clients).map(|(client, site)| connect::<C>(job, client, site));
     let waiters = connecting.buffered(CONNECTING_AT_ONCE).try_concat().await?;
-    // Tokens of a new key prefix's first second are ahead of the clock, which leaves counter keys and rules out plain commands.
-    sleep(Duration::from_millis(1_100)).await;
+    sleep(C::SETTLING).await;
     let _ = ready.send(());
     let mut tasks = JoinSet::new();
     for (task, waiter) in waiters.into_iter().enumerate() {
@@ -105,8 +98,8 @@ async fn compete<C: Contender>(job: &Arc<Job>, ready: oneshot::Sender<()>) -> Re
     Ok(())
 }
 
-async fn connect<C: Contender>(job: &Job, client: usize) -> Result<Vec<C>, Failure> {
-    let waiters = C::connect(job.who, &job.addresses, job.load.tasks).await?;
+async fn connect<C: Contender>(job: &Job, client: usize, site: &Addresses) -> Result<Vec<C>, Failure> {
+    let waiters = C::connect(site, job.load.tasks).await?;
     // rslock connects at its first lock. A failure that lasts is counted in the turn.
     if let Ok(held) = waiters[0].acquire(&format!("{}first-{client}", job.prefix)).await {
         let _ = waiters[0].release(held).await;
@@ -117,8 +110,9 @@ async fn connect<C: Contender>(job: &Job, client: usize) -> Result<Vec<C>, Failu
 async fn take_locks(waiter: impl Contender, task: usize, job: Arc<Job>) {
     // Seeded, so that every contender gets the same names.
     let mut random = fastrand::Rng::with_seed(task as u64);
-    while job.ledger.begin_wait(task) {
-        let name = random.usize(..job.load.names);
+    for new_name in (task..).step_by(job.load.all_tasks()) {
+        let name = job.load.names.map_or(new_name, |names| random.usize(..names));
+        job.ledger.begin_wait(task, name);
         match waiter.acquire(&format!("{}{name}", job.prefix)).await {
             Ok(held) => {
                 job.ledger.begin_hold(task, name);
@@ -134,7 +128,7 @@ async fn take_locks(waiter: impl Contender, task: usize, job: Arc<Job>) {
                 }
             }
             Err(failure) => {
-                job.ledger.acquire_failed(task, failure);
+                job.ledger.acquire_failed(task, name, failure);
                 // An acquire that fails at once must not keep the thread to itself.
                 sleep(Duration::from_millis(1)).await;
             }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::common::stats::median;
 use crate::contender::ContenderKind;
-use crate::plan::Load;
+use crate::load::Load;
 
 /// Of one turn.
 #[derive(Serialize)]
@@ -14,6 +14,11 @@ pub(crate) struct Figures {
     pub(crate) wait_p50_ms: f64,
     pub(crate) wait_p99_ms: f64,
     pub(crate) longest_wait_ms: f64,
+    /// The mean time for which a name was wanted and free before a grant.
+    pub(crate) free_ms: f64,
+    pub(crate) free_p50_ms: f64,
+    /// The mean, in round trips to a majority.
+    pub(crate) free_round_trips: f64,
     pub(crate) failed_acquires: usize,
     /// One server's CPU time for a grant.
     pub(crate) server_us: f64,
@@ -25,6 +30,7 @@ pub(crate) type Figure = fn(&Figures) -> f64;
 
 pub(crate) const RATE: Figure = |turn| turn.grants_per_s;
 pub(crate) const P99: Figure = |turn| turn.wait_p99_ms;
+pub(crate) const FREE: Figure = |turn| turn.free_round_trips;
 
 /// The turns of one contender under one load.
 pub(crate) struct Series {
@@ -40,6 +46,10 @@ impl Series {
             who,
             rounds: Vec::new(),
         }
+    }
+
+    pub(crate) fn find(all: &[Series], load: Load, who: ContenderKind) -> Option<&Series> {
+        all.iter().find(|series| series.load == load && series.who == who)
     }
 
     pub(crate) fn label(&self) -> String {

@@ -1,6 +1,6 @@
 //! What the tasks of one turn have done. Another thread reads it, so a collapsed contender has figures, too.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::mem;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,17 +12,24 @@ pub(crate) struct Ledger(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    acquires_left: usize,
     /// For each task.
     waiting_since: Vec<Option<Instant>>,
-    held: HashSet<usize>,
+    /// Only names that are held or wanted.
+    names: HashMap<usize, Name>,
     window: Window,
     faults: Faults,
 }
 
+struct Name {
+    waiters: usize,
+    /// Since when the name has been wanted and without a holder; `None` while it is held.
+    free_since: Option<Instant>,
+}
+
 #[derive(Default)]
 pub(crate) struct Window {
-    pub(crate) grants: usize,
+    /// For each grant, how long its name had been wanted and free.
+    pub(crate) free: Vec<Duration>,
     /// Includes failed and unfinished waits. Without them, a lock that starves most tasks would have the best percentiles.
     pub(crate) waits: Vec<Duration>,
 }
@@ -37,41 +44,38 @@ pub(crate) struct Faults {
 }
 
 impl Ledger {
-    pub(crate) fn new(tasks: usize, acquires: Option<usize>) -> Ledger {
+    pub(crate) fn new(tasks: usize) -> Ledger {
         Ledger(Mutex::new(State {
-            acquires_left: acquires.unwrap_or(usize::MAX),
             waiting_since: vec![None; tasks],
             ..State::default()
         }))
     }
 
-    /// Returns `false` if the turn has no acquire left.
-    pub(crate) fn begin_wait(&self, task: usize) -> bool {
+    pub(crate) fn begin_wait(&self, task: usize, name: usize) {
         let mut state = self.state();
-        if state.acquires_left == 0 {
-            return false;
-        }
-        state.acquires_left -= 1;
         state.waiting_since[task] = Some(Instant::now());
-        true
+        state.name(name).waiters += 1;
     }
 
     pub(crate) fn begin_hold(&self, task: usize, name: usize) {
         let mut state = self.state();
-        state.end_wait(task);
-        state.window.grants += 1;
-        if !state.held.insert(name) {
-            state.faults.overlaps += 1;
+        state.end_wait(task, name);
+        match state.name(name).free_since.take() {
+            Some(since) => state.window.free.push(since.elapsed()),
+            None => state.faults.overlaps += 1,
         }
     }
 
     pub(crate) fn end_hold(&self, name: usize) {
-        self.state().held.remove(&name);
+        let mut state = self.state();
+        state.name(name).free_since = Some(Instant::now());
+        state.forget_if_unused(name);
     }
 
-    pub(crate) fn acquire_failed(&self, task: usize, failure: Failure) {
+    pub(crate) fn acquire_failed(&self, task: usize, name: usize, failure: Failure) {
         let mut state = self.state();
-        state.end_wait(task);
+        state.end_wait(task, name);
+        state.forget_if_unused(name);
         state.faults.acquires += 1;
         state.faults.first.get_or_insert(failure);
     }
@@ -102,7 +106,26 @@ impl Ledger {
 }
 
 impl State {
-    fn end_wait(&mut self, task: usize) {
+    fn name(&mut self, name: usize) -> &mut Name {
+        self.names.entry(name).or_insert_with(|| Name {
+            waiters: 0,
+            free_since: Some(Instant::now()),
+        })
+    }
+
+    /// The time for which nobody wants a name must not count as free.
+    fn forget_if_unused(&mut self, name: usize) {
+        if let Name {
+            waiters: 0,
+            free_since: Some(_),
+        } = self.name(name)
+        {
+            self.names.remove(&name);
+        }
+    }
+
+    fn end_wait(&mut self, task: usize, name: usize) {
+        self.name(name).waiters -= 1;
         if let Some(since) = self.waiting_since[task].take() {
             self.window.waits.push(since.elapsed());
         }

@@ -1,6 +1,6 @@
-//! Many clients, on names that sometimes collide and on one name: quorlock beside `rslock` and PostgreSQL's advisory lock.
+//! Many clients on loopback, across zones and across regions: quorlock beside `rslock` and PostgreSQL's advisory lock.
 //!
-//! `cargo bench -p quorlock-benches --bench fleet -- [--load LOAD]... [--only NAME]... [--seconds N] [--rounds N]`
+//! `cargo bench -p quorlock-benches --bench fleet -- [--rows ROWS]... [--only NAME]... [--seconds N] [--rounds N]`
 //!
 //! `docs/reference/benchmarks/fleet.md` has the results. The output is Markdown; progress goes to the error output.
 //!
@@ -8,36 +8,40 @@
 //! Two simultaneous holders of a name fail the benchmark.
 //!
 //! quorlock has its defaults, except for no restart guard and a time limit of 60 s. rslock makes 10,000 attempts, up to 10 ms
-//! apart. PostgreSQL is one server on a Unix socket, with a session for each task. No server waits for a disk.
+//! apart. PostgreSQL is one server on a Unix socket, with a session for each task. Only the row `durable` waits for a disk: that
+//! of the temporary folder.
 //!
 //! | argument | meaning |
 //! |---|---|
-//! | `--load LOAD` | `colliding`, `one-name`, a number of clients on one name, or `CLIENTS,TASKS,NAMES`; may be repeated |
+//! | `--rows ROWS` | `contended`, `durable`, `uncontended`, `one-name`, `bursts`, or one row such as `zones:16,2,64`; may be repeated |
 //! | `--only NAME` | `quorlock`, `rslock` or `postgres`; may be repeated |
 //! | `--seconds N`, `--warm-up N` | the seconds of a turn's measurement, and of its warm-up |
-//! | `--rounds N` | the rounds of every load |
+//! | `--rounds N` | the rounds of every row |
 //! | `--hold MS` | how long a task holds its lock; with 0, the task only yields |
-//! | `--acquires N` | one turn of N acquires without a warm-up, so that two builds do the same work |
 //! | `--json FILE`, `--charts FOLDER` | where to write all figures, and the chart |
 //! | `--quick` | shows that the benchmark runs; the figures mean nothing |
 //!
-//! For 1,000 clients, the benchmark raises its limit of open files to 15,500. It refuses to start if `ulimit -Hn` is lower.
+//! One row is `NETWORK:CLIENTS,TASKS,NAMES`, on the network `loopback`, `zones` or `regions`. The benchmark raises its limit of
+//! open files as far as the rows need, and refuses to start if `ulimit -Hn` is lower.
 
 mod arguments;
+mod burst;
 mod chart;
 mod clients;
 #[path = "../common/mod.rs"]
 mod common;
-#[path = "../contender/mod.rs"]
-#[allow(dead_code)] // Only three of the contenders take part.
 mod contender;
 mod figures;
 mod ledger;
+mod load;
 mod meter;
+mod network;
 mod plan;
 #[path = "../../tests/common/postgres.rs"]
 #[allow(dead_code, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 mod postgres;
+mod rounds;
+mod servers;
 mod tables;
 mod turn;
 
@@ -51,11 +55,9 @@ use tokio::time::sleep;
 use arguments::Arguments;
 use common::Outcome;
 use common::report::{self, RSLOCK_VERSION, Report};
-use contender::TTL;
-use contender::servers::{Server, Servers};
-use figures::Series;
-use meter::Meter;
+use contender::{ContenderKind, TTL};
 use plan::Plan;
+use servers::Servers;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome<ExitCode> {
@@ -66,24 +68,27 @@ async fn main() -> Outcome<ExitCode> {
         charts,
     } = Arguments::parse()?;
     let mut report = Report::default();
-    for who in plan
-        .contenders
-        .extract_if(.., |who| who.server().missing().is_some())
-    {
-        let package = who.server().missing().unwrap_or_default();
-        report.note(who.name(), &format!("MISSING: install {package}"));
+    if plan.contenders.contains(&ContenderKind::Postgres) && !postgres::is_installed() {
+        plan.contenders.retain(|who| who.is_redis());
+        report.note("PostgreSQL", "MISSING: install postgresql");
     }
     // Before the servers start, because they inherit the limit.
     allow_open_files(plan.open_files())?;
-    let wanted: Vec<Server> = plan.contenders.iter().map(|who| who.server()).collect();
-    let servers = Servers::start(&wanted).await?;
+    let servers = Servers::start(&plan).await?;
     report.note("method", &describe(&plan, &servers).await?);
+    report.note(
+        "persistence",
+        "none; rows with *fsync* have `appendonly yes` and `appendfsync always`",
+    );
     report.note_load("load at the start");
     sleep(plan.up_for()).await;
 
-    let all = measure(&plan, &servers, &mut report).await?;
+    let all = rounds::measure(&plan, &servers, &mut report).await?;
+    tables::add(&plan, &all, &mut report);
+    if plan.bursts {
+        burst::measure(&plan, &servers.addresses(false)?, &mut report).await?;
+    }
     servers.shutdown().await;
-    tables::add(&all, &mut report);
     if let Some(folder) = charts {
         chart::draw(&folder, &plan.contenders, &all)?;
     }
@@ -99,57 +104,12 @@ async fn main() -> Outcome<ExitCode> {
     Ok(ExitCode::from(u8::from(violated)))
 }
 
-async fn measure(plan: &Plan, servers: &Servers, report: &mut Report) -> Outcome<Vec<Series>> {
-    let meter = Meter::attach(servers).await?;
-    let mut loads = Vec::new();
-    for &load in &plan.loads {
-        let mut all: Vec<Series> = plan
-            .contenders
-            .iter()
-            .map(|&who| Series::new(load, who))
-            .collect();
-        for series in all.extract_if(.., |series| !meter.has_room(series.who, load.all_tasks())) {
-            report.note(
-                &series.label(),
-                "MISSING: the server's `max_connections` is too low",
-            );
-        }
-        loads.push((plan.rounds(load), all));
-    }
-    // A round covers all loads, because the tables compare loads as well as contenders.
-    for round in 0..loads.iter().map(|(rounds, _)| *rounds).max().unwrap_or(0) {
-        for (_, all) in loads.iter_mut().filter(|(rounds, _)| round < *rounds) {
-            let count = all.len();
-            for number in 0..count {
-                let series = &mut all[(round + number) % count];
-                let label = format!("{}, round {}", series.label(), round + 1);
-                let turn = turn::run(series.who, series.load, plan, servers.addresses(), &meter).await;
-                let Some((figures, faults)) = turn.map_err(|error| format!("{label}: {error}"))? else {
-                    report.failed(format!("{label}: not connected within {:?}", clients::TIMEOUT));
-                    continue;
-                };
-                eprintln!("{label}: {:.0} grants/s", figures.grants_per_s);
-                faults.report(&label, report);
-                series.rounds.push(figures);
-            }
-        }
-    }
-    // A ratio pairs the rounds of two series, so none may be missing.
-    let complete = loads.into_iter().flat_map(|(rounds, all)| {
-        all.into_iter()
-            .filter(move |series| series.rounds.len() == rounds)
-    });
-    Ok(complete.collect())
-}
-
 fn allow_open_files(needed: u64) -> Outcome {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current.is_some_and(|current| current < needed) {
         limit.current = Some(needed);
         setrlimit(Resource::Nofile, limit).map_err(|error| {
-            format!(
-                "cannot allow {needed} open files: {error}; raise `ulimit -Hn`, or choose a smaller --load"
-            )
+            format!("cannot allow {needed} open files: {error}; raise `ulimit -Hn`, or choose smaller --rows")
         })?;
     }
     Ok(())

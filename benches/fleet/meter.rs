@@ -12,8 +12,7 @@ use tokio_postgres::Client;
 
 use crate::common::{Outcome, info, wire};
 use crate::contender::ContenderKind;
-use crate::contender::servers::Servers;
-use crate::postgres;
+use crate::servers::Servers;
 
 const READING_TIMEOUT: Duration = Duration::from_secs(2);
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,16 +31,17 @@ pub(crate) struct Meter<'a> {
 }
 
 impl Meter<'_> {
-    pub(crate) async fn attach(servers: &Servers) -> Outcome<Meter<'_>> {
-        let nodes = servers.testbed.nodes();
+    pub(crate) async fn attach(servers: &Servers, durable: bool) -> Outcome<Meter<'_>> {
+        let nodes = servers.masters(durable);
         try_join_all(nodes.iter().map(start_backlog)).await?;
         let mut meter = Meter {
             nodes,
             database: None,
             max_sessions: 0,
         };
-        if let Some(address) = servers.addresses().postgres {
-            let database = postgres::connect(&address.parse()?).await;
+        // PostgreSQL has no durable row, and a second meter's session would count as a client.
+        if let Some(database) = servers.database.as_ref().filter(|_| !durable) {
+            let database = database.connect().await;
             let row = database.query_one("SHOW max_connections", &[]).await?;
             meter.max_sessions = row.get::<_, &str>(0).parse()?;
             meter.database = Some(database);

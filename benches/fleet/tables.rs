@@ -1,8 +1,10 @@
-//! A table for colliding names, and a table for one name.
+//! The tables of the loads.
 //!
 //! * *Wait* includes acquires that failed, and the time so far of those that still wait at the end. It is capped by the length of
 //!   the turn.
-//! * *x 8 clients* is the ratio to the same contender's rate with eight clients.
+//! * *Free* is the mean time for which a name is wanted and has no holder, before a grant. It begins when the last holder's work
+//!   ends, or when a task asks for a name that nobody holds or wants. Its unit is the network's round trip to a majority of the
+//!   masters, also for PostgreSQL.
 //! * *Failed* counts the acquires that returned an error, in all rounds and their warm-ups.
 //! * *Server's us* is one server's CPU time for a grant, with the clients' heartbeats. It is the mean of the masters' main
 //!   threads, or the sum of PostgreSQL's sessions, and needs Linux.
@@ -10,48 +12,98 @@
 //!   messages included. The masters keep a replication backlog, but have no replicas. PostgreSQL does not replicate advisory
 //!   locks.
 //!
-//! A dash means that there was no grant to divide by, or that the server gave no figure within 2 s.
+//! A dash means that the contender did not take part, that there was no grant to divide by, or that the server gave no figure
+//! within 2 s.
 
 use serde_json::json;
 
 use crate::common::report::{Report, Row};
 use crate::contender::ContenderKind;
-use crate::figures::{P99, RATE, Series};
-use crate::plan::{Load, ONE_NAME};
+use crate::figures::{FREE, Figure, P99, RATE, Series};
+use crate::load::{FEW_WAITERS, Load, MANY_WAITERS};
+use crate::plan::Plan;
 
-pub(crate) fn add(all: &[Series], report: &mut Report) {
-    let find = |load: Load, who| all.iter().find(|series| series.load == load && series.who == who);
-    let (mut colliding, mut one_name) = (Vec::new(), Vec::new());
-    for series in all {
-        let mut row = Row::new(series.label());
-        row.show("grants/s", "grants_per_s", series.median(RATE), 0);
-        if series.load.names == 1 {
-            let few = find(ONE_NAME[0], series.who);
-            row.show("x 8 clients", "rate_to_8_clients", series.ratio(few, RATE), 2);
-            row.show("wait p99, ms", "wait_p99_ms", series.median(P99), 0);
-            one_name.push(with_costs(row, series));
-        } else {
-            let rslock = find(series.load, ContenderKind::RslockTuned);
-            row.show("x rslock", "rate_to_rslock", series.ratio(rslock, RATE), 2);
-            row.show("wait p99, ms", "wait_p99_ms", series.median(P99), 1);
-            row.show("x rslock", "p99_to_rslock", series.ratio(rslock, P99), 2);
-            colliding.push(with_costs(row, series));
-        }
-    }
-    report.table("colliding names", "clients x tasks", colliding);
-    report.table("one name", "clients x tasks", one_name);
+pub(crate) fn add(plan: &Plan, all: &[Series], report: &mut Report) {
+    let loads = plan
+        .loads
+        .iter()
+        .map(|&load| overview(load, &plan.contenders, all));
+    report.table("loads", "network: clients x tasks", loads.collect());
+    let crowds = all.iter().filter(|series| series.load == MANY_WAITERS);
+    let crowds = crowds.map(|series| crowd(series, all));
+    report.table(
+        "one name",
+        &format!("{} clients", MANY_WAITERS.clients),
+        crowds.collect(),
+    );
+    report.table(
+        "details",
+        "network: clients x tasks",
+        all.iter().map(details).collect(),
+    );
 }
 
-fn with_costs(mut row: Row, series: &Series) -> Row {
+fn overview(load: Load, contenders: &[ContenderKind], all: &[Series]) -> Row {
+    let find = |who| Series::find(all, load, who);
+    let side_by_side = |row: &mut Row, title: &str, figure: Figure, decimals| {
+        for (place, &who) in contenders.iter().enumerate() {
+            let key = format!("{title}: {}", who.name());
+            let value = find(who).map_or(f64::NAN, |series| series.median(figure));
+            row.show(if place == 0 { &key } else { who.name() }, &key, value, decimals);
+        }
+    };
+    let mut row = Row::new(load.to_string());
+    side_by_side(&mut row, "grants/s", RATE, 0);
+    let ratio = find(ContenderKind::Quorlock).map(|own| own.ratio(find(ContenderKind::Rslock), RATE));
+    row.show("x rslock", "rate_to_rslock", ratio.unwrap_or(f64::NAN), 2);
+    side_by_side(&mut row, "wait p99, ms", P99, 1);
+    side_by_side(&mut row, "free, round trips", FREE, 1);
+    row
+}
+
+fn crowd(series: &Series, all: &[Series]) -> Row {
+    let mut row = Row::new(series.who.name());
+    let ratio = series.ratio(Series::find(all, FEW_WAITERS, series.who), RATE);
+    row.show(
+        &format!("rate x {} clients", FEW_WAITERS.clients),
+        "rate_to_few",
+        ratio,
+        2,
+    );
+    with_costs(row, series)
+}
+
+fn details(series: &Series) -> Row {
+    let mut row = Row::new(series.label());
+    row.show(
+        "wait p50, ms",
+        "wait_p50_ms",
+        series.median(|turn| turn.wait_p50_ms),
+        1,
+    );
+    row.show(
+        "longest",
+        "longest_wait_ms",
+        series.median(|turn| turn.longest_wait_ms),
+        1,
+    );
+    row.show("free, ms", "free_ms", series.median(|turn| turn.free_ms), 2);
+    row.show("p50", "free_p50_ms", series.median(|turn| turn.free_p50_ms), 2);
     // A median would hide the failures of a single round.
     let failed: usize = series.rounds.iter().map(|turn| turn.failed_acquires).sum();
     row.show("failed", "failed_acquires", failed as f64, 0);
-    let (time, bytes) = (
-        series.median(|turn| turn.server_us),
-        series.median(|turn| turn.replicated_bytes),
-    );
-    row.show("server's us", "server_us", time, 0);
-    row.show("replicated bytes", "replicated_bytes", bytes, 0);
     row.keep("rounds", json!(series.rounds));
+    with_costs(row, series)
+}
+
+fn with_costs(mut row: Row, series: &Series) -> Row {
+    row.show(
+        "server's us",
+        "server_us",
+        series.median(|turn| turn.server_us),
+        0,
+    );
+    let bytes = series.median(|turn| turn.replicated_bytes);
+    row.show("replicated bytes", "replicated_bytes", bytes, 0);
     row
 }

@@ -76,7 +76,7 @@ async fn main() -> Outcome {
     }
     // `cargo test` only shows that it runs.
     let (cases, rounds, length) = match words.iter().any(|word| word == "--bench") {
-        true => (&CASES[..], 5, 2_000),
+        true => (&CASES[..], 3, 1_500),
         false => (&CASES[..2], 1, 100),
     };
     let mut bench = Bench {

@@ -3,7 +3,7 @@
 //! `cargo bench -p quorlock-benches --bench scale -- [--json FILE]`. `docs/reference/benchmarks/fleet.md` has the results.
 //!
 //! The benchmark lists 100,000 held locks on five masters, beside a bare `SCAN` of all five. It then connects 1,000 clients that
-//! take no lock, and reads one server's processor time and traffic for 20 s.
+//! take no lock, and reads one server's processor time and traffic for 10 s.
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -28,7 +28,7 @@ async fn main() -> Outcome {
     // `cargo test` only checks that the benchmark runs.
     let is_measured = arguments.iter().any(|word| word == "--bench");
     let (locks, clients, seconds) = if is_measured {
-        (100_000, 1_000, 20)
+        (100_000, 1_000, 10)
     } else {
         (STEP, STEP, 1)
     };

@@ -10,13 +10,13 @@ use crate::Outcome;
 use crate::common::report::Report;
 use crate::contender::{self, Quorlock, Rslock};
 use crate::floor::Floor;
-use crate::measure::{one_by_one, pause, side_by_side};
+use crate::measure::{one_by_one, pause};
 use crate::plan::Plan;
 use crate::servers::urls;
 use crate::tables::{RSLOCK, Series};
 
 pub(crate) const FLOOR: &str = "floor";
-pub(crate) const QUORLOCK: &str = "quorlock";
+const QUORLOCK: &str = "quorlock";
 const UNFENCED: &str = "quorlock, fencing off";
 
 /// All contenders, each with its own connections.
@@ -51,22 +51,6 @@ impl AllContenders {
                     RSLOCK => one_by_one(&self.rslock, pairs, limit).await,
                     UNFENCED => one_by_one(&self.unfenced, pairs, limit).await,
                     _ => one_by_one(&self.quorlock, pairs, limit).await,
-                });
-                pause().await;
-            }
-        }
-        all.into()
-    }
-
-    pub(crate) async fn throughput(&self, tasks: usize, rounds: usize, window: Duration) -> Vec<Series> {
-        let mut all = [RSLOCK, QUORLOCK, UNFENCED].map(Series::new);
-        for round in 0..rounds {
-            eprintln!("{tasks} tasks: round {} of {rounds}", round + 1);
-            for series in &mut all {
-                series.rounds.push(match series.name {
-                    RSLOCK => side_by_side(&self.rslock, tasks, window).await,
-                    UNFENCED => side_by_side(&self.unfenced, tasks, window).await,
-                    _ => side_by_side(&self.quorlock, tasks, window).await,
                 });
                 pause().await;
             }

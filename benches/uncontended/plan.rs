@@ -12,13 +12,6 @@ pub(crate) struct Plan {
     pub(crate) window: Duration,
     /// The rounds on a Sentinel group and on a cluster.
     pub(crate) deployment_rounds: usize,
-    pub(crate) fsync_rounds: usize,
-    pub(crate) fsync_pairs: usize,
-    /// Pairs with distant nodes, which take longer.
-    pub(crate) far_pairs: usize,
-    pub(crate) most_held: usize,
-    /// How many names are locked before the keys are counted.
-    pub(crate) names: usize,
     pub(crate) stop_rounds: usize,
     pub(crate) stop_window: Duration,
     /// From the stop of a node to the second measurement. By then, quorlock has given up the connection.
@@ -27,15 +20,10 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) const FULL: Plan = Plan {
-        rounds: 7,
+        rounds: 5,
         pairs: 700,
         window: Duration::from_millis(300),
         deployment_rounds: 3,
-        fsync_rounds: 3,
-        fsync_pairs: 200,
-        far_pairs: 50,
-        most_held: 100_000,
-        names: 1_000_000,
         stop_rounds: 3,
         stop_window: Duration::from_millis(800),
         stopped_for: Duration::from_millis(3_600),
@@ -46,20 +34,13 @@ impl Plan {
         pairs: 100,
         window: Duration::from_millis(200),
         deployment_rounds: 1,
-        fsync_rounds: 1,
-        fsync_pairs: 30,
-        far_pairs: 5,
-        most_held: 100,
-        names: 2_000,
         stop_rounds: 1,
         stop_window: Duration::from_millis(150),
         stopped_for: Duration::from_millis(400),
     };
 }
 
-pub(crate) const PARTS: [&str; 8] = [
-    "peer", "latency", "stopped", "disk", "network", "spread", "nodes", "held",
-];
+const PARTS: [&str; 3] = ["peer", "latency", "stopped"];
 
 pub(crate) struct Arguments {
     pub(crate) quick: bool,
@@ -68,7 +49,6 @@ pub(crate) struct Arguments {
     /// The server programs for the part "peer". Without any, it uses the installed one.
     pub(crate) servers: Vec<PathBuf>,
     pub(crate) json: Option<PathBuf>,
-    pub(crate) charts: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -78,7 +58,6 @@ impl Arguments {
             only: None,
             servers: Vec::new(),
             json: None,
-            charts: None,
         };
         let mut benched = false;
         let mut words = env::args_os().skip(1);
@@ -97,13 +76,10 @@ impl Arguments {
                     .servers
                     .push(words.next().ok_or("--server needs a program")?.into()),
                 Some("--json") => parsed.json = Some(words.next().ok_or("--json needs a file")?.into()),
-                Some("--charts") => {
-                    parsed.charts = Some(words.next().ok_or("--charts needs a folder")?.into());
-                }
                 _ => {
                     return Err(format!(
                         "unknown argument {word:?}; \
-                         known: --quick --only PART --server PROGRAM --json FILE --charts FOLDER"
+                         known: --quick --only PART --server PROGRAM --json FILE"
                     )
                     .into());
                 }

@@ -8,7 +8,6 @@ use crate::Outcome;
 use crate::common::info::{field, info};
 use crate::common::init;
 use crate::contender::Quorlock;
-use crate::distance::Distances;
 
 /// Returns five masters that write nothing to disk.
 pub(crate) fn in_memory() -> TestbedBuilder {
@@ -20,15 +19,6 @@ pub(crate) async fn start(builder: TestbedBuilder) -> Outcome<Testbed> {
     let testbed = builder.start().await?;
     init(Quorlock::defaults(&testbed.urls())).await?;
     Ok(testbed)
-}
-
-/// As [`start`], for clients that connect through the distances. Under other addresses, the nodes could count as another list, and be
-/// in their restart guard again (M2).
-pub(crate) async fn start_distant(builder: TestbedBuilder) -> Outcome<(Testbed, Distances)> {
-    let testbed = builder.start().await?;
-    let distances = Distances::to(&addresses(&testbed))?;
-    init(Quorlock::defaults(&urls(&distances.addresses))).await?;
-    Ok((testbed, distances))
 }
 
 pub(crate) fn addresses(testbed: &Testbed) -> Vec<SocketAddr> {

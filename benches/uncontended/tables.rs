@@ -62,13 +62,6 @@ impl Series {
     }
 }
 
-/// The floor and quorlock at one size.
-pub(crate) struct Step {
-    pub(crate) size: usize,
-    pub(crate) floor: Series,
-    pub(crate) quorlock: Series,
-}
-
 fn find<'a>(all: &'a [Series], name: &str) -> Option<&'a Series> {
     all.iter().find(|series| series.name == name)
 }
@@ -87,19 +80,6 @@ impl Report {
         self.table(title, "1 task, us", rows);
     }
 
-    /// Adds pairs per second, and their ratios to rslock.
-    pub(crate) fn throughput(&mut self, title: &str, tasks: usize, all: &[Series]) {
-        let mut rows = Vec::new();
-        for series in all {
-            let (mut row, rate) = (Row::new(series.name), Sample::pairs_per_second);
-            row.show("pairs/s", "pairs_per_s", series.median(rate), 0);
-            row.show("x rslock", "x_rslock", series.ratio(find(all, RSLOCK), rate), 2);
-            self.counts(title, series, &mut row);
-            rows.push(row);
-        }
-        self.table(title, &format!("{tasks} tasks"), rows);
-    }
-
     /// Adds contenders under several conditions, of which the first is the healthy one.
     pub(crate) fn worlds(&mut self, title: &str, all: &[(&str, &[Series])]) {
         let mut rows = Vec::new();
@@ -112,26 +92,6 @@ impl Report {
                     row.hide();
                 }
                 rows.push(row);
-            }
-        }
-        self.table(title, "1 task, us", rows);
-    }
-
-    /// Adds the floor and quorlock as something grows, compared with each other and with the first size.
-    pub(crate) fn growth(&mut self, title: &str, all: &[(&str, &[Step])]) {
-        let mut rows = Vec::new();
-        for (what, steps) in all {
-            for step in *steps {
-                let first = &steps[0];
-                for (series, first) in [(&step.floor, &first.floor), (&step.quorlock, &first.quorlock)] {
-                    let mut row = Row::new(format!("{} {what}, {}", step.size, series.name));
-                    series.latencies(&[("floor", Some(&step.floor)), ("first", Some(first))], &mut row);
-                    self.counts(title, series, &mut row);
-                    if series.name == step.floor.name {
-                        row.hide();
-                    }
-                    rows.push(row);
-                }
             }
         }
         self.table(title, "1 task, us", rows);

@@ -6,10 +6,8 @@
 //! | `processes.rs` | the rows of eight processes on one node set |
 //! | `deployments.rs` | the rows of a Sentinel group and of a cluster |
 //! | `table.rs` | collects the rounds, and reports their medians |
-//! | `keys.rs` | the keys that released locks leave behind |
 //!
 //! * The *time of a pair* is the mean. *CPU time* includes the kernel's share, and all threads.
-//! * A *1 ms network* delays each direction by 0.5 ms.
 //! * *Grants and raises by the script* count a node's part in second rounds, and the acquires that it did not grant by plain
 //!   commands alone.
 //! * With one task, a node runs four commands for an acquire, and rslock's runs one. Only a batch shares the other three.
@@ -19,11 +17,8 @@
 //!   waits for the replica.
 //! * The *cluster* has three shards without replicas, one for each voting slot. rslock cannot use a cluster, so it runs on three
 //!   independent masters.
-//! * The keys that stay are the node's records, its table of counters, and a registration for each recent client. That of `init`
-//!   may expire between the two counts.
 
 mod deployments;
-mod keys;
 pub(crate) mod processes;
 mod table;
 
@@ -37,7 +32,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::common::report::{self, RSLOCK_VERSION, Report};
 use crate::contender::{Quorlock, Rslock, TTL};
-use crate::distance::{Distances, ONE_WAY};
 use crate::measure::{Sample, pause, side_by_side};
 use crate::plan::{Arguments, Plan};
 use crate::{Outcome, runtime, servers};
@@ -117,7 +111,7 @@ pub(crate) fn run(arguments: &Arguments, plan: &Plan, report: &mut Report) -> Ou
         }
     }
     table::report(&columns, report);
-    runtime(false)?.block_on(keys::measure(builders.swap_remove(0), plan.names, report))
+    Ok(())
 }
 
 fn masters(server: &Path) -> TestbedBuilder {
@@ -126,11 +120,8 @@ fn masters(server: &Path) -> TestbedBuilder {
 
 async fn column(builder: TestbedBuilder, multi_thread: bool, plan: &Plan) -> Outcome<Column> {
     // At the same time, because each waits five seconds.
-    let (testbed, (distant, distances), deployments) = tokio::try_join!(
-        servers::start(builder.clone()),
-        servers::start_distant(builder.clone()),
-        Deployments::start(builder)
-    )?;
+    let (testbed, deployments) =
+        tokio::try_join!(servers::start(builder.clone()), Deployments::start(builder))?;
     let name = format!(
         "{}, {}",
         servers::version(&testbed).await?,
@@ -142,8 +133,6 @@ async fn column(builder: TestbedBuilder, multi_thread: bool, plan: &Plan) -> Out
     deployments.measure(plan, &mut last_rows).await?;
     let mut column = Column::new(name);
     on_loopback(&testbed, plan, &mut column).await?;
-    over_a_network(&distances, plan, &mut column).await?;
-    distant.shutdown().await;
     processes::measure(&testbed, multi_thread, plan, &mut column).await?;
     testbed.shutdown().await;
     column.append(last_rows);
@@ -152,7 +141,7 @@ async fn column(builder: TestbedBuilder, multi_thread: bool, plan: &Plan) -> Out
 
 async fn on_loopback(testbed: &Testbed, plan: &Plan, column: &mut Column) -> Outcome<()> {
     let clients = Clients::connect(&servers::addresses(testbed)).await?;
-    for tasks in [1, 8, CPU_TASKS, 512] {
+    for tasks in [1, CPU_TASKS, 512] {
         for peer in (0..plan.rounds).flat_map(Peer::turns) {
             let before = servers::cpu_us(testbed).await?;
             let sample = clients.turn(peer, tasks, plan.window).await;
@@ -182,21 +171,6 @@ async fn on_loopback(testbed: &Testbed, plan: &Plan, column: &mut Column) -> Out
                 );
             }
         }
-    }
-    Ok(())
-}
-
-async fn over_a_network(distances: &Distances, plan: &Plan, column: &mut Column) -> Outcome<()> {
-    distances.set(&[ONE_WAY; 5]);
-    let clients = Clients::connect(&distances.addresses).await?;
-    for peer in (0..plan.rounds).flat_map(Peer::turns) {
-        let sample = clients.turn(peer, 1, plan.window).await;
-        column.add_failures(peer, &sample.failures);
-        column.add(
-            "time of an acquire over a 1 ms network, p50, us",
-            peer,
-            sample.acquire_us(50.0),
-        );
     }
     Ok(())
 }

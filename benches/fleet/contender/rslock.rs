@@ -1,11 +1,11 @@
-//! `rslock` as in its README, and with shorter delays.
+//! `rslock`, tuned for contention: many tries, and short delays.
 
 use std::time::Duration;
 
 use rslock::{Lock, LockManager};
 
-use super::addresses::Addresses;
-use super::{Contender, ContenderKind, Failure, TTL};
+use super::{Contender, Failure, TTL, urls};
+use crate::network::Addresses;
 
 /// The longest delay between two tries. It is drawn evenly, in whole milliseconds.
 const DELAY: Duration = Duration::from_millis(10);
@@ -16,15 +16,9 @@ pub(crate) struct Rslock(LockManager);
 impl Contender for Rslock {
     type Held = Lock;
 
-    async fn connect(
-        who: ContenderKind,
-        addresses: &Addresses,
-        waiters: usize,
-    ) -> Result<Vec<Self>, Failure> {
-        let mut manager = LockManager::new(addresses.redis.clone());
-        if who == ContenderKind::RslockTuned {
-            manager.set_retry(TRIES, DELAY);
-        }
+    async fn connect(addresses: &Addresses, waiters: usize) -> Result<Vec<Self>, Failure> {
+        let mut manager = LockManager::new(urls(addresses));
+        manager.set_retry(TRIES, DELAY);
         Ok((0..waiters).map(|_| Rslock(manager.clone())).collect())
     }
 

@@ -1,0 +1,80 @@
+//! The loads: which clients want which names, over which network.
+
+use std::fmt;
+
+use crate::network::Network::{self, Loopback, Regions, Zones};
+
+pub(crate) const CONTENDED: [Load; 6] = [
+    Load::shared(Zones, 16, 2, 16),
+    Load::shared(Zones, 6, 1, 1),
+    Load::shared(Regions, 16, 2, 16),
+    Load::shared(Regions, 6, 1, 1),
+    Load::shared(Loopback, 16, 2, 16),
+    Load::shared(Loopback, 16, 2, 64),
+];
+pub(crate) const DURABLE: Load = Load {
+    durable: true,
+    ..CONTENDED[0]
+};
+pub(crate) const UNCONTENDED: [Load; 3] = [
+    Load::uncontended(Zones),
+    Load::uncontended(Regions),
+    Load::uncontended(Loopback),
+];
+pub(crate) const FEW_WAITERS: Load = Load::shared(Loopback, 8, 1, 1);
+pub(crate) const MANY_WAITERS: Load = Load::shared(Loopback, 256, 1, 1);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Load {
+    pub(crate) network: Network,
+    /// They are dealt out among the sites.
+    pub(crate) clients: usize,
+    /// Of each client.
+    pub(crate) tasks: usize,
+    /// The number of names from which tasks draw; `None` if each acquire has a new name.
+    pub(crate) names: Option<usize>,
+    /// The masters sync each write to disk.
+    pub(crate) durable: bool,
+}
+
+impl Load {
+    pub(crate) const fn shared(network: Network, clients: usize, tasks: usize, names: usize) -> Load {
+        Load {
+            network,
+            clients,
+            tasks,
+            names: Some(names),
+            durable: false,
+        }
+    }
+
+    /// One client at each site.
+    const fn uncontended(network: Network) -> Load {
+        Load {
+            names: None,
+            ..Load::shared(network, 3, 1, 1)
+        }
+    }
+
+    pub(crate) fn all_tasks(self) -> usize {
+        self.clients * self.tasks
+    }
+}
+
+impl fmt::Display for Load {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let durable = if self.durable { ", fsync" } else { "" };
+        write!(
+            f,
+            "{}{durable}: {}x{}, ",
+            self.network.name(),
+            self.clients,
+            self.tasks
+        )?;
+        match self.names {
+            None => write!(f, "uncontended"),
+            Some(1) => write!(f, "one name"),
+            Some(names) => write!(f, "{names} names"),
+        }
+    }
+}
