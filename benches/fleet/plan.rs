@@ -36,21 +36,22 @@ impl Plan {
     }
 
     /// On loopback, CPU time decides, which varies: so there are several short rounds. Over a network, delays decide, and grants
-    /// are few: so there is one long round.
+    /// are few: so there is one long round. A crowd has one round too, because its warm-up is long.
     pub(crate) fn rounds(&self, load: Load) -> usize {
-        let once = self.quick || load.network != Network::Loopback;
+        let is_crowd = self.lap(load) > Duration::from_secs(1);
+        let once = self.quick || is_crowd || load.network != Network::Loopback;
         self.rounds.unwrap_or(if once { 1 } else { 3 })
     }
 
     pub(crate) fn burst_rounds(&self) -> usize {
-        self.rounds.unwrap_or(if self.quick { 1 } else { 3 })
+        self.rounds.unwrap_or(1)
     }
 
-    /// Longer than a lap, because the waits of the first lap are shorter than all later waits.
+    /// Several laps, because all clients arrive and subscribe at once, which keeps their one thread busy for seconds.
     pub(crate) fn warm_up(&self, load: Load) -> Duration {
         self.warm_up.unwrap_or(match self.quick {
             true => Duration::from_millis(50),
-            false => self.lap(load) + Duration::from_millis(500),
+            false => (3 * self.lap(load)).max(Duration::from_millis(500)),
         })
     }
 
@@ -58,7 +59,7 @@ impl Plan {
         self.window.unwrap_or(match (load.network, load.names) {
             _ if self.quick => Duration::from_millis(200),
             (Network::Loopback, None) => Duration::from_millis(500),
-            (Network::Loopback, _) | (_, None) => self.lap(load).max(Duration::from_secs(2)),
+            (Network::Loopback, _) | (_, None) => (2 * self.lap(load)).max(Duration::from_secs(2)),
             _ => Duration::from_secs(5),
         })
     }
