@@ -127,7 +127,7 @@ def running(script: str) -> Iterator[Node]:
 
 
 def token(number: int) -> str:
-    return f"{number:08x}-0000-8000-8000-000000000000"
+    return f"{number:08x}-0000-7a70-8000-000000000000"
 
 
 def request(operation: str, owner: int, text: str, *numbers: int) -> bytes:
@@ -156,16 +156,17 @@ def uncontended(node: Node, size: int) -> Iterator[tuple[str, float]]:
         yield operation.__name__ + (f", in a batch of {size}" if size > 1 else ", alone"), node.instructions() / REQUESTS
 
 
+def entry(owner: int) -> bytes:
+    # The longest turn, so that none ends under valgrind.
+    return f" {owner % (WAITERS + 1):010x}{owner:06x}{owner:016}w0099+".encode()
+
+
 def contended(node: Node, is_plain: bool) -> tuple[str, float]:
     """Writers take turns: the holder releases, the woken waiter acquires, and the old holder joins the end of the queue.
 
     A waiter that acquires with plain commands (A10) leaves its entry for its release to remove.
     """
     key = f"quorlock:busy-{is_plain}"
-
-    def entry(owner: int) -> bytes:
-        # The longest turn, so that none ends under valgrind.
-        return f" {owner % (WAITERS + 1):010x}{owner:06x}{owner:016}w0099+".encode()
 
     def wait(owner: int) -> Reply:
         return node.call([(key, acquire(owner) + b"e" + entry(owner))], "#fence", "#queue#views")[0]
@@ -196,18 +197,39 @@ def contended(node: Node, is_plain: bool) -> tuple[str, float]:
     return "contended grant, " + ("plain commands" if is_plain else "by the script"), cost
 
 
+def parked(node: Node) -> Iterator[tuple[str, float]]:
+    """Two writers take turns: the waiter's request is parked, and the holder's release executes it (P1, P2)."""
+    key, suffixes = "quorlock:parked", ("#fence", "#queue#views", "#parked#views")
+    inboxes = Connection(node.folder / "socket")
+    for client in range(WAITERS + 1):
+        inboxes.ask("SUBSCRIBE", f"quorlock:{client:010x}#client#free")
+    node.succeed([(key, acquire(0))], "#fence")
+    node.instructions()
+    grants = REQUESTS // 4
+    for holder in range(grants):
+        refusal = node.call([(key, acquire(holder + 1) + b"p" + entry(holder + 1) + b"0" * 16 + b"9000")], *suffixes)[0]
+        assert isinstance(refusal, list) and refusal[0] == b"p", refusal
+        assert node.call([(key, b"h" + release(holder)[1:] + b"2l" + entry(holder))], *suffixes) == [[GRANTED_OR_DONE, 0]]
+        for _ in ("the test of the inbox", "the grant"):
+            inboxes.read()
+    yield "contended grant, parked", node.instructions() / grants
+    inboxes.close()
+
+
 def measure(script: str) -> dict[str, float]:
     with running(script) as node:
         node.connection.ask("SET", RECORD, STAMP + " " + "0" * 64)
-        return dict([*uncontended(node, 1), *uncontended(node, BATCH), contended(node, False), contended(node, True)])
+        costs = dict([*uncontended(node, 1), *uncontended(node, BATCH), contended(node, False), contended(node, True)])
+        return costs | dict(parked(node) if "#parked#views" in script else [])
 
 
 def main() -> None:
     base = measure(script_of(sys.argv[1] if len(sys.argv) > 1 else "HEAD"))
     new = measure(lock_script(lambda name: (ROOT / FOLDER / name).read_text()))
     print(f"{'instructions for each':34}{'base':>9}{'now':>9}")
-    for name, before in base.items():
-        print(f"{name:34}{before:9.0f}{new[name]:9.0f}{new[name] / before - 1:+9.1%}")
+    for name, now in new.items():
+        before = base.get(name, float("nan"))
+        print(f"{name:34}{before:9.0f}{now:9.0f}{now / before - 1:+9.1%}")
 
 
 if __name__ == "__main__":
