@@ -26,7 +26,7 @@ pub(crate) const TERM_SUFFIX: &str = "#term";
 /// Suffix of the key with a lock's waiters. It ends in `#views`, which older versions reserve.
 /// `lock.lua` and `waiter.lua` have the same text.
 pub(crate) const QUEUE_SUFFIX: &str = "#queue#views";
-/// Suffix of the key with a lock's parked request. `lock.lua` and `parked.lua` have the same text.
+/// Suffix of the key with a lock's parked request. `lock.lua`, `waiter.lua` and `hand_over.lua` have the same text.
 pub(crate) const PARKED_SUFFIX: &str = "#parked#views";
 /// Suffix of the temporary keys that test whether a node accepts writes.
 pub(crate) const PROBE_SUFFIX: &str = "#probe";

@@ -1,11 +1,14 @@
 //! With an empty key prefix, locks are shared with other clients: here with `rslock`, on the same five nodes.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use common::{ask, eventually, unguarded};
+use futures_util::future::{join, join_all};
 use quorlock::testbed::Testbed;
 use quorlock::{AcquireError, Lease, Redlock, ReleaseOutcome};
 use rslock::{Lock, LockError, LockManager};
+use tokio::time::{sleep, timeout};
 
 const RESOURCE: &str = "shared";
 const TTL: Duration = Duration::from_secs(30);
@@ -146,4 +149,47 @@ async fn neither_deletes_the_others_key_after_a_takeover() {
     assert!(lease.is_held());
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     both.testbed.shutdown().await;
+}
+
+/// Three clients that hand the lock to each other never leave it free, unless a release leaves a gap (P11).
+#[tokio::test]
+async fn busy_clients_of_both_libraries_are_served() {
+    const GRANTS: usize = 3;
+    const HOLD: Duration = Duration::from_millis(20);
+    let mut both = Both::start().await;
+    both.theirs.set_retry(u32::MAX, Duration::from_millis(10));
+    // Has an entry for each change of the side that holds the lock.
+    let sides = RefCell::new(Vec::new());
+    let hold = async |is_ours: bool| {
+        sides.borrow_mut().push(is_ours);
+        sides.borrow_mut().dedup();
+        sleep(HOLD).await;
+    };
+    let ours = async |_| {
+        let builder = unguarded(both.testbed.urls()).key_prefix("");
+        let redlock = builder.connect().await.unwrap();
+        while sides.borrow().len() <= 2 * GRANTS {
+            let lease = redlock.lock(RESOURCE).forever().acquire().await.unwrap();
+            hold(true).await;
+            let _ = lease.release().await;
+        }
+    };
+    let theirs = async {
+        let is_parked = async || {
+            both.testbed.nodes()[0]
+                .command(&["EXISTS", "shared#parked#views"])
+                .await
+        };
+        eventually("our clients hand the lock over", async || {
+            is_parked().await.unwrap().as_int() == Some(1)
+        })
+        .await;
+        while sides.borrow().len() <= 2 * GRANTS {
+            let lock = both.lock_theirs().await.unwrap();
+            hold(false).await;
+            both.theirs.unlock(&lock).await;
+        }
+    };
+    let served = timeout(Duration::from_secs(90), join(join_all((0..3).map(ours)), theirs)).await;
+    assert!(served.is_ok(), "one side starves: {sides:?}");
 }

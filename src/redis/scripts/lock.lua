@@ -57,13 +57,11 @@ for i = 1, #ARGV - 1 do
   local is_deletion = is_release or request.is_deletion
   local stored = is_deletion and try('GET', key .. QUEUE)
   if stored or is_deletion and letter ~= 'r' and (letter ~= 'h' or try('GET', key .. '#parked#views')) then
-    local queue = require('queue').decode(key .. QUEUE, stored)
     if not request then
       request = require('request').decode(key, channel_suffix, bytes, letter, token, text, start)
       request.has_deleted_key = is_done
     end
-    local parked = request.parking and require('parked').withdraw(request)
-    local check_after = queue and require('turns')(request, is_done, queue, parked)
+    local check_after = require('hand_over')(request, is_done, key .. QUEUE, stored)
     if is_done and check_after then answer = { answer, check_after } end
   end
   answers[i] = answer

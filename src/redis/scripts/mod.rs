@@ -28,8 +28,23 @@ use script::with_modules;
 
 /// Acquires, renews and releases locks.
 pub(crate) const LOCK: &str = with_modules!(
-    "lock.lua", "request", "call", "queue", "permits", "turns", "waiter", "guards", "acquire", "counter",
-    "parked", "owner", "group", "marks"
+    "lock.lua",
+    "request",
+    "call",
+    "queue",
+    "guards",
+    "acquire",
+    "waiter",
+    "hand_over",
+    "parked",
+    "counter",
+    "wake_ups",
+    "turns",
+    "owner",
+    "permits",
+    "share",
+    "group",
+    "marks"
 );
 /// Creates or replaces a node's incarnation record (M1).
 pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());

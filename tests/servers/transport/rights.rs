@@ -132,3 +132,49 @@ async fn waiter_of_database_zero_subscribes_without_select() {
     })
     .await;
 }
+
+/// A user with the key patterns that 0.2.3 needs may not declare the key of a parked request, and must not lose the queue over that.
+#[tokio::test]
+async fn user_without_the_parked_key_keeps_the_queue() {
+    let testbed = testbed(1, false).await;
+    let node = &testbed.nodes()[0];
+    let keys = ["x", "x#fence", "x#queue#views", "#*", "*#client"].map(|key| format!("~quorlock:{key}"));
+    let mut user = vec!["ACL", "SETUSER", "app", "on", ">pw"];
+    user.extend(
+        common::recommended_rights()
+            .into_iter()
+            .filter(|right| !right.starts_with('~')),
+    );
+    user.extend(keys.iter().map(String::as_str));
+    common::tell(node, &user).await;
+    let url = format!("redis://app:pw@{}", node.addr());
+    let (mut one, mut other) = (
+        Redlock::connect([&url]).await.unwrap(),
+        Redlock::connect([&url]).await.unwrap(),
+    );
+    let mut lease = one.lock("x").acquire().await.unwrap();
+    // From the third hand-over on, each waiter has an open inbox, and each release expects a parked request.
+    for _ in 0..5 {
+        let waiter = other.clone();
+        let waiting = tokio::spawn(async move { waiter.lock("x").forever().acquire().await });
+        eventually("the waiter is in the queue", async || {
+            common::tell(node, &["EXISTS", "quorlock:x#queue#views"])
+                .await
+                .as_int()
+                == Some(1)
+        })
+        .await;
+        assert_eq!(lease.release().await, ReleaseOutcome::Released);
+        lease = waiting.await.unwrap().unwrap();
+        eventually("the holder's entry is gone", async || {
+            common::tell(node, &["EXISTS", "quorlock:x#queue#views"])
+                .await
+                .as_int()
+                == Some(0)
+        })
+        .await;
+        std::mem::swap(&mut one, &mut other);
+    }
+    let denied = format!("{:?}", common::tell(node, &["ACL", "LOG"]).await);
+    assert!(denied.contains("x#parked#views"), "{denied}");
+}

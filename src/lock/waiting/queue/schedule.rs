@@ -9,7 +9,7 @@ use crate::node::OwnerToken;
 use crate::protocol::tie_break;
 use crate::request::reservation::RENEWED_WITHIN;
 
-/// The turn of a client with a round trip of zero. It covers the scheduling delays of a busy host. `turns.lua` has the same time.
+/// The turn of a client with a round trip of zero. It covers the scheduling delays of a busy host. `wake_ups.lua` has the same time.
 pub(super) const SHORTEST_TURN: Duration = Duration::from_millis(50);
 /// The resolution of the nodes' times.
 pub(crate) const TICK: Duration = Duration::from_millis(1);

@@ -50,7 +50,7 @@ use crate::sys::mutex::lock;
 use call::{PendingRequest, Route};
 use state::State;
 use votes::VoteGate;
-use window::{MAX_BATCH_SIZE, MIN_BATCHES};
+use window::{EARLY_BATCH_SIZE, MAX_BATCH_SIZE, MIN_BATCHES};
 
 pub(crate) struct Pipeline {
     state: Mutex<State>,
@@ -146,6 +146,9 @@ impl Pipeline {
             self.send(&mut state, vec![request], false);
         } else {
             state.enqueue(request);
+            if state.queue.len() >= EARLY_BATCH_SIZE && state.in_flight.is_empty() && state.may_send() {
+                self.send_queued(&mut state);
+            }
         }
     }
 

@@ -103,11 +103,11 @@ fn poll_overdue(state: &mut State, mut timer: Pin<&mut Sleep>, cx: &mut Context<
         let Some(due) = state.overdue_at() else {
             return Poll::Pending;
         };
-        if due <= Instant::now() {
-            return Poll::Ready(());
-        }
         if state.silence_deadline.is_some_and(|armed| armed <= due) {
             return Poll::Pending;
+        }
+        if due <= Instant::now() {
+            return Poll::Ready(());
         }
         // The next iteration polls the timer, which registers this task's waker.
         timer.as_mut().reset(due);

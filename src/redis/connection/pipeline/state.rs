@@ -174,8 +174,12 @@ impl State {
     }
 
     pub(super) fn enqueue(&mut self, request: PendingRequest) {
-        // While a node hangs, callers time out and leave their requests behind. Pruning bounds the queue's memory.
-        if self.queue.len() >= self.prune_at {
+        // While a node hangs, callers time out and leave their requests behind. Pruning bounds the queue's memory. In a mere
+        // burst it would find nothing, and miss the processor's cache for each request.
+        let is_stale = |oldest: &PendingRequest| {
+            oldest.is_abandoned() || oldest.responder.made + oldest.timeout() <= request.responder.made
+        };
+        if self.queue.len() >= self.prune_at && self.queue.front().is_some_and(is_stale) {
             let queue = std::mem::take(&mut self.queue);
             self.queue = queue
                 .into_iter()

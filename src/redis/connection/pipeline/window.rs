@@ -7,6 +7,8 @@ use std::time::Duration;
 
 /// The maximum number of requests in one batch. It keeps a script call well below a millisecond of the server's time.
 pub(super) const MAX_BATCH_SIZE: usize = 128;
+/// An idle server gets a batch of this size at once, so that it works while the other tasks make their requests.
+pub(super) const EARLY_BATCH_SIZE: usize = 32;
 /// One batch is executed while the next one is on its way.
 pub(super) const MIN_BATCHES: usize = 2;
 const MAX_BATCHES: usize = 256;

@@ -1,7 +1,6 @@
 -- What all requests of one call of the lock script share: the node's time, the keys' prefix, and helpers for commands.
 
-local record_key = KEYS[#ARGV]
-local prefix, time = record_key:sub(1, -#'#node' - 1), nil
+local prefix, time = KEYS[#ARGV]:sub(1, -#'#node' - 1), nil
 
 -- Returns the node's time in microseconds. It is the same for a whole call.
 local function micros()
@@ -23,4 +22,4 @@ local function digits(number) return ('%.0f'):format(number) end
 -- Publishes in a client's inbox. Returns the number of subscribers, or an error.
 local function tell(client, suffix, message) return redis.pcall('PUBLISH', prefix .. client .. '#client' .. suffix, message) end
 
-return { record_key = record_key, prefix = prefix, micros = micros, millis = millis, failed = failed, digits = digits, tell = tell }
+return { prefix = prefix, micros = micros, millis = millis, failed = failed, digits = digits, tell = tell }

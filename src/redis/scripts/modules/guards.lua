@@ -8,38 +8,37 @@
 --   3. If the call has a view: a space, the view's ID, and the set's origin. An ID (the record's VERSION) is a version and a nonce.
 --   4. For a Sentinel group or a slot: a view as above, zeros if there is none, then a space and the server's run ID.
 
-local call = require('call')
-local TOO_LATE, OTHER_INCARNATION, TOO_EARLY, INCARNATION_WIDTH = -1, -4, -5, 34
+local micros, stamp, record = require('call').micros, ARGV[#ARGV], redis.pcall('GET', KEYS[#ARGV])
+local OTHER_INCARNATION, INCARNATION_WIDTH, ID_WIDTH, VERSION_WIDTH = -4, 34, 16, 8
 
--- M1: the incarnation changes if the server may have lost keys. G12: after a planned fail-over, only the run ID changes.
-local function is_other_incarnation(record, incarnation, run_id)
-  if type(record) ~= 'string' or record:sub(1, #incarnation) ~= incarnation then return true end
-  return run_id and not record:find(run_id, #incarnation + 1, true)
+-- A9: after `latest`, the client has timed out, and may already have sent the deletion that cleans up. Returns the refusal, or false.
+local function deadline(request)
+  local TOO_LATE = -1
+  return request.latest and micros() > request.latest and TOO_LATE
 end
 
--- N2: returns the refusal if the node's view is later than the one that was sent, or belongs to another set.
-local function view_refusal(record, sent)
-  local ID_WIDTH, VERSION_WIDTH = 16, 8
-  -- A record's last line is its view, if it has one. That line begins with the origin, and ends with "@" and the ID.
-  local id = record:match('^@(.*)', -ID_WIDTH - 1)
-  if not id or id == sent:sub(1, ID_WIDTH) then return end
+-- M2: before `earliest`, a lock that this server has lost may still be held. Returns the refusal, or false.
+local function restart_guard(request)
+  local TOO_EARLY = -5
+  return micros() < request.earliest and TOO_EARLY
+end
+
+-- No request changes the record, so one check of M1 and N2 serves the whole call. `run_id` keeps its leading space.
+local sent_view, run_id = stamp:match(' (%d+)(.*)$', INCARNATION_WIDTH + 1)
+local refusal_of_call
+
+-- M1: the incarnation changes if the server may have lost keys. G12: after a planned fail-over, only the run ID changes.
+local is_same_incarnation = type(record) == 'string' and record:sub(1, INCARNATION_WIDTH) == stamp:sub(1, INCARNATION_WIDTH)
+if not is_same_incarnation or run_id and not record:find(run_id, INCARNATION_WIDTH + 1, true) then refusal_of_call = OTHER_INCARNATION end
+
+-- N2: the node refuses a call if its own view is later, or belongs to another set. A call without a view counts as view '0'.
+-- A record's last line is its view, if it has one. That line begins with the origin, and ends with "@" and the ID.
+local id, sent = not refusal_of_call and record:match('^@(.*)', -ID_WIDTH - 1), sent_view or '0'
+if id and id ~= sent:sub(1, ID_WIDTH) then
   local view = record:match('.*\n(.*)')
   local is_same_set = view:match('^%d+') == sent:sub(ID_WIDTH + 1)
   local is_earlier = tonumber(id:sub(1, VERSION_WIDTH)) < tonumber(sent:sub(1, VERSION_WIDTH))
-  if not (is_same_set and is_earlier) then return 'VIEW ' .. view end
+  if not (is_same_set and is_earlier) then refusal_of_call = 'VIEW ' .. view end
 end
-
--- A9: after `latest`, the client has timed out, and may already have sent the deletion that cleans up. Returns the refusal, or false.
-local function deadline(request) return request.latest and call.micros() > request.latest and TOO_LATE end
-
--- M2: before `earliest`, a lock that this server has lost may still be held. Returns the refusal, or false.
-local function restart_guard(request) return call.micros() < request.earliest and TOO_EARLY end
-
--- No request changes the record, so one check of M1 and N2 serves the whole call.
--- `run_id` keeps its leading space. A call without a view counts as view '0', which a node with a view refuses.
-local stamp, record = ARGV[#ARGV], redis.pcall('GET', call.record_key)
-local sent_view, run_id = stamp:match(' (%d+)(.*)$', INCARNATION_WIDTH + 1)
-local is_other = is_other_incarnation(record, stamp:sub(1, INCARNATION_WIDTH), run_id)
-local refusal_of_call = is_other and OTHER_INCARNATION or view_refusal(record, sent_view or '0')
 
 return { record = record, refusal_of_call = refusal_of_call, deadline = deadline, restart_guard = restart_guard }

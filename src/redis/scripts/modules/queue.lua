@@ -8,26 +8,10 @@ local ENTRY_WIDTH, MOST_WAITERS = 39, 1024
 
 -- `id` is a blank, the client (10) and the client's number for its entry (6). `turn` is the length of its turns, in 10 ms.
 -- `kind` is "w", "r" or "p". `inbox` is "+" if PUBLISH counts the client.
-local function decode_entry(text)
-  local id, arrival, kind, last_permit, turn, inbox = struct.unpack('<c17c16c1c2c2c1', text)
+local function decode_entry(bytes, start)
+  local id, arrival, kind, last_permit, turn, inbox, behind = struct.unpack('<c17c16c1c2c2c1', bytes, start)
+  local text = bytes:sub(start, behind - 1)
   return { text = text, id = id, arrival = arrival, kind = kind, last_permit = last_permit, turn = turn, inbox = inbox }
-end
-
--- Returns the stored turns by their entries' IDs. Each has the ms that are `left` at the time `now`, and the `permit` that was offered.
-local function decode_turns(queue, now)
-  local ID_WIDTH, END_WIDTH, LONGEST_TURN_MS = 17, 13, 990
-  local turns = {}
-  for text in queue.turns:gmatch(' %x+') do
-    local ends, permit = tonumber(text:sub(ID_WIDTH + 1, ID_WIDTH + END_WIDTH)), tonumber(text:sub(ID_WIDTH + END_WIDTH + 1))
-    local left = math.max((ends or 0) - now, 0)
-    -- A clock that was set back must not prolong the turn.
-    turns[text:sub(1, ID_WIDTH)] = { left = left <= LONGEST_TURN_MS and left or 0, permit = permit or 0 }
-  end
-  return turns
-end
-
-local function start_turn(queue, id, ends, permit)
-  queue.turns, queue.is_changed = queue.turns .. id .. ('%013.0f%03d'):format(ends, permit), true
 end
 
 -- Returns the queue for the reply to GET. Returns nothing if the value may not be read, or has another format.
@@ -50,7 +34,7 @@ local function write(queue, renews)
   return type(reply) ~= 'table' or not reply.err
 end
 
-local function entry_at(queue, index) return decode_entry(queue.entries:sub(index * ENTRY_WIDTH + 1, (index + 1) * ENTRY_WIDTH)) end
+local function entry_at(queue, index) return decode_entry(queue.entries, index * ENTRY_WIDTH + 1) end
 
 -- Returns the client, the client's number and the arrival of the entry at this index. That costs half as much as `entry_at`.
 local function head_at(entries, index)
@@ -112,6 +96,5 @@ local function must_yield(queue, index, entry, group)
   return index > 0
 end
 
-return { decode_entry = decode_entry, decode_turns = decode_turns, start_turn = start_turn, decode = decode, write = write, find = find,
-  entry_at = entry_at, head_at = head_at, count_older = count_older, end_turn = end_turn, remove = remove, put = put,
-  must_yield = must_yield, MOST_WAITERS = MOST_WAITERS }
+return { decode_entry = decode_entry, decode = decode, write = write, find = find, entry_at = entry_at, head_at = head_at,
+  count_older = count_older, end_turn = end_turn, remove = remove, put = put, must_yield = must_yield, MOST_WAITERS = MOST_WAITERS }

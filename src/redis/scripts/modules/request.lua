@@ -34,8 +34,10 @@
 local function decode(key, channel_suffix, bytes, letter, token, text, start)
   local is_shared = letter == 'A' or letter == 'S' or letter == 'M'
   local operation = is_shared and letter:lower() or letter
-  local r = { key = key, channel_suffix = channel_suffix, operation = operation, is_shared = is_shared, token = token, text = text,
-    latest = false, change = false, entry = false, parking = false }
+  -- The nils reserve room for 16 fields, which is cheaper than letting the table grow.
+  local r = { key = key, channel_suffix = channel_suffix, operation = operation, token = token, text = text,
+    latest = nil, earliest = nil, change = nil, entry = nil }
+  if is_shared then r.is_shared = true end
   local fields, rest, _ = struct.unpack, nil, nil
   if operation == 'a' or operation == 'm' then
     r.least, r.latest, r.earliest, r.proposed, r.first_second, r.retention, r.cell, r.in_table, rest = fields('<dddddddd', bytes, start)
@@ -54,13 +56,13 @@ local function decode(key, channel_suffix, bytes, letter, token, text, start)
   elseif operation == 't' then
     _, r.term = fields('<dd', bytes, start)
   end
-  r.parking = r.is_deletion and tonumber(bytes:sub(rest, rest))
-  if r.parking then rest = rest + 1 end
-  if rest and rest <= #bytes then
-    r.change = bytes:sub(rest, rest)
-    local text_of_entry = bytes:sub(rest + 1, rest + 39)
-    r.entry = text_of_entry ~= '' and require('queue').decode_entry(text_of_entry)
-    if r.change == 'p' then r.bytes, r.nonce, r.parked_ms = bytes, bytes:sub(rest + 40, rest + 55), bytes:sub(rest + 56) end
+  if not rest or rest > #bytes then return r end
+  local change = bytes:sub(rest, rest)
+  if change == '1' or change == '2' then r.parking, rest, change = change, rest + 1, bytes:sub(rest + 1, rest + 1) end
+  if change ~= '' then r.change = change end
+  if rest < #bytes then r.entry = require('queue').decode_entry(bytes, rest + 1) end
+  if change == 'p' then
+    r.parking = { bytes = bytes:sub(1, rest - 1), nonce = bytes:sub(rest + 40, rest + 55), ms = bytes:sub(rest + 56) }
   end
   return r
 end

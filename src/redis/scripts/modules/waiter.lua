@@ -12,7 +12,7 @@ return function(request)
   -- If the entry does not know ("?") whether PUBLISH counts its client on this node ("+"), find that out (W5).
   local subscribers = enqueues and entry.inbox == '?' and call.tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
   local is_counted = subscribers and type(subscribers) == 'number' and subscribers > 0
-  if is_counted then entry = queues.decode_entry((entry.text:gsub('%?$', '+'))) end
+  if is_counted then entry = queues.decode_entry(entry.text:gsub('%?$', '+'), 1) end
   local index, has_entry = (enqueues and queues.put or queues.count_older)(queue, entry)
 
   local group = entry.kind == 'p' and require('group').read(redis.pcall('GET', request.key)) or ''
@@ -33,14 +33,20 @@ return function(request)
   if is_free then
     -- The lock is kept for older waiters, so the refusal has the ms until the first turn ends, and no holder.
     local soonest
-    for _, turn in pairs(queues.decode_turns(queue, call.millis())) do soonest = math.min(soonest or turn.left, turn.left) end
+    for _, turn in pairs(require('turns').decode(queue, call.millis())) do soonest = math.min(soonest or turn.left, turn.left) end
     answer = { soonest or 0, '' }
   end
   local is_stored = has_entry and is_written
-  local is_parked = request.nonce and is_stored and index <= 1 and require('parked').park(request, queue, index, entry, answer, is_free)
   local STORED, LAST, FREE, COUNTED = 1, 2, 4, 8
   local flags = (is_stored and STORED or 0) + (index + 1 >= queue.length and LAST or 0)
   flags = flags + (is_free and FREE or 0) + (is_counted and COUNTED or 0)
-  if is_parked then return { 'p', index, flags, request.nonce, unpack(answer) } end
+  local parking = is_stored and entry.inbox == '+' and request.parking
+  local is_next = parking and (index == 0 or index == 1 and queue.turns:find(queues.entry_at(queue, 0).id, 1, true))
+  -- P1: park only if a release will follow that knows the queue. The version and the client ID of such a token begin with "7a7".
+  if is_next and (is_free or #answer == 2 and answer[2]:sub(15, 17) == '7a7') then
+    local value = '1' .. entry.text .. require('guards').record .. '\0' .. parking.nonce .. parking.bytes
+    local is_parked = not redis.pcall('SET', request.key .. '#parked#views', value, 'PX', parking.ms).err
+    if is_parked then return { 'p', index, flags, parking.nonce, unpack(answer) } end
+  end
   return { 'q', index, flags, unpack(answer) }
 end
