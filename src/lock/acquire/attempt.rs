@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Acquire, LOG_TARGET, SLOW_REPLIES, certify, parked, split_vote};
+use super::{Acquire, LOG_TARGET, SLOW_REPLIES, certify, split_vote};
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::hold::Hold;
 use crate::lock::lease::Lease;
@@ -15,6 +15,7 @@ use crate::lock::lease::shared::{Grant, SharedLease};
 use crate::lock::waiting::Attempt;
 use crate::node::votes::Votes;
 use crate::node::{OwnerToken, QueueChange};
+use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
 use crate::protocol::group::{Barrier, distance};
 use crate::protocol::quorum::{Verdict, Vote};
@@ -135,18 +136,15 @@ impl Acquire {
             settings,
         );
         if let Some(limit) = claim.round.outstanding.request().parking_limit() {
-            claim.round.settle(|tally| tally.responsive().is_some()).await;
-            if parked::is_parked(&claim.round) {
-                let began = Instant::now();
-                let outcome = Box::pin(self.await_release(claim, limit)).await;
-                *parked_for = Some(began.elapsed());
-                claim = outcome?;
-            }
+            (claim, *parked_for) = Box::pin(self.await_release(claim, limit)).await?;
         }
         if split_vote::verdict(&mut claim, self.last.as_ref()).await != Verdict::Won {
             // More replies may be needed to distinguish a held lock from unreachable nodes. A quorum of replies is enough (R5).
             claim.round.settle(|tally| tally.responsive().is_some()).await;
-            if claim.entry().is_some() && claim.round.tally().responsive() == Some(true) {
+            if parked_for.is_none()
+                && claim.entry().is_some()
+                && claim.round.tally().responsive() == Some(true)
+            {
                 // Otherwise the slower nodes might not get the entry, and would each need a deletion.
                 let limit = SLOW_REPLIES.max(claim.round.round_trip());
                 Box::pin(timeout(
@@ -156,7 +154,9 @@ impl Acquire {
                 ))
                 .await;
             }
-            return Err(self.explain_refusal(&claim.round));
+            let mut failure = self.explain_refusal(&claim);
+            failure.votes = failure.votes.aged(parked_for.unwrap_or_default());
+            return Err(failure);
         }
         let (token, votes) = if settings.fencing {
             certify::certify(&mut claim, settings).await
@@ -230,14 +230,18 @@ impl Acquire {
         };
         Ok(Lease::start(SharedLease::new(
             self.resource.clone(),
-            *settings,
+            LockSettings {
+                held_from: parked_for.or(settings.held_from),
+                ..*settings
+            },
             grant,
         )))
     }
 
     /// Classifies an attempt that got no quorum of grants. If this client's own keys from an earlier attempt or lease were in the
     /// way, resends their deletions.
-    pub(super) fn explain_refusal(&self, round: &Round) -> AttemptFailure {
+    fn explain_refusal(&self, claim: &PendingClaim) -> AttemptFailure {
+        let round = &claim.round;
         let mut votes = round.votes();
         let is_responsive = votes.responsive();
         let mut own_keys_remain = false;
@@ -248,7 +252,7 @@ impl Acquire {
             own_keys_remain |= is_own && self.cleanup.is_failing(node);
             is_own
         });
-        let barrier = round.barrier(round.outstanding.request().share());
+        let barrier = claim.barrier();
         // A node names only one of its readers. Even if this client is already deleting that entry, others may hold the lock.
         let is_held_by_readers = barrier == Some(Barrier::Readers);
         // A node whose deletions succeed is not faulty, however many of this client's tasks compete.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Acquire, SLOW_REPLIES, split_vote};
-use crate::lock::failure::AttemptFailure;
+use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::waiting::{NodeMessage, TICK};
 use crate::protocol::quorum::{Verdict, quorum};
 use crate::request::Outcome;
@@ -16,50 +16,46 @@ use crate::request::claim::PendingClaim;
 use crate::request::round::Round;
 use crate::sys::metrics::GaugeGuard;
 
-/// Returns whether the attempt lacks a quorum that a release may yet complete.
-pub(super) fn is_parked(round: &Round) -> bool {
-    round.tally().verdict() != Verdict::Won && round.asked().any(|node| round.nonce(node).is_some())
-}
-
 impl Acquire {
-    /// Returns the claim once a quorum has granted the lock. Fails if no quorum can, and at the latest `limit` after the attempt began.
-    ///
-    /// Cancel safe: the claim is given back.
+    /// Waits until a quorum has granted the lock, or no release can bring that about. Also returns for how long the attempt was
+    /// parked, if it was. Fails only if the queue has given the claim back.
     pub(super) async fn await_release(
         &self,
         pending: PendingClaim,
         limit: Duration,
-    ) -> Result<PendingClaim, AttemptFailure> {
-        // A task that has been refused before is counted already.
-        let _waiter = (!self.retry.is_contended()).then(|| GaugeGuard::waiter(self.settings.label));
+    ) -> Result<(PendingClaim, Option<Duration>), AttemptFailure> {
         let (entry, PendingClaim { mut round, claim }) = (pending.entry(), pending);
-        let mut wait = Wait::new(&round, limit, self.retry.end());
-        let parked = self.queues.park(&self.queue_id, entry, &round, claim, wait.end);
-        let (mut timer, mut armed_for) = (pin!(None), None);
+        let end = (round.started + limit).min(self.retry.end().unwrap_or(round.ends));
+        // Before the first await, because the nodes may park the request while this future is not polled.
+        let parked = self.queues.park(&self.queue_id, entry, claim);
+        let (mut wait, mut timer) = (None, pin!(round.sleep_until(round.ends)));
         poll_fn(|cx| {
-            round.take_answers(cx);
-            let messages = parked.messages(cx.waker());
-            let Some(until) = messages.and_then(|messages| wait.take(&mut round, &messages)) else {
+            round.take_late_answers(cx);
+            let Some(messages) = parked.messages(cx.waker()) else {
                 return Poll::Ready(());
             };
-            if armed_for.replace(until) != Some(until) {
-                timer.set(Some(round.sleep_until(until)));
+            if round.tally().responsive().is_some() {
+                if round.tally().verdict() == Verdict::Won
+                    || round.asked().all(|node| round.nonce(node).is_none())
+                {
+                    return Poll::Ready(());
+                }
+                let wait = wait.get_or_insert_with(|| Wait::new(self, end));
+                match wait.take(&mut round, &messages) {
+                    Some(until) => timer.set(round.sleep_until(until)),
+                    None => return Poll::Ready(()),
+                }
             }
-            timer
-                .as_mut()
-                .as_pin_mut()
-                .map_or(Poll::Ready(()), |timer| timer.poll(cx))
+            timer.as_mut().poll(cx)
         })
         .await;
-        if let Some(claim) = parked
-            .take_claim()
-            .filter(|_| round.tally().verdict() == Verdict::Won)
-        {
-            return Ok(PendingClaim { round, claim });
+        match parked.finish(wait.as_ref().map(|_| &round)) {
+            Some(claim) => Ok((
+                PendingClaim { round, claim },
+                wait.map(|wait| wait.began.elapsed()),
+            )),
+            None => Err(AttemptFailure::new(FailureKind::Split, round.votes(), &round)),
         }
-        let mut failure = self.explain_refusal(&round);
-        failure.votes = failure.votes.aged(wait.began.elapsed());
-        Err(failure)
     }
 }
 
@@ -67,80 +63,58 @@ impl Acquire {
 struct Wait {
     /// When a quorum had replied.
     began: Instant,
-    /// Until when the replies of the other nodes are awaited.
-    replies_until: Instant,
     end: Instant,
-    has_seen_holder: bool,
-    /// The number of grants that have come through the inbox.
-    handed_over: usize,
+    _waiter: Option<GaugeGuard>,
 }
 
 impl Wait {
-    fn new(round: &Round, limit: Duration, callers_end: Option<Instant>) -> Wait {
-        let (began, end) = (Instant::now(), round.started + limit);
+    fn new(acquire: &Acquire, end: Instant) -> Wait {
+        // A task that has waited before this attempt is counted already.
+        let is_first = acquire.retry.attempts() == 0 && !acquire.retry.is_contended();
+        let _waiter = is_first.then(|| GaugeGuard::waiter(acquire.settings.label));
         Wait {
-            began,
-            replies_until: began + SLOW_REPLIES.max(round.round_trip()),
-            end: callers_end.map_or(end, |callers_end| end.min(callers_end)),
-            has_seen_holder: false,
-            handed_over: 0,
+            began: Instant::now(),
+            end,
+            _waiter,
         }
     }
 
     /// Counts the grants among the nodes' messages. Returns until when to wait for more, or `None` if the attempt is decided.
     fn take(&mut self, round: &mut Round, messages: &[(usize, NodeMessage)]) -> Option<Instant> {
-        self.has_seen_holder |= split_vote::shows_holder(round);
         for (_, message) in messages {
             if let NodeMessage::Grant(grant) = message {
-                self.handed_over += usize::from(round.accept_parked(*grant));
+                round.accept_parked(*grant);
             }
         }
-        if round.tally().verdict() == Verdict::Won {
-            return None;
+        let now = Instant::now();
+        let has_grant = round.answers().flatten().flatten().any(Outcome::is_grant);
+        if has_grant && !split_vote::shows_holder(round) {
+            // Either the release is about to reach the other nodes, or contenders are parked behind each other's keys.
+            self.end = self.end.min(now + SLOW_REPLIES + 2 * round.round_trip());
         }
-        let mut ends: Vec<Instant> = round
-            .asked()
-            .filter_map(|node| self.may_count_until(round, node, messages))
-            .collect();
+        let until = |node| self.may_count_until(round, node, messages);
+        let mut ends: Vec<Instant> = round.asked().filter_map(until).collect();
         ends.sort_unstable_by(|a, b| b.cmp(a));
         let until = self.end.min(*ends.get(quorum(round.nodes().len()) - 1)?);
-        // Contenders that have split the vote may each be parked behind the other's keys.
-        let grants = round
-            .answers()
-            .flatten()
-            .flatten()
-            .filter(|outcome| outcome.is_grant());
-        let may_block_rival = !self.has_seen_holder && grants.count() > self.handed_over;
-        let until = if may_block_rival {
-            until.min(self.replies_until)
-        } else {
-            until
-        };
-        // A timer would round a moment that has passed up to its next tick.
-        (until > Instant::now()).then_some(until)
+        (round.tally().verdict() != Verdict::Won && until > now).then_some(until)
     }
 
     /// Returns until when this node is expected to be part of a quorum. `None` if it cannot be.
-    fn may_count_until(
-        &self,
-        round: &Round,
-        node: usize,
-        messages: &[(usize, NodeMessage)],
-    ) -> Option<Instant> {
+    fn may_count_until(&self, round: &Round, node: usize, told: &[(usize, NodeMessage)]) -> Option<Instant> {
         let refusal = match round.answer(node) {
-            None => return Some(self.replies_until),
+            None => return Some(self.began + SLOW_REPLIES.max(round.round_trip())),
             Some(Ok(Outcome::Granted { .. })) => return Some(self.end),
             Some(Ok(Outcome::Refused(refusal))) if round.nonce(node).is_some() => refusal,
             Some(_) => return None,
         };
         // No release follows the expiry of the holder's key, or a missed turn.
-        let in_time = refusal
+        let over = refusal
             .remaining
             .and_then(|left| self.began.checked_add(left + TICK));
-        let told = messages.iter().find_map(|(sender, message)| match message {
+        let woken = told.iter().find_map(|(sender, message)| match message {
             NodeMessage::AskBy(at) if *sender == node => Some(*at),
             _ => None,
         });
-        [Some(self.end), in_time, told].into_iter().flatten().min()
+        [Some(self.end), over, woken].into_iter().flatten().min()
     }
 }

@@ -75,6 +75,8 @@ pub(crate) struct SharedLease {
     pub(crate) token: Option<FencingToken>,
     /// The time just before the acquire was sent (A5).
     pub(crate) started: Moment,
+    /// `started`, plus the time for which the acquire was parked.
+    held_since: Moment,
     pub(super) attempts: u32,
     pub(super) waited: Duration,
     pub(super) acquired_at: SystemTime,
@@ -157,6 +159,7 @@ impl SharedLease {
             votes: grant.votes,
             token: grant.token,
             started: grant.started,
+            held_since: grant.started + settings.held_from.unwrap_or_default(),
             attempts: grant.attempts,
             waited: grant.waited,
             acquired_at: context.clock.wall_time(),
@@ -289,9 +292,8 @@ impl SharedLease {
         self.context.clock.jumps()
     }
 
-    /// Returns the milliseconds since the acquire was sent.
     pub(super) fn held_ms(&self) -> u64 {
-        millis(self.now().since(self.started))
+        millis(self.now().since(self.held_since))
     }
 
     /// Marks the lease as lost if its deadline has passed (E3).
@@ -354,7 +356,7 @@ impl SharedLease {
         drop(counters);
         *lock(&self.deferred_watchdog) = None;
         self.changes.add();
-        metrics::hold_ended(self.label, || self.now().since(self.started));
+        metrics::hold_ended(self.label, || self.now().since(self.held_since));
     }
 
     /// Returns how the lease was lost, or else how it would be lost at its deadline.

@@ -14,7 +14,7 @@ use super::inbox::Inbox;
 use super::queue::{LocalQueue, Message};
 use super::subscription::{Event, Subscription};
 use crate::lock::failure::SharedFailure;
-use crate::node::Announcement;
+use crate::node::{Announcement, QueuePlace};
 use crate::request::claim::Claim;
 use crate::request::cleanup::{Cleanup, can_enter_runtime};
 use crate::request::context::Context;
@@ -33,6 +33,14 @@ pub(super) struct Client {
     pub(super) cleanup: Cleanup,
     pub(super) inbox: Arc<Inbox>,
     pub(super) contention: Contention,
+}
+
+impl Client {
+    /// Records that a waiter has these places in the nodes' queues.
+    pub(super) fn met_others(&self, places: &[Option<QueuePlace>]) {
+        self.inbox.keep_open(places);
+        self.contention.met_others();
+    }
 }
 
 /// A queue that tasks, subscriptions and the driver share.
@@ -103,7 +111,7 @@ impl SharedQueue {
         if is_sooner {
             state.timer = wanted;
         }
-        let is_parked = state.queue.parking.is_parked();
+        let is_parked = state.queue.parking.has_claim;
         let given_back = state.parked.take_if(|_| !is_parked);
         drop(state);
 

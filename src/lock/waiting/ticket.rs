@@ -33,14 +33,11 @@ impl LocalQueues {
     pub(crate) fn join(&self, id: &QueueId, retry: &Retry) -> (Ticket, Option<Attempt>) {
         let shared = self.get_or_create(id);
         let arrival = arrival(&shared, retry);
+        let expects_others = shared.client.contention.is_usual();
         let (position, attempt) = shared.update(|state, now| {
             let position = state.queue.join(retry.started(), arrival, now);
-            (
-                position,
-                state
-                    .queue
-                    .poll(position, Waker::noop(), shared.client.contention.is_usual(), now),
-            )
+            let attempt = state.queue.poll(position, Waker::noop(), expects_others, now);
+            (position, attempt)
         });
         let ticket = Ticket {
             shared,
@@ -105,8 +102,7 @@ impl Ticket {
     pub(crate) fn refused(&self, failure: &AttemptFailure, refusal: &Refusal, retry: &Retry) {
         let (delays, inbox) = (retry.delays(fastrand::u32(..)), &self.shared.client.inbox);
         if failure.places.iter().any(Option::is_some) {
-            inbox.keep_open(&failure.places);
-            self.shared.client.contention.met_others();
+            self.shared.client.met_others(&failure.places);
         }
         self.shared.update(|state, now| {
             state.queue.set_inbox(inbox.state());

@@ -427,11 +427,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         }
     }
     if request.hands_over() {
-        to.put_u8(if item.executes_parked() && keep.is_none() {
-            b'2'
-        } else {
-            b'1'
-        });
+        to.put_u8(if item.executes_parked() { b'2' } else { b'1' });
     }
     if let Some(change) = request.queue_change() {
         queue::write(change, item.parking == Parking::Allowed, to);

@@ -174,7 +174,7 @@ impl Round {
     }
 
     /// Takes the answers that have arrived. The others wake `cx`, as soon as they could decide something.
-    pub(crate) fn take_answers(&mut self, cx: &mut task::Context<'_>) {
+    fn take_answers(&mut self, cx: &mut task::Context<'_>) {
         self.outstanding.poll_calls(cx);
         let mut has_answer = false;
         while let Some((number, answer)) = self.outstanding.take(self.missing_for_quorum(), Some(cx.waker()))
@@ -192,6 +192,13 @@ impl Round {
         {
             self.round_trip = elapsed;
         }
+    }
+
+    /// Takes the answers that have arrived. Those after a quorum's are no sample of the round trip.
+    pub(crate) fn take_late_answers(&mut self, cx: &mut task::Context<'_>) {
+        let of_quorum = self.tally.responsive().map(|_| self.round_trip);
+        self.take_answers(cx);
+        self.round_trip = of_quorum.unwrap_or(self.round_trip);
     }
 
     /// Returns how many more members must answer before a quorum has answered.
@@ -217,17 +224,14 @@ impl Round {
         }
     }
 
-    /// Replaces the refusal of the node that has parked the request under the grant's nonce (P8). Returns whether there is such a node.
-    pub(crate) fn accept_parked(&mut self, ParkedGrant { nonce, counter }: ParkedGrant) -> bool {
-        let request = self.outstanding.request();
+    /// Replaces the refusal of the node that has parked the request under the grant's nonce, if there is such a node (P8).
+    pub(crate) fn accept_parked(&mut self, ParkedGrant { nonce, counter }: ParkedGrant) {
+        let (request, grant) = (self.outstanding.request(), Outcome::granted(counter));
         let node = self.asked().find(|node| self.nonce(*node) == Some(nonce));
-        let Some(node) = node.filter(|_| counter.is_some() == request.counting().is_some()) else {
-            return false;
-        };
-        let grant = Outcome::granted(counter);
-        self.answers[node] = Some(grant.check_counter(request).map(|()| grant));
-        self.recount();
-        true
+        if let Some(node) = node.filter(|_| counter.is_some() == request.counting().is_some()) {
+            self.answers[node] = Some(grant.check_counter(request).map(|()| grant));
+            self.recount();
+        }
     }
 
     /// Warns, once for each semaphore and limit, that clients disagree about the number of permits.

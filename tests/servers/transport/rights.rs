@@ -175,6 +175,11 @@ async fn user_without_the_parked_key_keeps_the_queue() {
         .await;
         std::mem::swap(&mut one, &mut other);
     }
-    let denied = format!("{:?}", common::tell(node, &["ACL", "LOG"]).await);
-    assert!(denied.contains("x#parked#views"), "{denied}");
+    let log = common::tell(node, &["ACL", "LOG"]).await;
+    let mut denied = log
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|entry| entry.as_array().unwrap());
+    assert!(denied.any(|field| field.as_str() == Some("quorlock:x#parked#views")));
 }

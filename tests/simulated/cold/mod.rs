@@ -77,7 +77,7 @@ struct Simulation {
 
 const SHORT_LIVED: Simulation = Simulation {
     scenario: scenes::run,
-    seeds: (8, 32),
+    seeds: (14, 32),
     events: &[
         "granted",
         "released",

@@ -182,22 +182,24 @@ impl LocalQueue {
                 entry,
                 enqueues,
                 may_bypass,
-                parks_for: (may_park && self.parking.is_worthwhile()).then_some(limit),
+                parks_for: (may_park && !self.parking.is_hold_long).then_some(limit),
             }),
             permit: self.schedule.asked(),
         })
     }
 
-    /// Records that the attempt with this `entry` is parked until `end`. Returns `false` if its task was passed over.
-    pub(super) fn park(&mut self, entry: Option<Entry>, round_trip: Duration, end: Instant) -> bool {
+    /// Returns whether the queue keeps the claim of the attempt with this `entry`. It does not if the task was passed over.
+    pub(super) fn begin_parking(&mut self, entry: Option<Entry>) -> bool {
         let arrival = entry.map(|entry| entry.arrival);
-        if !matches!(self.head, HeadState::Asking(head, _) if Some(head.arrival) == arrival) {
-            return false;
-        }
-        self.set_round_trip(round_trip);
-        self.has_met_others = true;
-        self.parking.begin(end);
-        true
+        let is_head = matches!(self.head, HeadState::Asking(head, _) if Some(head.arrival) == arrival);
+        self.parking.has_claim |= is_head;
+        is_head
+    }
+
+    pub(super) fn end_parking(&mut self, was_parked: bool, inbox: InboxState) {
+        self.inbox = inbox;
+        self.has_met_others |= was_parked;
+        self.parking.end(was_parked);
     }
 
     /// Returns the messages for the parked head. `waker` is woken for the next one.
@@ -482,8 +484,7 @@ impl LocalQueue {
         if self.head_is_overdue_at().is_some_and(|at| at <= now) {
             // Other clients would leave gaps that nobody uses. A later refusal brings the subscription back.
             self.outsiders.stop_listening();
-            if self.parking.is_parked() {
-                self.parking.end();
+            if take(&mut self.parking.has_claim) {
                 self.store(None);
             }
             self.pass_over_head(now);
@@ -546,8 +547,8 @@ impl LocalQueue {
     fn head_is_overdue_at(&self) -> Option<Instant> {
         match self.head {
             HeadState::Woken(at) => Some(at + 2 * self.turn()),
-            HeadState::Asking(..) if self.parking.is_parked() => {
-                Some(self.parking.due_at()? + 2 * self.turn())
+            HeadState::Asking(_, at) if self.parking.has_claim => {
+                Some(self.parking.unseen_since.unwrap_or(at + self.id.request_timeout) + 2 * self.turn())
             }
             HeadState::Asking(_, at) if self.waiters.len() > 1 || self.is_listening() => {
                 Some(at + self.id.request_timeout + 2 * self.turn())

@@ -24,12 +24,12 @@ pub(crate) enum NodeMessage {
 pub(crate) struct Parking {
     /// The latest one of each node. A grant may overtake the reply that says "parked".
     messages: Vec<(usize, NodeMessage)>,
-    /// When the wait ends. `None` unless the head is parked.
-    end: Option<Instant>,
+    /// Whether the queue keeps the claim of the head's attempt.
+    pub(crate) has_claim: bool,
     /// When the oldest message arrived that the head has not seen.
-    unseen_since: Option<Instant>,
+    pub(super) unseen_since: Option<Instant>,
     /// Whether the holder has outlasted a parked request, and no node has spoken since.
-    is_hold_long: bool,
+    pub(super) is_hold_long: bool,
 }
 
 impl Parking {
@@ -38,13 +38,9 @@ impl Parking {
         self.unseen_since = None;
     }
 
-    pub(super) fn begin(&mut self, end: Instant) {
-        self.end = Some(end);
-    }
-
-    pub(crate) fn end(&mut self) {
-        self.end = None;
-        self.is_hold_long = self.messages.is_empty();
+    pub(super) fn end(&mut self, was_parked: bool) {
+        self.has_claim = false;
+        self.is_hold_long |= was_parked && self.messages.is_empty();
     }
 
     /// Takes a wake-up. Returns whether a parked head must look at it.
@@ -60,26 +56,12 @@ impl Parking {
         self.messages.retain(|(other, _)| *other != node);
         self.messages.push((node, message));
         self.unseen_since.get_or_insert(now);
-        self.is_parked()
+        self.has_claim
     }
 
     pub(super) fn take_messages(&mut self) -> Vec<(usize, NodeMessage)> {
         self.unseen_since = None;
         self.messages.clone()
-    }
-
-    pub(crate) fn is_parked(&self) -> bool {
-        self.end.is_some()
-    }
-
-    pub(super) fn is_worthwhile(&self) -> bool {
-        !self.is_hold_long
-    }
-
-    /// Returns since when a parked head should have been polled.
-    pub(super) fn due_at(&self) -> Option<Instant> {
-        let end = self.end?;
-        Some(self.unseen_since.map_or(end, |since| end.min(since)))
     }
 
     /// Decides whether the release of the latest attempt's lease leaves a gap. The holders' times add up to the lock's, so the holders

@@ -27,12 +27,12 @@ use super::{SharedLedger, Simulation};
 use layout::Layout;
 use run::Run;
 
-/// One seed in this many runs the load of `backlog.rs`, which is costly. The last seed of `make test` is the first of these.
+/// One seed in this many runs the load of `backlog.rs`, which is costly. `make test` has one of these.
 const SEEDS_PER_LOAD: u64 = 8;
 
 pub(super) const DISTANT: Simulation = Simulation {
     scenario,
-    seeds: (4, 32),
+    seeds: (5, 32),
     events: &[
         "race won",
         "race lost",

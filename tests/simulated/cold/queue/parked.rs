@@ -4,6 +4,7 @@ use std::future::pending;
 use std::pin::pin;
 
 use futures_util::future::select;
+use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::sleep;
 
 use super::room::{DEFAULT_TTL, HOLD, Kind, NAME, NODES, PATIENCE, Room, Waiter};
@@ -182,7 +183,7 @@ fn a_stopped_waiter_costs_a_turn_unless_it_is_parked() {
 
 #[test]
 fn a_future_that_is_not_polled_gives_its_grant_back() {
-    run((1, 3), |seed, ledger| {
+    run((2, 4), |seed, ledger| {
         let mut room = room(seed, ledger.clone());
         let arrival = room.world.now + 1_000;
         room.add_waiter_at(arrival - 20);
@@ -191,8 +192,9 @@ fn a_future_that_is_not_polled_gives_its_grant_back() {
             assert!(redlock.lock(NAME).within(ms(100)).acquire().await.is_err());
             sleep(ms(arrival + 20 - host.now())).await;
             let mut acquire = pin!(redlock.lock(NAME).forever().acquire());
-            // Until the reply has said "parked", and before the grant has arrived.
-            let paused = sleep(ms(arrival + 500 + 4 * ROUND_TRIP + HOLD + 2 - host.now()));
+            // The pause begins before or after the reply "parked", and in both cases before the grant.
+            let early = if seed % 2 == 0 { 0 } else { ONE_WAY + 2 };
+            let paused = sleep(ms(arrival + 500 + 4 * ROUND_TRIP + HOLD + 2 - early - host.now()));
             select(acquire.as_mut(), pin!(paused)).await;
             sleep(ms(2_000)).await;
             let lease = acquire.await.unwrap();
@@ -211,6 +213,26 @@ fn a_future_that_is_not_polled_gives_its_grant_back() {
         assert!((100..2 * TURN + 4 * ROUND_TRIP).contains(&idle), "{idle}");
         room.world.pass(2_500);
         assert!(ledger.borrow().has("served late"));
+    });
+}
+
+#[test]
+fn parked_time_is_no_hold_time() {
+    run((1, 3), |seed, ledger| {
+        let mut room = room(seed, ledger.clone());
+        room.add_waiters(&[Waiter::Repeats; 2], 20);
+        room.release();
+        let recorder = PrometheusBuilder::new().build_recorder();
+        metrics::with_local_recorder(&recorder, || room.world.pass(1_000));
+        let page = recorder.handle().render();
+        let value = |name: &str| {
+            let line = page.lines().find(|line| line.starts_with(name)).unwrap();
+            line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()
+        };
+        // A hold counts from its request, so it includes a round trip.
+        let median = value(r#"quorlock_hold_seconds{lock_label="",quantile="0.5"}"#);
+        assert!(ledger.borrow().has("parked request executed"));
+        assert!(1_000.0 * median < (HOLD + ROUND_TRIP + 2) as f64, "{median}");
     });
 }
 
