@@ -222,6 +222,16 @@ impl World {
         self.network.get_mut(to).replies.push_back((arrival, bytes));
     }
 
+    /// Publishes a message on a node, as a client outside of the simulation would.
+    pub(super) fn publish(&mut self, node: usize, channel: &str, text: &str) {
+        let server = &mut self.nodes[node].server;
+        server.keyspace.execute(&["PUBLISH", channel, text]);
+        server.publish();
+        for (subscriber, message) in std::mem::take(&mut server.messages) {
+            self.send_message(node, subscriber, message);
+        }
+    }
+
     fn send_message(&mut self, node: usize, to: ConnectionId, message: Vec<u8>) {
         let detail = format_args!("node {node} to client {}", to.client);
         if self.network.garbles_messages && self.one_in(8) {

@@ -170,7 +170,7 @@ impl Server {
     }
 
     /// Addresses what the last command has published to each subscriber.
-    fn publish(&mut self) {
+    pub(super) fn publish(&mut self) {
         for (channel, text) in std::mem::take(&mut self.keyspace.effects).published {
             let channel = str::from_utf8(&channel).unwrap();
             let mut message = Vec::new();

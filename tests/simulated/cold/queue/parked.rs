@@ -236,6 +236,36 @@ fn parked_time_is_no_hold_time() {
     });
 }
 
+/// A cluster broadcasts each message to all its servers, and other users may publish, too (P8).
+#[test]
+fn one_grant_that_arrives_from_all_nodes_is_one_vote() {
+    run((1, 3), |seed, ledger| {
+        let mut room = room(seed, ledger);
+        let client = room.add_waiter_at(room.world.now + 1_000);
+        room.world.pass(1_000 + 2 * ROUND_TRIP);
+        let Resp::Bulk(value) = room.world.nodes[0].server.keyspace.execute(&["GET", PARKED_KEY]) else {
+            panic!("not parked")
+        };
+        let value = String::from_utf8_lossy(&value);
+        let (inbox, number) = (&value[2..12], &value[12..18]);
+        let nonce = &value.split_once('\0').unwrap().1[..16];
+        let grant = format!(
+            "h{number}{nonce}{}",
+            room.world.nodes[0].clock.read(room.world.now)
+        );
+        let before = room.world.ledger.borrow().messages;
+        for node in 0..NODES {
+            room.world
+                .publish(node, &format!("quorlock:{inbox}#client#free"), &grant);
+        }
+        assert_eq!(room.world.ledger.borrow().messages - before, NODES as u64);
+        room.world.pass(PARKED_TIME);
+        assert!(room.grants().is_empty());
+        room.release();
+        room.serve(&[client]);
+    });
+}
+
 #[test]
 fn a_long_hold_ends_the_parking() {
     run((1, 3), |seed, ledger| {
