@@ -89,7 +89,8 @@ fn no_request_is_parked_behind_another_library() {
 
 #[test]
 fn release_starts_a_turn_unless_all_is_as_at_the_parking() {
-    let changes: [(&str, fn(&mut Script)); 6] = [
+    type Change = fn(&mut Script);
+    let changes: [(&str, Change); 6] = [
         ("the parked time is over", |script| {
             script.keyspace.now += 251 * MILLISECOND
         }),
