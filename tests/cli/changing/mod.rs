@@ -8,8 +8,9 @@ mod ways_out;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
+use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::Testbed;
-use quorlock::{AcquireError, ConnectError, Lease, NodeConfig, Period, Redlock, RedlockBuilder};
+use quorlock::{AcquireError, ConnectError, Lease, NodeConfig, NodeStatus, Period, Redlock, RedlockBuilder};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -330,6 +331,14 @@ async fn second_change_waits_for_lease_copy() {
         .unwrap();
     let lease = redlock.lock("r").watchdog(false).acquire().await.unwrap();
     succeed(&urls[..1], &["change", "--to", &urls[1], "--no-finish", "--yes"]).await;
+    // An extension waits for only one heartbeat of a new node, and on a stalled machine that heartbeat times out.
+    eventually("the client is registered on both nodes", async || {
+        let is_registered = |node: &&NodeStatus| {
+            matches!(node.state, NodeState::Up { .. }) && node.left_out != Some(Fault::Unregistered)
+        };
+        redlock.nodes().iter().filter(is_registered).count() == 2
+    })
+    .await;
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     tokio::task::spawn_blocking(move || runtime.block_on(lease.extend()))
         .await
