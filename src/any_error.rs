@@ -7,7 +7,9 @@ use crate::client::manager::init::InitError;
 use crate::client::manager::ready::NotReady;
 use crate::client::manager::shutdown::NotDrained;
 use crate::client::manager::window::WindowError;
-use crate::error::{AcquireError, AttachError, ConnectError, ExtendError, Lost, PeriodError, RunError};
+use crate::error::{
+    AcquireError, AttachError, ConnectError, ExtendError, Lost, PeriodError, RunError, WaitError,
+};
 use crate::fencing::gate::StaleToken;
 use crate::lock::lease::NotAHandle;
 use crate::options::ConfigError;
@@ -116,12 +118,18 @@ pub enum Error {
     #[cfg(feature = "testbed")]
     #[error(transparent)]
     Testbed(#[from] TestbedError),
+    /// The holder of a lock is not known to be gone.
+    #[error(transparent)]
+    Wait(WaitError),
 }
 
 impl Error {
     /// Returns whether another holder has the lock: ordinary contention, as opposed to an outage.
     pub fn is_held(&self) -> bool {
-        matches!(self, Error::Acquire(error) if error.is_held())
+        matches!(
+            self,
+            Error::Acquire(AcquireError::Held { .. }) | Error::Wait(WaitError::Held { .. })
+        )
     }
 
     /// Returns whether a retry may succeed: the lock was held or lost, or too few nodes voted. After a lost run, the work may
@@ -134,6 +142,7 @@ impl Error {
             | Error::Connect(ConnectError::NoQuorum { .. } | ConnectError::OtherNodes(_))
             | Error::Extend(ExtendError::NoQuorum { .. })
             | Error::Attach(AttachError::NoQuorum { .. })
+            | Error::Wait(WaitError::Held { .. } | WaitError::NoQuorum { .. })
             | Error::Period(PeriodError::NoQuorum { .. }) => true,
             Error::Run(error) => error.is_retryable(),
             _ => false,
@@ -180,6 +189,15 @@ impl From<AttachError> for Error {
             AttachError::Config(error) => Error::Config(error),
             AttachError::Lost(lost) => Error::Lost(lost),
             error => Error::Attach(error),
+        }
+    }
+}
+
+impl From<WaitError> for Error {
+    fn from(error: WaitError) -> Error {
+        match error {
+            WaitError::Config(error) => Error::Config(error),
+            error => Error::Wait(error),
         }
     }
 }

@@ -35,6 +35,7 @@ pub mod tool {
 /// Pages to look things up in.
 pub mod reference {
     page!(changing, "../docs/reference/changing.md");
+    page!(cooperating, "../docs/reference/cooperating.md");
     page!(deployments, "../docs/reference/deployments.md");
     page!(development, "../docs/reference/development.md");
     page!(formats, "../docs/reference/formats.md");
@@ -51,6 +52,9 @@ pub mod reference {
     #[doc = text!("../docs/reference/benchmarks/README.md")]
     pub mod benchmarks {
         page!(composite, "../docs/reference/benchmarks/composite.md");
+        #[deprecated(since = "0.2.4", note = "see the page `fleet`")]
+        /// The figures of busy locks are in [`fleet`].
+        pub mod contended {}
         page!(fleet, "../docs/reference/benchmarks/fleet.md");
         page!(partitions, "../docs/reference/benchmarks/partitions.md");
         page!(uncontended, "../docs/reference/benchmarks/uncontended.md");

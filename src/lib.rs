@@ -95,7 +95,7 @@ pub mod errors {
     pub use crate::client::manager::ready::NotReady;
     pub use crate::client::manager::shutdown::NotDrained;
     pub use crate::client::manager::window::WindowError;
-    pub use crate::error::{AttachError, ExtendError, LossReason};
+    pub use crate::error::{AttachError, ExtendError, LossReason, WaitError};
     pub use crate::node::votes::{NodeVote, Votes};
     pub use crate::options::ConfigError;
 
@@ -118,7 +118,8 @@ pub mod holding {
 pub mod inspecting {
     pub use crate::client::manager::NodeStatus;
     pub use crate::lock::inspect::{
-        ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, NodeMarks, Sharer, Waiter,
+        ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, NodeMarks, Sharer,
+        WaitOutcome, Waiter,
     };
     pub use crate::node::inspection::WaiterKind;
     pub use crate::node::{ClientId, ClientInfo, Counter, GroupEntry, Holder, KeyState, KeyValue, MarkState};
@@ -129,8 +130,8 @@ pub mod inspecting {
 /// The smallest and largest values of the settings.
 pub mod limits {
     pub use crate::options::{
-        MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PERMITS, MAX_PREFIX_BYTES, MAX_READERS,
-        MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,
+        MAX_CONNECT_TIMEOUT, MAX_HEAD_START, MAX_NAME_BYTES, MAX_NODES, MAX_NOTE_BYTES, MAX_PERMITS,
+        MAX_PREFIX_BYTES, MAX_READERS, MAX_RESOURCE_BYTES, MAX_RESOURCES, MAX_RETENTION, MAX_TTL, MIN_TTL,
     };
 }
 

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use super::node::{Connector, Node};
 use super::reply::outcome_of;
 use super::request::Request;
-use crate::node::inspection::StoredQueue;
+use crate::node::inspection::{Note, StoredQueue};
 use crate::node::{
     Admin, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, MarkPage,
     NodeState, StoredMark, Swap,
@@ -202,6 +202,10 @@ impl Admin for CustomNode {
 
     fn queues(&self, keys: &[Arc<str>]) -> Call<Vec<StoredQueue>> {
         self.node.admin().queues(keys)
+    }
+
+    fn store_note(&self, key: &Arc<str>, note: &Note) -> Call<()> {
+        self.node.admin().store_note(key, note)
     }
 
     fn scan(&self, pattern: &str, from: u64) -> Call<KeyPage> {

@@ -261,7 +261,7 @@ fn describe_no_quorum(resource: &str, attempts: u32, waited: Duration, votes: &V
     text
 }
 
-fn by_holder(holder: &Option<Holder>) -> String {
+pub(super) fn by_holder(holder: &Option<Holder>) -> String {
     holder
         .as_ref()
         .map_or_else(String::new, |holder| format!(" by {holder}"))

@@ -6,13 +6,16 @@
 //! * `acquire.rs`: acquiring a lock.
 //! * `lease.rs`: extending, attaching, losing and releasing a lease.
 //! * `run.rs`: running work under a lock.
+//! * `wait.rs`: waiting for a release.
 
 mod acquire;
 mod connect;
 mod lease;
 mod run;
+mod wait;
 
 pub use acquire::AcquireError;
 pub use connect::ConnectError;
 pub use lease::{AttachError, ExtendError, LossReason, Lost, ReleaseOutcome};
 pub use run::{PeriodError, RunError};
+pub use wait::WaitError;

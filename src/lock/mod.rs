@@ -10,6 +10,7 @@
 //! | `waiting/` | queues the tasks of all processes in the order of their arrival |
 //! | `hold.rs` | releases a lease's claim, and hands the lock to the next local waiter |
 //! | `inspect/` | reads and breaks locks without taking them |
+//! | `subscription.rs` | one channel on all nodes |
 //! | `failure.rs` | why an attempt failed |
 //! | `holders.rs` | looks up which client holds a lock |
 
@@ -19,4 +20,5 @@ mod hold;
 pub(crate) mod holders;
 pub(crate) mod inspect;
 pub(crate) mod lease;
+mod subscription;
 pub(crate) mod waiting;

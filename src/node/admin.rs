@@ -1,4 +1,4 @@
-//! The `Admin` trait: the calls that operators' commands make on a node. Acquiring, renewing and releasing a lock use none of them.
+//! The `Admin` trait: the calls that operators' commands make on a node. No acquire, renewal or release depends on them.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 
 use super::agreement::{Agreement, Export, StoredMark, Swap};
 use super::client::ClientId;
-use super::inspection::{KeyPage, MarkPage, StoredQueue};
+use super::inspection::{KeyPage, MarkPage, Note, StoredQueue};
 use crate::protocol::node::fault::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
@@ -33,6 +33,12 @@ pub trait Admin: Send + Sync {
     #[doc(hidden)]
     fn queues(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredQueue>, Fault>> {
         let _ = keys;
+        unsupported()
+    }
+
+    /// Stores or removes a note on the lock with this key (H7).
+    #[doc(hidden)]
+    fn store_note(&self, _key: &Arc<str>, _note: &Note) -> BoxFuture<'static, Result<(), Fault>> {
         unsupported()
     }
 

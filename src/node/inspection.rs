@@ -30,6 +30,17 @@ pub struct KeyState {
     pub unknown_format: Vec<Arc<str>>,
     /// The lock's queue, if it was read and has not yet been merged into the inspection's waiters.
     pub(crate) queue: StoredQueue,
+    /// The notes of the owners that have the key on this node.
+    pub(crate) notes: Vec<(OwnerToken, Arc<str>)>,
+}
+
+/// A holder's note, as a node is asked to store it.
+#[derive(Clone, Debug)]
+pub struct Note {
+    pub(crate) owner: OwnerToken,
+    /// Empty to remove the note.
+    pub(crate) text: Arc<str>,
+    pub(crate) life: Duration,
 }
 
 /// The entries of a lock's queue.
@@ -42,6 +53,7 @@ pub struct StoredWaiter {
     /// Tells this client's entries apart.
     pub(crate) number: u32,
     pub(crate) arrival: SystemTime,
+    pub(crate) has_head_start: bool,
     pub(crate) kind: WaiterKind,
 }
 
@@ -73,6 +85,20 @@ pub enum KeyValue {
     WrongType,
     /// The readers of a shared lock, or the permit holders of a semaphore, in order of arrival.
     Group(Arc<[GroupEntry]>),
+}
+
+impl KeyValue {
+    /// Returns a value for each holder. A reader or a permit is given as its owner token.
+    pub(crate) fn holders(&self) -> Vec<KeyValue> {
+        match self {
+            KeyValue::Free => Vec::new(),
+            KeyValue::Group(entries) => {
+                let holding = entries.iter().filter(|entry| entry.share != Share::WaitingWriter);
+                holding.map(|entry| KeyValue::Owner(entry.owner)).collect()
+            }
+            value => vec![value.clone()],
+        }
+    }
 }
 
 /// One owner's entry in a [`KeyValue::Group`].
@@ -114,7 +140,13 @@ impl KeyState {
             term: None,
             unknown_format: Vec::new(),
             queue: Vec::new(),
+            notes: Vec::new(),
         }
+    }
+
+    pub(crate) fn note_of(&self, owner: OwnerToken) -> Option<Arc<str>> {
+        let (_, text) = self.notes.iter().find(|(other, _)| *other == owner)?;
+        Some(text.clone())
     }
 
     /// Returns the lock's counter if the lock has a counter key.

@@ -99,3 +99,22 @@ pub(crate) struct ParkedGrant {
     /// `None` for a lock without fencing tokens.
     pub(crate) counter: Option<FencingToken>,
 }
+
+/// The last three digits of an arrival that includes a head start (W11). An entry has no other room for that fact.
+const HEAD_START_DIGITS: u64 = 999;
+
+impl Entry {
+    /// Returns the arrival of a task that began to wait at `began`, in microseconds.
+    pub(crate) fn arrival(began: u64, head_start: Duration) -> u64 {
+        if head_start.is_zero() {
+            return began + u64::from(Entry::has_head_start(began));
+        }
+        // Rounded down, so that even the shortest head start makes no arrival later.
+        let millis = began.saturating_sub(head_start.as_micros() as u64) / 1_000;
+        millis.saturating_sub(1) * 1_000 + HEAD_START_DIGITS
+    }
+
+    pub(crate) fn has_head_start(arrival: u64) -> bool {
+        arrival % 1_000 == HEAD_START_DIGITS
+    }
+}

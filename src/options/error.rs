@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::limits::{
-    MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_PREFIX_BYTES, MAX_RESOURCE_BYTES, MAX_RESOURCES,
-    MIN_TTL,
+    MAX_CONNECT_TIMEOUT, MAX_NAME_BYTES, MAX_NODES, MAX_NOTE_BYTES, MAX_PREFIX_BYTES, MAX_RESOURCE_BYTES,
+    MAX_RESOURCES, MIN_TTL,
 };
 use super::suffixes::reserved_for;
 use crate::protocol::group::MAX_PERMITS;
@@ -300,4 +300,18 @@ pub enum ConfigError {
         "a blocking call would stall this task's runtime: use the async Redlock, or call it within spawn_blocking"
     )]
     InAsyncCode,
+    /// The [`note`](crate::LockRequest::note) is too long.
+    #[error("the note has {bytes} bytes: use at most {MAX_NOTE_BYTES}")]
+    #[non_exhaustive]
+    LongNote {
+        /// The given length.
+        bytes: usize,
+    },
+    /// The [`head_start`](crate::LockRequest::head_start) is too long.
+    #[error("a head start of {head_start:?} is out of bounds: use at most 365 days")]
+    #[non_exhaustive]
+    HeadStart {
+        /// The given value.
+        head_start: Duration,
+    },
 }

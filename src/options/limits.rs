@@ -20,6 +20,10 @@ pub const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 24 * 3_600);
 pub(crate) const BEYOND_ANY_TTL: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// Longest [`name`](crate::RedlockBuilder::name) of a client.
 pub const MAX_NAME_BYTES: usize = 200;
+/// Longest [`note`](crate::LockRequest::note), in bytes of UTF-8.
+pub const MAX_NOTE_BYTES: usize = 1_024;
+/// Longest [`head_start`](crate::LockRequest::head_start): 365 days.
+pub const MAX_HEAD_START: Duration = MAX_TTL;
 /// Most nodes in a set.
 pub const MAX_NODES: usize = crate::protocol::quorum::MAX_LIST_NODES;
 /// Shortest retention of a fencing counter, as a multiple of the TTL. The counter must outlive the leases that got

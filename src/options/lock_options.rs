@@ -1,10 +1,13 @@
 //! The options of a lock request as the user sets them, and their validation into [`LockSettings`].
 
 use std::panic::Location;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::ConfigError;
-use super::limits::{MAX_RETENTION, MAX_TTL, MIN_RETENTION, MIN_TTL, RETENTION_IN_TTLS};
+use super::limits::{
+    MAX_HEAD_START, MAX_NOTE_BYTES, MAX_RETENTION, MAX_TTL, MIN_RETENTION, MIN_TTL, RETENTION_IN_TTLS,
+};
 use super::lock_settings::LockSettings;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::group::{Kind, MAX_PERMITS};
@@ -48,6 +51,9 @@ pub(crate) struct LockOptions {
     pub(crate) node_budget: Option<Duration>,
     pub(crate) drift: Drift,
     pub(crate) wait: Wait,
+    pub(crate) head_start: Duration,
+    /// Never empty.
+    pub(crate) note: Option<Arc<str>>,
     pub(crate) watchdog: bool,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) min_hold: Duration,
@@ -86,6 +92,8 @@ impl Default for LockOptions {
             node_budget: None,
             drift: Drift::default(),
             wait: Wait::Within(Duration::from_secs(10)),
+            head_start: Duration::ZERO,
+            note: None,
             watchdog: true,
             max_hold: None,
             min_hold: Duration::ZERO,
@@ -202,6 +210,14 @@ impl LockOptions {
         }
         if self.max_hold.is_some_and(|limit| limit.is_zero()) {
             return Err(ConfigError::MaxHold);
+        }
+        if let Some(note) = self.note.as_ref().filter(|note| note.len() > MAX_NOTE_BYTES) {
+            return Err(ConfigError::LongNote { bytes: note.len() });
+        }
+        if self.head_start > MAX_HEAD_START {
+            return Err(ConfigError::HeadStart {
+                head_start: self.head_start,
+            });
         }
         let settings = LockSettings {
             ttl,

@@ -28,6 +28,10 @@ pub(crate) const TERM_SUFFIX: &str = "#term";
 pub(crate) const QUEUE_SUFFIX: &str = "#queue#views";
 /// Suffix of the key with a lock's parked request. `lock.lua`, `waiter.lua` and `hand_over.lua` have the same text.
 pub(crate) const PARKED_SUFFIX: &str = "#parked#views";
+/// Suffix of the key with the notes of a lock's holders. `inspect.lua` has the same text.
+pub(crate) const NOTES_SUFFIX: &str = "#notes#views";
+/// Follows a lock's key in the name of the channel in which the nodes count its watchers. `lock.lua` has the same text.
+pub(crate) const WATCHERS_SUFFIX: &str = "#watchers#views";
 /// Suffix of the temporary keys that test whether a node accepts writes.
 pub(crate) const PROBE_SUFFIX: &str = "#probe";
 /// Suffixes that a lock's key must not have. `#memory` is reserved because version 0.1 uses it.

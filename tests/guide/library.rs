@@ -30,6 +30,21 @@ async fn each_kind_of_lock_is_granted_and_released() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_watcher_waits_for_the_process_that_fills_the_cache() {
+    let (mock, redlock) = connect().await;
+    let (rival, began) = (mock.hold("cache"), Instant::now());
+    let fill = async {
+        sleep(20 * SECOND).await;
+        drop(rival);
+    };
+    let (outcome, ()) = tokio::join!(
+        async { cooperate(&redlock).await.map(|()| began.elapsed()) },
+        fill
+    );
+    assert_eq!(outcome.unwrap().as_secs(), 20);
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_variant_takes_the_errors_of_all_calls() {
     let (mock, redlock) = connect().await;
     update(&redlock).await.unwrap();

@@ -246,3 +246,36 @@ fn leases_and_clients_can_drop_in_thread_local_destructors() {
         });
     }
 }
+
+#[test]
+fn blocking_client_has_notes_and_waits_for_releases() {
+    let mock = Mock::new();
+    let redlock = mock.builder().connect_blocking().unwrap();
+    let election = redlock
+        .election("job")
+        .note("host-1")
+        .head_start(Duration::from_secs(1));
+    let leadership = election.campaign().unwrap();
+    until("the note is known", || {
+        election
+            .state()
+            .unwrap()
+            .leader()
+            .is_some_and(|leader| leader.note.as_deref() == Some("host-1"))
+    });
+    let request = redlock
+        .lock("job")
+        .note("next")
+        .head_start(Duration::from_secs(1));
+    assert!(
+        request
+            .clone()
+            .within(Duration::ZERO)
+            .wait_for_release()
+            .unwrap_err()
+            .is_held()
+    );
+    let watcher = thread::spawn(move || request.forever().wait_for_release());
+    drop(leadership);
+    assert_eq!(watcher.join().unwrap().unwrap(), quorlock::WaitOutcome::Free);
+}

@@ -2,7 +2,7 @@
 //!
 //! * `scripted/`: each test scripts the nodes' replies, and asserts exact times.
 //! * `cold/`: seeded random faults, with the library's real connections on simulated sockets.
-//! * `calls.rs`, `mock.rs`: the public API on the mock.
+//! * `calls.rs`, `mock.rs`, `watching.rs`: the public API on the mock.
 //! * `node_model/`: the in-memory server that the simulations share.
 
 mod calls;
@@ -10,3 +10,4 @@ mod cold;
 mod mock;
 mod node_model;
 mod scripted;
+mod watching;

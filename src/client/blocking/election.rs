@@ -34,6 +34,16 @@ impl Election {
         Election::new(self.election.label(label), self.driver)
     }
 
+    /// See [`crate::Election::note`].
+    pub fn note(self, text: impl AsRef<str>) -> Self {
+        Election::new(self.election.note(text), self.driver)
+    }
+
+    /// See [`crate::Election::head_start`].
+    pub fn head_start(self, time: Duration) -> Self {
+        Election::new(self.election.head_start(time), self.driver)
+    }
+
     /// Blocks until this candidate leads, however long that takes. [`shutdown`](super::Redlock::shutdown) on another thread ends the wait.
     ///
     /// # Errors

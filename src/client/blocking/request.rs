@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::driver::{Driver, wait};
 use super::lease::{Lease, MultiLease};
 use crate::client::manager::{One, Several};
-use crate::error::{AcquireError, RunError};
+use crate::error::{AcquireError, RunError, WaitError};
+use crate::lock::inspect::WaitOutcome;
 use crate::lock::lease::LeaseHandle;
 use crate::lock::lease::multi::MultiLeaseHandle;
 use crate::lock::lease::scoped::LossCheck;
@@ -48,6 +49,8 @@ impl<R> LockRequest<R> {
         node_budget(budget: Duration),
         within(limit: Duration),
         forever(),
+        head_start(time: Duration),
+        note(text: impl AsRef<str>),
         watchdog(on: bool),
         max_hold(most: Duration),
         min_hold(least: Duration),
@@ -74,6 +77,14 @@ impl LockRequest<One> {
     /// As [`acquire`](Self::acquire).
     pub fn try_acquire(self) -> Result<Lease, AcquireError> {
         Ok(Lease::new(wait(self.request.try_acquire())??, self.driver))
+    }
+
+    /// Waits until the lock's present holder is gone, without taking the lock.
+    ///
+    /// # Errors
+    /// As [`crate::LockRequest::wait_for_release`], and [`ConfigError::InAsyncCode`].
+    pub fn wait_for_release(self) -> Result<WaitOutcome, WaitError> {
+        wait(self.request.wait_for_release())?
     }
 
     /// Runs `work` under the lock, and releases it afterwards, also if `work` panics.

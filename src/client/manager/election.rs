@@ -79,6 +79,20 @@ impl Election {
         }
     }
 
+    /// Gives followers a text, such as this candidate's address, in [`Leader::note`](crate::Leader::note): see [`LockRequest::note`].
+    pub fn note(self, text: impl AsRef<str>) -> Self {
+        Election {
+            request: self.request.note(text),
+        }
+    }
+
+    /// Prefers this candidate to those that began their campaigns less than `time` earlier: see [`LockRequest::head_start`].
+    pub fn head_start(self, time: Duration) -> Self {
+        Election {
+            request: self.request.head_start(time),
+        }
+    }
+
     /// Waits until this candidate leads, however long that takes. During an outage it keeps retrying with a back-off,
     /// and logs one warning.
     ///

@@ -6,6 +6,7 @@
 use std::sync::OnceLock;
 
 use crate::lock::holders::Clients;
+use crate::lock::inspect::Watches;
 use crate::lock::waiting::LocalQueues;
 use crate::options::LockOptions;
 use crate::redis::partition_of;
@@ -18,6 +19,7 @@ pub(super) struct Partition {
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
     pub(super) queues: LocalQueues,
+    pub(super) watches: Watches,
     pub(super) clients: Clients,
 }
 
@@ -26,6 +28,7 @@ impl Partition {
         let cleanup = Cleanup::new(context.clone());
         Partition {
             queues: LocalQueues::new(prefix, &context, &cleanup),
+            watches: Watches::default(),
             clients: Clients::new(&context),
             cleanup,
             context,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
@@ -14,7 +14,7 @@ use crate::error::{AttachError, LossReason, Lost, ReleaseOutcome};
 use crate::lock::hold::Hold;
 use crate::lock::lease::renew::repair_missing;
 use crate::lock::lease::shared::{Grant, SharedLease};
-use crate::lock::lease::{DetachedLease, Lease, release};
+use crate::lock::lease::{DetachedLease, Lease, note, release};
 use crate::lock::waiting::{LocalQueues, QueueId};
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Counter, Fault, KeyValue, NodeState, Reply};
@@ -72,6 +72,7 @@ impl Attach<'_> {
         // Keeps the key tracked, so that a release during the attach is noticed.
         let own = self.requester();
         self.check_not_released(&own)?;
+        let mut note = None;
         let Extended {
             mut requester,
             mut round,
@@ -95,6 +96,13 @@ impl Attach<'_> {
                 (MAX_REPAIR_WAIT + 2 * round.round_trip()).min(valid_until.since(clock.now()) / 4)
             };
             let name = self.keep_holder_name(round.nodes().clone(), self.detached.ttl + max_wait);
+            let noting = note::prolong(
+                round.nodes().clone(),
+                &self.key,
+                self.detached.owner,
+                settings.ttl,
+                &mut note,
+            );
             let repairs = repair_missing(
                 &self.detached.resource,
                 &mut round,
@@ -104,7 +112,7 @@ impl Attach<'_> {
                 },
                 |_, _| (),
             );
-            timeout(&context.runtime, max_wait, join(repairs, name)).await;
+            timeout(&context.runtime, max_wait, join3(repairs, name, noting)).await;
             round.void_stale_votes();
             if needs_copies {
                 // The node set is changing. The step above has copied the key to the new nodes, which can confirm this second
@@ -162,7 +170,10 @@ impl Attach<'_> {
         };
         let lease = SharedLease::new(resource, settings, grant);
         lease.keep_for(min_until.since(lease.started));
-        Ok(Lease::start(lease))
+        let lease = Lease::start(lease);
+        // Not awaited: the nodes have the note, and a cancelled attach must not release the lock.
+        drop(note.map(|note| lease.keep_note(note)));
+        Ok(lease)
     }
 
     /// Prolongs the description of the client that acquired the lock, which may have exited (H2). A failure only costs the name.

@@ -42,8 +42,8 @@ impl Acquire {
                 }
                 let wait = wait.get_or_insert_with(|| Wait::new(self, end));
                 match wait.take(&mut round, &messages) {
-                    Some(until) => timer.set(round.sleep_until(until)),
-                    None => return Poll::Ready(()),
+                    Some(until) if !parked.is_overtaken() => timer.set(round.sleep_until(until)),
+                    _ => return Poll::Ready(()),
                 }
             }
             timer.as_mut().poll(cx)

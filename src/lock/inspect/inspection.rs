@@ -22,6 +22,9 @@ pub struct Inspection {
     /// The client that created the [`owner`](Self::owner) token. `None` if there is no owner token, or the token
     /// contains no client ID.
     pub holder: Option<Holder>,
+    /// The holder's [note](crate::LockRequest::note). `None` if it has none, or the lock is not held. Readers and permits have their
+    /// [own](Sharer::note).
+    pub note: Option<Arc<str>>,
     /// The readers, permit holders and waiting writers whose entries are on a quorum of nodes, sorted by [`Share`].
     /// Empty for a lock with a single [`owner`](Self::owner).
     pub sharers: Vec<Sharer>,
@@ -44,6 +47,8 @@ pub struct Sharer {
     pub share: Share,
     /// The sharer's client. `None` if the owner token contains no client ID.
     pub holder: Option<Holder>,
+    /// The sharer's [note](crate::LockRequest::note), if it has one.
+    pub note: Option<Arc<str>>,
     /// The remaining TTL of the sharer's entry, on the node where it expires last.
     pub remaining: Duration,
     /// How many nodes have the sharer's entry.
@@ -94,6 +99,9 @@ pub struct Waiter {
     pub client: Holder,
     /// What the client waits for.
     pub kind: WaiterKind,
+    /// Whether that task has a [head start](crate::LockRequest::head_start). The nodes then do not know when it began to wait:
+    /// [`since`](Holder::since) is earlier by the head start. One in a thousand waiters of version 0.2.3 seems to have one, too.
+    pub has_head_start: bool,
 }
 
 impl Inspection {
@@ -102,6 +110,7 @@ impl Inspection {
             resource,
             status: LockStatus::Unknown,
             holder: None,
+            note: None,
             sharers: Vec::new(),
             waiters: Vec::new(),
             nodes,
@@ -112,7 +121,14 @@ impl Inspection {
         inspection.status = inspection.quorum_status();
         let quorum = quorum(inspection.nodes.len());
         inspection.sharers.retain(|sharer| sharer.nodes >= quorum);
+        if inspection.status == LockStatus::Held {
+            inspection.note = inspection.owner().and_then(|owner| inspection.note_of(owner));
+        }
         inspection
+    }
+
+    fn note_of(&self, owner: OwnerToken) -> Option<Arc<str>> {
+        self.states().find_map(|state| state.note_of(owner))
     }
 
     /// Returns every reader, permit holder and waiting writer that has an entry on at least one node.
@@ -137,6 +153,7 @@ impl Inspection {
                 owner: copies[0].owner,
                 share: copies[0].share,
                 holder: None,
+                note: self.note_of(copies[0].owner),
                 remaining: copies[0].remaining,
                 nodes: copies.len(),
             })
@@ -196,12 +213,7 @@ impl Inspection {
 
     /// Returns whether `owner` has a quorum, if each node that has not answered is counted for `owner`.
     pub(super) fn may_be_held_by(&self, owner: OwnerToken) -> bool {
-        let holds = |state: &KeyState| match &state.value {
-            KeyValue::Group(entries) => entries
-                .iter()
-                .any(|entry| entry.owner == owner && entry.share != Share::WaitingWriter),
-            value => owner_in(value) == Some(owner),
-        };
+        let holds = |state: &KeyState| state.value.holders().contains(&KeyValue::Owner(owner));
         let nodes = self.nodes.iter();
         nodes.filter(|node| node.key.as_ref().map_or(true, holds)).count() >= quorum(self.nodes.len())
     }

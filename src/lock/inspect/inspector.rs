@@ -13,7 +13,7 @@ use super::inspection::{Inspection, NodeInspection};
 use crate::lock::holders::Clients;
 use crate::node::inspection::WaiterKind;
 use crate::node::votes::{NodeVote, Votes};
-use crate::node::{Fault, KeyState, OwnerToken, ReleaseNotice, Reply};
+use crate::node::{Fault, KeyState, KeyValue, OwnerToken, ReleaseNotice, Reply};
 use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
 use crate::request::context::Context;
@@ -161,6 +161,23 @@ impl Inspector {
             ));
         }
         Ok(states)
+    }
+
+    /// Reads one lock from one node. Fails if the node may have lost a holder's key, for example in a restart. `guard` is the length of
+    /// the restart guard.
+    pub(super) async fn read_unless_lost(
+        &self,
+        node: usize,
+        key: &Arc<str>,
+        guard: Option<Duration>,
+    ) -> Result<Vec<KeyState>, Fault> {
+        let states = self.read(node, Arc::from([key.clone()])).await?;
+        // An exclusive holder's key leaves no room for another holder.
+        if !matches!(states[0].value, KeyValue::Free | KeyValue::Group(_)) {
+            return Ok(states);
+        }
+        self.check_incarnation(node, key.clone()).await?;
+        self.nodes[node].health(guard).left_out.map_or(Ok(states), Err)
     }
 
     /// Fails if the node's incarnation has changed since the last heartbeat.

@@ -7,6 +7,7 @@
 //! * `waiters.rs`: merges the nodes' queues into a list of [`Waiter`]s.
 //! * `locks.rs`: [`Locks`] lists all locks. `listing.rs` does the work for one partition.
 //! * `observer.rs`: [`Observer`] reads and watches the leader of an election.
+//! * `watcher.rs`: [`Watcher`] waits until a lock's holders are gone. `watch.rs` reads the lock for all watchers of a client.
 //! * `breaking.rs`: asks a holder to stop before its lock is broken.
 //! * `marks.rs`: reads, lists and deletes completion marks.
 
@@ -18,6 +19,8 @@ mod locks;
 mod marks;
 mod observer;
 mod waiters;
+mod watch;
+mod watcher;
 
 pub use inspection::{Inspection, Leak, LockStatus, NodeInspection, Sharer, Waiter};
 pub(crate) use inspector::Inspector;
@@ -25,3 +28,6 @@ pub use locks::Locks;
 pub use marks::NodeMarks;
 pub(crate) use observer::Observer;
 pub use observer::{ElectionState, Leader};
+pub(crate) use watch::Watches;
+pub use watcher::WaitOutcome;
+pub(crate) use watcher::Watcher;

@@ -54,6 +54,8 @@ pub struct Leader {
     pub holder: Option<Holder>,
     /// The leader's [term](crate::Leadership::term).
     pub term: FencingToken,
+    /// The leader's [note](crate::Election::note), if it has one.
+    pub note: Option<Arc<str>>,
     /// When the leader's keys expire on a quorum of nodes, unless the leader renews them.
     pub until: std::time::Instant,
 }
@@ -71,7 +73,7 @@ impl ElectionState {
     /// `until`, and does not count.
     fn differs_from(&self, other: &ElectionState) -> bool {
         match self.leader().zip(other.leader()) {
-            Some((one, other)) => one.term != other.term,
+            Some((one, other)) => one.term != other.term || one.note != other.note,
             None => self != other,
         }
     }
@@ -85,9 +87,9 @@ pub(crate) struct Observer {
     /// For this long after a restart, a node may lack the key of a leader whose lease is still valid. `None` if the restart guard
     /// is off.
     pub(crate) guard: Option<Duration>,
-    /// The owner token and term of the last leader seen. A new term may be stored on only one node so far, and the next
+    /// The last leader seen, and its owner token. A new term or note may be stored on only one node so far, and the next
     /// read may reach its quorum without that node.
-    pub(crate) last: Mutex<Option<(OwnerToken, FencingToken)>>,
+    pub(crate) last: Mutex<Option<(OwnerToken, Leader)>>,
 }
 
 impl Observer {
@@ -174,7 +176,11 @@ impl Observer {
         let nodes = self.inspector.nodes.members().len();
         let sent = Instant::now();
         let mut reads: FuturesUnordered<_> = (0..nodes)
-            .map(|node| self.read_node(node).map(move |answer| (node, answer)))
+            .map(|node| {
+                self.inspector
+                    .read_unless_lost(node, &self.key, self.guard)
+                    .map(move |answer| (node, answer))
+            })
             .collect();
         // A node that has not answered yet counts as timed out.
         let mut answers = vec![
@@ -201,32 +207,20 @@ impl Observer {
         Some(ElectionState::Unknown)
     }
 
-    /// Reads one node. A missing key is reported as a fault if the node may have lost the key, for example in a
-    /// restart.
-    async fn read_node(&self, node: usize) -> Result<Vec<KeyState>, Fault> {
-        let states = self.inspector.read(node, Arc::from([self.key.clone()])).await?;
-        if states[0].value != KeyValue::Free {
-            return Ok(states);
-        }
-        self.inspector.check_incarnation(node, self.key.clone()).await?;
-        self.inspector.nodes[node]
-            .health(self.guard)
-            .left_out
-            .map_or(Ok(states), Err)
-    }
-
     /// Returns the state of an election whose lock is held.
     async fn held_by(&self, owner: OwnerToken, lock: &Inspection, sent: Instant) -> ElectionState {
         let keys: Vec<&KeyState> = lock
             .states()
             .filter(|state| state.value == KeyValue::Owner(owner))
             .collect();
-        let last = mutex::lock(&self.last).filter(|(leader, _)| *leader == owner);
+        let last = mutex::lock(&self.last)
+            .clone()
+            .filter(|(leader, _)| *leader == owner);
         let term = match keys.iter().find_map(|state| state.term) {
             Some(term) => term,
-            None => match (without_term(lock), last) {
+            None => match (without_term(lock), &last) {
                 // An earlier read found this owner's term, on a node that has not answered this time.
-                (ElectionState::Vacant, Some((_, term))) => term,
+                (ElectionState::Vacant, Some((_, leader))) => leader.term,
                 (state, _) => return state,
             },
         };
@@ -237,17 +231,19 @@ impl Observer {
         {
             return ElectionState::Unknown;
         }
-        *mutex::lock(&self.last) = Some((owner, term));
         // The read stopped as soon as a quorum of nodes had this owner's key, so the first expiry ends that quorum.
         let remaining = keys
             .iter()
             .filter_map(|state| state.remaining)
             .fold(MAX_TTL, Duration::min);
-        ElectionState::Led(Leader {
+        let leader = Leader {
             holder: self.inspector.clients.find(owner).await,
             term,
+            note: lock.note.clone().or_else(|| last?.1.note),
             until: (sent + remaining).into_std(),
-        })
+        };
+        *mutex::lock(&self.last) = Some((owner, leader.clone()));
+        ElectionState::Led(leader)
     }
 }
 

@@ -67,6 +67,7 @@ impl Inspector {
                     taken_at: None,
                 },
                 kind: entry.kind,
+                has_head_start: entry.has_head_start,
             })
             .collect();
         waiters.sort_by_key(|waiter| waiter.client.since);

@@ -17,6 +17,7 @@
 //! | `nested.rs` | several owners of one lock in a scope |
 //! | `detached.rs` | the handle with which another process can resume a lease |
 //! | `successor.rs` | lets another client renew a lease after its own runtime has ended |
+//! | `note.rs` | keeps the holder's note on the nodes |
 //! | `leadership.rs` | the lease of an elected leader |
 
 mod breaking;
@@ -24,6 +25,7 @@ mod detached;
 pub(crate) mod leadership;
 pub(crate) mod multi;
 mod nested;
+pub(crate) mod note;
 pub(crate) mod once;
 mod provisional;
 pub(crate) mod release;

@@ -94,6 +94,8 @@ pub(crate) struct SharedLease {
     pub(super) is_stop_awaited: AtomicBool,
     /// Whether the owner has given the lease up without its keys.
     pub(super) is_detached: AtomicBool,
+    /// Whether a task keeps a note for this lease (H7).
+    pub(super) has_note: AtomicBool,
     /// Set once another client renews this lease (L10). The channel closes when that client has released the lock.
     pub(super) successor: OnceLock<Mutex<Receiver<()>>>,
 }
@@ -178,6 +180,7 @@ impl SharedLease {
             has_token_stopped_work: AtomicBool::new(false),
             is_stop_awaited: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
+            has_note: AtomicBool::new(false),
             successor: OnceLock::new(),
             context,
         });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::subscription::{Event, Subscription};
+use crate::lock::subscription::{Event, Subscription};
 use crate::node::{InboxState, QueuePlace};
 use crate::options::CLIENT_SUFFIX;
 use crate::request::context::Context;

@@ -12,7 +12,6 @@
 //! | `driver.rs` | a local queue's mutex and timer, and its requests |
 //! | `inbox.rs` | the channel in which the nodes wake this client |
 //! | `contention.rs` | whether this client often meets others |
-//! | `subscription.rs` | one channel on all nodes |
 //! | `queue/` | the state machine, which decides which task asks the nodes, and when |
 //! | `retry.rs` | the back-off and the time limit of one acquire |
 
@@ -24,7 +23,6 @@ mod parked;
 mod queue;
 mod registry;
 mod retry;
-mod subscription;
 mod ticket;
 
 pub(crate) use queue::{Attempt, NodeMessage, Refusal, TICK};

@@ -36,6 +36,11 @@ impl Parked {
             .update(|state, _| self.has_claim(state).then(|| state.queue.poll_parked(waker)))
     }
 
+    /// Returns whether a task with a head start is next, instead of this attempt's task.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        self.0.read(|state| state.queue.is_head_overtaken())
+    }
+
     /// Returns the claim, unless it was given back. `parked` is the attempt's round, if nodes have parked it.
     pub(crate) fn finish(&self, parked: Option<&Round>) -> Option<Box<Claim>> {
         let client = &self.0.client;

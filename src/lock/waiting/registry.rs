@@ -13,7 +13,7 @@ use super::contention::Contention;
 use super::driver::{Client, SharedQueue};
 use super::inbox::Inbox;
 use super::queue::{Identity, LocalQueue};
-use super::subscription::Event;
+use crate::lock::subscription::Event;
 use crate::options::LockSettings;
 use crate::protocol::group::Kind;
 use crate::request::cleanup::Cleanup;

@@ -31,6 +31,7 @@ pub(crate) struct Retry {
     wait: Wait,
     backoff: Backoff,
     started: Instant,
+    pub(super) head_start: Duration,
     attempts: u32,
     /// Failed attempts since the last reset of the back-off.
     failures: u32,
@@ -46,12 +47,17 @@ impl Retry {
             wait,
             backoff,
             started: Instant::now(),
+            head_start: Duration::ZERO,
             attempts: 0,
             failures: 0,
             outage_limit,
             out_of_reach_since: None,
             is_contended: false,
         }
+    }
+
+    pub(crate) fn with_head_start(self, head_start: Duration) -> Self {
+        Retry { head_start, ..self }
     }
 
     pub(crate) fn started(&self) -> Instant {

@@ -13,6 +13,7 @@ use super::queue::{Attempt, Position, Refusal};
 use super::registry::{LocalQueues, QueueId};
 use super::retry::Retry;
 use crate::lock::failure::{AttemptFailure, SharedFailure};
+use crate::node::Entry;
 use crate::sys::timer::{sleep_until, timeout};
 
 /// How often a task outside the client's runtime looks at the queue without being woken.
@@ -35,7 +36,7 @@ impl LocalQueues {
         let arrival = arrival(&shared, retry);
         let expects_others = shared.client.contention.is_usual();
         let (position, attempt) = shared.update(|state, now| {
-            let position = state.queue.join(retry.started(), arrival, now);
+            let position = state.queue.join(retry.started(), retry.head_start, arrival, now);
             let attempt = state.queue.poll(position, Waker::noop(), expects_others, now);
             (position, attempt)
         });
@@ -55,11 +56,12 @@ impl LocalQueues {
     }
 }
 
-/// Returns when the acquire began, in microseconds of the nodes' time.
+/// Returns the arrival for the acquire's entry, in microseconds of the nodes' time.
 fn arrival(shared: &SharedQueue, retry: &Retry) -> u64 {
     let now = Instant::now();
     let time = shared.client.context.nodes().time_at(now).get();
-    time.saturating_sub((now - retry.started()).as_micros() as u64)
+    let began = time.saturating_sub((now - retry.started()).as_micros() as u64);
+    Entry::arrival(began, retry.head_start)
 }
 
 impl Ticket {

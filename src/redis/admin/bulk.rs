@@ -1,6 +1,6 @@
 //! Reads many locks at once, for a listing (H4).
 //!
-//! `inspect.lua` runs seven commands for each lock. Most locks have only their own key, and need only two.
+//! `inspect.lua` runs eight commands for each lock. Most locks have only their own key, and need only two.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::declaring;
+use super::{declaring, notes};
 use crate::node::{Counter, Fault, GroupEntry, KeyPage, KeyState, KeyValue, OwnerToken};
-use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, TERM_SUFFIX};
+use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, NOTES_SUFFIX, TERM_SUFFIX};
 use crate::protocol::group::Share;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::INSPECT;
@@ -20,7 +20,7 @@ const UNKNOWN_FORMAT: &str = "?";
 /// Shown as the value of a lock that another library stores as a hash or another non-string type.
 const NOT_A_STRING: &str = "(not a string)";
 /// `inspect.lua` returns a flat list with this many entries for each key.
-const ENTRIES_PER_KEY: usize = 8;
+const ENTRIES_PER_KEY: usize = 9;
 /// The `COUNT` hint for `SCAN`. A page of this size blocks the server for about 0.2 ms.
 const SCAN_COUNT: &str = "240";
 
@@ -36,13 +36,14 @@ pub(super) async fn inspect(
     states(prefix, keys, answer, crate::sys::host::wall_time())
 }
 
-/// Returns the keys that `inspect.lua` reads beside a lock's own: its counter, its term, its mark, and the mark's backup.
-pub(super) fn other_keys(prefix: &str, key: &str) -> [String; 4] {
+/// Returns the keys that `inspect.lua` reads beside a lock's own: its counter, its term, its notes, its mark, and the mark's backup.
+pub(super) fn other_keys(prefix: &str, key: &str) -> [String; 5] {
     let mark = [key, DONE_SUFFIX].concat();
     let backup = backup_key(prefix, &mark);
     [
         [key, COUNTER_SUFFIX].concat(),
         [key, TERM_SUFFIX].concat(),
+        [key, NOTES_SUFFIX].concat(),
         mark,
         backup,
     ]
@@ -112,6 +113,7 @@ fn parse_state(prefix: &str, key: &str, entries: &[Value], now: SystemTime) -> O
         done,
         term,
         cell,
+        stored_notes,
     ] = entries
     else {
         return None;
@@ -158,6 +160,7 @@ fn parse_state(prefix: &str, key: &str, entries: &[Value], now: SystemTime) -> O
     Some(KeyState {
         done_until,
         term,
+        notes: notes::of_holders(stored_notes.as_str().unwrap_or_default(), &state.value),
         unknown_format,
         ..state
     })
@@ -299,7 +302,7 @@ mod tests {
                 KeyState::new(KeyValue::WrongType, None, None),
             ),
         ] {
-            let entries = [&entries[..], &[text(""), Value::Integer(0)]].concat();
+            let entries = [&entries[..], &[text(""), Value::Integer(0), text("")]].concat();
             assert_eq!(
                 parse_state("", "k", &entries, SystemTime::now()),
                 Some(expected),
@@ -315,6 +318,7 @@ mod tests {
             text(""),
             text(""),
             Value::Integer(0),
+            text(""),
         ]);
         assert_eq!(parse_state("", "k", &short, SystemTime::now()), None);
     }
@@ -332,6 +336,7 @@ mod tests {
                 text(""),
                 text(""),
                 cell,
+                text(""),
             ];
             parse_state("p:", "p:k", &entries, SystemTime::now()).unwrap()
         };

@@ -5,6 +5,7 @@
 //! | `handle.rs` | what these requests and the heartbeat have of each node |
 //! | `inspection.rs` | reads the state of locks, and scans keys |
 //! | `queues.rs` | reads who waits for locks |
+//! | `notes.rs` | encodes and decodes the notes of holders |
 //! | `counters.rs` | decodes a table of fencing counters, and resets a corrupt counter |
 //! | `declaring.rs` | declares a script's optional keys if the user may |
 //! | `marks.rs` | lists and deletes the completion marks of scheduled jobs |
@@ -19,6 +20,7 @@ mod declaring;
 pub(crate) mod handle;
 pub(crate) mod inspection;
 pub(crate) mod marks;
+pub(crate) mod notes;
 pub(crate) mod queues;
 pub(crate) mod registrations;
 pub(crate) mod write_probe;

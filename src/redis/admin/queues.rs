@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::bulk::{CHUNK, count_existing};
 use crate::node::inspection::{StoredQueue, StoredWaiter, WaiterKind};
-use crate::node::{ClientId, Fault};
+use crate::node::{ClientId, Entry, Fault};
 use crate::options::QUEUE_SUFFIX;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::READ_QUEUES;
@@ -44,10 +44,12 @@ fn parse_entry(entry: &str) -> Option<StoredWaiter> {
     if entry.len() != ENTRY_BYTES || !entry.is_ascii() {
         return None;
     }
+    let arrival = entry[16..32].parse().ok()?;
     Some(StoredWaiter {
         client: ClientId::at_end_of(&entry[..10])?,
         number: u32::from_str_radix(&entry[10..16], 16).ok()?,
-        arrival: UNIX_EPOCH + Duration::from_micros(entry[16..32].parse().ok()?),
+        arrival: UNIX_EPOCH + Duration::from_micros(arrival),
+        has_head_start: Entry::has_head_start(arrival),
         kind: match &entry[32..33] {
             "w" => WaiterKind::Writer,
             "r" => WaiterKind::Reader,

@@ -18,7 +18,7 @@ use futures_util::future::{BoxFuture, FutureExt, ready};
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::node::inspection::StoredQueue;
+use crate::node::inspection::{Note, StoredQueue};
 use crate::node::{
     Admin, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, MarkPage,
     StoredMark, Swap,
@@ -27,6 +27,7 @@ use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 use crate::redis::admin::handle::NodeHandle;
+use crate::redis::admin::notes;
 use crate::redis::admin::{bulk, counters, inspection, marks, queues, write_probe};
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::pipeline::Pipeline;
@@ -34,6 +35,7 @@ use crate::redis::connection::pipeline::votes::VoteGate;
 use crate::redis::connection::pubsub::announcements::Announcements;
 use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::heartbeat::{Heartbeat, register};
+use crate::redis::scripts::NOTE;
 use crate::redis::scripts::client_info;
 use crate::redis::wire::resp;
 use crate::request::{Baseline, Delivery, Inspect, NodeHealth, Responder, Voter};
@@ -216,6 +218,18 @@ impl Admin for RedisNode {
         let NodeHandle { endpoint, pipeline } = self.handle.clone();
         let keys: Vec<_> = keys.iter().map(|key| queues::key(&endpoint.key(key))).collect();
         async move { queues::read(&pipeline, &keys).await }.boxed()
+    }
+
+    fn store_note(&self, key: &Arc<str>, note: &Note) -> BoxFuture<'static, Result<(), Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        let (keys, arguments) = notes::call(&endpoint.key(key), note);
+        async move {
+            pipeline
+                .ask_one(resp::eval(NOTE, &keys, &arguments))
+                .await
+                .map(drop)
+        }
+        .boxed()
     }
 
     fn marks(&self, key: Arc<str>, from: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {

@@ -3,10 +3,10 @@
 --   KEYS   the keys of locks; then the other keys that the script reads, unless the user may not declare them
 --   ARGV   the table of counters; then for each lock, the number of its cell and the backup of its mark
 --
--- Returns eight entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string, or the group; for how
+-- Returns nine entries for each key: 0 if there is none, 1 for a string, 2 for other data; the beginning of the string, or the group; for how
 -- many ms more it lives (-1: for ever); its counter key's value, or an empty string; for how many ms more that key lives; the mark of
--- the last period that is done, or an empty string; the term that the holder has proclaimed, or an empty string; its cell. A counter,
--- mark, term or table of an unknown format is "?".
+-- the last period that is done, or an empty string; the term that the holder has proclaimed, or an empty string; its cell; its notes, or
+-- an empty string. A counter, mark, term or table of an unknown format is "?".
 
 local GROUP = '^v2 group '
 
@@ -43,7 +43,7 @@ local TERM = '^' .. ('[%x-]'):rep(36) .. ('%d'):rep(16) .. '$'
 local answer = {}
 for i = 1, (#ARGV - 1) / 2 do
   local key = KEYS[i]
-  local n, counter = 8 * i - 8, key .. '#fence'
+  local n, counter = 9 * i - 9, key .. '#fence'
   local value, left = beginning(key), redis.call('PTTL', key)
   if type(value) == 'table' then return value end
   local kind = left == -2 and 0 or value and 1 or 2
@@ -55,5 +55,7 @@ for i = 1, (#ARGV - 1) / 2 do
   local term = matching(key .. '#term', TERM, 52)
   answer[n + 7] = term == '?' and term or term:sub(1, 36) == value and term:sub(37) or ''
   answer[n + 8] = cell(tonumber(ARGV[2 * i]))
+  local notes = kind == 1 and redis.pcall('GET', key .. '#notes#views')
+  answer[n + 9] = type(notes) == 'string' and #notes <= 65536 and notes or ''
 end
 return answer

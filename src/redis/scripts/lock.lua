@@ -6,7 +6,7 @@
 --
 -- The reply has an answer for each request. If a request has a deadline, the node's time follows, in microseconds. An answer is one of:
 --
---   0 DONE, 1 NOTIFIED                 success; NOTIFIED if a listener has received the announcement
+--   0 DONE, 1 NOTIFIED                 success; NOTIFIED if a listener, other than a watcher, has received the announcement
 --   -1 TOO_LATE, -5 TOO_EARLY          the node's time is outside of the request's window
 --   -2 MISSING, -3 FOREIGN             the owner does not hold the lock; FOREIGN if a rival does
 --   -4 OTHER_INCARNATION               the node may have lost its keys
@@ -50,7 +50,10 @@ for i = 1, #ARGV - 1 do
   local is_done = not answer
   if is_done then
     local listeners = announcement ~= '' and try('PUBLISH', key .. channel_suffix, announcement)
-    answer = listeners ~= 0 and type(listeners) == 'number' and NOTIFIED or DONE
+    local is_heard = listeners ~= 0 and type(listeners) == 'number'
+    -- Watchers do not want the lock, so the client must not leave gaps for them (H8).
+    if is_heard and is_release then is_heard = listeners ~= try('PUBLISH', key .. '#watchers#views' .. channel_suffix, '') end
+    answer = is_heard and NOTIFIED or DONE
   end
 
   -- After a deletion, pass the lock on to its waiters (W5). Without a queue, r has nothing to do, and h only if a request is parked.

@@ -58,6 +58,8 @@ pub(crate) const SWAP: &str = include_str!("swap.lua");
 pub(crate) const LISTS: &str = include_str!("lists.lua");
 /// Reads locks without taking them (H4).
 pub(crate) const INSPECT: &str = with_modules!("inspect.lua", "marks");
+/// Stores or removes a holder's note (H7).
+pub(crate) const NOTE: &str = include_str!("note.lua");
 /// Reads who waits for locks.
 pub(crate) const READ_QUEUES: &str = with_modules!("read_queues.lua", "queue");
 /// Lists a lock's completion marks (L7).

@@ -12,7 +12,7 @@ use super::server::{self, Keyspace, Snapshot};
 use crate::compat::exchange::{self, Exchange, Incarnation};
 use crate::compat::node::Node;
 use crate::compat::request::Request;
-use crate::node::inspection::StoredQueue;
+use crate::node::inspection::{Note, StoredQueue};
 use crate::node::{
     Admin, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, NodeState, Reply,
 };
@@ -257,6 +257,10 @@ impl Node for MockNode {
 impl Admin for MockNode {
     fn queues(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredQueue>, Fault>> {
         self.answer(|keyspace| server::read_queues(keyspace, keys))
+    }
+
+    fn store_note(&self, key: &Arc<str>, note: &Note) -> BoxFuture<'static, Result<(), Fault>> {
+        self.answer(|keyspace| server::store_note(keyspace, key, note))
     }
 
     fn marks(&self, key: Arc<str>, _: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {

@@ -9,16 +9,17 @@ use std::time::{Duration, UNIX_EPOCH};
 pub use super::keyspace::{Effects, Keyspace, Resp, Snapshot, Trouble};
 pub use super::lua::Runner;
 use crate::compat::exchange::{self, Exchange, Incarnation, Plain, Replies, Value};
-use crate::node::inspection::StoredQueue;
+use crate::node::inspection::{Note, StoredQueue};
 use crate::node::{Fault, KeyState, MarkPage};
-use crate::redis::admin::{inspection, marks, queues};
-use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK, READ_QUEUES};
+use crate::redis::admin::{inspection, marks, notes, queues};
+use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK, NOTE, READ_QUEUES};
 
 thread_local! {
     // A Lua state is not `Send`. The scripts keep no state between calls, so each thread can have its own copy.
     static LOCKING: mlua::Result<Runner> = Runner::new(LOCK);
     static INSPECTING: mlua::Result<Runner> = Runner::new(INSPECT);
     static READING_QUEUES: mlua::Result<Runner> = Runner::new(READ_QUEUES);
+    static NOTING: mlua::Result<Runner> = Runner::new(NOTE);
     static LISTING_MARKS: mlua::Result<Runner> = Runner::new(LIST_MARKS);
     static DELETING_MARK: mlua::Result<Runner> = Runner::new(DELETE_MARK);
 }
@@ -68,6 +69,18 @@ pub fn inspect(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<KeyStat
 pub(super) fn read_queues(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<Vec<StoredQueue>, Fault> {
     let keys: Vec<_> = keys.iter().map(|key| queues::key(key).into_bytes()).collect();
     call(&READING_QUEUES, keyspace, &keys, &[]).map(queues::decode)
+}
+
+/// Stores or removes a note on the lock with this key.
+pub(super) fn store_note(keyspace: &mut Keyspace, key: &str, note: &Note) -> Result<(), Fault> {
+    let (keys, args) = notes::call(key, note);
+    call(
+        &NOTING,
+        keyspace,
+        &keys.map(String::into_bytes),
+        &args.map(String::into_bytes),
+    )
+    .map(drop)
 }
 
 /// Lists the completion marks under the lock with this key.

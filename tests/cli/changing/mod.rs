@@ -8,9 +8,8 @@ mod ways_out;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::Testbed;
-use quorlock::{AcquireError, ConnectError, Lease, NodeConfig, NodeStatus, Period, Redlock, RedlockBuilder};
+use quorlock::{AcquireError, ConnectError, Lease, NodeConfig, Period, Redlock, RedlockBuilder};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -324,6 +323,7 @@ async fn second_change_waits_for_lease_copy() {
     let urls = testbed.urls();
     let redlock = builder(&urls[..1])
         .guard_window(3 * WINDOW)
+        .name("holder")
         .own_thread(false)
         .follow_changes(true)
         .connect()
@@ -332,11 +332,9 @@ async fn second_change_waits_for_lease_copy() {
     let lease = redlock.lock("r").watchdog(false).acquire().await.unwrap();
     succeed(&urls[..1], &["change", "--to", &urls[1], "--no-finish", "--yes"]).await;
     // An extension waits for only one heartbeat of a new node, and on a stalled machine that heartbeat times out.
-    eventually("the client is registered on both nodes", async || {
-        let is_registered = |node: &&NodeStatus| {
-            matches!(node.state, NodeState::Up { .. }) && node.left_out != Some(Fault::Unregistered)
-        };
-        redlock.nodes().iter().filter(is_registered).count() == 2
+    eventually("the client is registered on the new node", async || {
+        let registrations = testbed.nodes()[1].command(&["GET", "quorlock:#views"]).await;
+        matches!(registrations, Ok(quorlock::testbed::Value::Bulk(Some(lines))) if text(&lines).contains("name=holder"))
     })
     .await;
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -347,6 +345,21 @@ async fn second_change_waits_for_lease_copy() {
     succeed(&urls[..1], &["undo"]).await;
     let again = succeed(&urls[..1], &["change", "--to", &urls[1], "--dry-run"]).await;
     assert!(again["plan"]["leftover_wait_ms"].as_u64() > Some(0), "{again}");
+}
+
+#[tokio::test]
+async fn note_and_watcher_follow_a_change() {
+    let testbed = Testbed::start(2).await.unwrap();
+    let urls = testbed.urls();
+    let (old, new) = urls.split_at(1);
+    let redlock = builder(old).follow_changes(true).connect().await.unwrap();
+    let lease = redlock.lock("r").note("job 7").await.unwrap();
+    let watcher = tokio::spawn(redlock.lock("r").forever().wait_for_release());
+    succeed(old, &["change", "--to", &new[0], "--yes"]).await;
+    assert_eq!(crate::support::json(new, &["show", "r"]).await["note"], "job 7");
+    assert!(!watcher.is_finished());
+    let _ = lease.release().await;
+    assert_eq!(watcher.await.unwrap().unwrap(), quorlock::WaitOutcome::Free);
 }
 
 #[tokio::test]

@@ -17,3 +17,4 @@ pub(crate) mod running;
 pub(crate) mod sharing;
 mod silent;
 mod slow_nodes;
+mod watching;

@@ -11,7 +11,7 @@ use quorlock::typed::duration;
 use super::once::Once;
 use super::variables::HANDLE;
 use super::watching::parse_listen_address;
-use super::{CONFLICTS_WITH_TESTBED, Existing, LockTimes, Locking, Nodes};
+use super::{CONFLICTS_WITH_TESTBED, Contender, Existing, LockTimes, Locking, Nodes};
 use crate::exit::{self, Failure};
 
 /// Run a command under a lock
@@ -97,6 +97,8 @@ pub(crate) struct Lead {
     /// The name by which `quorlock leader` knows this candidate [default: quorlock lead PROGRAM]
     #[arg(long, value_name = "NAME", env = "QUORLOCK_NAME")]
     pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) contender: Contender,
     /// Answer HTTP probes at /healthz on this address. The status is 200 while a quorum of nodes is in reach, whether this process
     /// leads or stands by, and otherwise 503
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_listen_address)]

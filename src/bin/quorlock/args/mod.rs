@@ -6,7 +6,7 @@
 //! * `once.rs`: the options of `run` for scheduled jobs.
 //! * `operating.rs`: `status`, `doctor`, `locks`, `show` and `break`.
 //! * `members.rs`: `members`, `window` and `init`.
-//! * `watching.rs`: `exporter`, `top` and `leader`.
+//! * `watching.rs`: `exporter`, `top`, `leader` and `wait`.
 //! * `trials.rs`: `bench` and `testbed`.
 //! * `shell.rs`: `completions` and `man`.
 //! * `shared.rs`: option groups that several subcommands include.
@@ -32,11 +32,11 @@ pub(crate) use holding::{Acquire, Extend, Handle, Hold, Lead, Recipient, Release
 pub(crate) use members::{Init, Members, MembersAction, Window};
 pub(crate) use once::{Once, Per};
 pub(crate) use operating::{Break, Doctor, Locks, Show, Status};
-pub(crate) use shared::{Existing, Inspected, Locking, Nodes};
+pub(crate) use shared::{Contender, Existing, Inspected, Locking, Nodes};
 pub(crate) use shell::{Completions, Man};
 pub(crate) use times::{LockTimes, Wait};
 pub(crate) use trials::{Bench, Testbed};
-pub(crate) use watching::{Exporter, Leader, Top};
+pub(crate) use watching::{Exporter, Leader, Top, WaitForRelease};
 
 use crate::exit;
 use variables::CONFIG;
@@ -74,6 +74,7 @@ pub(crate) enum Command {
     Acquire(Acquire),
     Extend(Extend),
     Release(Release),
+    Wait(WaitForRelease),
     Status(Status),
     Doctor(Doctor),
     Locks(Locks),
@@ -132,6 +133,7 @@ impl Command {
                 Some(&handle.existing.nodes)
             }
             Command::Leader(Leader { inspected, .. })
+            | Command::Wait(WaitForRelease { inspected, .. })
             | Command::Locks(Locks { inspected, .. })
             | Command::Show(Show { inspected, .. }) => Some(&inspected.existing.nodes),
             Command::Lead(Lead { existing, .. })

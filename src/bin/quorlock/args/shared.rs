@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorlock::MAX_PERMITS;
 use quorlock::typed::{self, duration};
+use quorlock::{MAX_HEAD_START, MAX_NOTE_BYTES, MAX_PERMITS};
 
-use super::times::{LockTimes, Wait};
+use super::times::{LockTimes, Wait, parse_duration_in};
 use super::variables::{
     ACKNOWLEDGED_BY, ADDRESS_MAP, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE, SENTINEL_PASSWORD_FILE,
 };
@@ -156,6 +156,8 @@ pub(crate) struct Locking {
     /// The name by which other clients and `quorlock locks` know this run. For run, the default is "quorlock run PROGRAM"
     #[arg(long, value_name = "NAME", env = "QUORLOCK_NAME")]
     pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) contender: Contender,
     /// The prefix of the lock's key on the nodes. An empty one shares locks with other Redlock clients
     #[arg(
         long,
@@ -167,6 +169,30 @@ pub(crate) struct Locking {
     /// Acquire the lock without a fencing token, as other Redlock clients do. QUORLOCK_FENCING_TOKEN is then not set
     #[arg(long, env = "QUORLOCK_NO_FENCING", conflicts_with = "counter_retention")]
     pub(crate) no_fencing: bool,
+}
+
+/// The options that an acquire and a campaign have in common.
+#[derive(Debug, Args)]
+pub(crate) struct Contender {
+    /// A text of at most 1 KB, such as an address or a job's ID, that `show`, `locks` and `leader` print while the lock is held
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true, value_parser = parse_note)]
+    pub(crate) note: String,
+    /// Wait as if this process had arrived this much earlier. It never takes the lock from a holder
+    #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = parse_head_start)]
+    pub(crate) head_start: Duration,
+}
+
+fn parse_head_start(text: &str) -> Result<Duration, String> {
+    parse_duration_in(text, Duration::ZERO..=MAX_HEAD_START, "0s to 365days")
+}
+
+fn parse_note(text: &str) -> Result<String, String> {
+    match text.len() {
+        0..=MAX_NOTE_BYTES => Ok(text.to_owned()),
+        bytes => Err(format!(
+            "the note has {bytes} bytes: use at most {MAX_NOTE_BYTES}"
+        )),
+    }
 }
 
 fn parse_permits(text: &str) -> Result<usize, String> {

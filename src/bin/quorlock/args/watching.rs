@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::times::parse_duration_in;
-use super::{Existing, Inspected, LockTimes};
+use super::{Existing, Inspected, LockTimes, Wait};
 use crate::exit;
 
 /// Serve metrics of the nodes and their locks for Prometheus, and a page for people
@@ -27,7 +27,7 @@ pub(crate) struct Exporter {
     pub(crate) existing: Existing,
     #[command(flatten)]
     pub(crate) times: LockTimes,
-    /// Where to listen. Anybody who can connect there sees the names of locks and their holders
+    /// Where to listen. Anybody who can connect there sees the names of locks, their holders and their notes
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9654", value_parser = parse_listen_address)]
     pub(crate) listen: SocketAddr,
 }
@@ -81,4 +81,35 @@ pub(crate) struct Leader {
     /// Print a line for each change, until Ctrl-C
     #[arg(long)]
     pub(crate) watch: bool,
+}
+
+/// Wait until a lock's holder is gone, without taking the lock
+///
+/// Ends at once if the lock is free. Otherwise waits until the present holder has released the lock, or its lease has expired. Prints
+/// whether the lock is free then, or has a new holder already. Of readers and permits, waits for all present ones.
+#[derive(Debug, Args)]
+#[command(after_help = exit::help::WAIT)]
+pub(crate) struct WaitForRelease {
+    /// The lock's name
+    pub(crate) resource: String,
+    #[command(flatten)]
+    pub(crate) inspected: Inspected,
+    /// How long to wait: a duration, or "forever"; on the command line also a number of seconds. The time for connecting and for the
+    /// restart guard counts, too. An outage ends "forever" after 30s (10m on a Sentinel group or a cluster)
+    #[arg(
+        short,
+        long,
+        visible_alias = "timeout",
+        value_name = "DURATION",
+        env = "QUORLOCK_WAIT",
+        default_value = "10s"
+    )]
+    #[arg(value_parser = Wait::parse_with_seconds, allow_negative_numbers = true)]
+    pub(crate) wait: Wait,
+    /// Only test whether the lock is held
+    #[arg(short, long, conflicts_with = "wait")]
+    pub(crate) no_wait: bool,
+    /// Exit with this code, instead of 75, if the holder still has the lock
+    #[arg(short = 'E', long, value_name = "CODE")]
+    pub(crate) conflict_exit_code: Option<u8>,
 }

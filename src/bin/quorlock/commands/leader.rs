@@ -60,6 +60,7 @@ fn document(name: &str, state: &ElectionState) -> Value {
     json!({
         "election": name, "status": status, "term": leader.map(|leader| leader.term.get()),
         "holder": leader.and_then(|leader| leader.holder.as_ref()).map(holder::document),
+        "note": leader.and_then(|leader| leader.note.as_deref()),
         "remaining_ms": leader.map(|leader| millis(leader.until.saturating_duration_since(Instant::now()))),
     })
 }

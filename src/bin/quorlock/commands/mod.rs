@@ -23,6 +23,7 @@ mod show;
 mod status;
 mod testbed;
 pub(crate) mod top;
+mod wait;
 mod window;
 
 use crate::args::Command;
@@ -40,6 +41,7 @@ pub(crate) async fn execute(command: Command, report: &Report) -> Result<End, Fa
         Command::Acquire(acquire) => detached::acquire(acquire, report).await,
         Command::Extend(extend) => detached::extend(extend, report).await.map(End::Code),
         Command::Release(release) => detached::release(release.handle, report).await.map(End::Code),
+        Command::Wait(wait) => wait::wait(wait, report).await.map(End::Code),
         Command::Status(status) => status::status(status, report).await.map(End::Code),
         Command::Doctor(doctor) => doctor::doctor(doctor, report).await.map(End::Code),
         Command::Init(init) => init::init(init, report).await.map(End::Code),

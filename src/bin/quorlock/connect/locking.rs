@@ -72,11 +72,14 @@ pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> Redl
 /// Returns the request that the options ask for: a semaphore permit, a shared (read) lock, or an exclusive
 /// lock.
 pub(crate) fn request(redlock: &Redlock, resource: &str, lock: &Locking) -> LockRequest {
-    match lock.permits {
+    let request = match lock.permits {
         Some(permits) => redlock.semaphore(resource, permits),
         None if lock.shared => redlock.lock(resource).shared(),
         None => redlock.lock(resource),
-    }
+    };
+    request
+        .note(&lock.contender.note)
+        .head_start(lock.contender.head_start)
 }
 
 /// Validates the lock's name and the key prefix, so that a usage error is reported without connecting.

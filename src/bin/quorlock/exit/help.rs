@@ -85,6 +85,15 @@ Exit codes:
    78  a node may not vote
    79  the lease had ended before: another client may have held the lock meanwhile";
 
+pub(crate) const WAIT: &str = "\
+Exit codes:
+    0  the lock is free, or has a new holder
+    2  usage error: options, URLs, durations, the lock's name
+   69  too many nodes are unreachable, or excluded by the restart guard: the lock may be held
+   71  the result could not be printed
+   75  the holder still has the lock (-E sets another code)
+   78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
+
 pub(crate) const STATUS: &str = "\
 Exit codes:
     0  a quorum of nodes grants locks (--all: every node)

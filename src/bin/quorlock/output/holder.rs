@@ -16,6 +16,11 @@ pub(crate) fn words(holder: &Holder) -> String {
     format!("{}, since {}", holder.name(), since(holder))
 }
 
+/// Describes a note as the end of a line. The quotes keep its text apart from the tool's own.
+pub(crate) fn note_words(note: Option<&str>) -> String {
+    note.map(|note| format!("; note {note:?}")).unwrap_or_default()
+}
+
 /// Returns how long ago the holder began to acquire the lock. `None` if that timestamp is in the future
 /// according to this machine's clock.
 pub(crate) fn age(holder: &Holder) -> Option<Duration> {
@@ -89,7 +94,7 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
     if let Some(waiters) = waiters_summary(lock) {
         let _ = write!(line, "; {waiters}");
     }
-    line
+    line + &note_words(lock.note.as_deref())
 }
 
 /// Says what the lock's counter is known to be. A shared counter is only a bound: other names raise it, too.
@@ -145,9 +150,10 @@ pub(crate) fn sharer_line(sharer: &Sharer) -> String {
         .as_ref()
         .map_or_else(|| "an unknown client".to_owned(), words);
     format!(
-        "{share}: {holder}, owner {}, expires in {}",
+        "{share}: {holder}, owner {}, expires in {}{}",
         sharer.owner.value(),
-        short(sharer.remaining)
+        short(sharer.remaining),
+        note_words(sharer.note.as_deref())
     )
 }
 
@@ -191,6 +197,7 @@ fn sharer_document(sharer: &Sharer) -> Value {
     json!({
         "share": share_name(sharer.share), "permit": permit(sharer.share), "permits": permit_limit(sharer), "owner": sharer.owner.value(),
         "holder": sharer.holder.as_ref().map(document), "remaining_ms": millis(sharer.remaining), "keys": sharer.nodes,
+        "note": sharer.note.as_deref(),
     })
 }
 
@@ -209,7 +216,7 @@ pub(crate) fn lock_document(lock: &Inspection) -> Value {
     };
     json!({
         "resource": &*lock.resource, "status": status, "holder": lock.holder.as_ref().map(document),
-        "owner": lock.owner().map(|owner| owner.value()), "keys": lock.keys(),
+        "owner": lock.owner().map(|owner| owner.value()), "keys": lock.keys(), "note": lock.note.as_deref(),
         "remaining_ms": lock.remaining().map(millis), "fencing_token": lock.counter(), "is_counter_shared": is_counter_shared(lock),
         "done_until": lock.done_until().map(time), "unknown_format": lock.unknown_format().map(|fault| fault.to_string()),
         "sharers": lock.sharers.iter().map(sharer_document).collect::<Vec<_>>(),
@@ -281,7 +288,7 @@ const MAX_WAITER_LINES: usize = 10;
 
 /// Returns the number of waiters, and names the oldest. `None` if nobody waits.
 fn waiters_summary(lock: &Inspection) -> Option<String> {
-    let oldest = words(&lock.waiters.first()?.client);
+    let oldest = waiter_words(lock.waiters.first()?);
     Some(format!(
         "{}, next is {oldest}",
         counted(lock.waiters.len(), "waiter")
@@ -297,14 +304,24 @@ pub(crate) fn waiter_lines(lock: &Inspection) -> impl Iterator<Item = String> {
             format!(
                 "waiter {place} ({}): {}",
                 waiter_kind(waiter),
-                words(&waiter.client)
+                waiter_words(waiter)
             )
         })
         .chain((others > 0).then(|| format!("and {others} more; `quorlock show --json` lists all")))
 }
 
+fn waiter_words(waiter: &Waiter) -> String {
+    if waiter.has_head_start {
+        return format!(
+            "{}, with a head start, since an unknown time",
+            waiter.client.name()
+        );
+    }
+    words(&waiter.client)
+}
+
 fn waiter_document(waiter: &Waiter) -> Value {
-    json!({"kind": waiter_kind(waiter), "client": document(&waiter.client)})
+    json!({"kind": waiter_kind(waiter), "client": document(&waiter.client), "has_head_start": waiter.has_head_start})
 }
 
 fn waiter_kind(waiter: &Waiter) -> &'static str {

@@ -52,7 +52,10 @@ const SHORT_HELP: &[(&str, &str)] = &[
 /// "Options".
 const HELP_GROUPS: &[(&str, &[&str])] = &[
     ("Nodes", &["node", "testbed", "key-prefix"]),
-    ("Waiting", &["wait", "no-wait", "conflict-exit-code"]),
+    (
+        "Waiting",
+        &["wait", "no-wait", "head-start", "conflict-exit-code"],
+    ),
     (
         "Lock",
         &[
@@ -63,6 +66,7 @@ const HELP_GROUPS: &[(&str, &[&str])] = &[
             "max-hold",
             "min-hold",
             "name",
+            "note",
             "no-fencing",
             "counter-retention",
         ],

@@ -29,7 +29,8 @@ pub(crate) fn words(name: &str, state: &ElectionState) -> String {
                 .holder
                 .as_ref()
                 .map_or("an unknown client".to_owned(), holder::words);
-            format!("{name} is led by {by}, in term {}", leader.term)
+            let note = holder::note_words(leader.note.as_deref());
+            format!("{name} is led by {by}, in term {}{note}", leader.term)
         }
         ElectionState::Vacant => format!("{name} has no leader"),
         _ => format!(

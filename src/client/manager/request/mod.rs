@@ -10,10 +10,13 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use super::inner::Inner;
 use super::partitions::Partition;
 use crate::lock::acquire::Acquire;
 use crate::lock::acquire::reentry::ScopeLeases;
+use crate::lock::lease::Lease;
 use crate::lock::waiting::{QueueId, Retry, outage_limit};
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
 use crate::sys::spans::Span;
@@ -127,6 +130,27 @@ impl<R> LockRequest<R> {
         self
     }
 
+    /// Lets the request wait as if it had arrived this much earlier, among all processes and among this client's tasks. Off by default;
+    /// at most 365 days.
+    ///
+    /// Waiters that have waited for longer than `time` still go first, so nobody starves. A head start never takes the lock from a
+    /// holder, and does not lengthen the wait's limit.
+    pub fn head_start(mut self, time: Duration) -> Self {
+        self.options.head_start = time;
+        self
+    }
+
+    /// Attaches a text to the lease, such as this process's address or a job's ID: at most [`MAX_NOTE_BYTES`](crate::MAX_NOTE_BYTES).
+    /// Others read it in [`Inspection::note`](crate::Inspection::note), for as long as this lease holds the lock. An empty text is no note.
+    ///
+    /// The acquire takes one more round trip, to store the note. If that fails, the lock is held all the same, a warning is logged, and
+    /// each renewal tries again. The notes of a lock's readers or permits may have 64 KB in all. A lease that a
+    /// [`Scope`](crate::Scope) reuses keeps its first note.
+    pub fn note(mut self, text: impl AsRef<str>) -> Self {
+        self.options.note = Some(text.as_ref()).filter(|text| !text.is_empty()).map(Arc::from);
+        self
+    }
+
     /// Sets whether a background task renews the lease every third of its TTL. On by default.
     pub fn watchdog(mut self, on: bool) -> Self {
         self.options.watchdog = on;
@@ -228,6 +252,14 @@ impl<R> LockRequest<R> {
         Ok(settings)
     }
 
+    /// Gives new leases the request's note, if it has one.
+    pub(super) async fn store_note(&self, leases: &[Lease]) {
+        if let Some(note) = &self.options.note {
+            // Boxed, so that the future of an acquire without a note is small.
+            Box::pin(join_all(leases.iter().map(|lease| lease.keep_note(note.clone())))).await;
+        }
+    }
+
     /// Returns the scope that this request belongs to, if any.
     pub(super) fn scope(&self) -> Option<ScopeLeases> {
         self.scope.clone().or_else(|| self.redlock.installed_scope())
@@ -255,7 +287,8 @@ impl<R> LockRequest<R> {
                 self.options.wait,
                 self.options.backoff,
                 outage_limit(settings.ttl, fails_over),
-            ),
+            )
+            .with_head_start(self.options.head_start),
             last: None,
             caller: Span::current(),
         })

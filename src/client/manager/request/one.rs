@@ -1,15 +1,18 @@
-//! The ways to execute a request for a single lock: acquire it, run work under it, or run work once per period.
+//! The ways to execute a request for a single lock: acquire it, run work under it or once per period, or wait for its release.
 
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::{LockRequest, One};
-use crate::error::{AcquireError, LossReason, Lost, RunError};
+use crate::error::{AcquireError, LossReason, Lost, RunError, WaitError};
 use crate::lock::acquire::Acquire;
+use crate::lock::inspect::{WaitOutcome, Watcher};
 use crate::lock::lease::scoped::{run_and_release, run_under};
 use crate::lock::lease::{Lease, LeaseHandle};
-use crate::options::{ConfigError, Wait};
+use crate::lock::waiting::outage_limit;
+use crate::options::{self, ConfigError, Wait};
 use crate::protocol::group::Kind;
 use crate::schedule::occurrence::{Occurrence, Standing};
 use crate::schedule::period::Period;
@@ -73,6 +76,7 @@ impl LockRequest<One> {
         let acquire = self.prepared().await?;
         let acquiring = Box::pin(scope.acquire(vec![acquire]));
         let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
+        self.store_note(&leases).await;
         Ok(leases.remove(0))
     }
 
@@ -86,7 +90,40 @@ impl LockRequest<One> {
     pub(crate) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
         let acquire = self.prepared().await?;
         let acquiring = acquire.run(self.options.wait != Wait::Try);
-        self.redlock.acquires.of_one.run(acquiring).await?
+        let lease = self.redlock.acquires.of_one.run(acquiring).await??;
+        self.store_note(std::slice::from_ref(&lease)).await;
+        Ok(lease)
+    }
+
+    /// Waits until the lock's present holder is gone, without taking the lock. Returns at once if the lock is free. Of a shared lock or a
+    /// semaphore, it waits for all present holders, and not for later ones.
+    ///
+    /// Waits as set by [`within`](Self::within) or [`forever`](Self::forever); `within(Duration::ZERO)` only tests the lock. One more read
+    /// follows the limit, and takes five seconds at most. A holder may also have failed, so check the result of its work.
+    ///
+    /// The nodes announce a release, and the client knows when the keys expire. It polls, twice a second, only if it cannot subscribe, if
+    /// too few nodes answer, or if the holder is another library.
+    ///
+    /// # Errors
+    /// [`WaitError::Held`] if the holder outlasts the limit. An outage is [`WaitError::NoQuorum`], and never counts as a release.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn wait_for_release(self) -> Result<WaitOutcome, WaitError> {
+        let (resource, started) = (self.resources.0.clone(), Instant::now());
+        let key = options::key(&self.redlock.prefix, &resource)?;
+        let partition = self.redlock.partitions.connected(&resource).await;
+        let settings = partition.under_window(self.options.clone()).settings()?;
+        let inspector = self.redlock.inspector(partition);
+        let watcher = Watcher {
+            resource,
+            watch: partition.watches.of(key, inspector.clone(), settings.guard),
+            inspector,
+            started,
+            wait: self.options.wait,
+            outage_limit: outage_limit(settings.ttl, partition.context.set.fails_over),
+        };
+        watcher.wait().await
     }
 
     /// Acquires the lock in a single attempt. The result normally arrives after one round trip, and within one

@@ -56,6 +56,7 @@ impl LockRequest<Several> {
             None => AcquireAll::new(parts?).run(),
         };
         let leases = self.redlock.acquires.of_several.run(acquiring).await??;
+        self.store_note(&leases).await;
         Ok(MultiLease::new(leases))
     }
 

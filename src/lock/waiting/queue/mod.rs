@@ -135,11 +135,29 @@ impl LocalQueue {
 
     // Events of waiting tasks.
 
-    pub(super) fn join(&mut self, since: Instant, arrival: u64, now: Instant) -> Position {
-        if self.waiters.head().is_none() {
+    pub(super) fn join(
+        &mut self,
+        since: Instant,
+        head_start: Duration,
+        arrival: u64,
+        now: Instant,
+    ) -> Position {
+        let is_first = self.waiters.head().is_none();
+        let position = self.waiters.join(since, head_start, arrival);
+        let overtakes = !head_start.is_zero() && self.waiters.head() == Some(position);
+        if is_first || overtakes {
             self.schedule.ask_by(now);
         }
-        self.waiters.join(since, arrival)
+        if overtakes && let HeadState::Asking(overtaken, _) = self.head {
+            // A parked attempt must end, or the next release would grant it the lock (W11).
+            self.waiters.wake(overtaken);
+        }
+        position
+    }
+
+    /// Returns whether a task has gone before the head whose attempt is in flight.
+    pub(super) fn is_head_overtaken(&self) -> bool {
+        matches!(self.head, HeadState::Asking(asking, _) if self.waiters.head().is_some_and(|head| head < asking))
     }
 
     /// Returns this task's attempt, or `None` if `waker` is woken for it. A client that `expects_others` begins with the script (W10).

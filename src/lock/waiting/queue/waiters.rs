@@ -2,15 +2,20 @@
 
 use std::collections::VecDeque;
 use std::task::Waker;
+use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::options::MAX_HEAD_START;
 
 /// Identifies a waiter, and orders waiters by their arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
-    pub(super) since: Instant,
+    /// `since`, less the head start. All ranks are later by the longest head start, because an `Instant` may not reach back that far.
+    rank: Instant,
     number: u64,
-    /// `since`, in microseconds of the nodes' time.
+    pub(super) since: Instant,
+    /// `since`, less the head start, in microseconds of the nodes' time.
     pub(super) arrival: u64,
 }
 
@@ -50,9 +55,10 @@ impl Waiters {
         self.line.len()
     }
 
-    pub(super) fn join(&mut self, since: Instant, arrival: u64) -> Position {
+    pub(super) fn join(&mut self, since: Instant, head_start: Duration, arrival: u64) -> Position {
         self.joined += 1;
         let position = Position {
+            rank: since + MAX_HEAD_START.saturating_sub(head_start),
             since,
             number: self.joined,
             arrival,

@@ -2,12 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::{Release, Tool, both_ways, end};
+use super::{Release, TODAY, Tool, both_ways, end};
 use crate::support::{Running, eventually};
 
 for_each_release![
     since V0_2_3:
     waiters_share_one_queue,
+    notes_watchers_and_head_starts_disturb_no_release,
     handles_of_names_with_control_characters_are_compatible,
 ];
 
@@ -57,4 +58,38 @@ async fn handles_of_names_with_control_characters_are_compatible(release: Releas
         one.ends(&format!("extend {handle}"), 79).await;
     })
     .await;
+}
+
+async fn notes_watchers_and_head_starts_disturb_no_release(release: Release) {
+    let testbed = crate::testbed().await;
+    let (old, new) = (
+        Tool::new(&release.path(), &testbed.urls()),
+        Tool::new(TODAY, &testbed.urls()),
+    );
+    let (mut holder, _) = new.hold("run --note address", "job").await;
+    assert_eq!(old.json("locks").await["resource"], "job");
+    assert_eq!(old.ends("locks --leaked", 0).await, "no leaked keys\n");
+
+    let mut usual = Running::start(old.command("--json run --name usual --wait forever job -- cat"));
+    eventually("the old client waits", async || {
+        waiters(&old, "job").await == ["usual"]
+    })
+    .await;
+    let mut urgent =
+        Running::start(new.command("--json run --name urgent --head-start 1h --wait forever job -- cat"));
+    eventually("the old tool knows the order", async || {
+        waiters(&old, "job").await == ["urgent", "usual"]
+    })
+    .await;
+    holder.close_input();
+    urgent.close_input();
+    usual.event("started").await;
+    assert_eq!(new.json("show job").await["note"], Value::Null);
+
+    new.ends("wait --no-wait job", 75).await;
+    let watcher = Running::start(new.command("wait --wait forever job"));
+    usual.close_input();
+    for running in [holder, urgent, usual, watcher] {
+        end(running).await;
+    }
 }

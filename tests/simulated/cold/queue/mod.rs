@@ -10,17 +10,21 @@
 //! | `cost.rs` | messages for a grant |
 //! | `idle.rs` | how long a free lock idles under faults |
 //! | `order.rs` | the order of grants |
+//! | `head_start.rs` | the order with head starts |
+//! | `watchers.rs` | clients that only wait for a release |
 //! | `parked.rs` | hand-overs by parked requests: their round trips, and their faults |
 //! | `leftovers.rs` | the queue's key goes with its last waiter |
 //! | `missing.rs` | waiters on nodes that cannot keep a queue |
 
 mod cost;
+mod head_start;
 mod idle;
 mod leftovers;
 mod missing;
 mod order;
 mod parked;
 mod room;
+mod watchers;
 
 use super::{Scenario, Simulation};
 

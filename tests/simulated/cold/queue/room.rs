@@ -65,6 +65,8 @@ pub(super) enum Waiter {
     TimesOut(u64),
     /// Drops its acquire after this time.
     Cancels(u64),
+    /// Waits once, with this head start.
+    Urgent(u64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -318,6 +320,7 @@ impl Drop for Room {
 async fn wait(request: LockRequest, waiter: Waiter) -> Option<Lease> {
     let outcome = match waiter {
         Waiter::Once | Waiter::Repeats => request.forever().acquire().await,
+        Waiter::Urgent(time) => request.head_start(ms(time)).forever().acquire().await,
         Waiter::Cancels(limit) => timeout(ms(limit), request.forever().acquire()).await.ok()?,
         Waiter::TimesOut(limit) => match request.within(ms(limit)).acquire().await {
             Err(AcquireError::Held { .. }) => return None,

@@ -70,7 +70,10 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
     );
     let candidate = Candidate {
         redlock: &redlock,
-        election: redlock.election(name),
+        election: redlock
+            .election(name)
+            .note(&arguments.contender.note)
+            .head_start(arguments.contender.head_start),
         name,
         job,
         times,

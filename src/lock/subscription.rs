@@ -11,7 +11,7 @@ use crate::request::listen_to_all;
 use crate::sys::mutex::lock;
 
 /// What a subscription reports. Messages come with their node's number.
-pub(super) enum Event {
+pub(crate) enum Event {
     /// The subscription has lost its quorum, or a node has joined that quorum.
     Changed,
     Announced(usize, Announcement),
@@ -20,7 +20,7 @@ pub(super) enum Event {
 }
 
 /// Dropping it unsubscribes.
-pub(super) struct Subscription {
+pub(crate) struct Subscription {
     current: Arc<Mutex<Weak<Sink>>>,
     _task: AbortOnDropHandle<Option<()>>,
 }
@@ -33,7 +33,7 @@ struct Sink {
 
 impl Subscription {
     /// Subscribes in the background, so `report` is not called before this returns, except on another thread.
-    pub(super) fn open(
+    pub(crate) fn open(
         context: &Context,
         key: Arc<str>,
         report: impl Fn(Event) + Send + Sync + 'static,
@@ -61,7 +61,7 @@ impl Subscription {
     }
 
     /// Returns whether every release is heard. Each holder has its key on a quorum, and two quorums share a node.
-    pub(super) fn has_quorum(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         let sink = lock(&self.current).upgrade();
         sink.is_some_and(|sink| has_quorum(&lock(&sink.is_subscribed)))
     }

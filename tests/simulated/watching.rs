@@ -1,0 +1,159 @@
+//! Watchers and notes on the mock, whose nodes fail and whose clock is paused.
+
+use std::time::Duration;
+
+use quorlock::{AcquireError, ConfigError, MAX_HEAD_START, Redlock, WaitError, WaitOutcome};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use crate::mock::seeded_mock;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn watch(redlock: &Redlock) -> JoinHandle<Result<WaitOutcome, WaitError>> {
+    let watcher = tokio::spawn(redlock.lock("job").forever().wait_for_release());
+    sleep(SECOND).await;
+    assert!(!watcher.is_finished());
+    watcher
+}
+
+#[tokio::test(start_paused = true)]
+async fn watcher_names_the_next_holder() {
+    let mock = seeded_mock();
+    let (redlock, other) = (mock.connect().await.unwrap(), mock.connect().await.unwrap());
+    let first = other.lock("job").await.unwrap();
+    let next = tokio::spawn(redlock.lock("job").forever().acquire());
+    let watcher = watch(&redlock).await;
+    sleep(100 * SECOND).await;
+    assert!(!watcher.is_finished(), "a renewal is no release");
+    drop(first);
+    let outcome = watcher.await.unwrap().unwrap();
+    assert!(matches!(outcome, WaitOutcome::NewHolder { holder: Some(holder), .. } if holder.is_this_client));
+    assert!(next.await.unwrap().unwrap().is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn watcher_waits_for_present_readers_only() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    let reader = redlock.lock("job").shared();
+    let (one, two) = (reader.clone().await.unwrap(), reader.clone().await.unwrap());
+    let watcher = watch(&redlock).await;
+    let _later = reader.await.unwrap();
+    drop(one);
+    sleep(SECOND).await;
+    assert!(!watcher.is_finished());
+    let released = Instant::now();
+    drop(two);
+    assert!(matches!(
+        watcher.await.unwrap(),
+        Ok(WaitOutcome::NewHolder { .. })
+    ));
+    assert!(released.elapsed() < SECOND / 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watcher_waits_out_minimum_hold_and_other_library() {
+    let mock = seeded_mock();
+    let (redlock, began) = (mock.connect().await.unwrap(), Instant::now());
+    let lease = redlock.lock("job").min_hold(5 * SECOND).await.unwrap();
+    let watcher = watch(&redlock).await;
+    drop(lease);
+    assert_eq!(watcher.await.unwrap().unwrap(), WaitOutcome::Free);
+    assert_eq!(began.elapsed().as_millis() / 100, 50);
+
+    let on_all = |words: &[&[u8]]| mock.nodes().iter().for_each(|node| drop(node.command(words)));
+    on_all(&[b"SET", b"quorlock:job", b"another library"]);
+    let watcher = watch(&redlock).await;
+    on_all(&[b"DEL", b"quorlock:job"]);
+    assert_eq!(watcher.await.unwrap().unwrap(), WaitOutcome::Free);
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_and_data_loss_are_no_release() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    let _lease = redlock.lock("job").watchdog(false).await.unwrap();
+    let within = |limit| redlock.lock("job").within(limit).wait_for_release();
+    let began = Instant::now();
+    assert!(within(SECOND).await.unwrap_err().is_held());
+    assert_eq!(began.elapsed(), SECOND);
+
+    mock.flush_all();
+    let error = within(SECOND).await.unwrap_err();
+    assert!(
+        matches!(error, WaitError::NoQuorum { .. }) && error.to_string().contains("restart"),
+        "{error}"
+    );
+    assert_eq!(watch(&redlock).await.await.unwrap().unwrap(), WaitOutcome::Free);
+    assert!(began.elapsed() > 30 * SECOND, "the lost lease has run out");
+
+    mock.stop_all();
+    let stopped = Instant::now();
+    assert!(
+        matches!(within(Duration::ZERO).await, Err(WaitError::NoQuorum { faults, .. }) if faults.len() == 3)
+    );
+    assert!(matches!(
+        watch(&redlock).await.await.unwrap(),
+        Err(WaitError::NoQuorum { .. })
+    ));
+    assert_eq!(stopped.elapsed().as_secs(), 30);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_ends_a_watcher() {
+    let mock = seeded_mock();
+    let (redlock, _rival) = (mock.connect().await.unwrap(), mock.hold("job"));
+    let watcher = watch(&redlock).await;
+    redlock.shutdown().await;
+    assert!(matches!(watcher.await.unwrap(), Err(WaitError::ShutDown)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn note_follows_its_lease_to_repaired_nodes() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    let lease = redlock.lock("job").note("job 7").await.unwrap();
+    for node in mock.nodes() {
+        node.flush();
+        sleep(60 * SECOND).await;
+    }
+    assert!(lease.is_held());
+    assert_eq!(
+        redlock.inspect("job").await.unwrap().note.as_deref(),
+        Some("job 7")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn too_many_notes_fail_no_permit() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    let mut permits = Vec::new();
+    for _ in 0..70 {
+        permits.push(
+            redlock
+                .semaphore("job", 70)
+                .note("x".repeat(1_024))
+                .await
+                .unwrap(),
+        );
+    }
+    let lock = redlock.inspect("job").await.unwrap();
+    let with_note = lock.sharers.iter().filter(|sharer| sharer.note.is_some());
+    assert_eq!(
+        (lock.sharers.len(), with_note.count()),
+        (70, 65_536 / (40 + 1_024))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn head_start_has_a_limit() {
+    let redlock = seeded_mock().connect().await.unwrap();
+    let error = redlock.lock("job").head_start(Duration::MAX).await.unwrap_err();
+    assert!(
+        matches!(error, AcquireError::Config(ConfigError::HeadStart { .. })),
+        "{error}"
+    );
+    assert!(redlock.lock("job").head_start(MAX_HEAD_START).await.is_ok());
+}
