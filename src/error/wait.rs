@@ -1,10 +1,9 @@
 //! The error of waiting for a lock's release.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::acquire::by_holder;
-use crate::node::votes::{causes, short};
+use crate::node::votes::causes;
 use crate::node::{Fault, Holder};
 use crate::options::ConfigError;
 
@@ -16,27 +15,23 @@ pub enum WaitError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The time is up, and the holder still has the lock.
-    #[error("{resource:?} is still held{} (waited {})", by_holder(.holder), short(*.waited))]
+    #[error("{resource:?} is still held{}", by_holder(.holder))]
     #[non_exhaustive]
     Held {
         /// The lock's name.
         resource: Arc<str>,
-        /// How long the call has taken.
-        waited: Duration,
         /// The holder, or one of several. `None` for another library's lock. [`identify`](crate::Redlock::identify) adds its description.
         holder: Option<Holder>,
     },
     /// Too few nodes gave a usable answer, because of an outage or the [restart guard](crate::RedlockBuilder::restart_guard).
     #[error(
-        "{}{resource:?} may be held or free, because too few nodes gave a usable answer (waited {})",
-        causes(.faults.iter().map(|(node, fault)| (&**node, fault))), short(*.waited)
+        "{}{resource:?} may be held or free, because too few nodes gave a usable answer",
+        causes(.faults.iter().map(|(node, fault)| (&**node, fault)))
     )]
     #[non_exhaustive]
     NoQuorum {
         /// The lock's name.
         resource: Arc<str>,
-        /// How long the call has taken.
-        waited: Duration,
         /// The nodes without a usable answer, each with its fault.
         faults: Vec<(Arc<str>, Fault)>,
     },

@@ -39,8 +39,16 @@ pub struct KeyState {
 pub struct Note {
     pub(crate) owner: OwnerToken,
     /// Empty to remove the note.
-    pub(crate) text: Arc<str>,
+    pub(crate) text: String,
     pub(crate) life: Duration,
+}
+
+impl Note {
+    /// The note lives for two TTLs, so it outlasts the lock even if one renewal fails to store it.
+    pub(crate) fn new(owner: OwnerToken, text: &str, ttl: Duration) -> Note {
+        let (text, life) = (text.to_owned(), 2 * ttl);
+        Note { owner, text, life }
+    }
 }
 
 /// The entries of a lock's queue.
@@ -88,6 +96,13 @@ pub enum KeyValue {
 }
 
 impl KeyValue {
+    pub(crate) fn owner(&self) -> Option<OwnerToken> {
+        match self {
+            KeyValue::Owner(owner) => Some(*owner),
+            _ => None,
+        }
+    }
+
     /// Returns a value for each holder. A reader or a permit is given as its owner token.
     pub(crate) fn holders(&self) -> Vec<KeyValue> {
         match self {

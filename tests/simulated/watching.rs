@@ -157,3 +157,31 @@ async fn head_start_has_a_limit() {
     );
     assert!(redlock.lock("job").head_start(MAX_HEAD_START).await.is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn watcher_finds_an_unannounced_release() {
+    let mock = seeded_mock();
+    let redlock = mock.builder().ttl(3_600 * SECOND).connect().await.unwrap();
+    let _handle = redlock.lock("job").await.unwrap().detach().unwrap();
+    let (watcher, began) = (watch(&redlock).await, Instant::now());
+    for node in mock.nodes() {
+        node.command(&[b"DEL", b"quorlock:job"]);
+    }
+    assert_eq!(watcher.await.unwrap().unwrap(), WaitOutcome::Free);
+    assert!(began.elapsed() <= 16 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn note_of_a_detached_lease_has_the_latest_ttl() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    let scope = redlock.scope();
+    let lease = scope.lock("job").ttl(SECOND).note("job 7").await.unwrap();
+    drop(scope.lock("job").ttl(30 * SECOND).await.unwrap());
+    lease.detach().unwrap();
+    sleep(20 * SECOND).await;
+    assert_eq!(
+        redlock.inspect("job").await.unwrap().note.as_deref(),
+        Some("job 7")
+    );
+}

@@ -48,7 +48,7 @@ const LOCK: Rows = &[
     &["acquire"],
     &["lease", "waiting"],
     &["hold", "inspect"],
-    &["failure", "holders"],
+    &["failure", "holders", "subscription"],
 ];
 
 const REQUEST: Rows = &[

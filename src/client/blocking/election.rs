@@ -24,25 +24,13 @@ impl Election {
         Election { election, driver }
     }
 
-    /// See [`crate::Election::ttl`].
-    pub fn ttl(self, ttl: Duration) -> Self {
-        Election::new(self.election.ttl(ttl), self.driver)
-    }
-
-    /// See [`crate::Election::label`].
-    pub fn label(self, label: &'static str) -> Self {
-        Election::new(self.election.label(label), self.driver)
-    }
-
-    /// See [`crate::Election::note`].
-    pub fn note(self, text: impl AsRef<str>) -> Self {
-        Election::new(self.election.note(text), self.driver)
-    }
-
-    /// See [`crate::Election::head_start`].
-    pub fn head_start(self, time: Duration) -> Self {
-        Election::new(self.election.head_start(time), self.driver)
-    }
+    settings![
+        election: Election;
+        ttl(ttl: Duration),
+        label(label: &'static str),
+        note(text: impl AsRef<str>),
+        head_start(time: Duration),
+    ];
 
     /// Blocks until this candidate leads, however long that takes. [`shutdown`](super::Redlock::shutdown) on another thread ends the wait.
     ///

@@ -16,6 +16,17 @@
 //!
 //! Within a tokio task, a call that would block fails with [`ConfigError::InAsyncCode`]. Calls within `spawn_blocking` work.
 
+/// Defines builder methods that forward to the async value in `$field`.
+macro_rules! settings {
+    ($field:ident: $inner:ident; $($name:ident($($value:ident: $kind:ty)?)),* $(,)?) => {$(
+        #[doc = concat!("See [`crate::", stringify!($inner), "::", stringify!($name), "`].")]
+        pub fn $name(mut self $(, $value: $kind)?) -> Self {
+            self.$field = self.$field.$name($($value)?);
+            self
+        }
+    )*};
+}
+
 mod driver;
 mod election;
 mod lease;

@@ -22,17 +22,6 @@ pub struct LockRequest<R = One> {
     driver: Arc<Driver>,
 }
 
-/// Defines builder methods that forward to the async request.
-macro_rules! settings {
-    ($($name:ident($($value:ident: $kind:ty)?)),* $(,)?) => {$(
-        #[doc = concat!("See [`crate::LockRequest::", stringify!($name), "`].")]
-        pub fn $name(mut self $(, $value: $kind)?) -> Self {
-            self.request = self.request.$name($($value)?);
-            self
-        }
-    )*};
-}
-
 impl<R> LockRequest<R> {
     pub(super) fn new(request: crate::LockRequest<R>, driver: Arc<Driver>) -> Self {
         LockRequest { request, driver }
@@ -43,6 +32,7 @@ impl<R> LockRequest<R> {
     }
 
     settings![
+        request: LockRequest;
         ttl(ttl: Duration),
         expected_hold(hold: Duration),
         ttl_from_history(),
@@ -61,7 +51,7 @@ impl<R> LockRequest<R> {
 }
 
 impl LockRequest<One> {
-    settings![shared()];
+    settings![request: LockRequest; shared()];
 
     /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///

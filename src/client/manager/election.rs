@@ -59,38 +59,33 @@ impl Redlock {
 
 impl Election {
     /// Sets the longest time without a leader after a crash: see [`LockRequest::ttl`].
-    pub fn ttl(self, ttl: Duration) -> Self {
-        Election {
-            request: self.request.ttl(ttl),
-        }
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.request = self.request.ttl(ttl);
+        self
     }
 
     /// Adds a label to metrics and spans: see [`LockRequest::label`].
-    pub fn label(self, label: &'static str) -> Self {
-        Election {
-            request: self.request.label(label),
-        }
+    pub fn label(mut self, label: &'static str) -> Self {
+        self.request = self.request.label(label);
+        self
     }
 
     /// Gives the leader's work time to stop if its term runs out: see [`LockRequest::grace_period`].
-    pub fn grace_period(self, time: Duration) -> Self {
-        Election {
-            request: self.request.grace_period(time),
-        }
+    pub fn grace_period(mut self, time: Duration) -> Self {
+        self.request = self.request.grace_period(time);
+        self
     }
 
     /// Gives followers a text, such as this candidate's address, in [`Leader::note`](crate::Leader::note): see [`LockRequest::note`].
-    pub fn note(self, text: impl AsRef<str>) -> Self {
-        Election {
-            request: self.request.note(text),
-        }
+    pub fn note(mut self, text: impl AsRef<str>) -> Self {
+        self.request = self.request.note(text);
+        self
     }
 
     /// Prefers this candidate to those that began their campaigns less than `time` earlier: see [`LockRequest::head_start`].
-    pub fn head_start(self, time: Duration) -> Self {
-        Election {
-            request: self.request.head_start(time),
-        }
+    pub fn head_start(mut self, time: Duration) -> Self {
+        self.request = self.request.head_start(time);
+        self
     }
 
     /// Waits until this candidate leads, however long that takes. During an outage it keeps retrying with a back-off,

@@ -96,13 +96,7 @@ impl Attach<'_> {
                 (MAX_REPAIR_WAIT + 2 * round.round_trip()).min(valid_until.since(clock.now()) / 4)
             };
             let name = self.keep_holder_name(round.nodes().clone(), self.detached.ttl + max_wait);
-            let noting = note::prolong(
-                round.nodes().clone(),
-                &self.key,
-                self.detached.owner,
-                settings.ttl,
-                &mut note,
-            );
+            let noting = note::prolong(round.nodes().clone(), &self.key, self.detached, &mut note);
             let repairs = repair_missing(
                 &self.detached.resource,
                 &mut round,

@@ -206,9 +206,9 @@ impl Inspection {
             return None;
         }
         if self.status == LockStatus::Held {
-            return tie_break::first(self.values().collect()).and_then(|(_, value)| owner_in(value));
+            return tie_break::first(self.values().collect()).and_then(|(_, value)| value.owner());
         }
-        tie_break::first(self.values().filter_map(owner_in).collect()).map(|(_, owner)| owner)
+        tie_break::first(self.values().filter_map(KeyValue::owner).collect()).map(|(_, owner)| owner)
     }
 
     /// Returns whether `owner` has a quorum, if each node that has not answered is counted for `owner`.
@@ -289,13 +289,6 @@ impl Inspection {
     fn values(&self) -> impl Iterator<Item = &KeyValue> {
         let values = self.states().map(|state| &state.value);
         values.filter(|value| **value != KeyValue::Free)
-    }
-}
-
-fn owner_in(value: &KeyValue) -> Option<OwnerToken> {
-    match value {
-        KeyValue::Owner(owner) => Some(*owner),
-        _ => None,
     }
 }
 

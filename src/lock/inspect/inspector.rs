@@ -7,7 +7,8 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
+use futures_util::stream::FuturesUnordered;
 
 use super::inspection::{Inspection, NodeInspection};
 use crate::lock::holders::Clients;
@@ -163,21 +164,24 @@ impl Inspector {
         Ok(states)
     }
 
-    /// Reads one lock from one node. Fails if the node may have lost a holder's key, for example in a restart. `guard` is the length of
-    /// the restart guard.
-    pub(super) async fn read_unless_lost(
+    /// Reads one lock from each member, and yields each answer with its node's number. A node that may have lost a holder's key, for
+    /// example in a restart, gives a fault. `guard` is the length of the restart guard.
+    pub(super) fn read_each(
         &self,
-        node: usize,
         key: &Arc<str>,
         guard: Option<Duration>,
-    ) -> Result<Vec<KeyState>, Fault> {
-        let states = self.read(node, Arc::from([key.clone()])).await?;
-        // An exclusive holder's key leaves no room for another holder.
-        if !matches!(states[0].value, KeyValue::Free | KeyValue::Group(_)) {
-            return Ok(states);
-        }
-        self.check_incarnation(node, key.clone()).await?;
-        self.nodes[node].health(guard).left_out.map_or(Ok(states), Err)
+    ) -> FuturesUnordered<impl Future<Output = (usize, Result<Vec<KeyState>, Fault>)>> {
+        let read = move |node: usize| async move {
+            let states = self.read(node, Arc::from([key.clone()])).await?;
+            // An exclusive holder's key leaves no room for another holder.
+            if !matches!(states[0].value, KeyValue::Free | KeyValue::Group(_)) {
+                return Ok(states);
+            }
+            self.check_incarnation(node, key.clone()).await?;
+            self.nodes[node].health(guard).left_out.map_or(Ok(states), Err)
+        };
+        let numbered = |node| read(node).map(move |answer| (node, answer));
+        (0..self.nodes.members().len()).map(numbered).collect()
     }
 
     /// Fails if the node's incarnation has changed since the last heartbeat.

@@ -7,7 +7,7 @@
 //! * `waiters.rs`: merges the nodes' queues into a list of [`Waiter`]s.
 //! * `locks.rs`: [`Locks`] lists all locks. `listing.rs` does the work for one partition.
 //! * `observer.rs`: [`Observer`] reads and watches the leader of an election.
-//! * `watcher.rs`: [`Watcher`] waits until a lock's holders are gone. `watch.rs` reads the lock for all watchers of a client.
+//! * `watcher.rs`: waits until a lock's holders are gone. `watch.rs` reads the lock for all watchers of a client.
 //! * `breaking.rs`: asks a holder to stop before its lock is broken.
 //! * `marks.rs`: reads, lists and deletes completion marks.
 
@@ -30,4 +30,3 @@ pub(crate) use observer::Observer;
 pub use observer::{ElectionState, Leader};
 pub(crate) use watch::Watches;
 pub use watcher::WaitOutcome;
-pub(crate) use watcher::Watcher;

@@ -7,19 +7,18 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::FutureExt;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::StreamExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
-use crate::node::{Announcement, Fault, Holder, KeyState, KeyValue, OwnerToken, ReleaseSink};
+use crate::lock::subscription::{Event, Subscription};
+use crate::node::{Announcement, Fault, Holder, KeyState, KeyValue, OwnerToken};
 use crate::options::{MAX_TTL, TERM_SUFFIX};
 use crate::protocol::format::later_format;
 use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
-use crate::request::listen_to_all;
 use crate::sys::mutex;
 
 /// Longest time between two reads. Polling is needed because pub/sub messages can be lost, and none is published for a
@@ -103,32 +102,26 @@ impl Observer {
                 biased;
                 () = sender.closed() => {}
                 () = closed.cancelled() => {}
-                () = self.follow_views(&sender) => {}
+                () = self.follow(&sender) => {}
             }
             sender.send_replace(ElectionState::Unknown);
         });
         receiver
     }
 
-    /// Runs [`Self::follow`], and restarts it whenever the node set changes.
-    async fn follow_views(&mut self, sender: &watch::Sender<ElectionState>) {
-        self.inspector.context.connected().await;
-        loop {
-            self.inspector.nodes = self.inspector.context.nodes();
-            tokio::select! {
-                biased;
-                () = self.inspector.context.set.changed_since(&self.inspector.nodes) => {}
-                () = self.follow(sender) => {}
-            }
-        }
-    }
-
     /// Reads the election in a loop, and publishes each change of leader to `sender`.
-    async fn follow(&self, sender: &watch::Sender<ElectionState>) {
-        let changes = Arc::new(Changes::default());
-        let _listening = listen_to_all(&self.inspector.nodes, &self.key, changes.clone());
+    async fn follow(&mut self, sender: &watch::Sender<ElectionState>) {
+        self.inspector.context.connected().await;
+        let changes = Arc::new(Notify::new());
+        let notify = changes.clone();
+        let report = move |event| match event {
+            Event::Announced(_, it) if it.as_release().is_none() && it != Announcement::Term => {}
+            _ => notify.notify_one(),
+        };
+        let _subscription = Subscription::open(&self.inspector.context, self.key.clone(), report);
         let mut published: Option<Instant> = None;
         loop {
+            self.inspector.nodes = self.inspector.context.nodes();
             let began = Instant::now();
             // A pub/sub message may abort a slow read. If the published state is getting old, finish the read
             // regardless, or a steady stream of messages could keep a stale state published.
@@ -157,7 +150,7 @@ impl Observer {
             let next_read = expiry.map_or(next_poll, |expiry| expiry.min(next_poll));
             tokio::select! {
                 biased;
-                () = changes.0.notified() => {}
+                () = changes.notified() => {}
                 () = sleep_until(next_read) => {}
             }
         }
@@ -165,23 +158,17 @@ impl Observer {
 
     /// Reads the state. Returns as soon as enough nodes have answered to determine it.
     pub(crate) async fn read(&self) -> ElectionState {
-        self.read_unless(&Changes::default())
+        self.read_unless(&Notify::new())
             .await
             .unwrap_or(ElectionState::Unknown)
     }
 
     /// Like [`Self::read`], but returns `None` if a quorum has answered inconclusively and a pub/sub message then
     /// reports a change. Starting again is faster than waiting for the remaining nodes, which may be hung.
-    async fn read_unless(&self, changes: &Changes) -> Option<ElectionState> {
+    async fn read_unless(&self, changes: &Notify) -> Option<ElectionState> {
         let nodes = self.inspector.nodes.members().len();
         let sent = Instant::now();
-        let mut reads: FuturesUnordered<_> = (0..nodes)
-            .map(|node| {
-                self.inspector
-                    .read_unless_lost(node, &self.key, self.guard)
-                    .map(move |answer| (node, answer))
-            })
-            .collect();
+        let mut reads = self.inspector.read_each(&self.key, self.guard);
         // A node that has not answered yet counts as timed out.
         let mut answers = vec![
             Err(Fault::Timeout {
@@ -193,7 +180,7 @@ impl Observer {
             let (node, answer) = tokio::select! {
                 biased;
                 read = reads.next() => read?,
-                () = changes.0.notified(), if answered >= quorum(nodes) => return None,
+                () = changes.notified(), if answered >= quorum(nodes) => return None,
             };
             answers[node] = answer;
             let lock = Inspection::new(self.resource.clone(), self.inspector.on_each_node(&answers, 0));
@@ -263,20 +250,4 @@ fn without_term(lock: &Inspection) -> ElectionState {
 /// Returns whether the lock's key was written by a later version of quorlock.
 fn has_later_format(state: &KeyState) -> bool {
     matches!(&state.value, KeyValue::Other(text) if later_format(text).is_some())
-}
-
-/// Wakes the observer when the leader may have changed.
-#[derive(Default)]
-struct Changes(Notify);
-
-impl ReleaseSink for Changes {
-    fn set_subscribed(&self, _: usize, _: bool) {
-        self.0.notify_one();
-    }
-
-    fn announced(&self, _: usize, announcement: Announcement) {
-        if announcement.as_release().is_some() || announcement == Announcement::Term {
-            self.0.notify_one();
-        }
-    }
 }

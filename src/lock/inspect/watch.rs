@@ -1,13 +1,12 @@
 //! Reads one lock for all watchers of a client: when a release is announced, when a key expires, and when a watcher asks (H8).
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::StreamExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
@@ -15,12 +14,14 @@ use tokio_util::task::AbortOnDropHandle;
 use super::inspector::Inspector;
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Fault, KeyState, KeyValue};
-use crate::options::{MAX_TTL, WATCHERS_SUFFIX};
+use crate::options::WATCHERS_SUFFIX;
 use crate::protocol::quorum::quorum;
 use crate::sys::mutex::lock;
 
 /// The time between two reads, if no announcement can be expected.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest time between two reads. A key may be deleted by hand, or by a user who may not publish.
+const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 /// The time after an expiry or an announcement in which the other nodes follow, and the lock's next waiter asks. A read after an
 /// announcement waits up to three times as long, at random, so that many processes do not read at once.
 const SETTLING_TIME: Duration = Duration::from_millis(10);
@@ -43,55 +44,53 @@ impl Reading {
         self.nodes - self.faults.len() >= quorum(self.nodes)
     }
 
-    pub(super) fn is_held_by(&self, holder: &KeyValue) -> bool {
-        self.keys_of(holder) >= quorum(self.nodes)
+    /// Returns the holders that have their keys on a quorum.
+    pub(super) fn sure_holders(&self) -> impl Iterator<Item = &KeyValue> {
+        let holders = self.holders.iter();
+        holders.filter_map(|(holder, keys)| (*keys >= quorum(self.nodes)).then_some(holder))
     }
 
     pub(super) fn may_be_held_by(&self, holder: &KeyValue) -> bool {
-        self.keys_of(holder) + self.faults.len() >= quorum(self.nodes)
+        self.holders.get(holder).unwrap_or(&0) + self.faults.len() >= quorum(self.nodes)
     }
 
     /// Returns whether the answers of the other nodes could change nothing.
     pub(super) fn is_decided(&self) -> bool {
-        let is_open = |holder| self.may_be_held_by(holder) && !self.is_held_by(holder);
-        self.has_quorum() && !self.holders.keys().any(is_open)
-    }
-
-    fn keys_of(&self, holder: &KeyValue) -> usize {
-        self.holders.get(holder).copied().unwrap_or(0)
+        let possible = self.holders.keys().filter(|holder| self.may_be_held_by(holder));
+        self.has_quorum() && possible.eq(self.sure_holders())
     }
 
     /// Returns whether the lock is held, and only by clients that announce their releases.
     fn expects_announcement(&self) -> bool {
-        let announces =
-            |holder: &KeyValue| matches!(holder, KeyValue::Owner(owner) if owner.client().is_some());
-        let mut holders = self
-            .holders
-            .keys()
-            .filter(|holder| self.is_held_by(holder))
-            .peekable();
-        self.is_decided() && holders.peek().is_some() && holders.all(announces)
+        let announces = |key: &KeyValue| matches!(key, KeyValue::Owner(owner) if owner.client().is_some());
+        self.is_decided() && self.sure_holders().next().is_some() && self.sure_holders().all(announces)
     }
 
     fn record(&mut self, node: &str, answer: &Result<Vec<KeyState>, Fault>) {
         self.faults.retain(|(name, _)| **name != *node);
-        self.faults
-            .extend(answer.as_ref().err().map(|fault| (node.into(), fault.clone())));
-        for holder in answer.iter().flatten().flat_map(|state| state.value.holders()) {
-            *self.holders.entry(holder).or_default() += 1;
+        match answer {
+            Ok(states) => {
+                for holder in states[0].value.holders() {
+                    *self.holders.entry(holder).or_default() += 1;
+                }
+            }
+            Err(fault) => self.faults.push((node.into(), fault.clone())),
         }
     }
 }
 
-/// The watches of one client, by their locks' keys.
+/// A lock's key, and the length of the restart guard.
+pub(crate) type WatchId = (Arc<str>, Option<Duration>);
+
+/// The watches of one client.
 #[derive(Default)]
-pub(crate) struct Watches(Mutex<HashMap<Arc<str>, Weak<Watch>>>);
+pub(crate) struct Watches(Mutex<HashMap<WatchId, Weak<Watch>>>);
 
 impl Watches {
-    /// Returns the watch of this lock, and starts it if there is none. `guard` is the length of the restart guard.
-    pub(crate) fn of(&self, key: Arc<str>, inspector: Inspector, guard: Option<Duration>) -> Arc<Watch> {
+    /// Returns the watch of this lock, and starts it if there is none.
+    pub(crate) fn of(&self, id: WatchId, inspector: Inspector) -> Arc<Watch> {
         let mut watches = lock(&self.0);
-        if let Some(watch) = watches.get(&key).and_then(Weak::upgrade) {
+        if let Some(watch) = watches.get(&id).and_then(Weak::upgrade) {
             return watch;
         }
         // Prune before the map grows.
@@ -102,11 +101,10 @@ impl Watches {
         let (context, signals) = (inspector.context.clone(), Arc::<Signals>::default());
         let reader = Reader {
             inspector,
-            key: key.clone(),
-            guard,
+            id: id.clone(),
             signals: signals.clone(),
             sender,
-            subscriptions: None,
+            subscriptions: OnceLock::new(),
         };
         let task = context.closed.clone().run_until_cancelled_owned(reader.run());
         let _task = AbortOnDropHandle::new(context.runtime.spawn(task));
@@ -115,7 +113,7 @@ impl Watches {
             signals,
             _task,
         });
-        watches.insert(key, Arc::downgrade(&watch));
+        watches.insert(id, Arc::downgrade(&watch));
         watch
     }
 }
@@ -131,8 +129,6 @@ pub(crate) struct Watch {
 struct Signals {
     /// The number of the latest read that has begun.
     begun: AtomicU64,
-    /// The number of the latest read that a watcher has asked for.
-    wanted: AtomicU64,
     asked: Notify,
     announced: Notify,
 }
@@ -141,7 +137,6 @@ impl Watch {
     /// Asks for a read that begins after this call. Returns its number.
     pub(super) fn ask(&self) -> u64 {
         let number = self.signals.begun.load(SeqCst) + 1;
-        self.signals.wanted.fetch_max(number, SeqCst);
         self.signals.asked.notify_one();
         number
     }
@@ -149,21 +144,19 @@ impl Watch {
 
 struct Reader {
     inspector: Inspector,
-    key: Arc<str>,
-    guard: Option<Duration>,
+    id: WatchId,
     signals: Arc<Signals>,
     sender: watch::Sender<Arc<Reading>>,
     /// To the lock's channel, and to the channel in which the nodes count watchers. A lock that is free at once needs neither.
-    subscriptions: Option<[Subscription; 2]>,
+    subscriptions: OnceLock<[Subscription; 2]>,
 }
 
 impl Reader {
     async fn run(mut self) {
+        self.signals.asked.notified().await;
         loop {
-            // The first read waits for the first watcher, so that it is not in vain.
-            if self.signals.wanted.load(SeqCst) == 0 {
-                self.signals.asked.notified().await;
-            }
+            // The next read serves all watchers that have asked so far.
+            self.signals.asked.notified().now_or_never();
             self.inspector.nodes = self.inspector.context.nodes();
             self.read_and_wait().await;
         }
@@ -171,91 +164,75 @@ impl Reader {
 
     /// Reads the lock, and publishes the reading after each answer from the quorum on. Returns when the next read is due, even if
     /// some nodes have not answered: they may hang.
-    async fn read_and_wait(&mut self) {
-        let (inspector, signals, key, guard) = (
-            self.inspector.clone(),
-            self.signals.clone(),
-            self.key.clone(),
-            self.guard,
-        );
-        let (members, after) = (inspector.nodes.members(), inspector.context.read_timeout);
+    async fn read_and_wait(&self) {
+        let Inspector { nodes, context, .. } = &self.inspector;
+        let (members, after) = (nodes.members(), context.read_timeout);
+        let names = members.iter().map(|node| node.name().clone());
         let mut reading = Reading {
-            number: signals.begun.fetch_add(1, SeqCst) + 1,
-            faults: members
-                .iter()
-                .map(|node| (node.name().clone(), Fault::Timeout { after }))
-                .collect(),
+            number: self.signals.begun.fetch_add(1, SeqCst) + 1,
+            faults: names.map(|name| (name, Fault::Timeout { after })).collect(),
             nodes: members.len(),
             ..Reading::default()
         };
         let was_subscribed = self.is_subscribed();
-        let mut reads: FuturesUnordered<_> = (0..members.len())
-            .map(|node| {
-                inspector
-                    .read_unless_lost(node, &key, guard)
-                    .map(move |answer| (node, answer))
-            })
-            .collect();
-        let (mut due, mut poll) = (Instant::now() + MAX_TTL, None);
+        let mut reads = self.inspector.read_each(&self.id.0, self.id.1);
+        let (mut due, mut poll) = (Instant::now() + LONGEST_PAUSE, None);
         loop {
-            let may_restart = reading.is_complete || reading.has_quorum();
+            // Neither a poll nor a new watcher may keep the slow nodes from deciding a reading.
+            let is_final = reading.is_complete || reading.is_decided();
             tokio::select! {
                 biased;
                 // The answers of nodes that have left the set mean nothing.
-                () = inspector.context.set.changed_since(&inspector.nodes) => return,
+                () = context.set.changed_since(nodes) => return,
                 Some((node, answer)) = reads.next() => {
                     reading.record(members[node].name(), &answer);
                     reading.is_complete = reads.is_empty();
                     due = due.min(Instant::now() + first_expiry(&answer) + SETTLING_TIME);
                     poll = (!was_subscribed || !reading.expects_announcement()).then(|| Instant::now() + POLL_INTERVAL);
-                    self.publish(&reading);
-                }
-                () = sleep_until(poll.map_or(due, |poll| due.min(poll))), if may_restart => return,
-                () = signals.announced.notified() => {
-                    if was_subscribed || self.is_subscribed() {
-                        due = due.min(Instant::now() + SETTLING_TIME.mul_f64(1.0 + 2.0 * fastrand::f64()));
+                    if (reading.is_complete || reading.has_quorum()) && context.set.version() == nodes.version() {
+                        self.publish(&reading);
                     }
                 }
-                // New watchers must not keep the slow nodes from deciding a reading.
-                () = signals.asked.notified(), if reading.is_complete || reading.is_decided() => {
-                    if signals.wanted.load(SeqCst) > reading.number {
-                        return;
+                () = sleep_until(due), if reading.is_complete || reading.has_quorum() => return,
+                () = sleep_until(poll.unwrap_or(due)), if is_final => return,
+                () = self.signals.asked.notified(), if is_final => return,
+                () = self.signals.announced.notified() => {
+                    if was_subscribed || self.is_subscribed() {
+                        due = due.min(Instant::now() + SETTLING_TIME.mul_f64(1.0 + 2.0 * fastrand::f64()));
                     }
                 }
             }
         }
     }
 
-    fn publish(&mut self, reading: &Reading) {
-        let context = &self.inspector.context;
-        let is_current = context.set.version() == self.inspector.nodes.version();
-        if !is_current || !(reading.is_complete || reading.has_quorum()) {
-            return;
-        }
+    fn publish(&self, reading: &Reading) {
         self.sender.send_replace(Arc::new(reading.clone()));
-        if self.subscriptions.is_none() && !reading.holders.is_empty() {
-            let signals = self.signals.clone();
-            let releases = Subscription::open(context, self.key.clone(), move |event| match event {
-                Event::Announced(_, announcement) if announcement.as_release().is_none() => {}
-                _ => signals.announced.notify_one(),
-            });
-            let count = Subscription::open(context, format!("{}{WATCHERS_SUFFIX}", self.key).into(), drop);
-            self.subscriptions = Some([releases, count]);
+        if !reading.holders.is_empty() {
+            self.subscriptions.get_or_init(|| self.subscribe());
         }
     }
 
+    fn subscribe(&self) -> [Subscription; 2] {
+        let (context, key, signals) = (&self.inspector.context, &self.id.0, self.signals.clone());
+        let releases = Subscription::open(context, key.clone(), move |event| match event {
+            Event::Announced(_, announcement) if announcement.as_release().is_none() => {}
+            _ => signals.announced.notify_one(),
+        });
+        let counted = Subscription::open(context, format!("{key}{WATCHERS_SUFFIX}").into(), drop);
+        [releases, counted]
+    }
+
     fn is_subscribed(&self) -> bool {
-        self.subscriptions
-            .as_ref()
-            .is_some_and(|[releases, _]| releases.has_quorum())
+        matches!(self.subscriptions.get(), Some([releases, _]) if releases.has_quorum())
     }
 }
 
 /// Returns the time until the key expires, or the first of its readers or permits.
 fn first_expiry(answer: &Result<Vec<KeyState>, Fault>) -> Duration {
-    let expiries = answer.iter().flatten().filter_map(|state| match &state.value {
+    let expiry = |state: &KeyState| match &state.value {
         KeyValue::Group(entries) => entries.iter().map(|entry| entry.remaining).min(),
         _ => state.remaining,
-    });
-    expiries.fold(MAX_TTL, Duration::min)
+    };
+    let expiries = answer.iter().flatten().filter_map(expiry);
+    expiries.fold(LONGEST_PAUSE, Duration::min)
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::inspector::Inspector;
-use super::watch::{POLL_INTERVAL, Reading, Watch};
+use super::watch::{Reading, Watch};
 use crate::error::WaitError;
 use crate::node::{Holder, KeyValue};
-use crate::options::{MAX_TTL, Wait};
+use crate::options::Wait;
 use crate::protocol::quorum::quorum;
 use crate::sys::timer::sleep_until;
 
@@ -28,101 +28,65 @@ pub enum WaitOutcome {
     },
 }
 
-/// One call that waits for a release.
-pub(crate) struct Watcher {
-    pub(crate) resource: Arc<str>,
-    pub(crate) watch: Arc<Watch>,
-    pub(crate) inspector: Inspector,
-    pub(crate) started: Instant,
-    pub(crate) wait: Wait,
-    /// How long an outage may last before [`Wait::Forever`] ends.
-    pub(crate) outage_limit: Duration,
-}
-
-impl Watcher {
-    pub(crate) async fn wait(self) -> Result<WaitOutcome, WaitError> {
-        let context = &self.inspector.context;
-        let mut readings = self.watch.readings.clone();
-        let first = self.watch.ask();
+impl Watch {
+    /// Waits until the lock's present holders are gone. An outage ends [`Wait::Forever`] after `outage_limit`.
+    pub(crate) async fn wait(
+        &self,
+        resource: Arc<str>,
+        inspector: &Inspector,
+        wait: Wait,
+        outage_limit: Duration,
+    ) -> Result<WaitOutcome, WaitError> {
+        let describe = |key: &KeyValue| key.owner().and_then(|owner| inspector.clients.holder(owner));
+        let (mut readings, first) = (self.readings.clone(), self.ask());
         // The last read may have to wait for one that is in flight.
-        let overtime = 2 * context.read_timeout + POLL_INTERVAL;
-        let (mut last, mut end) = match self.wait {
+        let overtime = inspector.context.read_timeout * 5 / 2;
+        let (mut last, mut end) = match wait {
             Wait::Try | Wait::Within(Duration::ZERO) => (Some(first), Some(Instant::now() + overtime)),
-            Wait::Within(limit) => (None, self.started.checked_add(limit)),
+            Wait::Within(limit) => (None, Instant::now().checked_add(limit)),
             Wait::Forever => (None, None),
         };
-        let (mut awaited, mut outage_since) = (None::<Vec<KeyValue>>, None);
+        let (mut awaited, mut outage_since) = (None::<Vec<KeyValue>>, None::<Instant>);
         loop {
-            let changed = tokio::select! {
+            let is_time_up = tokio::select! {
                 biased;
-                () = sleep_until(&context.runtime, end.unwrap_or(Instant::now() + MAX_TTL)), if end.is_some() => None,
-                changed = readings.changed() => Some(changed.map_err(|_| WaitError::ShutDown)?),
+                () = sleep_until(&inspector.context.runtime, end.unwrap_or_else(Instant::now)), if end.is_some() => true,
+                changed = readings.changed() => changed.map(|()| false).map_err(|_| WaitError::ShutDown)?,
             };
-            if changed.is_none() && last.is_none() {
-                // The time is up. A release or an outage may have gone unannounced, so the answer needs a new read.
-                (last, end) = (Some(self.watch.ask()), Some(Instant::now() + overtime));
+            if is_time_up && last.is_none() {
+                // A release or an outage may have gone unannounced, so the answer needs a new read.
+                (last, end) = (Some(self.ask()), Some(Instant::now() + overtime));
                 continue;
             }
             let reading = readings.borrow_and_update().clone();
+            let is_last = last.is_some_and(|last| reading.number >= last);
             if reading.number >= first && reading.has_quorum() {
                 // A holder has its key on a quorum, so the first quorum of answers includes each holder.
                 let awaited = awaited.get_or_insert_with(|| reading.holders.keys().cloned().collect());
                 awaited.retain(|holder| reading.may_be_held_by(holder));
-                if awaited.is_empty()
-                    && let Some(outcome) = self.outcome(&reading)
-                {
-                    return Ok(outcome);
+                let still = reading.sure_holders().find(|holder| awaited.contains(holder));
+                if is_last && let Some(holder) = still.map(describe) {
+                    return Err(WaitError::Held { resource, holder });
+                }
+                match reading.sure_holders().next().map(describe) {
+                    Some(holder) if awaited.is_empty() => return Ok(WaitOutcome::NewHolder { holder }),
+                    None if awaited.is_empty() && reading.is_decided() => return Ok(WaitOutcome::Free),
+                    _ => {}
                 }
             }
-            let is_last = last.is_some_and(|last| reading.number >= last);
-            if is_last
-                && let Some(holder) = awaited.iter().flatten().find(|holder| reading.is_held_by(holder))
-            {
-                return Err(WaitError::Held {
-                    resource: self.resource.clone(),
-                    waited: self.started.elapsed(),
-                    holder: self.holder(holder),
-                });
-            }
             outage_since = is_outage(&reading).then(|| outage_since.unwrap_or_else(Instant::now));
-            let is_outage_too_long =
-                outage_since.is_some_and(|since: Instant| since.elapsed() >= self.outage_limit);
-            if changed.is_none()
-                || is_last && reading.is_complete
-                || self.wait == Wait::Forever && is_outage_too_long
-            {
-                return Err(WaitError::NoQuorum {
-                    resource: self.resource.clone(),
-                    waited: self.started.elapsed(),
-                    faults: reading.faults.clone(),
-                });
+            let is_long_outage = outage_since.is_some_and(|since| since.elapsed() >= outage_limit);
+            if is_time_up || is_last && reading.is_complete || wait == Wait::Forever && is_long_outage {
+                let faults = reading.faults.clone();
+                return Err(WaitError::NoQuorum { resource, faults });
             }
-        }
-    }
-
-    /// Returns whether the lock is free or has a new holder. `None` if that depends on nodes that have not answered.
-    fn outcome(&self, reading: &Reading) -> Option<WaitOutcome> {
-        match reading.holders.keys().find(|holder| reading.is_held_by(holder)) {
-            Some(holder) => Some(WaitOutcome::NewHolder {
-                holder: self.holder(holder),
-            }),
-            None => reading.is_decided().then_some(WaitOutcome::Free),
-        }
-    }
-
-    fn holder(&self, value: &KeyValue) -> Option<Holder> {
-        match value {
-            KeyValue::Owner(owner) => self.inspector.clients.holder(*owner),
-            _ => None,
         }
     }
 }
 
 /// A node in its restart guard recovers by itself, so it is no part of an outage.
 fn is_outage(reading: &Reading) -> bool {
-    let failed = reading
-        .faults
-        .iter()
-        .filter(|(_, fault)| !fault.is_restart_guard());
-    reading.nodes - failed.count() < quorum(reading.nodes)
+    let faults = reading.faults.iter();
+    let failed = faults.filter(|(_, fault)| !fault.is_restart_guard()).count();
+    reading.nodes - failed < quorum(reading.nodes)
 }

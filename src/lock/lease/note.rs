@@ -5,16 +5,14 @@
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
 
-use super::Lease;
 use super::shared::SharedLease;
+use super::{DetachedLease, Lease};
+use crate::node::Fault;
 use crate::node::inspection::Note;
-use crate::node::{Fault, OwnerToken};
 use crate::protocol::quorum::quorum;
 use crate::request::Nodes;
 use crate::sys::timer::timeout;
@@ -41,20 +39,29 @@ impl Lease {
 
 /// Stores the note now and after each renewal, which also reaches nodes that were repaired or have joined. Removes it at the release.
 async fn keep(lease: Arc<SharedLease>, text: Arc<str>, settled: CancellationToken) {
-    let mut has_warned = false;
+    let note = |text: &str, ttl| Note::new(lease.owner, text, ttl);
     loop {
         let changes = lease.changes.count();
         let store_and_warn = async {
-            let storing = store_and_count(&lease, &text, &settled);
+            let nodes = lease.nodes();
+            let mut answers = store(&nodes, &lease.key, &note(&text, lease.ttl()));
             let after = lease.settings().node_budget;
-            let stored = timeout(lease.runtime(), after, storing).await;
-            if !settled.is_cancelled() && !has_warned {
-                has_warned = true;
-                let (resource, cause) = (
-                    &*lease.resource,
-                    stored.flatten().unwrap_or(Fault::Timeout { after }),
-                );
-                tracing::warn!(target: LOG_TARGET, resource, %cause, "the lock is held, but no quorum has stored its note");
+            let (mut stored, mut cause) = (0, Fault::Timeout { after });
+            let count = async {
+                while let Some(answer) = answers.next().await {
+                    match answer {
+                        Ok(()) => stored += 1,
+                        Err(fault) => cause = fault,
+                    }
+                    if stored >= quorum(nodes.len()) {
+                        settled.cancel();
+                    }
+                }
+            };
+            timeout(lease.runtime(), after, count).await;
+            // Only the first failure is logged, because renewals log the outages that follow.
+            if !settled.is_cancelled() {
+                tracing::warn!(target: LOG_TARGET, resource = &*lease.resource, %cause, "the lock is held, but no quorum has stored its note");
             }
             settled.cancel();
             pending::<()>().await;
@@ -66,68 +73,36 @@ async fn keep(lease: Arc<SharedLease>, text: Arc<str>, settled: CancellationToke
             () = store_and_warn => {}
         }
     }
-    // The note of a lease whose keys stay expires by itself.
+    // The note stays for as long as the keys do. A lost lease's note expires.
     let settings = lease.settings();
-    let is_lost = lease.lock().loss().is_some();
-    if !is_lost && !lease.is_detached.load(SeqCst) && lease.now() >= lease.started + settings.min_hold {
-        let removals = store(&lease.nodes(), &lease.key, lease.owner, "".into(), Duration::ZERO);
-        timeout(lease.runtime(), settings.node_budget, join_all(removals)).await;
+    let keys_stay = lease.is_detached.load(SeqCst) || lease.now() < lease.started + settings.min_hold;
+    let last = note(if keys_stay { &text } else { "" }, lease.ttl());
+    if lease.lock().loss().is_none() {
+        let answers = store(&lease.nodes(), &lease.key, &last);
+        timeout(lease.runtime(), settings.node_budget, answers.count()).await;
     }
 }
 
-/// Stores the note on all nodes, and cancels `settled` once a quorum has it. Returns a node's fault, if there is any.
-async fn store_and_count(lease: &SharedLease, text: &Arc<str>, settled: &CancellationToken) -> Option<Fault> {
-    let nodes = lease.nodes();
-    let mut answers =
-        FuturesUnordered::from_iter(store(&nodes, &lease.key, lease.owner, text.clone(), lease.ttl()));
-    let (mut stored, mut fault) = (0, None);
-    while let Some(answer) = answers.next().await {
-        stored += usize::from(answer.is_ok());
-        fault = fault.or(answer.err());
-        if stored >= quorum(nodes.len()) {
-            settled.cancel();
-        }
-    }
-    fault
+fn store(nodes: &Nodes, key: &Arc<str>, note: &Note) -> impl Stream<Item = Result<(), Fault>> + use<> {
+    FuturesUnordered::from_iter(nodes.iter().map(|node| node.admin().store_note(key, note)))
 }
 
-/// Returns a request for each node. The note lives for two TTLs, so it outlasts the lock even if the note of one renewal is never sent.
-fn store(
-    nodes: &Nodes,
-    key: &Arc<str>,
-    owner: OwnerToken,
-    text: Arc<str>,
-    ttl: Duration,
-) -> Vec<BoxFuture<'static, Result<(), Fault>>> {
-    let note = Note {
-        owner,
-        text,
-        life: 2 * ttl,
-    };
-    nodes
-        .iter()
-        .map(|node| node.admin().store_note(key, &note))
-        .collect()
-}
-
-/// Reads the note of a lease that is being attached into `found`, and stores that note for the lease's new TTL.
+/// Reads the note of a lease that is being attached into `found`, and stores that note for the lease's next TTL.
 pub(crate) async fn prolong(
     nodes: Nodes,
     key: &Arc<str>,
-    owner: OwnerToken,
-    ttl: Duration,
+    lease: &DetachedLease,
     found: &mut Option<Arc<str>>,
 ) {
-    let mut reads: FuturesUnordered<_> = nodes
-        .iter()
-        .map(|node| node.inspect(Arc::from([key.clone()])))
-        .collect();
-    while found.is_none()
-        && let Some(read) = reads.next().await
-    {
-        *found = read.iter().flatten().find_map(|state| state.note_of(owner));
-    }
-    if let Some(text) = found {
-        join_all(store(&nodes, key, owner, text.clone(), ttl)).await;
+    let reads = nodes.iter().map(|node| node.inspect(Arc::from([key.clone()])));
+    let mut reads = FuturesUnordered::from_iter(reads);
+    while let Some(read) = reads.next().await {
+        *found = read.iter().flatten().find_map(|state| state.note_of(lease.owner));
+        if let Some(text) = found {
+            store(&nodes, key, &Note::new(lease.owner, text, lease.ttl))
+                .count()
+                .await;
+            return;
+        }
     }
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::queue::Delays;
 use crate::options::Wait;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::FAIL_OVER_TIMEOUT;
@@ -25,6 +24,17 @@ pub(crate) fn outage_limit(ttl: Duration, fails_over: bool) -> Duration {
     }
 }
 
+/// A waiter's delays between attempts.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Delays {
+    /// If nothing wakes the waiter.
+    pub(crate) backoff: Duration,
+    /// The limit of the next back-off.
+    pub(crate) next_backoff: Duration,
+    /// In case a wake-up is lost.
+    pub(crate) longest: Duration,
+}
+
 /// The attempts of one acquire.
 #[derive(Clone)]
 pub(crate) struct Retry {
@@ -42,22 +52,18 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    pub(crate) fn new(wait: Wait, backoff: Backoff, outage_limit: Duration) -> Self {
+    pub(crate) fn new(wait: Wait, backoff: Backoff, outage_limit: Duration, head_start: Duration) -> Self {
         Retry {
             wait,
             backoff,
             started: Instant::now(),
-            head_start: Duration::ZERO,
+            head_start,
             attempts: 0,
             failures: 0,
             outage_limit,
             out_of_reach_since: None,
             is_contended: false,
         }
-    }
-
-    pub(crate) fn with_head_start(self, head_start: Duration) -> Self {
-        Retry { head_start, ..self }
     }
 
     pub(crate) fn started(&self) -> Instant {
@@ -158,7 +164,7 @@ mod tests {
     use tokio::time::advance;
 
     fn retry(wait: Wait) -> Retry {
-        Retry::new(wait, Backoff::default(), Duration::from_secs(30))
+        Retry::new(wait, Backoff::default(), Duration::from_secs(30), Duration::ZERO)
     }
 
     #[tokio::test(start_paused = true)]

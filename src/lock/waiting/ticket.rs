@@ -36,7 +36,7 @@ impl LocalQueues {
         let arrival = arrival(&shared, retry);
         let expects_others = shared.client.contention.is_usual();
         let (position, attempt) = shared.update(|state, now| {
-            let position = state.queue.join(retry.started(), retry.head_start, arrival, now);
+            let position = state.queue.join(retry, arrival, now);
             let attempt = state.queue.poll(position, Waker::noop(), expects_others, now);
             (position, attempt)
         });

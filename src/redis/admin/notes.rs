@@ -9,11 +9,9 @@ use crate::redis::scripts::lock::millis;
 
 /// Returns the `KEYS` and `ARGV` of `note.lua`, for the lock with this key.
 pub(crate) fn call(key: &str, note: &Note) -> ([String; 2], [String; 3]) {
-    let life = millis(note.life).max(1);
-    (
-        [key.to_owned(), [key, NOTES_SUFFIX].concat()],
-        [note.owner.value(), note.text.to_string(), life.to_string()],
-    )
+    let Note { owner, text, life } = note.clone();
+    let arguments = [owner.value(), text, millis(life).to_string()];
+    ([key.to_owned(), [key, NOTES_SUFFIX].concat()], arguments)
 }
 
 /// Returns the notes of the owners in `lock`. Stops at anything that it cannot read.

@@ -94,6 +94,10 @@ async fn notes_stay_text() {
         json(urls, &["show", "pool"]).await["sharers"][0]["note"],
         "export 7"
     );
+    assert!(ends(urls, "locks pool", 0).await.contains("; note \"export 7\""));
+    crate::support::on_all(&testbed, &["SET", "quorlock:refused#notes#views", "2"]).await;
+    let said = ends(urls, "run --note lost refused -- true", 0).await;
+    assert!(said.contains("no quorum has stored its note"), "{said}");
     let (code, said) = outcome(urls, &["acquire", "--note", &"x".repeat(1_025), "other"]).await;
     assert!(
         code == 2 && said.contains("the note has 1025 bytes: use at most 1024"),

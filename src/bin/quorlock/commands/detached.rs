@@ -48,12 +48,7 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
-    locking::check_window(
-        redlock.guard_window(),
-        &arguments.lock.times,
-        redlock.has_restart_guard(),
-        report,
-    );
+    locking::check_window_of(&redlock, &arguments.lock.times, report);
     let mut request =
         locking::request(&redlock, &arguments.resource, &arguments.lock).min_hold(arguments.min_hold);
     if let Some(max_hold) = arguments.max_hold {

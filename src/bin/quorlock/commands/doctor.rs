@@ -14,12 +14,8 @@ use crate::output::out;
 use crate::output::report::{Report, escape_control_characters};
 
 pub(crate) async fn doctor(arguments: Doctor, report: &Report) -> Result<u8, Failure> {
-    locking::check_window(
-        None,
-        &arguments.times,
-        !guard::is_off(&arguments.existing.nodes),
-        report,
-    );
+    let is_guarded = !guard::is_off(&arguments.existing.nodes);
+    locking::check_window(None, &arguments.times, is_guarded, report);
     let builder = nodes::builder_for(&arguments.existing)?;
     let check_up = locking::with_times(builder, &arguments.times)
         .check_up()

@@ -46,12 +46,7 @@ pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failur
         Err(signal) => return Ok(End::by(signal)),
     };
     let lock = &arguments.lock;
-    locking::check_window(
-        redlock.guard_window(),
-        &lock.times,
-        redlock.has_restart_guard(),
-        report,
-    );
+    locking::check_window_of(&redlock, &lock.times, report);
     let mut releaser = Releaser::new(&redlock, report);
     let end = acquire_and_hold(&arguments, &redlock, &mut releaser, &mut signals, report).await;
     releaser.clean_up().await;

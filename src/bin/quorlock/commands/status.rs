@@ -18,12 +18,7 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
         .connect_without_quorum()
         .await
         .map_err(|error| nodes::not_connected(&error))?;
-    locking::check_window(
-        redlock.guard_window(),
-        &arguments.times,
-        redlock.has_restart_guard(),
-        report,
-    );
+    locking::check_window_of(&redlock, &arguments.times, report);
     if let Some(window) = redlock.guard_window()
         && window < arguments.times.ttl
         && arguments.times.is_ttl_fixed()

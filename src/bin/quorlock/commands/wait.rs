@@ -6,14 +6,18 @@ use quorlock::{Holder, Redlock, WaitError, WaitOutcome};
 use serde_json::json;
 
 use crate::args::{Wait, WaitForRelease};
-use crate::connect::nodes::observe_nodes;
+use crate::connect::nodes;
 use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
 
+/// Short, because the holder may change while a node that hangs is waited for.
+const CONNECT_GRACE: Duration = Duration::from_millis(250);
+
 pub(crate) async fn wait(arguments: WaitForRelease, report: &Report) -> Result<u8, Failure> {
     let (resource, started) = (&arguments.resource, Instant::now());
-    let redlock = observe_nodes(&arguments.inspected, Some(resource)).await?;
+    let builder = nodes::inspector(&arguments.inspected, Some(resource))?.connect_grace(CONNECT_GRACE);
+    let redlock = nodes::connect_to_any(builder.fail_when_refused(arguments.no_wait)).await?;
     let request = redlock.lock(resource);
     let request = match arguments.wait {
         _ if arguments.no_wait => request.within(Duration::ZERO),
@@ -23,13 +27,24 @@ pub(crate) async fn wait(arguments: WaitForRelease, report: &Report) -> Result<u
     let (status, holder, text) = match request.wait_for_release().await {
         Ok(WaitOutcome::NewHolder { holder, .. }) => {
             let holder = identified(&redlock, holder).await;
-            let by = holder
-                .as_ref()
-                .map_or("an unknown client".to_owned(), holder::words);
-            ("new_holder", holder, format!("{resource} has a new holder: {by}"))
+            let text = format!("{resource} has a new holder: {}", holder::or_unknown(&holder));
+            ("new_holder", holder, text)
         }
         Ok(_) => ("free", None, format!("{resource} is free")),
-        Err(error) => return Err(failure(&redlock, error, &arguments).await),
+        Err(WaitError::Config(error)) => return Err(Failure::usage(error)),
+        Err(mut error) => {
+            let WaitError::Held { holder, .. } = &mut error else {
+                return Err(Failure::new(exit::NO_QUORUM, error.to_string()));
+            };
+            *holder = identified(&redlock, holder.take()).await;
+            let holder = holder.as_ref().map(holder::document);
+            return Err(Failure {
+                code: arguments.conflict_exit_code.unwrap_or(exit::HELD),
+                details: json!({"resource": resource, "holder": holder, "remaining_ms": null}),
+                message: error.to_string(),
+                is_contention: true,
+            });
+        }
     };
     out::print(
         report,
@@ -41,20 +56,4 @@ pub(crate) async fn wait(arguments: WaitForRelease, report: &Report) -> Result<u
 
 async fn identified(redlock: &Redlock, holder: Option<Holder>) -> Option<Holder> {
     Some(redlock.identify(holder?).await)
-}
-
-async fn failure(redlock: &Redlock, mut error: WaitError, arguments: &WaitForRelease) -> Failure {
-    match &mut error {
-        WaitError::Config(error) => Failure::usage(error),
-        WaitError::Held { holder, .. } => {
-            *holder = identified(redlock, holder.take()).await;
-            Failure {
-                code: arguments.conflict_exit_code.unwrap_or(exit::HELD),
-                details: json!({"resource": arguments.resource, "holder": holder.as_ref().map(holder::document), "remaining_ms": null}),
-                message: error.to_string(),
-                is_contention: true,
-            }
-        }
-        _ => Failure::new(exit::NO_QUORUM, error.to_string()),
-    }
 }

@@ -118,6 +118,11 @@ pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guard
     });
 }
 
+/// As [`check_window`], for a client that is connected.
+pub(crate) fn check_window_of(redlock: &Redlock, times: &LockTimes, report: &Report) {
+    check_window(redlock.guard_window(), times, redlock.has_restart_guard(), report);
+}
+
 /// Returns the wait limits, counted from now. The time already spent connecting is deducted from an explicit
 /// `--wait`.
 pub(crate) fn wait(lock: &Locking) -> WaitLimits {

@@ -163,11 +163,16 @@ pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure
 /// Connects as an observer: a client that inspects locks but acquires none. Succeeds even without a quorum.
 /// `resource` is the lock to inspect, or `None` for all locks.
 pub(crate) async fn observe_nodes(inspected: &Inspected, resource: Option<&str>) -> Result<Redlock, Failure> {
-    let mut builder = observer(&inspected.existing, resource)?.connect_grace(REPORT_CONNECT_GRACE);
+    connect_to_any(inspector(inspected, resource)?.connect_grace(REPORT_CONNECT_GRACE)).await
+}
+
+/// Returns the builder of an observer that knows the clients' guard window.
+pub(crate) fn inspector(inspected: &Inspected, resource: Option<&str>) -> Result<RedlockBuilder, Failure> {
+    let mut builder = observer(&inspected.existing, resource)?;
     if let Some(window) = inspected.guard_window {
         builder = builder.guard_window(window);
     }
-    connect_to_any(builder).await
+    Ok(builder)
 }
 
 /// Connects, and succeeds even if fewer nodes than a quorum are reachable. Configuration errors still fail.

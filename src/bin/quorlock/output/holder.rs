@@ -16,7 +16,11 @@ pub(crate) fn words(holder: &Holder) -> String {
     format!("{}, since {}", holder.name(), since(holder))
 }
 
-/// Describes a note as the end of a line. The quotes keep its text apart from the tool's own.
+pub(crate) fn or_unknown(holder: &Option<Holder>) -> String {
+    holder.as_ref().map_or("an unknown client".to_owned(), words)
+}
+
+/// Describes a note as a part of a line. The quotes keep its text apart from the tool's own.
 pub(crate) fn note_words(note: Option<&str>) -> String {
     note.map(|note| format!("; note {note:?}")).unwrap_or_default()
 }
@@ -91,10 +95,11 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
     for period in done {
         let _ = write!(line, ", done for {period}");
     }
+    line += &note_words(lock.note.as_deref());
     if let Some(waiters) = waiters_summary(lock) {
         let _ = write!(line, "; {waiters}");
     }
-    line + &note_words(lock.note.as_deref())
+    line
 }
 
 /// Says what the lock's counter is known to be. A shared counter is only a bound: other names raise it, too.
@@ -145,10 +150,7 @@ pub(crate) fn sharer_line(sharer: &Sharer) -> String {
         Share::Permit { number, .. } => format!("permit {number}"),
         share => share_name(share).replace('_', " "),
     };
-    let holder = sharer
-        .holder
-        .as_ref()
-        .map_or_else(|| "an unknown client".to_owned(), words);
+    let holder = or_unknown(&sharer.holder);
     format!(
         "{share}: {holder}, owner {}, expires in {}{}",
         sharer.owner.value(),
@@ -312,10 +314,7 @@ pub(crate) fn waiter_lines(lock: &Inspection) -> impl Iterator<Item = String> {
 
 fn waiter_words(waiter: &Waiter) -> String {
     if waiter.has_head_start {
-        return format!(
-            "{}, with a head start, since an unknown time",
-            waiter.client.name()
-        );
+        return waiter.client.name() + ", with a head start, since an unknown time";
     }
     words(&waiter.client)
 }

@@ -51,7 +51,7 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
             // Hide the library's warnings about a lost lease, clients with different node lists, and the restart guard, because
             // the CLI reports these conditions itself.
             (false, 0 | 1) => format!(
-                "warn,{OUTAGES},quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::redis::heartbeat::decide=error"
+                "warn,{OUTAGES},quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::lease::note=warn,quorlock::redis::heartbeat::decide=error"
             ),
             (false, 2) => "quorlock=debug,warn".to_owned(),
             (false, _) => "trace".to_owned(),

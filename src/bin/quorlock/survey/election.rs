@@ -25,10 +25,7 @@ pub(crate) async fn follow(
 pub(crate) fn words(name: &str, state: &ElectionState) -> String {
     match state {
         ElectionState::Led(leader) => {
-            let by = leader
-                .holder
-                .as_ref()
-                .map_or("an unknown client".to_owned(), holder::words);
+            let by = holder::or_unknown(&leader.holder);
             let note = holder::note_words(leader.note.as_deref());
             format!("{name} is led by {by}, in term {}{note}", leader.term)
         }

@@ -8,13 +8,14 @@ use crate::exit::{self, Failure};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
 
-/// Returns one line with the lock's name, its state and its holder.
+/// Returns one line with the lock's name, its state, its holder, and the notes of all holders.
 pub(crate) fn line(lock: &Inspection) -> String {
-    line_with_periods(lock, &[])
+    let notes = lock.sharers.iter().map(|sharer| sharer.note.as_deref());
+    let notes: String = notes.map(holder::note_words).collect();
+    titled(lock, &(holder::line(lock) + &notes))
 }
 
-fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
-    let line = holder::line_with_periods(lock, done);
+fn titled(lock: &Inspection, line: &str) -> String {
     escape_control_characters(&format!("{}: {line}", lock.resource)) + "\n"
 }
 
@@ -27,7 +28,7 @@ pub(crate) fn text(lock: &Inspection) -> String {
 /// As [`text`], and also lists `done`: the calendar periods for which the scheduled job under this lock has
 /// completed.
 pub(crate) fn text_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
-    let mut text = line_with_periods(lock, done);
+    let mut text = titled(lock, &holder::line_with_periods(lock, done));
     for line in lock
         .sharers
         .iter()

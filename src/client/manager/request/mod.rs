@@ -287,8 +287,8 @@ impl<R> LockRequest<R> {
                 self.options.wait,
                 self.options.backoff,
                 outage_limit(settings.ttl, fails_over),
-            )
-            .with_head_start(self.options.head_start),
+                self.options.head_start,
+            ),
             last: None,
             caller: Span::current(),
         })

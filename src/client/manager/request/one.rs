@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::Instant;
 
 use super::{LockRequest, One};
 use crate::error::{AcquireError, LossReason, Lost, RunError, WaitError};
 use crate::lock::acquire::Acquire;
-use crate::lock::inspect::{WaitOutcome, Watcher};
+use crate::lock::inspect::WaitOutcome;
 use crate::lock::lease::scoped::{run_and_release, run_under};
 use crate::lock::lease::{Lease, LeaseHandle};
 use crate::lock::waiting::outage_limit;
@@ -102,7 +101,7 @@ impl LockRequest<One> {
     /// follows the limit, and takes five seconds at most. A holder may also have failed, so check the result of its work.
     ///
     /// The nodes announce a release, and the client knows when the keys expire. It polls, twice a second, only if it cannot subscribe, if
-    /// too few nodes answer, or if the holder is another library.
+    /// too few nodes answer, or if the holder is another library. Otherwise it reads at least every 16 s, in case a key was deleted by hand.
     ///
     /// # Errors
     /// [`WaitError::Held`] if the holder outlasts the limit. An outage is [`WaitError::NoQuorum`], and never counts as a release.
@@ -110,20 +109,14 @@ impl LockRequest<One> {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn wait_for_release(self) -> Result<WaitOutcome, WaitError> {
-        let (resource, started) = (self.resources.0.clone(), Instant::now());
+        let resource = self.resources.0.clone();
         let key = options::key(&self.redlock.prefix, &resource)?;
         let partition = self.redlock.partitions.connected(&resource).await;
         let settings = partition.under_window(self.options.clone()).settings()?;
         let inspector = self.redlock.inspector(partition);
-        let watcher = Watcher {
-            resource,
-            watch: partition.watches.of(key, inspector.clone(), settings.guard),
-            inspector,
-            started,
-            wait: self.options.wait,
-            outage_limit: outage_limit(settings.ttl, partition.context.set.fails_over),
-        };
-        watcher.wait().await
+        let watch = partition.watches.of((key, settings.guard), inspector.clone());
+        let limit = outage_limit(settings.ttl, partition.context.set.fails_over);
+        watch.wait(resource, &inspector, self.options.wait, limit).await
     }
 
     /// Acquires the lock in a single attempt. The result normally arrives after one round trip, and within one

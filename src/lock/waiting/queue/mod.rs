@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::retry::{Delays, Retry};
 use crate::node::{
     Announcement, ClientId, Entry, InboxState, LONGEST_TURN, OwnerToken, QueueChange, ReleaseKind,
     WaitNotice, WakeUp,
@@ -40,7 +41,6 @@ pub(crate) use parking::NodeMessage;
 use parking::{PARKED_BEYOND_TURN, Parking};
 use refusal::Cause;
 pub(crate) use refusal::Refusal;
-pub(super) use schedule::Delays;
 pub(crate) use schedule::TICK;
 use schedule::{SHORTEST_TURN, Schedule, Signal};
 pub(super) use waiters::Position;
@@ -135,16 +135,10 @@ impl LocalQueue {
 
     // Events of waiting tasks.
 
-    pub(super) fn join(
-        &mut self,
-        since: Instant,
-        head_start: Duration,
-        arrival: u64,
-        now: Instant,
-    ) -> Position {
+    pub(super) fn join(&mut self, retry: &Retry, arrival: u64, now: Instant) -> Position {
         let is_first = self.waiters.head().is_none();
-        let position = self.waiters.join(since, head_start, arrival);
-        let overtakes = !head_start.is_zero() && self.waiters.head() == Some(position);
+        let position = self.waiters.join(retry.started(), retry.head_start, arrival);
+        let overtakes = !retry.head_start.is_zero() && self.waiters.head() == Some(position);
         if is_first || overtakes {
             self.schedule.ask_by(now);
         }
@@ -355,6 +349,7 @@ impl LocalQueue {
             .grants
             .get_mut(holder)
             .map_or((now, None), |holder| (holder.since, holder.entry.take()));
+        let entry = entry.filter(|entry| !self.is_taken_over(entry));
         self.was_contended = take(&mut self.has_met_others) || now >= since + LONG_HOLD;
         let (notice, mut leaves_gap) = self.outsiders.releasing(now);
         leaves_gap |= self.parking.draws_gap(now - since + self.round_trip);
@@ -390,8 +385,7 @@ impl LocalQueue {
         };
         self.schedule.released(holder.permit, now);
         // The lease was detached, or stays for its minimum hold, so no release has removed the entry.
-        self.messages
-            .extend(holder.entry.map(QueueChange::Leave).map(Message::ChangeQueue));
+        self.remove_entries_of_holders(holder.entry);
     }
 
     /// Records that this holder's lease is lost, so its permit may be free or another client's (E6).
@@ -496,9 +490,8 @@ impl LocalQueue {
         if self.check_at.take_if(|at| *at <= now).is_some() {
             self.messages.push(Message::ChangeQueue(QueueChange::Check));
         }
-        let entries = self.grants.take_due_entries(now);
-        self.messages
-            .extend(entries.map(QueueChange::Leave).map(Message::ChangeQueue));
+        let entries = Vec::from_iter(self.grants.take_due_entries(now));
+        self.remove_entries_of_holders(entries);
         if self.head_is_overdue_at().is_some_and(|at| at <= now) {
             // Other clients would leave gaps that nobody uses. A later refusal brings the subscription back.
             self.outsiders.stop_listening();
@@ -605,6 +598,20 @@ impl LocalQueue {
             self.head = HeadState::Asleep;
         }
         was_awaited
+    }
+
+    /// Returns whether a holder's entry stands for the head by now. Tasks with a head start can have equal arrivals (W11).
+    fn is_taken_over(&self, entry: &Entry) -> bool {
+        Entry::has_head_start(entry.arrival) && self.stored.is_some_and(|own| own.arrival == entry.arrival)
+    }
+
+    fn remove_entries_of_holders(&mut self, entries: impl IntoIterator<Item = Entry>) {
+        for entry in entries {
+            if !self.is_taken_over(&entry) {
+                self.messages
+                    .push(Message::ChangeQueue(QueueChange::Leave(entry)));
+            }
+        }
     }
 
     fn is_entry_outdated(&self) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::refusal::{Cause, Refusal};
+use crate::lock::waiting::retry::Delays;
 use crate::node::OwnerToken;
 use crate::protocol::tie_break;
 use crate::request::reservation::RENEWED_WITHIN;
@@ -23,17 +24,6 @@ const MOST_AHEAD_OF_BACKUP: u32 = 30;
 const POLL_BEHIND_OUTSIDER: Duration = Duration::from_millis(500);
 /// Even with a very long back-off, a waiter asks this often, which keeps its entry and its inbox alive.
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(16);
-
-/// A waiter's delays between attempts.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Delays {
-    /// If nothing wakes the waiter.
-    pub(crate) backoff: Duration,
-    /// The limit of the next back-off.
-    pub(crate) next_backoff: Duration,
-    /// In case a wake-up is lost.
-    pub(crate) longest: Duration,
-}
 
 /// What a waiter relies on, instead of polling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

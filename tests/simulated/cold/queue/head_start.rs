@@ -69,3 +69,27 @@ fn urgent_task_goes_before_parked_task_of_its_client() {
         assert_eq!(*served.borrow(), ["urgent", "usual"]);
     });
 }
+
+#[test]
+fn holder_keeps_entry_of_task_with_equal_arrival() {
+    run((2, 6), |seed, ledger| {
+        let mut room = Room::new(seed, ledger, Kind::Permits, DEFAULT_TTL);
+        let leases = Rc::new(RefCell::new(0));
+        let held = leases.clone();
+        room.start(async move |host, redlock| {
+            host.note("arrived", "two tasks");
+            let task = async || {
+                let _lease = redlock.semaphore(NAME, 3).head_start(ms(30_000)).await.unwrap();
+                *held.borrow_mut() += 1;
+                std::future::pending::<()>().await;
+            };
+            tokio::join!(task(), task());
+        });
+        for granted in 1..=2 {
+            room.world.pass(150);
+            room.release();
+            room.world.pass(50);
+            assert_eq!(*leases.borrow(), granted);
+        }
+    });
+}

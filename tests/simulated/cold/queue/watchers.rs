@@ -6,10 +6,13 @@ use std::rc::Rc;
 use futures_util::future::join_all;
 use quorlock::WaitOutcome;
 use tokio::task::unconstrained;
+use tokio::time::sleep;
 
 use super::room::{DEFAULT_TTL, Kind, NAME, NODES, Room, Waiter};
 use super::run;
 use crate::cold::SharedLedger;
+use crate::cold::latency::Latency;
+use crate::cold::process::ms;
 
 /// The times at which watchers have returned, and their outcomes.
 type Returns = Rc<RefCell<Vec<(u64, WaitOutcome)>>>;
@@ -116,4 +119,31 @@ fn grants_of_busy_lock(seed: u64, ledger: SharedLedger, clients: usize) -> usize
         room.grants().len() as u64,
     );
     room.grants().len()
+}
+
+#[test]
+fn slow_node_decides_a_reading() {
+    run((1, 3), |seed, ledger| {
+        let mut room = Room::new(seed, ledger, Kind::Lock, DEFAULT_TTL);
+        // The near nodes are split, and the far node needs more than a poll's interval.
+        room.latencies[4] = Latency::Jitter(300, 301);
+        let result = Rc::new(RefCell::new(None));
+        let (sender, begin) = (result.clone(), room.world.now + 6_000);
+        room.start(async move |host, redlock| {
+            sleep(ms(begin - host.now())).await;
+            host.note("arrived", "a watcher");
+            *sender.borrow_mut() = Some(redlock.lock(NAME).within(ms(0)).wait_for_release().await);
+        });
+        room.world.pass(5_990);
+        for node in &mut room.world.nodes[..2] {
+            node.server
+                .keyspace
+                .execute(&["DEL", &format!("quorlock:{NAME}")]);
+        }
+        room.world.pass(2_000);
+        assert!(
+            matches!(&*result.borrow(), Some(Err(error)) if error.is_held()),
+            "{result:?}"
+        );
+    });
 }

@@ -83,7 +83,10 @@ fn only_the_owner_releases() {
         let mut script = Script::held("5");
         script.keyspace.subscribers = [(lock_script::channel(KEY), 3)].into();
         assert_eq!(script.ask_as(owner(owner_number), release(None)), answer);
-        assert_eq!(script.keyspace.effects.published.len(), announced);
+        // An announcement that is heard is followed by the empty message that counts watchers (H8).
+        let published = &script.keyspace.effects.published;
+        let is_empty = Vec::from_iter(published.iter().map(|(_, message)| message.is_empty()));
+        assert_eq!(is_empty, [false, true].repeat(announced));
         assert_eq!(script.state().0.is_none(), announced == 1);
     }
     // Without the permission to publish, the key is still deleted.

@@ -29,12 +29,8 @@ const SURVEY_CACHE_TTL: Duration = Duration::from_secs(5);
 
 pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End, Failure> {
     let mut signals = Signals::listen(&signals::END)?;
-    locking::check_window(
-        None,
-        &arguments.times,
-        !guard::is_off(&arguments.existing.nodes),
-        report,
-    );
+    let is_guarded = !guard::is_off(&arguments.existing.nodes);
+    locking::check_window(None, &arguments.times, is_guarded, report);
     let (listener, address) = http::listen(arguments.listen).await?;
     let surveyor = match signals
         .or(Surveyor::start(

@@ -62,12 +62,7 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
-    locking::check_window(
-        redlock.guard_window(),
-        &arguments.times,
-        redlock.has_restart_guard(),
-        report,
-    );
+    locking::check_window_of(&redlock, &arguments.times, report);
     let candidate = Candidate {
         redlock: &redlock,
         election: redlock

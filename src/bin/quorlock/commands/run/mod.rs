@@ -81,12 +81,7 @@ async fn with_nodes(
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
-    locking::check_window(
-        redlock.guard_window(),
-        &arguments.lock.times,
-        redlock.has_restart_guard(),
-        report,
-    );
+    locking::check_window_of(&redlock, &arguments.lock.times, report);
     let late = latecomers::of(&redlock);
     // Start the reaper now, so that its start-up overlaps with the acquire.
     let reaper = Reaper::start(times.kill_after)?;
