@@ -25,8 +25,11 @@ use schema::Printed;
 /// How long to wait for what must happen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Lets bash wait for a line, or for a signal that it traps. A plain `read` misses a signal that comes just before it.
-pub(crate) const WAIT_FOR_A_LINE: &str = "while read -rt 0.05 _; (($? > 128)); do :; done";
+/// Lets bash wait for a line, or for a signal that it traps.
+///
+/// A plain `read` misses a signal that comes just before it, and a `read` with a timeout drops a line that comes just as the time
+/// ends. `read -t 0` only looks for input.
+pub(crate) const WAIT_FOR_A_LINE: &str = "until read -t 0; do sleep 0.02; done; read -r _";
 
 /// Returns the tool as a command. If the test fails, the tool is killed and ends its command.
 pub(crate) fn quorlock(urls: &[String]) -> Command {
