@@ -28,12 +28,24 @@ impl ShiftedServer {
         ShiftedServer { testbed }
     }
 
+    /// Starts a server whose clock is wrong from the start. After a step of decades, Redis 8.8 would compute statistics for a long time.
+    async fn start_with_shift(seconds: i64) -> ShiftedServer {
+        let server = ShiftedServer::start().await;
+        let (node, before) = (&server.testbed.nodes()[0], server.time().await.unwrap());
+        node.kill().await.unwrap();
+        shift(node, seconds * 1_000_000);
+        node.restart(Data::Keep).await.unwrap();
+        let moved = server.time().await.unwrap() - before;
+        assert!((moved - seconds).abs() < 20, "the clock has moved by {moved} s");
+        server
+    }
+
     async fn set(&self, seconds: i64) {
         let before = self.time().await.unwrap();
         let node = &self.testbed.nodes()[0];
         let previous = shifted(node) / 1_000_000;
         shift(node, seconds * 1_000_000);
-        // Valkey 9.1 reads the clock only now and then. Redis 8.8 updates its statistics for seconds after a step of decades.
+        // Valkey 9.1 reads the clock only now and then.
         eventually("the server's clock has moved", || async {
             let moved = self.time().await.map(|time| time - before);
             moved.is_some_and(|moved| (moved - (seconds - previous)).abs() < 20)
@@ -53,8 +65,7 @@ impl ShiftedServer {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn tokens_rise_despite_one_wrong_clock() {
     for seconds in [-3_600, 3_600, -30 * 365 * 24 * 3_600] {
-        let (good, bad) = (masters(2).await, ShiftedServer::start().await);
-        bad.set(seconds).await;
+        let (good, bad) = (masters(2).await, ShiftedServer::start_with_shift(seconds).await);
         let urls = [good.urls(), bad.testbed.urls()].concat();
         let builder = common::unguarded(urls).guard_window(WINDOW);
         let redlock = builder.connect().await.unwrap();
