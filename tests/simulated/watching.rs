@@ -101,6 +101,21 @@ async fn outage_and_data_loss_are_no_release() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn other_key_on_an_emptied_node_is_no_release() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    let lease = redlock.lock("job").watchdog(false).await.unwrap();
+    sleep(SECOND).await;
+    let nodes = mock.nodes();
+    nodes[0].command(&[b"DEL", b"quorlock:job"]);
+    nodes[1].flush();
+    nodes[1].command(&[b"SET", b"quorlock:job", b"another library"]);
+    let outcome = redlock.lock("job").within(SECOND).wait_for_release().await;
+    assert!(lease.is_held());
+    assert!(matches!(outcome, Err(WaitError::NoQuorum { .. })), "{outcome:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn shutdown_ends_a_watcher() {
     let mock = seeded_mock();
     let (redlock, _rival) = (mock.connect().await.unwrap(), mock.hold("job"));

@@ -165,16 +165,16 @@ impl Inspector {
     }
 
     /// Reads one lock from each member, and yields each answer with its node's number. A node that may have lost a holder's key, for
-    /// example in a restart, gives a fault. `guard` is the length of the restart guard.
+    /// example in a restart, gives a fault, unless its value `is_trusted`. `guard` is the length of the restart guard.
     pub(super) fn read_each(
         &self,
         key: &Arc<str>,
         guard: Option<Duration>,
+        is_trusted: fn(&KeyValue) -> bool,
     ) -> FuturesUnordered<impl Future<Output = (usize, Result<Vec<KeyState>, Fault>)>> {
         let read = move |node: usize| async move {
             let states = self.read(node, Arc::from([key.clone()])).await?;
-            // An exclusive holder's key leaves no room for another holder.
-            if !matches!(states[0].value, KeyValue::Free | KeyValue::Group(_)) {
+            if is_trusted(&states[0].value) {
                 return Ok(states);
             }
             self.check_incarnation(node, key.clone()).await?;

@@ -168,7 +168,9 @@ impl Observer {
     async fn read_unless(&self, changes: &Notify) -> Option<ElectionState> {
         let nodes = self.inspector.nodes.members().len();
         let sent = Instant::now();
-        let mut reads = self.inspector.read_each(&self.key, self.guard);
+        // A leader's key counts on a restarted node, too, because the leader repairs its keys.
+        let has_key = |value: &KeyValue| *value != KeyValue::Free;
+        let mut reads = self.inspector.read_each(&self.key, self.guard, has_key);
         // A node that has not answered yet counts as timed out.
         let mut answers = vec![
             Err(Fault::Timeout {

@@ -175,7 +175,8 @@ impl Reader {
             ..Reading::default()
         };
         let was_subscribed = self.is_subscribed();
-        let mut reads = self.inspector.read_each(&self.id.0, self.id.1);
+        // Not even a key is trusted: another client may have set it where a node has lost the holder's key.
+        let mut reads = self.inspector.read_each(&self.id.0, self.id.1, |_| false);
         let (mut due, mut poll) = (Instant::now() + LONGEST_PAUSE, None);
         loop {
             // Neither a poll nor a new watcher may keep the slow nodes from deciding a reading.
