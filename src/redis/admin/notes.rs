@@ -16,10 +16,10 @@ pub(crate) fn call(key: &str, note: &Note) -> ([String; 2], [String; 3]) {
 
 /// Returns the notes of the owners in `lock`. Stops at anything that it cannot read.
 pub(super) fn of_holders(stored: &str, lock: &KeyValue) -> Vec<(OwnerToken, Arc<str>)> {
-    let mut notes = Vec::new();
+    let (holders, mut notes) = (lock.holders(), Vec::new());
     let mut rest = stored.strip_prefix('1').unwrap_or_default();
     while let Some((owner, text, behind)) = split_first(rest) {
-        if lock.holders().contains(&KeyValue::Owner(owner)) {
+        if holders.contains(&KeyValue::Owner(owner)) {
             notes.push((owner, text.into()));
         }
         rest = behind;

@@ -349,7 +349,7 @@ impl LocalQueue {
             .grants
             .get_mut(holder)
             .map_or((now, None), |holder| (holder.since, holder.entry.take()));
-        let entry = entry.filter(|entry| !self.is_taken_over(entry));
+        let entry = entry.filter(|entry| !self.stands_for_head(entry));
         self.was_contended = take(&mut self.has_met_others) || now >= since + LONG_HOLD;
         let (notice, mut leaves_gap) = self.outsiders.releasing(now);
         leaves_gap |= self.parking.draws_gap(now - since + self.round_trip);
@@ -601,13 +601,13 @@ impl LocalQueue {
     }
 
     /// Returns whether a holder's entry stands for the head by now. Tasks with a head start can have equal arrivals (W11).
-    fn is_taken_over(&self, entry: &Entry) -> bool {
+    fn stands_for_head(&self, entry: &Entry) -> bool {
         Entry::has_head_start(entry.arrival) && self.stored.is_some_and(|own| own.arrival == entry.arrival)
     }
 
     fn remove_entries_of_holders(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
-            if !self.is_taken_over(&entry) {
+            if !self.stands_for_head(&entry) {
                 self.messages
                     .push(Message::ChangeQueue(QueueChange::Leave(entry)));
             }
