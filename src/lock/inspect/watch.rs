@@ -107,11 +107,10 @@ impl Watches {
             subscriptions: OnceLock::new(),
         };
         let task = context.closed.clone().run_until_cancelled_owned(reader.run());
-        let _task = AbortOnDropHandle::new(context.runtime.spawn(task));
         let watch = Arc::new(Watch {
             readings,
             signals,
-            _task,
+            _task: AbortOnDropHandle::new(context.runtime.spawn(task)),
         });
         watches.insert(id, Arc::downgrade(&watch));
         watch

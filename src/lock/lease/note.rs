@@ -99,9 +99,8 @@ pub(crate) async fn prolong(
     while let Some(read) = reads.next().await {
         *found = read.iter().flatten().find_map(|state| state.note_of(lease.owner));
         if let Some(text) = found {
-            store(&nodes, key, &Note::new(lease.owner, text, lease.ttl))
-                .count()
-                .await;
+            let note = Note::new(lease.owner, text, lease.ttl);
+            store(&nodes, key, &note).count().await;
             return;
         }
     }

@@ -139,3 +139,20 @@ async fn show_does_not_misdate_a_head_start() {
         "{said}"
     );
 }
+
+#[tokio::test]
+async fn head_start_counts_no_waiter_that_it_passes() {
+    let testbed = one_node().await;
+    let urls = &testbed.urls();
+    let _held = holder(urls, "job").await;
+    let wait = |head_start| {
+        let run = ["run", "--json", "-w", "forever", "--head-start", head_start];
+        Running::start(with(urls, &[&run[..], &["job", "--", "true"]].concat()))
+    };
+    let _usual = wait("0s");
+    eventually("the first waiter is in the queue", async || {
+        json(urls, &["show", "job"]).await["waiters"][0].is_object()
+    })
+    .await;
+    assert_eq!(wait("1h").event("waiting").await["ahead"], json!(null));
+}

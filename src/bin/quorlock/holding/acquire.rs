@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{nested, ready};
 use crate::args::{Locking, Wait};
-use crate::connect::locking::{self, WaitLimits};
+use crate::connect::locking;
 use crate::connect::nodes::quorum;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, Obstacle};
@@ -31,13 +31,13 @@ pub(crate) async fn acquire(
     if lock.shared && nested::may_be_inside_shared_lock(redlock, resource).await {
         request = request.overtaking();
     }
-    let limits = locking::wait(lock);
-    let acquiring = after_the_guard(redlock, resource, request, limits, report);
+    let wait = locking::wait(lock).wait;
+    let acquiring = after_the_guard(redlock, resource, request, lock, report);
     let wanted = nested::Wanted {
         shared: lock.shared,
         permits: lock.permits,
     };
-    nested::refuse(redlock, resource, wanted, limits.wait, report, acquiring).await
+    nested::refuse(redlock, resource, wanted, wait, report, acquiring).await
 }
 
 /// Waits until the restart guard has ended on enough nodes, and then acquires the lock.
@@ -45,10 +45,10 @@ async fn after_the_guard(
     redlock: &Redlock,
     resource: &str,
     request: LockRequest,
-    limits: WaitLimits,
+    lock: &Locking,
     report: &Report,
 ) -> Result<Lease, Failure> {
-    let started = Instant::now();
+    let (started, limits) = (Instant::now(), locking::wait(lock));
     let mut wait = limits.wait;
     let limit = limits.guard.or(wait).map_or(Duration::ZERO, Wait::limit);
     loop {
@@ -57,7 +57,7 @@ async fn after_the_guard(
         if let (None, Some(Wait::Within(limit))) = (limits.guard, limits.wait) {
             wait = Some(Wait::Within(limit.saturating_sub(started.elapsed())));
         }
-        match contend(redlock, resource, request.clone(), wait, report).await {
+        match contend(redlock, resource, request.clone(), wait, lock, report).await {
             // Nodes were restarted in the meantime and grant no locks for a while, so loop and wait for them again.
             Err(failure) if failure.code == exit::NO_QUORUM && ready::remaining(redlock).is_some() => {}
             outcome => return outcome,
@@ -71,6 +71,7 @@ async fn contend(
     resource: &str,
     request: LockRequest,
     wait: Option<Wait>,
+    lock: &Locking,
     report: &Report,
 ) -> Result<Lease, Failure> {
     let started = Instant::now();
@@ -93,7 +94,7 @@ async fn contend(
                 Err(error) => Err(not_acquired(&identified(redlock, error).await)),
             },
             // The restarted nodes grant locks again. Only a new attempt shows who holds the lock now.
-            () = report_obstacle(redlock, resource, obstacle, report) => {}
+            () = report_wait(redlock, resource, obstacle, lock, report) => {}
         }
     }
 }
@@ -109,8 +110,8 @@ async fn identified(redlock: &Redlock, mut error: AcquireError) -> AcquireError 
 }
 
 /// Reports why the command waits, and reports again whenever that reason changes. Returns only if restarted nodes prevented a
-/// quorum and now grant locks again.
-async fn report_obstacle(redlock: &Redlock, resource: &str, first: Obstacle, report: &Report) {
+/// quorum and now grant locks again. With a head start, the waiters ahead are unknown: the count includes those about to be passed.
+async fn report_wait(redlock: &Redlock, resource: &str, first: Obstacle, lock: &Locking, report: &Report) {
     let mut watch = ObstacleWatch::new(first.clone());
     let mut notice = FirstNotice {
         resource,
@@ -122,6 +123,7 @@ async fn report_obstacle(redlock: &Redlock, resource: &str, first: Obstacle, rep
     {
         let identifying = async { Some(redlock.identify(holder.clone()?).await) };
         (*holder, *ahead) = tokio::join!(identifying, redlock.waiters_ahead(resource));
+        *ahead = ahead.filter(|_| lock.contender.head_start.is_zero());
     }
     drop(notice);
     loop {
