@@ -100,9 +100,17 @@ fn a_busy_lock_is_free_now_and_then() {
         room.add_waiters(&[Waiter::Repeats; 3], 100);
         room.world.pass(1_000);
         let times = hand_overs(&mut room, 350);
-        let gaps = times.iter().filter(|time| **time >= 5 * ROUND_TRIP + 50).count();
+        let is_gap = |time: u64| time >= 5 * ROUND_TRIP + 50;
+        let gaps = times.iter().filter(|time| is_gap(**time)).count();
         room.measure("gaps in 16 s", gaps as u64);
-        assert!((1..=15).contains(&gaps), "{times:?}");
+        assert!(gaps <= 15, "{times:?}");
+        // Gaps are drawn at random, so one seed in a hundred has none in 16 s. No seed has none in a minute.
+        if gaps == 0 {
+            room.world.pass(44_000);
+            let grants = room.grants();
+            let mut later = grants[350..].windows(2);
+            assert!(later.any(|pair| is_gap(pair[1].from - pair[0].to)), "{times:?}");
+        }
     });
 }
 
