@@ -140,7 +140,8 @@ fn slow_node_decides_a_reading() {
                 .keyspace
                 .execute(&["DEL", &format!("quorlock:{NAME}")]);
         }
-        room.world.pass(2_000);
+        // A read takes two round trips, and begins again when the far node confirms its subscription.
+        room.world.pass(4_000);
         assert!(
             matches!(&*result.borrow(), Some(Err(error)) if error.is_held()),
             "{result:?}"
