@@ -9,9 +9,10 @@ use std::cell::RefCell;
 use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, Once};
 use std::time::{Duration, Instant};
-use std::{env, thread};
+use std::{env, iter, thread};
 
 const MAX_THREADS: usize = 2;
 const MAX_FAILURES: usize = 10;
@@ -81,18 +82,20 @@ pub(crate) fn many<T>(
     };
     thread::scope(|scope| {
         let threads = thread::available_parallelism().map_or(1, |count| count.get().min(MAX_THREADS));
-        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
-        let mut last_report = Instant::now();
-        while workers.iter().any(|worker| !worker.is_finished()) {
-            thread::park_timeout(Duration::from_millis(20));
-            if last_report.elapsed() >= Duration::from_secs(5) {
-                last_report = Instant::now();
-                println!(
-                    "{:>4} s: {} seeds",
-                    started.elapsed().as_secs(),
-                    next.load(SeqCst)
-                );
-            }
+        // The channel disconnects when the last worker ends.
+        let (running, ended) = mpsc::channel::<()>();
+        for running in iter::repeat_n(running, threads) {
+            scope.spawn(move || {
+                worker();
+                drop(running);
+            });
+        }
+        while ended.recv_timeout(Duration::from_secs(5)) == Err(RecvTimeoutError::Timeout) {
+            println!(
+                "{:>4} s: {} seeds",
+                started.elapsed().as_secs(),
+                next.load(SeqCst)
+            );
         }
     });
     failures.into_inner().unwrap()

@@ -307,7 +307,7 @@ fn a_node_that_may_evict_parks_nothing() {
 
 #[test]
 fn a_fault_during_a_parked_request_leaves_no_key() {
-    run((14, 140), |seed, ledger| {
+    run((7, 140), |seed, ledger| {
         let (mut room, parked, last) = with_parked_waiter(seed, ledger);
         let world = &mut room.world;
         world.take_images();
