@@ -105,7 +105,8 @@ def lose_all_pods(namespace: Namespace) -> None:
     patch = {"stringData": {"password": secret(namespace) + "\n"}}
     namespace.sh("kubectl patch secret quorlock --patch-file /dev/stdin", json.dumps(patch))
     start = time.monotonic()
-    namespace.replace_pods("quorlock", "kubectl delete pods -l app=quorlock")
+    # kubectl can miss the end of a pod, and then waits forever for its successor of the same name.
+    namespace.replace_pods("quorlock", "kubectl delete pods -l app=quorlock --wait=false")
     namespace.say(f"the return after the loss of all pods took {time.monotonic() - start:.0f} s")
     check("the report is written" in run_job(namespace, "wednesday"), "a new job does not run")
     check("the report is written" not in run_job(namespace, "monday"), "a job that was done runs again")

@@ -86,8 +86,8 @@ class Namespace:
         pods = (f"pods -l app={statefulset}", "{.items[*].metadata.uid}")
         old = set(self.get(*pods).split())
         self.sh(f"{command}\nkubectl rollout status statefulset/{statefulset}")
+        wait_until(f"every pod of {statefulset} is replaced", lambda: old.isdisjoint(self.get(*pods).split()))
         self.await_ready(statefulset)
-        check(old.isdisjoint(self.get(*pods).split()), f"a pod of {statefulset} was not replaced")
 
     def describe(self) -> str:
         """Returns what helps to understand a failure."""
