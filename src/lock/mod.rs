@@ -11,10 +11,12 @@
 //! | `hold.rs` | releases a lease's claim, and hands the lock to the next local waiter |
 //! | `inspect/` | reads and breaks locks without taking them |
 //! | `subscription.rs` | one channel on all nodes |
+//! | `deadline.rs` | when an acquire must answer |
 //! | `failure.rs` | why an attempt failed |
 //! | `holders.rs` | looks up which client holds a lock |
 
 pub(crate) mod acquire;
+pub(crate) mod deadline;
 mod failure;
 mod hold;
 pub(crate) mod holders;

@@ -8,7 +8,7 @@
 //! | `quorum.rs` | whether a round of votes has succeeded |
 //! | `validity.rs`, `expiry.rs` | until when a lease is valid, and when its keys expire |
 //! | `fencing.rs`, `token.rs` | which fencing token a lease gets |
-//! | `tie_break.rs` | which client continues after a split vote |
+//! | `tie_break.rs`, `split_vote.rs` | which client continues after a split vote, and what each contender does next |
 //! | `group.rs` | which readers, permits and writers may hold a lock together |
 //! | `node/` | whether a node is connected, and whether its votes count |
 //! | `set/` | which nodes form the set, and when a restarted node may vote again |
@@ -25,6 +25,7 @@ pub(crate) mod node;
 pub(crate) mod node_clock;
 pub(crate) mod quorum;
 pub(crate) mod set;
+pub(crate) mod split_vote;
 pub(crate) mod tie_break;
 pub(crate) mod timeouts;
 pub(crate) mod token;

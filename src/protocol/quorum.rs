@@ -114,7 +114,7 @@ fn has_quorum_in(list: Range<usize>, counts: impl Fn(usize) -> bool) -> bool {
 /// The vote counts of one round, for the old node list (`members`) and the new one (`target`).
 ///
 /// The new list's votes matter only once a quorum of the old list has voted yes (N9).
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tallies {
     lists: Lists,
     pub(crate) members: Tally,
@@ -141,10 +141,6 @@ impl Tallies {
 
     pub(crate) fn verdict(&self) -> Verdict {
         self.deciding().verdict()
-    }
-
-    pub(crate) fn is_contested(&self) -> bool {
-        self.deciding().is_contested()
     }
 
     pub(crate) fn responsive(&self) -> Option<bool> {
@@ -219,12 +215,6 @@ impl Tally {
         } else {
             Verdict::Pending
         }
-    }
-
-    /// Returns whether another client may be competing for the lock: a quorum has replied, and at least one node voted
-    /// no (W3).
-    pub(crate) const fn is_contested(&self) -> bool {
-        self.no > 0 && self.yes + self.no >= quorum(self.nodes)
     }
 
     /// Returns the outcome of a request about a held lock. Only no votes can end a lease; node failures cannot.

@@ -29,7 +29,7 @@ pub(crate) mod round;
 mod voters;
 
 pub(crate) use broadcast::{Broadcast, Encoded, Responder};
-pub(crate) use operation::{Acquire, Counting, Deletion, Operation, Request, SetMark, time_left};
+pub(crate) use operation::{Acquire, Counting, Deletion, Operation, Request, SetMark};
 pub(crate) use outcome::{Answer, Outcome, Refusal, WaitersLeft, public_answer};
 pub(crate) use outstanding::Outstanding;
 pub(crate) use voters::health;

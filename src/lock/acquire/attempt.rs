@@ -82,7 +82,7 @@ impl Acquire {
         }
     }
 
-    /// Returns whether an immediate retry may succeed. May wait, up to the request timeout, for nodes that are reconnecting.
+    /// Returns whether an immediate retry may succeed. May wait for nodes that are connecting (D3).
     pub(super) async fn is_transient(&self, failure: &AttemptFailure) -> bool {
         match failure.kind {
             // The next attempt accounts for the clock jumps, and is executed after the deletion of this client's leftover keys.
@@ -91,7 +91,8 @@ impl Acquire {
             | FailureKind::OwnKeysRemain
             | FailureKind::BlockedByOwnReader => true,
             FailureKind::NoQuorum => {
-                let (votes, max_wait) = (&failure.votes, self.settings.node_budget);
+                let votes = &failure.votes;
+                let max_wait = self.retry.deadline.time_to_regain_quorum();
                 if self.settings.guard.is_none() && wait_for_emptied(votes, max_wait, &self.context).await {
                     return true;
                 }
@@ -138,9 +139,7 @@ impl Acquire {
         if let Some(limit) = claim.round.outstanding.request().parking_limit() {
             (claim, *parked_for) = Box::pin(self.await_release(claim, limit)).await?;
         }
-        if split_vote::verdict(&mut claim, self.last.as_ref()).await != Verdict::Won {
-            // More replies may be needed to distinguish a held lock from unreachable nodes. A quorum of replies is enough (R5).
-            claim.round.settle(|tally| tally.responsive().is_some()).await;
+        if self.verdict(&mut claim).await != Verdict::Won {
             if parked_for.is_none()
                 && claim.entry().is_some()
                 && claim.round.tally().responsive() == Some(true)

@@ -43,7 +43,6 @@ use crate::request::context::Context;
 use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::spans::{Instrument, Span};
 use crate::sys::{millis, spans};
-use split_vote::LastAttempt;
 
 const LOG_TARGET: &str = "quorlock::acquire";
 /// How long a refused waiter waits for the replies of the slower nodes, unless the others have taken longer.
@@ -61,8 +60,6 @@ pub(crate) struct Acquire {
     pub(crate) queue_id: QueueId,
     pub(crate) settings: LockSettings,
     pub(crate) retry: Retry,
-    /// Set once the time to wait is up (W3).
-    pub(crate) last: Option<LastAttempt>,
     /// The caller's `tracing` span, which becomes the parent of the lease's span.
     pub(crate) caller: Span,
 }
@@ -106,6 +103,7 @@ impl Acquire {
 
     /// Counts a failed attempt. Returns when to retry, or `None` if the acquire gives up.
     fn next_attempt(&mut self, failure: &AttemptFailure) -> Option<Instant> {
+        self.retry.record_split(failure.kind.is_split());
         let retry_at = self
             .retry
             .next_attempt(failure.quorum_reachable(), fastrand::u32(..));

@@ -25,7 +25,7 @@ impl Acquire {
         limit: Duration,
     ) -> Result<(PendingClaim, Option<Duration>), AttemptFailure> {
         let (entry, PendingClaim { mut round, claim }) = (pending.entry(), pending);
-        let end = (round.started + limit).min(self.retry.end().unwrap_or(round.ends));
+        let end = (round.started + limit).min(self.retry.deadline.limit().unwrap_or(round.ends));
         // Before the first await, because the nodes may park the request while this future is not polled.
         let parked = self.queues.park(&self.queue_id, entry, claim);
         let (mut wait, mut timer) = (None, pin!(round.sleep_until(round.ends)));

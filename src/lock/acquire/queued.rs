@@ -1,5 +1,7 @@
 //! Waits for a lock in this process's queue, which says when to make an attempt (W1).
 
+use std::time::Duration;
+
 use super::Acquire;
 use crate::error::AcquireError;
 use crate::lock::failure::AttemptFailure;
@@ -52,8 +54,8 @@ impl Acquire {
         }
         let _waiter = GaugeGuard::waiter(self.settings.label);
         // Attempts are boxed, so that a waiter's future is small between them.
-        while let Some(attempt) = ticket.next_attempt(self.retry.end()).await {
-            if let Some(shared) = ticket.failure_since(self.retry.started()) {
+        while let Some(attempt) = ticket.next_attempt(self.retry.deadline.limit()).await {
+            if let Some(shared) = ticket.failure_since(self.retry.deadline.started()) {
                 self.retry.learn(shared.unreachable_since);
             }
             if attempt.permit.is_some() {
@@ -89,7 +91,7 @@ impl Acquire {
         let gives_up = self.next_attempt(&failure).is_none();
         ticket.share(&failure, &self.retry);
         // If the time is up and the lock may be free, a final attempt follows.
-        if gives_up && !(self.retry.is_over() && failure.is_inconclusive()) {
+        if gives_up && !(self.retry.deadline.has_reached_limit() && failure.is_inconclusive()) {
             return Err(self.failed(failure));
         }
         let refusal = Refusal::of(&failure, |holder| self.clients.uses_queue(holder));
@@ -104,8 +106,9 @@ impl Acquire {
 
     /// Ends a wait whose time is up, with a recent failure of the queue or with an attempt of its own.
     async fn final_attempt(&mut self, ticket: &Ticket) -> Result<Lease, AcquireError> {
-        self.begin_last_attempt();
-        if let Some(shared) = ticket.time_out(&self.retry, self.settings.node_budget).await {
+        self.retry.deadline.begin_overtime_if_due();
+        let overtime = self.overtime_left(Duration::ZERO);
+        if let Some(shared) = ticket.time_out(&self.retry, overtime).await {
             return Err(self.failed(shared.failure_now()));
         }
         let failure = match self.last_attempt().await {

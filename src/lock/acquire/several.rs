@@ -90,7 +90,9 @@ impl AcquireAll {
         loop {
             let first_missing = self.missing().next();
             match first_missing {
-                Some(part) if self.is_in_order() && !self.retry.is_over() => self.wait_for(part).await?,
+                Some(part) if self.is_in_order() && !self.retry.deadline.has_reached_limit() => {
+                    self.wait_for(part).await?
+                }
                 Some(_) => self.optimistic_round().await?,
                 None => match self.complete().await {
                     Ok(()) => return Ok(self.held.into_values().collect()),
@@ -143,27 +145,24 @@ impl AcquireAll {
             part.queues.is_busy(&part.queue_id)
         });
         // With no time left to wait, one attempt is made anyway.
-        if self.retry.is_over() { None } else { busy }
+        if self.retry.deadline.has_reached_limit() {
+            None
+        } else {
+            busy
+        }
     }
 
     /// Makes one attempt for all missing resources. If the time is up, a split vote must not be the result (W3).
     async fn attempt(&mut self) -> Result<(), PartFailure> {
-        let mut splits = 0;
         loop {
-            self.notice_last_attempt();
-            let Err((part, failure)) = self.attempt_with_retry().await else {
+            self.retry.deadline.begin_overtime_if_due();
+            let Err((number, failure)) = self.attempt_with_retry().await else {
                 return Ok(());
             };
-            self.notice_last_attempt();
-            let outcome = self.parts[part].await_outcome(failure, splits).await;
-            outcome.map_err(|failure| (part, failure))?;
-            splits += 1;
-        }
-    }
-
-    fn notice_last_attempt(&mut self) {
-        if self.retry.is_over() {
-            self.parts.iter_mut().for_each(Acquire::begin_last_attempt);
+            let part = &mut self.parts[number];
+            let outcome = part.await_outcome(failure).await;
+            self.retry = part.retry.clone();
+            outcome.map_err(|failure| (number, failure))?;
         }
     }
 

@@ -1,47 +1,27 @@
 //! Waits for an attempt's verdict, and resolves split votes, in which several contenders have grants but none has a quorum (W3).
 //!
 //! Each contender sees in the replies which owner holds which node, and applies the same tie-break to them. The losers delete their keys,
-//! and the winner asks those nodes again.
+//! and the winner asks those nodes again. This file reads the replies, and `src/protocol/split_vote.rs` decides.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::Acquire;
 use crate::node::OwnerToken;
 use crate::protocol::group::Barrier;
-use crate::protocol::quorum::{Tallies, Verdict, quorum};
+use crate::protocol::quorum::{Verdict, quorum};
+use crate::protocol::split_vote::{Phase, Prospect, Role, Step, next_step, patience, pause};
 use crate::protocol::tie_break::{self, wins_tie_break};
 use crate::request::claim::PendingClaim;
-use crate::request::round::Round;
-use crate::request::{Answer, Outcome, Refusal, time_left};
+use crate::request::round::{Round, has_returned_node};
+use crate::request::{Outcome, Refusal};
+use crate::sys::timer::timeout;
 
-/// If only nodes that have not replied could decide a vote that is split between contenders, an attempt waits for them for its
-/// request timeout divided by this.
-const STALEMATE_DIVISOR: u32 = 10;
-/// A node that does not reply while a split vote depends on it is marked as unresponsive for this many times the length of that
-/// wait.
-const UNRESPONSIVE_FACTOR: u32 = 10;
-/// How often the winner of the tie-break asks the other nodes again, unless the attempt is its caller's last.
-const MAX_TIE_BREAKS: u32 = 3;
-const MIN_PAUSE: Duration = Duration::from_millis(1);
-
-/// What applies to the attempts that decide a caller's answer.
-#[derive(Clone)]
-pub(crate) struct LastAttempt {
-    /// Until when a split vote may take to resolve.
-    pub(super) decides_by: Instant,
-    /// Owners that this caller has yielded to in vain. They are dead, or they hold the lock with the help of a slow node.
-    pub(super) idle_rivals: Vec<OwnerToken>,
-}
-
-impl LastAttempt {
-    pub(super) fn until(decides_by: Instant) -> LastAttempt {
-        LastAttempt {
-            decides_by,
-            idle_rivals: Vec::new(),
-        }
-    }
-}
+/// For this long after a node was late, attempts break ties without that node.
+const UNRESPONSIVE_FOR: Duration = Duration::from_secs(1);
+/// A call that has failed to do so this often in a row waits for that node again.
+const SPLITS_WITHOUT_LATE_NODES: u32 = 3;
 
 /// Who is in the way of an attempt on one node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,45 +33,134 @@ enum Rival {
     Unknown,
 }
 
-/// Waits for the verdict on an attempt (A4). If this contender wins the tie-break of a split vote, it keeps its grants and asks the other
-/// nodes again, until the first request's timeout ends. For a caller's last attempt, that goes on until it must be decided.
-///
-/// Cancel safe: keys that were set are deleted when `claim` is dropped.
-pub(super) async fn verdict(claim: &mut PendingClaim, last: Option<&LastAttempt>) -> Verdict {
-    let mut tie_breaks = 0;
-    loop {
-        let verdict = verdict_or_stalemate(&mut claim.round, last).await;
-        if verdict == Verdict::Won || !is_tie_break_winner(claim) {
-            return verdict;
+impl Acquire {
+    /// Waits until the attempt has won, or must give its grants back (A4). By then, a quorum has replied, or none can.
+    ///
+    /// Cancel safe: keys that were set are deleted when `claim` is dropped.
+    pub(super) async fn verdict(&self, claim: &mut PendingClaim) -> Verdict {
+        claim.round.settle(|tally| tally.responsive().is_some()).await;
+        if prospect(&claim.round) != Prospect::Decided {
+            // Boxed, so that this rare case does not make every attempt's future larger.
+            Box::pin(self.resolve_split(claim)).await;
         }
-        let has_other_permit = matches!(claim.barrier(), Some(Barrier::Permit { next_free: Some(_) }));
-        let time_left = last
-            .and_then(|last| time_left(last.decides_by))
-            .filter(|_| !has_other_permit);
-        let attempt = &mut claim.round;
-        let pause = match (tie_breaks, time_left) {
-            // The losers get their replies at about the same time as this client, and their deletions take half a round trip to reach
-            // the nodes. Asking any later than that would let a new contender in.
-            (..MAX_TIE_BREAKS, _) => attempt.round_trip() / 2,
-            (_, Some(left)) => pause(attempt.round_trip(), attempt.started.elapsed()).min(left),
-            _ => return verdict,
+        claim.round.tally().verdict()
+    }
+
+    async fn resolve_split(&self, claim: &mut PendingClaim) {
+        let mut repeats = 0;
+        loop {
+            let role = self.role(claim, repeats);
+            let phase = self.phase(claim);
+            let round = &mut claim.round;
+            let until_late = self
+                .replies_are_late_at(round)
+                .saturating_duration_since(Instant::now());
+            match next_step(prospect(round), role, phase, until_late.is_zero()) {
+                Step::End => return,
+                Step::AwaitReply => round.await_answer().await,
+                Step::AwaitTimelyReply => {
+                    if timeout(&self.context.runtime, until_late, round.await_answer())
+                        .await
+                        .is_none()
+                    {
+                        mark_unresponsive(round);
+                    }
+                }
+                Step::AskAgain => {
+                    if !ask_again(round).await {
+                        return;
+                    }
+                    repeats += 1;
+                }
+            }
+        }
+    }
+
+    fn phase(&self, claim: &PendingClaim) -> Phase {
+        match claim.barrier() {
+            // An attempt for the free permit follows.
+            Some(Barrier::Permit { next_free: Some(_) }) => Phase::Waiting,
+            _ => self
+                .retry
+                .deadline
+                .phase(self.round_trip(claim.round.round_trip())),
+        }
+    }
+
+    /// Returns the round trip to the farthest node that is connected, or the `observed` one if the nodes do not tell.
+    pub(super) fn round_trip(&self, observed: Duration) -> Duration {
+        let nodes = self.context.nodes();
+        nodes
+            .iter()
+            .filter_map(|node| node.round_trip())
+            .max()
+            .unwrap_or(observed)
+    }
+
+    fn replies_are_late_at(&self, round: &Round) -> Instant {
+        let nodes = round.nodes();
+        let late_at = |number: usize| {
+            let round_trip = nodes[number].round_trip().unwrap_or(round.round_trip());
+            round.asked_at(number) + patience(round_trip, self.retry.splits())
         };
-        let next = Instant::now() + pause;
-        if next >= attempt.started + attempt.timeout {
-            return verdict;
+        let is_stuck = self.retry.splits() >= SPLITS_WITHOUT_LATE_NODES;
+        let awaited = round
+            .silent()
+            .filter(|number| is_stuck || !nodes.is_unresponsive(*number));
+        awaited.map(late_at).max().unwrap_or(round.started)
+    }
+
+    fn role(&self, claim: &PendingClaim, repeats: u32) -> Role {
+        let round = &claim.round;
+        if round.asked().any(|node| is_refusal_by_other_library(round, node)) {
+            return Role::WithoutTieBreak;
         }
-        if !pause.is_zero() {
-            attempt.sleep_until(next).await;
+        // Only a new attempt can count on a node that has connected since this one began (M7).
+        if is_tie_break_winner(claim)
+            && !has_returned_node(&round.votes(), self.settings.guard, &self.context)
+        {
+            return Role::Winner { repeats };
         }
-        // With only the rest of the timeout, a slow node would grant the lock after this contender has given up.
-        attempt.restart(is_held);
-        tie_breaks += 1;
+        Role::Loser
     }
 }
 
-/// Returns the time between two requests of a contender whose split vote has lasted for `elapsed`.
-pub(super) fn pause(round_trip: Duration, elapsed: Duration) -> Duration {
-    MIN_PAUSE.max(round_trip / 2).max(elapsed / 4)
+/// Asks the nodes that have refused again, after a pause. Returns `false` if the attempt ends instead.
+async fn ask_again(round: &mut Round) -> bool {
+    let pause = pause(round.round_trip(), round.started.elapsed());
+    // The lease's validity counts from the first request.
+    if round.started.elapsed() + pause >= round.timeout {
+        return false;
+    }
+    round.sleep_until(Instant::now() + pause).await;
+    // A slow node may have replied meanwhile.
+    round.settle(|_| true).await;
+    if prospect(round) == Prospect::Decided {
+        return false;
+    }
+    // With only the rest of the timeout, a slow node would grant the lock after this contender has given up.
+    round.restart(|answer| matches!(answer, Ok(Outcome::Refused(_))));
+    true
+}
+
+/// Spares the next attempts the wait for the nodes that have not replied.
+fn mark_unresponsive(round: &Round) {
+    let until = Instant::now() + UNRESPONSIVE_FOR;
+    for number in round.silent() {
+        round.nodes().mark_unresponsive(number, until);
+    }
+}
+
+fn prospect(round: &Round) -> Prospect {
+    let tally = round.tally();
+    match (tally.verdict(), tally.responsive()) {
+        (Verdict::Won, _) | (_, Some(false)) => Prospect::Decided,
+        (_, None) => Prospect::NeedsReplies,
+        (Verdict::Pending, _) => Prospect::MayWin,
+        (Verdict::Lost, _) if shows_holder(round) => Prospect::Decided,
+        (Verdict::Lost, _) if may_show_holder(round) => Prospect::MayShowHolder,
+        (Verdict::Lost, _) => Prospect::Split,
+    }
 }
 
 /// Returns whether a quorum of the members has refused the attempt for the same rival, which therefore has the lock.
@@ -117,81 +186,6 @@ fn rival(attempt: &Round, node: usize) -> Option<Rival> {
     })
 }
 
-/// Waits for the verdict, but returns [`Verdict::Pending`] early if the grants are split and only nodes that have not replied could decide.
-/// Otherwise two contenders would both wait for the same hung node until their timeouts, and neither would win.
-async fn verdict_or_stalemate(attempt: &mut Round, last: Option<&LastAttempt>) -> Verdict {
-    let verdict = attempt.verdict_or_contest().await;
-    if is_decided(attempt, last.is_some()) {
-        return verdict;
-    }
-    // Boxed, so that this rare case does not make every attempt's future larger.
-    Box::pin(await_deciding_nodes(attempt, last)).await
-}
-
-/// A caller's last attempt must also tell a holder from a split vote.
-fn is_decided(attempt: &Round, is_last: bool) -> bool {
-    match attempt.tally().verdict() {
-        Verdict::Pending => false,
-        Verdict::Lost if is_last => shows_holder(attempt) || !may_show_holder(attempt),
-        Verdict::Lost | Verdict::Won => true,
-    }
-}
-
-/// Gives the nodes that could decide a split vote a short time to reply.
-async fn await_deciding_nodes(attempt: &mut Round, last: Option<&LastAttempt>) -> Verdict {
-    let (stalemate_wait, end) = (attempt.timeout / STALEMATE_DIVISOR, attempt.ends);
-    let stalemate = attempt.sleep_until((Instant::now() + stalemate_wait).min(end));
-    tokio::pin!(stalemate);
-    loop {
-        let verdict = attempt.tally().verdict();
-        if is_decided(attempt, last.is_some()) {
-            return verdict;
-        }
-        // These rivals take no part in the tie-break, so only the remaining nodes can decide.
-        if last.is_some_and(|last| has_only_idle_rivals(attempt, last)) {
-            let progress = |tally: &Tallies| (tally.members.pending(), tally.verdict());
-            let before = progress(attempt.tally());
-            attempt.settle(|tally| progress(tally) != before).await;
-            continue;
-        }
-        if attempt.only_unresponsive_are_left() {
-            return verdict;
-        }
-        // Another library's client takes no part in the tie-break either.
-        if verdict == Verdict::Pending
-            && attempt
-                .asked()
-                .any(|node| is_refusal_by_other_library(attempt, node))
-        {
-            // A lost attempt may need further replies to show the holder.
-            match attempt.verdict().await {
-                Verdict::Lost => continue,
-                other => return other,
-            }
-        }
-        tokio::select! {
-            biased;
-            _ = attempt.next_answer() => {}
-            () = &mut stalemate => {
-                attempt.mark_unresponsive(UNRESPONSIVE_FACTOR * stalemate_wait);
-                if Instant::now() >= end {
-                    attempt.time_out();
-                }
-            }
-        }
-    }
-}
-
-fn has_only_idle_rivals(attempt: &Round, last: &LastAttempt) -> bool {
-    let is_idle = |node| match attempt.refusal(node) {
-        Some(Refusal {
-            holder: Some(holder), ..
-        }) => last.idle_rivals.contains(&holder),
-        _ => true,
-    };
-    !last.idle_rivals.is_empty() && attempt.asked().all(is_idle)
-}
-
 fn is_tie_break_winner(claim: &PendingClaim) -> bool {
     // The queue decides between its entries, unless several of them are granted, and ask for the same permit.
     if claim.entry().is_some_and(|entry| entry.kind.limit().is_none()) {
@@ -202,10 +196,7 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
     let has_grant = members
         .clone()
         .any(|node| attempt.outcome(node).is_some_and(|outcome| outcome.is_grant()));
-    let is_contested =
-        attempt.tally().members.is_contested() && attempt.tally().members.verdict() != Verdict::Won;
-    if !has_grant || !is_contested || shows_holder(attempt) || claim.barrier().is_some_and(Barrier::is_final)
-    {
+    if !has_grant || attempt.tally().lacks_only_target() || claim.barrier().is_some_and(Barrier::is_final) {
         return false;
     }
     let mut rivals = Vec::new();
@@ -230,8 +221,4 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
 fn is_refusal_by_other_library(attempt: &Round, node: usize) -> bool {
     matches!(attempt.refusal(node), Some(Refusal { holder: None, .. }))
         && !attempt.place(node).is_some_and(|place| place.is_free)
-}
-
-fn is_held(answer: &Answer) -> bool {
-    matches!(answer, Ok(Outcome::Refused(_)))
 }

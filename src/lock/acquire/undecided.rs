@@ -11,20 +11,17 @@ use futures_util::stream::{self, Stream, StreamExt};
 use tokio::time::Instant;
 
 use super::Acquire;
-use super::split_vote::{LastAttempt, pause};
+use crate::lock::deadline::SHORTEST_OVERTIME;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::Attempt;
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{KeyState, KeyValue, OwnerToken, Reply};
 use crate::protocol::quorum::quorum;
+use crate::protocol::split_vote::{Phase, backoff, patience, pause};
+use crate::request::round::wait_for_returning_node;
 use crate::request::{Nodes, Voter};
-use crate::sys::timer::{sleep_until, timeout};
-
-/// Reads that take the request timeout divided by this show that the winner of the tie-break is not at work.
-const READING_DIVISOR: u32 = 4;
-/// A loser leaves free nodes to the winner for at least this long, or for two round trips.
-const MIN_HEAD_START: Duration = Duration::from_millis(5);
+use crate::sys::timer::sleep_until;
 
 /// What a node's key holds, without the times, which differ between nodes.
 #[derive(PartialEq)]
@@ -46,62 +43,81 @@ impl Content {
 }
 
 impl Acquire {
-    /// Starts the time within which a split vote must resolve, unless that time runs already.
-    pub(super) fn begin_last_attempt(&mut self) {
-        let limit = self.settings.node_budget;
-        self.last
-            .get_or_insert_with(|| LastAttempt::until(Instant::now() + limit));
-    }
-
-    /// Makes attempts until the lock is granted or held, or until a split vote has outlasted the request timeout.
+    /// Makes attempts until the lock is granted or held, or until a split vote has outlasted the overtime.
     pub(super) async fn last_attempt(&mut self) -> Result<Lease, AttemptFailure> {
-        self.begin_last_attempt();
-        let mut splits = 0;
+        self.retry.deadline.begin_overtime_if_due();
         loop {
             match self.attempt(Attempt::default()).await {
                 Ok(lease) => return Ok(lease),
                 // Boxed, so that the future of a successful attempt is small.
-                Err(failure) => Box::pin(self.await_outcome(failure, splits)).await?,
+                Err(failure) => Box::pin(self.await_outcome(failure)).await?,
             }
-            splits += 1;
         }
     }
 
-    /// Waits until another attempt is worthwhile, or returns the final failure. `splits` counts the earlier attempts.
-    pub(super) async fn await_outcome(
-        &mut self,
-        mut failure: AttemptFailure,
-        splits: u32,
-    ) -> Result<(), AttemptFailure> {
-        let Some(end) = self
-            .last
-            .as_ref()
-            .map(|last| last.decides_by)
-            .filter(|_| failure.kind.is_split())
-        else {
-            return Err(failure);
-        };
-        let (began, runtime) = (Instant::now(), &self.context.runtime);
-        if began >= end {
-            failure.kind = FailureKind::Undecided;
+    /// Waits until another attempt is worthwhile, or returns the attempt's final failure.
+    pub(super) async fn await_outcome(&mut self, failure: AttemptFailure) -> Result<(), AttemptFailure> {
+        if !failure.kind.is_split() {
             return Err(failure);
         }
-        let patience = self.settings.node_budget / READING_DIVISOR;
-        let reading = self.read_until_agreed(&failure, began + patience);
-        let retry_at = match timeout(runtime, end - began, reading).await {
-            Some(Err(votes)) => return Err(AttemptFailure::after(FailureKind::Held, &votes)),
-            // Random, so that the losers do not split the vote again.
-            Some(Ok(Content::Nothing)) => {
-                let head_start = MIN_HEAD_START.max(2 * failure.round_trip) * (1 << splits.min(8));
-                end.min(began + head_start.mul_f64(1.0 + fastrand::f64()).min(patience))
-            }
-            _ => began,
-        };
-        if let Some(last) = self.last.as_mut().filter(|_| began.elapsed() >= patience) {
-            last.idle_rivals.extend(failure.votes.owners());
+        self.retry.deadline.begin_overtime_if_due();
+        match self.retry.deadline.phase(self.round_trip(failure.round_trip)) {
+            Phase::Waiting => return Err(failure),
+            Phase::Overtime => tokio::select! {
+                biased;
+                outcome = self.yield_to_winner(&failure) => outcome?,
+                () = self.end_of_overtime(failure.round_trip) => {}
+            },
+            Phase::Over => self.await_connecting_node(failure).await?,
         }
-        sleep_until(runtime, retry_at).await;
+        self.retry.record_split(true);
         Ok(())
+    }
+
+    /// Waits until a quorum of the nodes agrees. Fails if that quorum shows a holder.
+    async fn yield_to_winner(&self, split: &AttemptFailure) -> Result<(), AttemptFailure> {
+        let began = Instant::now();
+        let splits = self.retry.splits();
+        let groups_until = began + patience(self.round_trip(split.round_trip), splits);
+        let agreed = self.read_until_agreed(split, groups_until).await;
+        let content = agreed.map_err(|votes| AttemptFailure::after(FailureKind::Held, &votes))?;
+        if content == Content::Nothing {
+            let backoff = backoff(split.round_trip, splits, fastrand::f64());
+            sleep_until(&self.context.runtime, began + backoff).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for a node that the attempt could not ask yet. Without such a node, the call is undecided (D3).
+    async fn await_connecting_node(&self, mut split: AttemptFailure) -> Result<(), AttemptFailure> {
+        let limit = self.retry.deadline.time_to_connect();
+        if !limit.is_zero()
+            && wait_for_returning_node(&split.votes, self.settings.guard, limit, &self.context).await
+        {
+            // A node that fails each request at once must not cause a busy loop.
+            let backoff = backoff(Duration::ZERO, 0, fastrand::f64());
+            sleep_until(&self.context.runtime, Instant::now() + backoff).await;
+            return Ok(());
+        }
+        split.kind = FailureKind::Undecided;
+        Err(split)
+    }
+
+    pub(super) fn overtime_left(&self, observed_round_trip: Duration) -> Duration {
+        self.retry
+            .deadline
+            .overtime_left(self.round_trip(observed_round_trip))
+    }
+
+    async fn end_of_overtime(&self, observed_round_trip: Duration) {
+        loop {
+            // In steps, because the overtime shrinks when slow nodes recover.
+            let step = self.overtime_left(observed_round_trip).min(SHORTEST_OVERTIME);
+            if step.is_zero() {
+                return;
+            }
+            sleep_until(&self.context.runtime, Instant::now() + step).await;
+        }
     }
 
     /// Returns the content that a quorum of the members has, or their votes if that is an owner's key. The nodes of a busy group

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::options::Wait;
+use crate::lock::deadline::Deadline;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::FAIL_OVER_TIMEOUT;
 
-/// [`Wait::Forever`] outlasts every outage shorter than this.
+/// `forever()` outlasts every outage shorter than this.
 const SHORTEST_OUTAGE_LIMIT: Duration = Duration::from_secs(10);
 
 /// A waiter that is notified of releases still polls, slower by this factor: a notification may be lost.
 const NOTIFIED_FACTOR: u32 = 16;
 
-/// Returns how long an outage may last before [`Wait::Forever`] ends. Nodes that fail over recover without an operator, so the wait
+/// Returns how long an outage may last before `forever()` ends. Nodes that fail over recover without an operator, so the wait
 /// outlasts their fail-over.
 pub(crate) fn outage_limit(ttl: Duration, fails_over: bool) -> Duration {
     if fails_over {
@@ -38,25 +38,30 @@ pub(crate) struct Delays {
 /// The attempts of one acquire.
 #[derive(Clone)]
 pub(crate) struct Retry {
-    wait: Wait,
+    pub(crate) deadline: Deadline,
     backoff: Backoff,
-    started: Instant,
     pub(super) head_start: Duration,
     attempts: u32,
     /// Failed attempts since the last reset of the back-off.
     failures: u32,
-    /// How long nodes may be out of reach before [`Wait::Forever`] ends.
+    splits: u32,
+    /// How long nodes may be out of reach before `forever()` ends.
     outage_limit: Duration,
     out_of_reach_since: Option<Instant>,
     is_contended: bool,
 }
 
 impl Retry {
-    pub(crate) fn new(wait: Wait, backoff: Backoff, outage_limit: Duration, head_start: Duration) -> Self {
+    pub(crate) fn new(
+        deadline: Deadline,
+        backoff: Backoff,
+        outage_limit: Duration,
+        head_start: Duration,
+    ) -> Self {
         Retry {
-            wait,
+            deadline,
             backoff,
-            started: Instant::now(),
+            splits: 0,
             head_start,
             attempts: 0,
             failures: 0,
@@ -66,21 +71,17 @@ impl Retry {
         }
     }
 
-    pub(crate) fn started(&self) -> Instant {
-        self.started
+    /// Returns how many attempts in a row have ended with split votes.
+    pub(crate) fn splits(&self) -> u32 {
+        self.splits
     }
 
-    /// Returns when waiting ends; `None` if it has no limit.
-    pub(crate) fn end(&self) -> Option<Instant> {
-        match self.wait {
-            Wait::Try => Some(self.started),
-            Wait::Within(limit) => self.started.checked_add(limit),
-            Wait::Forever => None,
-        }
-    }
-
-    pub(crate) fn is_over(&self) -> bool {
-        self.end().is_some_and(|end| Instant::now() >= end)
+    pub(crate) fn record_split(&mut self, is_split: bool) {
+        self.splits = if is_split {
+            self.splits.saturating_add(1)
+        } else {
+            0
+        };
     }
 
     /// Returns since when no quorum of nodes has answered; `None` if one answered last.
@@ -132,21 +133,14 @@ impl Retry {
             self.out_of_reach_since.or(Some(now))
         };
         let next = now + self.backoff.delay(self.failures, random);
-        match self.wait {
-            Wait::Try => None,
-            Wait::Within(limit) => match self.started.checked_add(limit) {
-                Some(last) if now >= last => None,
-                Some(last) => Some(next.min(last)),
-                None => Some(next),
-            },
-            // `Forever` outwaits any holder, but not a long outage.
-            Wait::Forever => {
-                let out = self
-                    .out_of_reach_since
-                    .is_some_and(|since| now - since >= self.outage_limit);
-                (!out).then_some(next)
-            }
+        if let Some(limit) = self.deadline.limit() {
+            return (now < limit).then_some(next.min(limit));
         }
+        // `forever()` outwaits any holder, but not a long outage.
+        let is_long_outage = self
+            .out_of_reach_since
+            .is_some_and(|since| now - since >= self.outage_limit);
+        (!(is_long_outage && self.deadline.waits_forever())).then_some(next)
     }
 
     pub(crate) fn attempts(&self) -> u32 {
@@ -154,17 +148,24 @@ impl Retry {
     }
 
     pub(crate) fn waited(&self) -> Duration {
-        self.started.elapsed()
+        self.deadline.started().elapsed()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::options::Wait;
     use tokio::time::advance;
 
     fn retry(wait: Wait) -> Retry {
-        Retry::new(wait, Backoff::default(), Duration::from_secs(30), Duration::ZERO)
+        let deadline = Deadline::new(Instant::now(), wait, Duration::ZERO, Duration::ZERO);
+        Retry::new(
+            deadline,
+            Backoff::default(),
+            Duration::from_secs(30),
+            Duration::ZERO,
+        )
     }
 
     #[tokio::test(start_paused = true)]

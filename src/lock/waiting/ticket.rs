@@ -60,7 +60,7 @@ impl LocalQueues {
 fn arrival(shared: &SharedQueue, retry: &Retry) -> u64 {
     let now = Instant::now();
     let time = shared.client.context.nodes().time_at(now).get();
-    let began = time.saturating_sub((now - retry.started()).as_micros() as u64);
+    let began = time.saturating_sub((now - retry.deadline.started()).as_micros() as u64);
     Entry::arrival(began, retry.head_start)
 }
 
@@ -140,7 +140,7 @@ impl Ticket {
         let is_head = self.shared.update(|state, _| state.queue.time_out(self.position));
         // The head's time is used to the very end (W4).
         let max_age = if is_head { Duration::ZERO } else { FAILURE_LIFE };
-        let end = retry.end()?;
+        let end = retry.deadline.limit()?;
         let is_current =
             |shared: &Arc<SharedFailure>| shared.at + max_age >= end && !shared.failure.is_inconclusive();
         let outcome = poll_fn(|cx| {

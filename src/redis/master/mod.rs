@@ -145,6 +145,10 @@ impl Voter for RedisNode {
         }
     }
 
+    fn round_trip(&self) -> Option<Duration> {
+        self.handle.pipeline.round_trip()
+    }
+
     fn baseline(&self) -> Baseline {
         let pipeline = &self.handle.pipeline;
         Baseline {

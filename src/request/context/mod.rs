@@ -43,6 +43,7 @@ pub(crate) struct Shared {
     pub(crate) leases: Arc<OwnedLeases>,
     /// How long a node may take to answer a request that has no TTL to derive a timeout from, such as an inspection.
     pub(crate) read_timeout: Duration,
+    pub(crate) connect_timeout: Duration,
     /// Set once the initial wait for a quorum of these nodes has succeeded or timed out.
     is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
@@ -98,6 +99,7 @@ impl Context {
             closed,
             set,
             read_timeout: MIN_READ_TIMEOUT.max(connect_timeout / 5 * 2),
+            connect_timeout,
             is_connected: Arc::new(SetOnce::new_with(Some(()))),
             history: Arc::default(),
             leases: Arc::default(),
@@ -116,6 +118,7 @@ impl Context {
             set,
             deferred: self.deferred.clone(),
             read_timeout: self.read_timeout,
+            connect_timeout: self.connect_timeout,
             is_connected: connecting.0.clone(),
             history: self.history.clone(),
             leases: self.leases.clone(),

@@ -30,7 +30,7 @@ use crate::sys::clock::Moment;
 use crate::sys::metrics;
 use crate::sys::timer::sleep_until;
 
-pub(crate) use overdue::{may_retry, wait_for_emptied};
+pub(crate) use overdue::{has_returned_node, may_retry, wait_for_emptied, wait_for_returning_node};
 
 /// One request to all nodes, with the answers so far.
 ///
@@ -54,6 +54,8 @@ pub(crate) struct Round {
     is_deferred: bool,
     /// When the request was last sent.
     sent_at: Instant,
+    /// The nodes that were asked after `started`, and when.
+    later_requests: Vec<(Range<usize>, Instant)>,
     /// How long the latest reply took.
     round_trip: Duration,
     pub(crate) outstanding: Outstanding,
@@ -101,6 +103,7 @@ impl Round {
             tally: Tallies::new(nodes.lists()),
             is_deferred: false,
             sent_at: started,
+            later_requests: Vec::new(),
             round_trip: Duration::ZERO,
             outstanding: Outstanding::new(nodes, request, tracked),
         }
@@ -109,6 +112,9 @@ impl Round {
     /// Sends the request to these nodes, with the rest of the round's timeout.
     pub(crate) fn send_to(&mut self, numbers: Range<usize>) {
         let timeout = self.ends.saturating_duration_since(self.sent_at);
+        if self.sent_at > self.started {
+            self.later_requests.push((numbers.clone(), self.sent_at));
+        }
         self.outstanding.send(&self.nodes, numbers, self.sent_at, timeout);
     }
 
@@ -249,20 +255,18 @@ impl Round {
         }
     }
 
-    /// Marks the nodes that have not answered as unresponsive, so that other rounds need not wait for them during `duration`.
-    pub(crate) fn mark_unresponsive(&self, duration: Duration) {
-        let until = Instant::now() + duration;
-        for number in self.outstanding.numbers() {
-            self.nodes.mark_unresponsive(*number, until);
-        }
+    /// Returns the nodes that were asked, and have not answered.
+    pub(crate) fn silent(&self) -> impl Iterator<Item = usize> {
+        self.asked().filter(|number| self.answers[*number].is_none())
     }
 
-    /// Returns whether every node that has not answered is marked as unresponsive, by this round or another one.
-    pub(crate) fn only_unresponsive_are_left(&self) -> bool {
-        self.outstanding
-            .numbers()
+    /// Returns when the request was last sent to this node.
+    pub(crate) fn asked_at(&self, number: usize) -> Instant {
+        let latest = self
+            .later_requests
             .iter()
-            .all(|number| self.nodes.is_unresponsive(*number))
+            .rfind(|(asked, _)| asked.contains(&number));
+        latest.map_or(self.started, |(_, at)| *at)
     }
 
     pub(crate) fn round_trip(&self) -> Duration {
@@ -293,11 +297,10 @@ impl Round {
         self.tally.verdict()
     }
 
-    /// Like [`verdict`](Self::verdict), but returns [`Verdict::Pending`] once a quorum has replied, and some node has refused.
-    pub(crate) async fn verdict_or_contest(&mut self) -> Verdict {
-        self.settle(|tally| tally.verdict() != Verdict::Pending || tally.is_contested())
-            .await;
-        self.tally.verdict()
+    /// Waits until the tally changes, which a timeout causes, too. Cancel safe.
+    pub(crate) async fn await_answer(&mut self) {
+        let before = self.tally;
+        self.settle(|tally| *tally != before).await;
     }
 
     /// Turns a "yes" into a fault if the node's epoch has risen since it was asked, because such a node may grant the same lock to
@@ -359,10 +362,7 @@ impl Round {
 
     /// Records a timeout for each node that has not answered. Returns the numbers of these nodes.
     pub(crate) fn time_out(&mut self) -> Vec<usize> {
-        let silent: Vec<usize> = self
-            .asked()
-            .filter(|number| self.answers[*number].is_none())
-            .collect();
+        let silent: Vec<usize> = self.silent().collect();
         for number in &silent {
             self.record(*number, Err(Fault::Timeout { after: self.timeout }));
         }

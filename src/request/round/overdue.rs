@@ -91,6 +91,48 @@ pub(crate) async fn wait_for_emptied(votes: &Votes, limit: Duration, context: &C
     true
 }
 
+/// Returns whether a node grants locks now that could not be asked for `votes`. `guard` is the guard window, if that is on.
+pub(crate) fn has_returned_node(votes: &Votes, guard: Option<Duration>, context: &Context) -> bool {
+    let health = Health::of(&context.set, &context.nodes(), guard);
+    // A user's node may call itself up whatever happens.
+    health.can_recover() && absent(&health, votes).any(NodeHealth::grants_locks)
+}
+
+/// As [`has_returned_node`], but waits up to `limit` while such a node is connecting.
+pub(crate) async fn wait_for_returning_node(
+    votes: &Votes,
+    guard: Option<Duration>,
+    limit: Duration,
+    context: &Context,
+) -> bool {
+    let is_settled = |health: &Health| {
+        has_returned_node(votes, guard, context) || !absent(health, votes).any(|node| node.is_recovering)
+    };
+    health::wait_until(
+        &context.runtime,
+        &context.set,
+        &context.nodes(),
+        limit,
+        is_settled,
+    )
+    .await;
+    has_returned_node(votes, guard, context)
+}
+
+/// Returns the nodes that have failed in `votes` for a reason whose end their health shows.
+fn absent<'a>(health: &'a Health, votes: &'a Votes) -> impl Iterator<Item = &'a NodeHealth> {
+    let shows_in_health = |fault: &Fault| {
+        fault.is_connection_closed()
+            || fault.gives_locks_in().is_some()
+            || matches!(
+                fault,
+                Fault::Unregistered | Fault::Loading | Fault::OtherMemory | Fault::Unfit(_)
+            )
+    };
+    let nodes = health.nodes.iter();
+    nodes.filter(move |node| fault_of(node, votes).is_some_and(shows_in_health))
+}
+
 /// Returns the fault with which this node has answered in `votes`, if any.
 fn fault_of<'a>(node: &NodeHealth, votes: &'a Votes) -> Option<&'a Fault> {
     let vote = votes.iter().find(|vote| vote.node == node.name)?;

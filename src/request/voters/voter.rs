@@ -33,6 +33,11 @@ pub(crate) trait Voter: Inspect + fmt::Debug + Send + Sync + 'static {
         Delivery::default()
     }
 
+    /// Returns how long the node's latest reply took, if the node is connected.
+    fn round_trip(&self) -> Option<Duration> {
+        None
+    }
+
     fn baseline(&self) -> Baseline {
         Baseline::default()
     }

@@ -155,7 +155,7 @@ fn shutdown_deletes_a_plain_set_that_arrives_after_its_deletion() {
 mod thorough {
     use crate::cold::SHORT_LIVED;
     use crate::cold::busy::{BUSY, CHANGING};
-    use crate::cold::distant::DISTANT;
+    use crate::cold::distant::{DISTANT, LIMITS};
 
     #[test]
     fn seeds_that_once_failed_pass() {
@@ -168,6 +168,7 @@ mod thorough {
                 ["busy", seed, _] => (BUSY, seed),
                 ["changing", seed, _] => (CHANGING, seed),
                 ["distant", seed, _] => (DISTANT, seed),
+                ["limits", seed, _] => (LIMITS, seed),
                 _ => panic!("not a simulation, a seed and a reason: {line:?}"),
             };
             if let Err(failure) = simulation.check(seed.parse().unwrap()) {

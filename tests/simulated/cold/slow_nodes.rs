@@ -4,11 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::rc::Rc;
 
+use fastrand::Rng;
 use futures_util::future::join_all;
 use quorlock::{LockRequest, Redlock};
 use tokio::time::sleep;
 
 use super::latency::Latency;
+use super::plan::Plan;
 use super::process::{Host, ms};
 use super::run_once;
 use super::world::World;
@@ -24,11 +26,15 @@ async fn sleep_until(host: &Host, time: u64) {
 }
 
 /// Each client has these one-way latencies, and makes one attempt at the same time. Returns the sorted outcomes.
-fn simultaneous_attempts(world: &mut World, clients: &[[u64; 3]], request: Request) -> Vec<&'static str> {
+fn simultaneous_attempts<const N: usize>(
+    world: &mut World,
+    clients: &[[u64; N]],
+    request: Request,
+) -> Vec<&'static str> {
     let (outcomes, asks_at) = (Rc::new(RefCell::new(Vec::new())), world.now + CONNECTED);
     for latencies in clients {
         let outcomes = outcomes.clone();
-        let client = world.start(&NODES, async move |host, builder| {
+        let client = world.start(&world.members.clone(), async move |host, builder| {
             let redlock = builder.connect().await.unwrap();
             sleep_until(&host, asks_at).await;
             let outcome = request(&redlock).try_acquire().await;
@@ -71,6 +77,52 @@ fn one_of_a_crowd_of_single_attempts_wins() {
         assert_eq!(outcomes[0], "acquired");
         assert_eq!(outcomes[1..], ["held"; 29]);
     });
+}
+
+/// Each attempt is lost after its first refusal, before a quorum has replied.
+#[test]
+fn one_of_three_regions_wins_while_two_of_five_nodes_are_down() {
+    for seed in 0..8 {
+        let mut world = World::new(
+            Rng::with_seed(seed),
+            Plan::without_faults(5, 30_000),
+            Rc::default(),
+        );
+        world.settle();
+        world.nodes[3].down_until = u64::MAX;
+        world.nodes[4].down_until = u64::MAX;
+        let clients = [[1, 70, 75, 1, 1], [70, 1, 80, 1, 1], [75, 80, 1, 1, 1]];
+        let outcomes = simultaneous_attempts(&mut world, &clients, |redlock| redlock.lock("job"));
+        assert_eq!(outcomes, ["acquired", "held", "held"], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_call_does_not_wait_for_a_server_that_is_known_to_hang() {
+    for closes_connection in [false, true] {
+        let mut world = World::new(Rng::with_seed(0), Plan::without_faults(1, 600_000), Rc::default());
+        world.settle();
+        let hangs_at = world.now + CONNECTED;
+        world.start(&[0], async move |host, builder| {
+            let redlock = builder.ttl(ms(600_000)).connect().await.unwrap();
+            let calls = (0..25).map(async |second| {
+                let began = hangs_at + 10 + 1_000 * second;
+                sleep_until(&host, began).await;
+                let outcome = redlock.lock(second.to_string()).within(ms(200)).await;
+                assert_eq!(outcome.unwrap_err().kind(), "no_quorum");
+                host.now() - began
+            });
+            let times = join_all(calls).await;
+            assert!(times[0] < 5_100, "{times:?}");
+            assert_eq!(times[6..], [200; 19]);
+            host.note("done", "");
+        });
+        world.pass(CONNECTED);
+        world.nodes[0].is_hung = true;
+        world.nodes[0].generation += u32::from(closes_connection);
+        world.pass(40_000);
+        assert!(world.ledger.borrow().has("done"));
+    }
 }
 
 /// Leaves an owner's key on these nodes.

@@ -112,8 +112,8 @@ impl RedlockBuilder {
     /// tokio runtime, unless the client has its [`own_thread`](Self::own_thread).
     ///
     /// The first calls wait until a quorum is up, or until so many nodes have refused the connection that no quorum is
-    /// possible. If nodes do not answer at all, that adds up to the [`connect_timeout`](Self::connect_timeout) to those
-    /// calls' own limits. If no quorum comes up, a warning is logged. Acquires then fail with
+    /// possible. If nodes do not answer at all, that takes the [`connect_timeout`](Self::connect_timeout), even for a
+    /// call with a shorter limit. If no quorum comes up, a warning is logged. Acquires then fail with
     /// [`AcquireError::NoQuorum`] until enough nodes are reachable.
     ///
     /// A request that is made before any node has answered cannot know the [guard window](crate::docs::glossary) that the nodes

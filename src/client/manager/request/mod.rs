@@ -11,11 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use super::inner::Inner;
 use super::partitions::Partition;
 use crate::lock::acquire::Acquire;
 use crate::lock::acquire::reentry::ScopeLeases;
+use crate::lock::deadline::Deadline;
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{QueueId, Retry, outage_limit};
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
@@ -110,8 +112,9 @@ impl<R> LockRequest<R> {
 
     /// Keeps trying for this time, with a last attempt at its end. Default 10 s.
     ///
-    /// The last attempt may exceed the limit by one [`node_budget`](Self::node_budget), or by two if the fencing token needs a
-    /// second round trip. Add two more if this process was paused, or while nodes are joining.
+    /// That attempt normally takes one round trip. Split votes get two seconds and eight round trips to resolve. A node that is slow or
+    /// connecting is awaited only if the answer depends on it, and never once it is known to be down. Each of these waits lasts
+    /// one [`node_budget`](Self::node_budget) at most.
     pub fn within(mut self, limit: Duration) -> Self {
         self.options.wait = Wait::Within(limit);
         self.asks_to_wait = !limit.is_zero();
@@ -265,15 +268,18 @@ impl<R> LockRequest<R> {
         self.scope.clone().or_else(|| self.redlock.installed_scope())
     }
 
-    /// Validates the name of `resource`, and builds the acquire for it. Sends nothing.
+    /// Validates the name of `resource`, and builds the acquire of a call that has `started` then. Sends nothing.
     pub(super) fn prepare(
         &self,
         resource: &Arc<str>,
         partition: &Partition,
         settings: LockSettings,
+        started: Instant,
     ) -> Result<Acquire, ConfigError> {
         let key = options::key(&self.redlock.prefix, resource)?;
         let fails_over = partition.context.set.fails_over;
+        let connect_timeout = partition.context.connect_timeout;
+        let deadline = Deadline::new(started, self.options.wait, settings.node_budget, connect_timeout);
         Ok(Acquire {
             context: partition.context.clone(),
             cleanup: partition.cleanup.clone(),
@@ -284,12 +290,11 @@ impl<R> LockRequest<R> {
             key,
             settings,
             retry: Retry::new(
-                self.options.wait,
+                deadline,
                 self.options.backoff,
                 outage_limit(settings.ttl, fails_over),
                 self.options.head_start,
             ),
-            last: None,
             caller: Span::current(),
         })
     }

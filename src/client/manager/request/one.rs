@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::{LockRequest, One};
 use crate::error::{AcquireError, LossReason, Lost, RunError, WaitError};
@@ -81,8 +82,9 @@ impl LockRequest<One> {
 
     /// Waits until the resource's partition is connected, and builds the acquire.
     async fn prepared(&self) -> Result<Acquire, ConfigError> {
+        let started = Instant::now();
         let partition = self.redlock.partitions.connected(&self.resources.0).await;
-        self.prepare(&self.resources.0, partition, self.settings(partition)?)
+        self.prepare(&self.resources.0, partition, self.settings(partition)?, started)
     }
 
     /// Acquires the lock, ignoring any re-entrant scope: a lease that the caller already holds is never reused.
@@ -119,12 +121,8 @@ impl LockRequest<One> {
         watch.wait(resource, &inspector, self.options.wait, limit).await
     }
 
-    /// Acquires the lock in a single attempt. The result normally arrives after one round trip, and within one
-    /// [`node_budget`](Self::node_budget).
-    ///
-    /// Each of these may add one timeout: a second round trip for the fencing token; a node that fails during that
-    /// round trip; leftover keys of an earlier attempt, which are deleted first. If this process was paused, the client
-    /// checks its nodes and repeats the attempt, which may add two timeouts.
+    /// Acquires the lock in a single attempt. The result normally arrives after one round trip. Split votes and slow nodes delay it as
+    /// they delay the last attempt of [`within`](Self::within).
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire).

@@ -1,6 +1,7 @@
 //! The ways to execute a request for a multi-lock.
 
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::{LockRequest, Several};
 use crate::error::{AcquireError, RunError};
@@ -24,6 +25,7 @@ impl LockRequest<Several> {
     /// Cancel safe at any point: the locks acquired so far are released in the background. A future that is kept but
     /// not polled keeps those locks for a TTL.
     pub async fn acquire(self) -> Result<MultiLease, AcquireError> {
+        let started = Instant::now();
         let Several(names) = &self.resources;
         if !(1..=MAX_RESOURCES).contains(&names.len()) {
             return Err(ConfigError::ResourceCount {
@@ -49,7 +51,7 @@ impl LockRequest<Several> {
         let parts: Result<_, _> = names
             .iter()
             .zip(partitions)
-            .map(|(name, partition)| self.prepare(name, partition, settings))
+            .map(|(name, partition)| self.prepare(name, partition, settings, started))
             .collect();
         let acquiring = match self.scope() {
             Some(scope) => Box::pin(scope.acquire(parts?)),

@@ -137,7 +137,9 @@ impl LocalQueue {
 
     pub(super) fn join(&mut self, retry: &Retry, arrival: u64, now: Instant) -> Position {
         let is_first = self.waiters.head().is_none();
-        let position = self.waiters.join(retry.started(), retry.head_start, arrival);
+        let position = self
+            .waiters
+            .join(retry.deadline.started(), retry.head_start, arrival);
         let overtakes = !retry.head_start.is_zero() && self.waiters.head() == Some(position);
         if is_first || overtakes {
             self.schedule.ask_by(now);

@@ -319,10 +319,6 @@ impl Fault {
     }
 
     /// Returns whether a server has accepted the connection, and has not replied in time: the server is slow, or hangs.
-    #[allow(
-        dead_code,
-        reason = "only the doctor asks, and the models compile this file without features"
-    )]
     pub(crate) fn is_slow_to_reply(&self) -> bool {
         match self {
             Fault::Disconnected { reason } => [Fault::AWAITING_FIRST_REPLIES, Fault::SILENT]

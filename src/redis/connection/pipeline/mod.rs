@@ -32,6 +32,7 @@ mod window;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use tokio_util::bytes::BytesMut;
 
@@ -205,6 +206,12 @@ impl Pipeline {
     /// Returns how many requests may be in flight.
     pub(crate) fn capacity(&self) -> usize {
         self.batches.load(SeqCst) * MAX_BATCH_SIZE
+    }
+
+    /// Returns how long the latest reply took, if the node is connected.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        let state = self.state();
+        state.link().and(state.window.latest())
     }
 
     pub(crate) fn time(&self) -> &Arc<ServerTime> {

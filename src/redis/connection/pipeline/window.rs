@@ -20,12 +20,18 @@ const TIME_PER_BATCH: Duration = Duration::from_millis(4);
 pub(super) struct Window {
     /// The shortest round trip before the last heartbeat, and the shortest since.
     shortest: [Option<Duration>; 2],
+    latest: Option<Duration>,
 }
 
 impl Window {
     pub(super) fn observe(&mut self, round_trip: Duration) {
+        self.latest = Some(round_trip);
         let current = &mut self.shortest[1];
         *current = Some(current.map_or(round_trip, |shortest| shortest.min(round_trip)));
+    }
+
+    pub(super) fn latest(&self) -> Option<Duration> {
+        self.latest
     }
 
     /// Forgets the older round trips, because the distance may change. Called at each heartbeat.

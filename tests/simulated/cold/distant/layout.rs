@@ -47,6 +47,17 @@ impl Layout {
         }
     }
 
+    /// Returns a network with a TTL from a second to an hour, whose request timeout covers eight round trips.
+    pub(super) fn with_any_ttl(rng: &mut Rng) -> Layout {
+        let layout = Layout::draw(rng);
+        let ttl = [1_000, 3_000, 10_000, 30_000, 300_000, 600_000, 3_600_000][rng.usize(..7)];
+        Layout {
+            ttl: ttl.max(80 * layout.round_trip),
+            is_minority_gone: false,
+            ..layout
+        }
+    }
+
     /// Returns one site that is next to the first two nodes, and far from the third. The first node may fail.
     pub(super) fn with_far_minority(rng: &mut Rng) -> Layout {
         let far = Latency::Jitter(rng.u64(MAX_LATENCY * 4 / 5..=MAX_LATENCY), MAX_LATENCY);

@@ -12,13 +12,17 @@
 //! | `client.rs` | a process that runs the tasks that a scene gives it |
 //! | `races.rs` | of simultaneous single attempts on a free lock, one wins |
 //! | `leases.rs` | waiters and new clients are served, holders keep their leases, and an attached lease excludes others |
+//! | `limits.rs` | calls answer within their limits, with any TTL, beside stale keys and nodes that connect late |
+//! | `rule.rs` | how long a call may take |
 //! | `backlog.rs` | a far node keeps up with many locks |
 
 mod backlog;
 mod client;
 mod layout;
 mod leases;
+mod limits;
 mod races;
+mod rule;
 mod run;
 
 use fastrand::Rng;
@@ -71,4 +75,35 @@ fn scenario(seed: u64, ledger: SharedLedger) {
     run.scene("waiters", leases::waiters);
     run.scene("long hold", leases::long_hold);
     run.scene("attach again", leases::attach_again);
+}
+
+pub(super) const LIMITS: Simulation = Simulation {
+    scenario: limited_calls,
+    seeds: (24, 120),
+    events: &[
+        "short-lived callers",
+        "stale key",
+        "refusing",
+        "hung",
+        "all nodes hang",
+        "acquired",
+        "held",
+        "undecided",
+        "no_quorum",
+    ],
+    rare_events: &[],
+};
+
+#[test]
+fn for_calls_with_limits_the_invariants_hold() {
+    LIMITS.run_many();
+}
+
+fn limited_calls(seed: u64, ledger: SharedLedger) {
+    let mut rng = Rng::with_seed(seed);
+    let layout = Layout::with_any_ttl(&mut rng);
+    let mut run = Run::new(rng, layout, ledger);
+    for _ in 0..4 {
+        run.scene("calls", limits::calls);
+    }
 }

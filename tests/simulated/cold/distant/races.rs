@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::client::{Client, Outcome, keep};
+use super::rule::longest_overrun;
 use super::run::Run;
 use crate::cold::process::{Host, ms};
 
@@ -16,8 +17,7 @@ const RACES: usize = 5;
 const PERMITS: usize = 2;
 /// A split vote must be resolved if the request timeout covers this many of the slowest replies.
 const ROUND_TRIPS_TO_DECIDE: u64 = 8;
-/// The most request timeouts that `try_acquire` may take, by its documentation.
-const TIMEOUTS_TO_ANSWER: u64 = 6;
+const MOST_TIMEOUTS_TO_ANSWER: u64 = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Prize {
@@ -74,7 +74,7 @@ fn race(run: &mut Run, clients: &[Client]) {
             }
         }));
     }
-    let limit = TIMEOUTS_TO_ANSWER * run.layout.timeout();
+    let limit = longest_overrun(run, true).min(MOST_TIMEOUTS_TO_ANSWER * run.layout.timeout());
     run.finish("a single attempt", spread + limit, &answers);
     is_over.cancel();
     run.finish("a release", limit, &tasks);

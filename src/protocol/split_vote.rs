@@ -1,0 +1,147 @@
+//! What an attempt does next while it has no quorum of grants, and how long it waits in between (W3).
+
+use std::time::Duration;
+
+/// How often the winner of the tie-break asks again outside of the overtime.
+const MAX_REPEATS: u32 = 3;
+/// The scheduling delays of a busy host.
+const MIN_PATIENCE: Duration = Duration::from_millis(50);
+/// A refusal takes two round trips if the script follows a plain `SET` (A10). The third one is a margin.
+const ROUND_TRIPS_TO_REPLY: u32 = 3;
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+const MIN_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_DOUBLINGS: u32 = 8;
+
+/// Where a call stands in relation to its deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// Another attempt follows this one (D1).
+    Waiting,
+    /// The call goes on until it has the lock, or knows the holder (D2).
+    Overtime,
+    /// The attempt's result is the call's answer (D3).
+    Over,
+}
+
+/// What the nodes that have not replied could change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Prospect {
+    /// Nothing: the attempt has won, a quorum names a holder, or no quorum can reply.
+    Decided,
+    /// They are needed for a quorum of replies, without which no contender knows its rivals.
+    NeedsReplies,
+    MayWin,
+    MayShowHolder,
+    /// Nothing, and the votes are split.
+    Split,
+}
+
+/// The attempt's part in the tie-break.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// The attempt keeps its grants. It has asked again this often.
+    Winner { repeats: u32 },
+    /// The attempt gives its grants back: to the winner, to the queue, or for a new attempt with better chances.
+    Loser,
+    /// The rival is another library's client, which knows no tie-break.
+    WithoutTieBreak,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Wait for the next reply, until the request timeout.
+    AwaitReply,
+    /// Wait for the next reply, until the replies are late. Otherwise all contenders would wait for one hung node.
+    AwaitTimelyReply,
+    /// Ask the nodes that have refused again.
+    AskAgain,
+    End,
+}
+
+/// Returns the next step. `are_replies_late` tells whether the [`patience`] with the silent nodes is used up.
+pub(crate) fn next_step(prospect: Prospect, role: Role, phase: Phase, are_replies_late: bool) -> Step {
+    let depends_on_replies = match prospect {
+        Prospect::Decided => return Step::End,
+        Prospect::NeedsReplies => return Step::AwaitReply,
+        Prospect::MayWin => true,
+        // Only the caller's answer must tell a holder from a split vote.
+        Prospect::MayShowHolder => phase != Phase::Waiting,
+        Prospect::Split => false,
+    };
+    match (depends_on_replies, role, phase) {
+        (true, Role::WithoutTieBreak, _) | (true, _, Phase::Over) => Step::AwaitReply,
+        (true, _, _) if !are_replies_late => Step::AwaitTimelyReply,
+        (_, Role::Winner { .. }, Phase::Overtime) => Step::AskAgain,
+        (
+            _,
+            Role::Winner {
+                repeats: ..MAX_REPEATS,
+            },
+            _,
+        ) => Step::AskAgain,
+        _ => Step::End,
+    }
+}
+
+/// Returns after how long the reply of a node with this round trip is late. The time grows with the call's earlier `splits` in a row,
+/// because a rival that stays is dead or holds the lock, and only the slow node can tell which.
+pub(crate) fn patience(round_trip: Duration, splits: u32) -> Duration {
+    doubled(MIN_PATIENCE, splits) + ROUND_TRIPS_TO_REPLY * round_trip
+}
+
+/// Returns the time between two requests of a contender whose split vote has lasted for `elapsed`. The losers' deletions take half a
+/// round trip to reach the nodes.
+pub(crate) fn pause(round_trip: Duration, elapsed: Duration) -> Duration {
+    MIN_PAUSE.max(round_trip / 2).max(elapsed / 8)
+}
+
+/// Returns for how long a loser leaves free nodes to the winner. `random` is between 0 and 1, so that the losers do not split the
+/// vote again.
+pub(crate) fn backoff(round_trip: Duration, splits: u32, random: f64) -> Duration {
+    doubled(MIN_BACKOFF, splits)
+        .max(2 * round_trip)
+        .mul_f64(1.0 + random)
+}
+
+fn doubled(time: Duration, times: u32) -> Duration {
+    time * (1 << times.min(MAX_DOUBLINGS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Prospect::*;
+    use super::Role::*;
+    use super::Step::*;
+    use super::*;
+
+    const WINNER: Role = Winner { repeats: 0 };
+    const TIRED_WINNER: Role = Winner { repeats: MAX_REPEATS };
+
+    /// The prospect, the role, whether replies are late, and the step while waiting, in the overtime, and after it.
+    #[rustfmt::skip]
+    const CASES: &[(Prospect, Role, bool, [Step; 3])] = &[
+        (Decided,       WINNER,          false, [End,              End,              End]),
+        (NeedsReplies,  Loser,           true,  [AwaitReply,       AwaitReply,       AwaitReply]),
+        (MayWin,        WINNER,          false, [AwaitTimelyReply, AwaitTimelyReply, AwaitReply]),
+        (MayWin,        WINNER,          true,  [AskAgain,         AskAgain,         AwaitReply]),
+        (MayWin,        Loser,           false, [AwaitTimelyReply, AwaitTimelyReply, AwaitReply]),
+        (MayWin,        Loser,           true,  [End,              End,              AwaitReply]),
+        (MayWin,        WithoutTieBreak, true,  [AwaitReply,       AwaitReply,       AwaitReply]),
+        (MayShowHolder, Loser,           false, [End,              AwaitTimelyReply, AwaitReply]),
+        (MayShowHolder, Loser,           true,  [End,              End,              AwaitReply]),
+        (MayShowHolder, WithoutTieBreak, true,  [End,              AwaitReply,       AwaitReply]),
+        (Split,         WINNER,          false, [AskAgain,         AskAgain,         AskAgain]),
+        (Split,         TIRED_WINNER,    false, [End,              AskAgain,         End]),
+        (Split,         Loser,           false, [End,              End,              End]),
+        (Split,         WithoutTieBreak, false, [End,              End,              End]),
+    ];
+
+    #[test]
+    fn each_case_has_its_step() {
+        for &(prospect, role, is_late, expected) in CASES {
+            let phases = [Phase::Waiting, Phase::Overtime, Phase::Over];
+            let steps = phases.map(|phase| next_step(prospect, role, phase, is_late));
+            assert_eq!(steps, expected, "{prospect:?}, {role:?}, late: {is_late}");
+        }
+    }
+}

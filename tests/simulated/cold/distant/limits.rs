@@ -1,0 +1,240 @@
+//! Calls with a limit, beside stale keys and nodes that are down, still connecting, or come back. Each call must answer in the time
+//! that the rule allows (D1 to D3), whatever its TTL, and a lock that can be had is won. Times are in milliseconds.
+
+use std::future::pending;
+use std::rc::Rc;
+
+use quorlock::simulation::OwnerToken;
+use quorlock::{AcquireError, Backoff, Redlock};
+use tokio_util::sync::CancellationToken;
+
+use super::client::{Outcome, keep, violation};
+use super::rule::{TIME_TO_NOTICE, longest_overrun};
+use super::run::Run;
+use crate::cold::process::{Host, ms};
+
+/// The longest back-off of a connection, and the one of a waiter.
+const BACK_OFFS: u64 = 1_000;
+/// The round trips of a new connection, its first heartbeat, and a tie-break.
+const ROUND_TRIPS_TO_WIN: u64 = 30;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outage {
+    None,
+    Minority,
+    /// The minority comes back this long after the calls have begun.
+    MinorityUntil(u64),
+    AllNodesHang,
+}
+
+#[derive(Clone, Debug)]
+struct Situation {
+    name: String,
+    /// Whether the clients start for their call, as the tool does. Other clients know which nodes are down.
+    is_short_lived: bool,
+    is_multi_lock: bool,
+    limit: u64,
+    outage: Outage,
+    /// The nodes that have a dead client's key.
+    stale: Vec<usize>,
+}
+
+struct Answer {
+    took: u64,
+    outcome: Result<(), AcquireError>,
+}
+
+pub(super) fn calls(run: &mut Run) {
+    let situation = draw(run);
+    run.world.note("situation", format_args!("{situation:?}"));
+    let signal = CancellationToken::new();
+    let contenders = run.world.rng.usize(1..=3);
+    let answers = Vec::from_iter((0..contenders).map(|_| start_caller(run, &situation, &signal)));
+    if situation.is_short_lived {
+        run.world.note("short-lived callers", "");
+        begin_outage(run, situation.outage);
+    } else {
+        run.await_connections();
+        run.await_connections();
+        begin_outage(run, situation.outage);
+        // An idle client sends its next heartbeat first.
+        run.world.pass(2 * TIME_TO_NOTICE);
+        run.pause(TIME_TO_NOTICE);
+    }
+    leave_stale_keys(run, &situation);
+    signal.cancel();
+    if let Outage::MinorityUntil(time) = situation.outage {
+        run.world.pass(time);
+        run.restore_minority();
+    }
+    run.finish("a call", situation.limit + 6 * TIME_TO_NOTICE, &answers);
+    let answers = Vec::from_iter(answers.iter().filter_map(|answer| answer.get()));
+    check_durations(run, &situation, &answers);
+    check_outcomes(run, &situation, &answers);
+    for node in &mut run.world.nodes {
+        node.is_hung = false;
+    }
+}
+
+fn draw(run: &mut Run) -> Situation {
+    let name = run.fresh_name();
+    let rng = &mut run.world.rng;
+    let limit = [0, 0, 200, 2_000, 10_000][rng.usize(..5)];
+    let outage = match rng.u8(..7) {
+        0 | 1 => Outage::None,
+        2 | 3 => Outage::Minority,
+        4 | 5 => Outage::MinorityUntil(rng.u64(..=limit / 2 + 300)),
+        _ => Outage::AllNodesHang,
+    };
+    let mut stale = Vec::from_iter(0..run.layout.nodes());
+    rng.shuffle(&mut stale);
+    stale.truncate(rng.usize(..=(run.layout.nodes() - 1) / 2));
+    Situation {
+        name,
+        is_short_lived: outage != Outage::AllNodesHang && rng.bool(),
+        is_multi_lock: rng.u8(..6) == 0,
+        limit,
+        outage,
+        stale,
+    }
+}
+
+fn begin_outage(run: &mut Run, outage: Outage) {
+    match outage {
+        Outage::None => {}
+        Outage::Minority | Outage::MinorityUntil(_) => run.stop_minority(),
+        Outage::AllNodesHang => {
+            run.world.note("all nodes hang", "");
+            for node in &mut run.world.nodes {
+                node.is_hung = true;
+            }
+        }
+    }
+}
+
+fn leave_stale_keys(run: &mut Run, situation: &Situation) {
+    let key = format!("quorlock:{}", situation.name);
+    let owner = OwnerToken::from(run.world.rng.u128(..)).value();
+    let ttl = run.layout.ttl.to_string();
+    for number in &situation.stale {
+        let node = &mut run.world.nodes[*number];
+        node.server.keyspace.now = node.clock.read(run.world.now);
+        node.server.keyspace.execute(&["SET", &key, &owner, "PX", &ttl]);
+        run.world.note("stale key", format_args!("node {number}"));
+    }
+}
+
+/// Starts a process that connects as the tool does, and calls at the `signal`. A winner holds the lock until it is killed.
+fn start_caller(run: &mut Run, situation: &Situation, signal: &CancellationToken) -> Outcome<Answer> {
+    let outcome = Outcome::default();
+    let answer = outcome.clone();
+    let situation = situation.clone();
+    let signal = signal.clone();
+    let ttl = ms(run.layout.ttl);
+    let site = run.world.rng.usize(..run.layout.sites.len());
+    let members = run.world.members.clone();
+    let process = run.world.start(&members, async move |host, builder| {
+        let builder = builder.ttl(ttl).backoff(Backoff::default());
+        let redlock = match builder.connect_grace(ms(0)).connect().await {
+            Ok(redlock) => redlock,
+            Err(error) => return violation(&host, "a client cannot connect", error),
+        };
+        signal.cancelled().await;
+        let began = host.now();
+        host.note("call", format_args!("at site {site}"));
+        let report = |outcome: Result<(), AcquireError>| {
+            let took = host.now() - began;
+            let kind = outcome.as_ref().map_or_else(AcquireError::kind, |()| "acquired");
+            host.note(kind, format_args!("after {took} ms"));
+            answer.get_or_init(|| Answer { took, outcome });
+        };
+        if let Err(error) = call(&host, &redlock, &situation, || report(Ok(()))).await {
+            report(Err(error));
+        }
+        redlock.shutdown().await;
+    });
+    process.routes.latencies = run.layout.sites[site].clone();
+    outcome
+}
+
+async fn call(
+    host: &Rc<Host>,
+    redlock: &Redlock,
+    situation: &Situation,
+    report_win: impl FnOnce(),
+) -> Result<(), AcquireError> {
+    let Situation { name, limit, .. } = situation;
+    if situation.is_multi_lock {
+        let request = redlock.lock_all([name, &format!("{name} too")]);
+        let _leases = request.within(ms(*limit)).await?;
+        report_win();
+        return pending().await;
+    }
+    let lease = match limit {
+        0 => redlock.lock(name).try_acquire().await?,
+        _ => redlock.lock(name).within(ms(*limit)).await?,
+    };
+    report_win();
+    keep(host, lease, pending()).await;
+    Ok(())
+}
+
+fn check_durations(run: &Run, situation: &Situation, answers: &[&Answer]) {
+    let overrun = match situation.outage {
+        Outage::AllNodesHang => 0,
+        Outage::None => longest_overrun(run, false),
+        Outage::Minority | Outage::MinorityUntil(_) => longest_overrun(run, situation.is_short_lived),
+    };
+    for Answer { took, .. } in answers {
+        if *took > situation.limit + overrun {
+            let detail = format_args!("{took} ms, of {} and {overrun}", situation.limit);
+            run.violation("a call has outlasted its limit", detail);
+        }
+    }
+}
+
+fn check_outcomes(run: &Run, situation: &Situation, answers: &[&Answer]) {
+    let winners = Vec::from_iter(answers.iter().filter(|answer| answer.outcome.is_ok()));
+    let must_win_within = time_to_win(run, situation);
+    match (&winners[..], must_win_within) {
+        ([], Some(_)) => run.violation("nobody has won a free lock", &situation.name),
+        ([winner], Some(time)) if winner.took > time => {
+            run.violation(
+                "a free lock was won late",
+                format_args!("{} ms of {time}", winner.took),
+            );
+        }
+        ([] | [_], _) => {}
+        _ => run.violation("too many winners", winners.len()),
+    }
+    for error in answers.iter().filter_map(|answer| answer.outcome.as_ref().err()) {
+        let is_right = match error.kind() {
+            "no_quorum" => situation.outage == Outage::AllNodesHang,
+            "held" => !winners.is_empty(),
+            "undecided" => must_win_within.is_none() && situation.outage != Outage::AllNodesHang,
+            _ => false,
+        };
+        if !is_right {
+            run.violation("a wrong answer", error);
+        }
+    }
+}
+
+/// Returns the time within which one of the calls must win. `None` if no quorum of the nodes is free early enough.
+fn time_to_win(run: &Run, situation: &Situation) -> Option<u64> {
+    let nodes = run.layout.nodes();
+    let is_free = |node: &usize| !situation.stale.contains(node) && !run.layout.minority.contains(node);
+    let needs_minority = (0..nodes).filter(is_free).count() <= nodes / 2;
+    let free_after = match situation.outage {
+        Outage::AllNodesHang => return None,
+        Outage::Minority if needs_minority => return None,
+        Outage::MinorityUntil(time) if needs_minority => time + BACK_OFFS,
+        _ => 0,
+    };
+    let time = free_after + ROUND_TRIPS_TO_WIN * run.slowest_reply;
+    let time_to_decide = match free_after {
+        0 => run.layout.timeout(),
+        _ => situation.limit + run.layout.timeout().min(2_000),
+    };
+    (time <= time_to_decide).then_some(time + BACK_OFFS)
+}
