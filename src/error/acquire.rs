@@ -48,7 +48,7 @@ pub enum AcquireError {
         /// The nodes' answers to the last attempt.
         votes: Votes,
     },
-    /// A quorum of nodes answered, but their votes stayed split for about two seconds. The lock may be free, so work that
+    /// A quorum of nodes answered, but their votes stayed split beyond the call's limit. The lock may be free, so work that
     /// must be done needs a retry. The usual cause is a node that is down, together with a key that a dead client has left on
     /// another node. That key expires within its TTL.
     #[error(

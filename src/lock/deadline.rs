@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::options::Wait;
 use crate::protocol::split_vote::Phase;
+use crate::protocol::timeouts::REGISTRATION_TIMEOUT;
 
 /// The overtime of a client next to its nodes. The winner of the tie-break may be on another continent, or on a busy host.
 pub(crate) const SHORTEST_OVERTIME: Duration = Duration::from_secs(2);
@@ -22,7 +23,8 @@ pub(crate) struct Deadline {
     wait: Wait,
     request_timeout: Duration,
     connect_timeout: Duration,
-    /// Later than the limit if the process was frozen, or an attempt was in flight.
+    is_waiting: bool,
+    /// The start of the first attempt after the wait that has ended with split votes.
     overtime_began: Option<Instant>,
 }
 
@@ -38,6 +40,7 @@ impl Deadline {
             wait,
             request_timeout,
             connect_timeout,
+            is_waiting: true,
             overtime_began: None,
         }
     }
@@ -63,42 +66,47 @@ impl Deadline {
         self.limit().is_some_and(|limit| Instant::now() >= limit)
     }
 
-    /// Starts the overtime if the limit is reached. A call has only one overtime.
-    pub(crate) fn begin_overtime_if_due(&mut self) {
-        if self.has_reached_limit() {
-            self.overtime_began.get_or_insert_with(Instant::now);
+    /// Records that the attempts from now on decide the call's answer, if the limit is reached. Returns whether that is new.
+    pub(crate) fn end_wait_if_due(&mut self) -> bool {
+        let is_due = self.is_waiting && self.has_reached_limit();
+        self.is_waiting &= !is_due;
+        is_due
+    }
+
+    /// Lets the overtime count from this time, unless it runs already or the call still waits.
+    pub(crate) fn begin_overtime(&mut self, at: Instant) {
+        if !self.is_waiting {
+            self.overtime_began.get_or_insert(at);
         }
     }
 
-    /// Returns for how much longer the votes may stay split (D2).
-    pub(crate) fn overtime_left(&self, round_trip: Duration) -> Duration {
-        self.left_of(SHORTEST_OVERTIME + OVERTIME_ROUND_TRIPS * round_trip)
+    /// Returns for how much longer the votes of the attempt that `began` then may stay split (D2).
+    pub(crate) fn overtime_left(&self, began: Instant, round_trip: Duration) -> Duration {
+        let overtime = SHORTEST_OVERTIME + OVERTIME_ROUND_TRIPS * round_trip;
+        let used = self.overtime_began.unwrap_or(began).elapsed();
+        overtime.min(self.request_timeout).saturating_sub(used)
     }
 
-    /// Returns for how much longer a split vote waits for a node that is connecting (D3).
+    /// Returns the phase of the attempt that `began` then.
+    pub(crate) fn phase(&self, began: Instant, round_trip: Duration) -> Phase {
+        if self.is_waiting {
+            Phase::Waiting
+        } else if self.overtime_left(began, round_trip).is_zero() {
+            Phase::Over
+        } else {
+            Phase::Overtime
+        }
+    }
+
+    /// Returns how long a node may take to connect, and to register the client (D3).
     pub(crate) fn time_to_connect(&self) -> Duration {
-        self.left_of(self.connect_timeout)
+        (self.connect_timeout + REGISTRATION_TIMEOUT).min(self.request_timeout)
     }
 
-    /// Returns for how long an attempt without a quorum waits for nodes that are connecting (D3). The time counts from now, because
-    /// the process may have been frozen during the attempt.
-    pub(crate) fn time_to_regain_quorum(&self) -> Duration {
-        self.connect_timeout.min(self.request_timeout)
-    }
-
-    pub(crate) fn phase(&self, round_trip: Duration) -> Phase {
-        match self.overtime_began {
-            None => Phase::Waiting,
-            Some(_) if self.overtime_left(round_trip).is_zero() => Phase::Over,
-            Some(_) => Phase::Overtime,
-        }
-    }
-
-    /// Returns the rest of a time that begins with the overtime, and lasts a request timeout at most.
-    fn left_of(&self, time: Duration) -> Duration {
-        let used = self
-            .overtime_began
-            .map_or(Duration::ZERO, |began| began.elapsed());
-        time.min(self.request_timeout).saturating_sub(used)
+    /// Returns what is left of that time for a split vote. `None` if the attempt `began` after its end, and so has asked every node
+    /// that came in time.
+    pub(crate) fn time_left_to_connect(&self, began: Instant) -> Option<Duration> {
+        let end = self.overtime_began.unwrap_or(began) + self.time_to_connect();
+        (began < end).then(|| end.saturating_duration_since(Instant::now()))
     }
 }

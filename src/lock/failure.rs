@@ -32,6 +32,7 @@ impl SharedFailure {
 pub(crate) struct AttemptFailure {
     pub(crate) kind: FailureKind,
     pub(crate) votes: Votes,
+    pub(crate) began: Instant,
     /// How long the latest answer took.
     pub(crate) round_trip: Duration,
     /// The waiter's place in each member's queue, by the node's number.
@@ -93,6 +94,7 @@ impl AttemptFailure {
         AttemptFailure {
             kind,
             votes,
+            began: round.started,
             round_trip: round.round_trip(),
             places: round
                 .nodes()
@@ -108,6 +110,7 @@ impl AttemptFailure {
         AttemptFailure {
             kind,
             votes: votes.clone(),
+            began: Instant::now(),
             round_trip: Duration::ZERO,
             places: Vec::new(),
         }

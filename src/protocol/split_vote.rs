@@ -9,6 +9,7 @@ const MIN_PATIENCE: Duration = Duration::from_millis(50);
 /// A refusal takes two round trips if the script follows a plain `SET` (A10). The third one is a margin.
 const ROUND_TRIPS_TO_REPLY: u32 = 3;
 const MIN_PAUSE: Duration = Duration::from_millis(1);
+const REPEATS_PER_DOUBLING: u32 = 4;
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_DOUBLINGS: u32 = 8;
 
@@ -83,16 +84,16 @@ pub(crate) fn next_step(prospect: Prospect, role: Role, phase: Phase, are_replie
     }
 }
 
-/// Returns after how long the reply of a node with this round trip is late. The time grows with the call's earlier `splits` in a row,
+/// Returns after how long the reply of a node with this round trip is late. The time grows with the call's `splits` with one rival,
 /// because a rival that stays is dead or holds the lock, and only the slow node can tell which.
 pub(crate) fn patience(round_trip: Duration, splits: u32) -> Duration {
     doubled(MIN_PATIENCE, splits) + ROUND_TRIPS_TO_REPLY * round_trip
 }
 
-/// Returns the time between two requests of a contender whose split vote has lasted for `elapsed`. The losers' deletions take half a
+/// Returns the time between two requests of a contender that has asked again this often. The losers' deletions take half a
 /// round trip to reach the nodes.
-pub(crate) fn pause(round_trip: Duration, elapsed: Duration) -> Duration {
-    MIN_PAUSE.max(round_trip / 2).max(elapsed / 8)
+pub(crate) fn pause(round_trip: Duration, repeats: u32) -> Duration {
+    doubled(MIN_PAUSE, repeats / REPEATS_PER_DOUBLING).max(round_trip / 2)
 }
 
 /// Returns for how long a loser leaves free nodes to the winner. `random` is between 0 and 1, so that the losers do not split the

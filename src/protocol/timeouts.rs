@@ -18,8 +18,6 @@ pub(crate) const MAX_RECONNECT_DELAY_AFTER_DROP: Duration = Duration::from_milli
 pub(crate) const MIN_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_millis(250);
 /// Longest reconnect delay for a server that keeps hanging after it has passed the probe.
 pub(crate) const MAX_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_secs(2);
-/// An attempt that fails this long after its node's connection was closed has timed out, so callers do not wait for the next one.
-pub(crate) const QUICK_RECONNECT_PERIOD: Duration = Duration::from_secs(2);
 /// A connection that has lasted this long counts as stable. Only then is the recovery logged, so a flapping node logs one outage.
 pub(crate) const STABLE_CONNECTION_AGE: Duration = Duration::from_millis(500);
 

@@ -92,7 +92,7 @@ impl Acquire {
             | FailureKind::BlockedByOwnReader => true,
             FailureKind::NoQuorum => {
                 let votes = &failure.votes;
-                let max_wait = self.retry.deadline.time_to_regain_quorum();
+                let max_wait = self.retry.deadline.time_to_connect();
                 if self.settings.guard.is_none() && wait_for_emptied(votes, max_wait, &self.context).await {
                     return true;
                 }

@@ -103,7 +103,7 @@ impl Acquire {
 
     /// Counts a failed attempt. Returns when to retry, or `None` if the acquire gives up.
     fn next_attempt(&mut self, failure: &AttemptFailure) -> Option<Instant> {
-        self.retry.record_split(failure.kind.is_split());
+        self.retry.count_splits(failure);
         let retry_at = self
             .retry
             .next_attempt(failure.quorum_reachable(), fastrand::u32(..));

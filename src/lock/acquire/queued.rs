@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::Acquire;
 use crate::error::AcquireError;
 use crate::lock::failure::AttemptFailure;
@@ -106,10 +108,18 @@ impl Acquire {
 
     /// Ends a wait whose time is up, with a recent failure of the queue or with an attempt of its own.
     async fn final_attempt(&mut self, ticket: &Ticket) -> Result<Lease, AcquireError> {
-        self.retry.deadline.begin_overtime_if_due();
-        let overtime = self.overtime_left(Duration::ZERO);
+        self.retry.end_wait_if_due();
+        let began = Instant::now();
+        let overtime = self
+            .retry
+            .deadline
+            .overtime_left(began, self.round_trip(Duration::ZERO));
         if let Some(shared) = ticket.time_out(&self.retry, overtime).await {
             return Err(self.failed(shared.failure_now()));
+        }
+        if began.elapsed() >= overtime {
+            // The other task's split vote was this task's, too.
+            self.retry.deadline.begin_overtime(began);
         }
         let failure = match self.last_attempt().await {
             Ok(lease) => return Ok(lease),

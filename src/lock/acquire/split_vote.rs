@@ -20,7 +20,7 @@ use crate::sys::timer::timeout;
 
 /// For this long after a node was late, attempts break ties without that node.
 const UNRESPONSIVE_FOR: Duration = Duration::from_secs(1);
-/// A call that has failed to do so this often in a row waits for that node again.
+/// A call that has met the same rival this often waits for that node again.
 const SPLITS_WITHOUT_LATE_NODES: u32 = 3;
 
 /// Who is in the way of an attempt on one node.
@@ -67,7 +67,7 @@ impl Acquire {
                     }
                 }
                 Step::AskAgain => {
-                    if !ask_again(round).await {
+                    if !ask_again(round, repeats).await {
                         return;
                     }
                     repeats += 1;
@@ -83,7 +83,7 @@ impl Acquire {
             _ => self
                 .retry
                 .deadline
-                .phase(self.round_trip(claim.round.round_trip())),
+                .phase(claim.round.started, self.round_trip(claim.round.round_trip())),
         }
     }
 
@@ -126,8 +126,12 @@ impl Acquire {
 }
 
 /// Asks the nodes that have refused again, after a pause. Returns `false` if the attempt ends instead.
-async fn ask_again(round: &mut Round) -> bool {
-    let pause = pause(round.round_trip(), round.started.elapsed());
+async fn ask_again(round: &mut Round, repeats: u32) -> bool {
+    let refusing = round.asked().filter(|number| round.refusal(*number).is_some());
+    let round_trip = refusing
+        .filter_map(|number| round.nodes()[number].round_trip())
+        .max();
+    let pause = pause(round_trip.unwrap_or(round.round_trip()), repeats);
     // The lease's validity counts from the first request.
     if round.started.elapsed() + pause >= round.timeout {
         return false;

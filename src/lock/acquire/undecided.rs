@@ -45,7 +45,7 @@ impl Content {
 impl Acquire {
     /// Makes attempts until the lock is granted or held, or until a split vote has outlasted the overtime.
     pub(super) async fn last_attempt(&mut self) -> Result<Lease, AttemptFailure> {
-        self.retry.deadline.begin_overtime_if_due();
+        self.retry.end_wait_if_due();
         loop {
             match self.attempt(Attempt::default()).await {
                 Ok(lease) => return Ok(lease),
@@ -60,17 +60,22 @@ impl Acquire {
         if !failure.kind.is_split() {
             return Err(failure);
         }
-        self.retry.deadline.begin_overtime_if_due();
-        match self.retry.deadline.phase(self.round_trip(failure.round_trip)) {
+        self.retry.end_wait_if_due();
+        self.retry.deadline.begin_overtime(failure.began);
+        match self
+            .retry
+            .deadline
+            .phase(failure.began, self.round_trip(failure.round_trip))
+        {
             Phase::Waiting => return Err(failure),
             Phase::Overtime => tokio::select! {
                 biased;
                 outcome = self.yield_to_winner(&failure) => outcome?,
-                () = self.end_of_overtime(failure.round_trip) => {}
+                () = self.end_of_overtime(&failure) => {}
             },
-            Phase::Over => self.await_connecting_node(failure).await?,
+            Phase::Over => self.await_connecting_node(&failure).await?,
         }
-        self.retry.record_split(true);
+        self.retry.count_splits(&failure);
         Ok(())
     }
 
@@ -89,9 +94,8 @@ impl Acquire {
     }
 
     /// Waits for a node that the attempt could not ask yet. Without such a node, the call is undecided (D3).
-    async fn await_connecting_node(&self, mut split: AttemptFailure) -> Result<(), AttemptFailure> {
-        let limit = self.retry.deadline.time_to_connect();
-        if !limit.is_zero()
+    async fn await_connecting_node(&self, split: &AttemptFailure) -> Result<(), AttemptFailure> {
+        if let Some(limit) = self.retry.deadline.time_left_to_connect(split.began)
             && wait_for_returning_node(&split.votes, self.settings.guard, limit, &self.context).await
         {
             // A node that fails each request at once must not cause a busy loop.
@@ -99,24 +103,27 @@ impl Acquire {
             sleep_until(&self.context.runtime, Instant::now() + backoff).await;
             return Ok(());
         }
-        split.kind = FailureKind::Undecided;
-        Err(split)
+        Err(AttemptFailure {
+            kind: FailureKind::Undecided,
+            ..split.clone()
+        })
     }
 
-    pub(super) fn overtime_left(&self, observed_round_trip: Duration) -> Duration {
-        self.retry
-            .deadline
-            .overtime_left(self.round_trip(observed_round_trip))
-    }
-
-    async fn end_of_overtime(&self, observed_round_trip: Duration) {
+    async fn end_of_overtime(&self, split: &AttemptFailure) {
         loop {
-            // In steps, because the overtime shrinks when slow nodes recover.
-            let step = self.overtime_left(observed_round_trip).min(SHORTEST_OVERTIME);
-            if step.is_zero() {
+            let left = self
+                .retry
+                .deadline
+                .overtime_left(split.began, self.round_trip(split.round_trip));
+            if left.is_zero() {
                 return;
             }
-            sleep_until(&self.context.runtime, Instant::now() + step).await;
+            // In steps, because the overtime shrinks when slow nodes recover.
+            sleep_until(
+                &self.context.runtime,
+                Instant::now() + left.min(SHORTEST_OVERTIME),
+            )
+            .await;
         }
     }
 
@@ -164,18 +171,17 @@ impl Acquire {
         node: &'a Arc<dyn Voter>,
         round_trip: Duration,
     ) -> impl Stream<Item = Content> + 'a {
-        let began = Instant::now();
-        let read = move |()| async move {
-            let next = Instant::now() + pause(round_trip, began.elapsed());
+        let read = move |repeats: u32| async move {
+            let next = Instant::now() + pause(node.round_trip().unwrap_or(round_trip), repeats);
             sleep_until(&self.context.runtime, next).await;
             let content = match node.inspect(Arc::from([self.key.clone()])).await {
                 Ok(states) => states.first().map(|state| self.content(node, state)),
                 Err(fault) if fault.is_connection_closed() => None,
                 Err(_) => Some(Content::Nothing),
             };
-            Some((content, ()))
+            Some((content, repeats + 1))
         };
-        stream::unfold((), read).filter_map(ready)
+        stream::unfold(0, read).filter_map(ready)
     }
 
     fn content(&self, node: &Arc<dyn Voter>, state: &KeyState) -> Content {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::lock::deadline::Deadline;
+use crate::lock::failure::AttemptFailure;
+use crate::node::OwnerToken;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::FAIL_OVER_TIMEOUT;
 
@@ -45,6 +47,8 @@ pub(crate) struct Retry {
     /// Failed attempts since the last reset of the back-off.
     failures: u32,
     splits: u32,
+    /// The owners that the last split vote has shown.
+    rivals: Box<[OwnerToken]>,
     /// How long nodes may be out of reach before `forever()` ends.
     outage_limit: Duration,
     out_of_reach_since: Option<Instant>,
@@ -62,6 +66,7 @@ impl Retry {
             deadline,
             backoff,
             splits: 0,
+            rivals: Box::default(),
             head_start,
             attempts: 0,
             failures: 0,
@@ -71,17 +76,32 @@ impl Retry {
         }
     }
 
-    /// Returns how many attempts in a row have ended with split votes.
+    /// Returns how many attempts in a row have split the votes with the same rival.
     pub(crate) fn splits(&self) -> u32 {
         self.splits
     }
 
-    pub(crate) fn record_split(&mut self, is_split: bool) {
-        self.splits = if is_split {
+    pub(crate) fn count_splits(&mut self, failure: &AttemptFailure) {
+        if !failure.kind.is_split() {
+            self.splits = 0;
+            return;
+        }
+        let rivals: Box<[_]> = failure.votes.owners().into_iter().collect();
+        // The keys of other libraries cannot be told apart.
+        let has_stayed = rivals.is_empty() || rivals.iter().any(|rival| self.rivals.contains(rival));
+        self.splits = if has_stayed {
             self.splits.saturating_add(1)
         } else {
-            0
+            1
         };
+        self.rivals = rivals;
+    }
+
+    /// Ends the wait if its limit is reached. The overtime then begins with short delays.
+    pub(crate) fn end_wait_if_due(&mut self) {
+        if self.deadline.end_wait_if_due() {
+            self.splits = 0;
+        }
     }
 
     /// Returns since when no quorum of nodes has answered; `None` if one answered last.

@@ -50,7 +50,7 @@ use super::fault::Fault;
 use super::retry::{Outcome, RetryHistory};
 use super::uptime::Uptime;
 use crate::protocol::set::incarnation::IncarnationId;
-use crate::protocol::timeouts::{QUICK_RECONNECT_PERIOD, REPLACEMENT_TIMEOUT, STABLE_CONNECTION_AGE};
+use crate::protocol::timeouts::{REPLACEMENT_TIMEOUT, STABLE_CONNECTION_AGE};
 
 /// A node's state, as far as it is known without asking the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,8 +86,6 @@ pub(crate) struct NodeMachine {
     retries: RetryHistory,
     /// Whether a healthy connection was closed, and its successor has neither failed nor been admitted yet.
     is_reconnecting: bool,
-    /// When the latest connection was closed.
-    closed_at: Uptime,
     outage: Outage,
 }
 
@@ -171,7 +169,6 @@ impl NodeMachine {
             rejected_incarnation: None,
             retries: RetryHistory::default(),
             is_reconnecting: false,
-            closed_at: Uptime::default(),
             outage: Outage::None,
         }
     }
@@ -446,7 +443,6 @@ impl NodeMachine {
         } else {
             Outcome::Dropped
         };
-        self.closed_at = now;
         self.disconnect(outcome, fault, false, now, actions);
     }
 
@@ -460,7 +456,7 @@ impl NodeMachine {
         actions: &mut Vec<Action>,
     ) {
         let delay = self.retries.record(outcome, (self.jitter)());
-        self.is_reconnecting = self.retries.expects_quick_reconnect() && !self.hangs(&fault, now);
+        self.is_reconnecting = self.retries.expects_quick_reconnect() && !self.hangs(&fault);
         let mut offline = Offline {
             fault: fault.clone(),
             reusable_probe: None,
@@ -505,10 +501,10 @@ impl NodeMachine {
     }
 
     /// Returns whether the connection, or the attempt, that ends with `fault` shows a server that hangs. No caller waits for it (D3).
-    fn hangs(&self, fault: &Fault, now: Uptime) -> bool {
+    fn hangs(&self, fault: &Fault) -> bool {
         match &self.phase {
             Phase::Connected(_) => self.is_suspect() && fault.is_slow_to_reply(),
-            _ => !self.is_reconnecting || now.since(self.closed_at) > QUICK_RECONNECT_PERIOD,
+            _ => !self.is_reconnecting || fault.is_connect_timeout(),
         }
     }
 

@@ -5,10 +5,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::node::Fault;
 use crate::sys::mutex::lock;
+
+/// A timeout that is noticed later than this shows a frozen process, and not a server that hangs (D3).
+const MAX_TIMER_DELAY: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     static PROGRESS: Progress;
@@ -62,13 +65,19 @@ impl Progress {
         limit: Duration,
         attempt: impl Future<Output = Result<T, Fault>>,
     ) -> Result<T, Fault> {
-        let outcome = timeout(limit, self.track(attempt)).await;
-        outcome.unwrap_or_else(|_| Err(self.timed_out()))
+        let started = Instant::now();
+        match timeout(limit, self.track(attempt)).await {
+            Ok(outcome) => outcome,
+            Err(_) if started.elapsed().saturating_sub(limit) > MAX_TIMER_DELAY => Err(Fault::disconnected(
+                "this process was paused while it was connecting",
+            )),
+            Err(_) => Err(self.timed_out()),
+        }
     }
 
     /// Returns the fault of an attempt that is given up at its present stage.
     pub(crate) fn timed_out(&self) -> Fault {
-        Fault::disconnected(format!("timed out while {}", lock(&self.0).activity()))
+        Fault::disconnected(format!("{} {}", Fault::TIMED_OUT, lock(&self.0).activity()))
     }
 }
 

@@ -318,6 +318,13 @@ impl Fault {
         matches!(self, Fault::Disconnected { reason } if reason.ends_with(CONNECTION_REFUSED))
     }
 
+    /// Begins the reason of a connection attempt that has used up its time.
+    pub(crate) const TIMED_OUT: &str = "timed out while";
+
+    pub(crate) fn is_connect_timeout(&self) -> bool {
+        matches!(self, Fault::Disconnected { reason } if reason.contains(Fault::TIMED_OUT))
+    }
+
     /// Returns whether a server has accepted the connection, and has not replied in time: the server is slow, or hangs.
     pub(crate) fn is_slow_to_reply(&self) -> bool {
         match self {
