@@ -117,6 +117,10 @@ pub(crate) const TCP_KEEPALIVE: Duration = Duration::from_secs(10);
 /// How long a poll runs alone, before a second one starts beside it: a server that has failed or disagreed may answer differently by
 /// then. Also the least timeout of a query, which otherwise follows from the connect timeout.
 pub(crate) const DISCOVERY_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// How long a query holds back the next one, so that the polls of many slots share that. Short, because it adds to a slow heartbeat.
+pub(crate) const DISCOVERY_BATCH_DELAY: Duration = Duration::from_millis(20);
+/// The least timeout of a query over an existing connection: half the longest heartbeat period, which any node may take (M3).
+pub(crate) const DISCOVERY_REPLY_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a query over an existing connection runs alone, before a new connection asks, too.
 pub(crate) const DISCOVERY_REUSE_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for the remaining servers in the URL (seeds), once a majority has first agreed on the master. If

@@ -23,7 +23,7 @@ use crate::redis::wire::stage::Stage;
 /// One client's connections to a cluster, and its check that all clients use the same number of partitions.
 pub(crate) struct Cluster {
     pub(crate) peer_connections: Arc<PeerConnections>,
-    pub(crate) partition_count: PartitionCount,
+    pub(crate) partition_count: Arc<PartitionCount>,
     /// The shared connection for lock requests to each server.
     connections: Pool<SharedConnection>,
     runtime: Handle,
@@ -43,7 +43,13 @@ impl Cluster {
     ) -> Cluster {
         let peer_connections = PeerConnections::new(node, client_name, timeout);
         Cluster {
-            partition_count: PartitionCount::new(node, prefix, &peer_connections, takes_locks, timeout),
+            partition_count: Arc::new(PartitionCount::new(
+                node,
+                prefix,
+                &peer_connections,
+                takes_locks,
+                timeout,
+            )),
             peer_connections,
             connections: Pool::default(),
             runtime: Handle::current(),

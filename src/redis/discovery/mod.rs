@@ -19,7 +19,8 @@
 //! | `question.rs` | what a poll asks each peer, and what it learns |
 //! | `slot_map.rs` | parses `CLUSTER SLOTS` and `CLUSTER NODES` |
 //! | `peer.rs` | the connection to one sentinel or cluster server, and the commands for each |
-//! | `peer_connections.rs` | keeps a connection to each peer, and shares answers between concurrent polls |
+//! | `peer_connections.rs` | keeps a connection to each peer |
+//! | `shared_query.rs` | shares answers between concurrent polls |
 //! | `route.rs` | the address and the credentials for a new connection to any kind of node |
 //! | `cluster.rs` | what a client's hash slots share: connections, and the partition count |
 //! | `partition_count.rs` | checks that all clients of a cluster use the same number of partitions |
@@ -32,4 +33,5 @@ pub(crate) mod peer_connections;
 pub(crate) mod poll;
 pub(crate) mod question;
 pub(crate) mod route;
+mod shared_query;
 mod slot_map;

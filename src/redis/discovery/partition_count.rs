@@ -14,12 +14,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::advice;
-use super::peer_connections::{LogicalTime, PeerConnections};
+use super::peer_connections::PeerConnections;
 use super::poll::DiscoveryPeers;
 use super::question::Question;
+use super::shared_query::{LogicalTime, SharedQuery};
 use crate::node::{Fault, Unfit};
 use crate::options::PARTITIONS_SUFFIX;
 use crate::protocol::set::partitions::{PartitionCheck, judge};
+use crate::protocol::set::poll::Master;
 use crate::protocol::timeouts::{DISCOVERY_RETRY_DELAY, METADATA_GRACE_PERIOD, METADATA_REPORT_TIMEOUT};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::config::slots::Slot;
@@ -46,12 +48,11 @@ pub(crate) struct PartitionCount {
     must_store: AtomicBool,
     /// Whether any earlier check found this client's partition count on a majority of the metadata slots.
     was_confirmed: AtomicBool,
-    /// The latest check for each `Purpose`.
-    last: [CachedCheck; 3],
+    /// The check for each `Purpose`.
+    checks: [SharedQuery<()>; 3],
+    /// When a check was last requested. A check dates from then, so that it can share the queries of its callers' own polls.
+    last_request: Mutex<LogicalTime>,
 }
-
-/// When the latest check sent its oldest query, and its outcome. The mutex is held during a check.
-type CachedCheck = tokio::sync::Mutex<Option<(LogicalTime, Result<(), Fault>)>>;
 
 /// What a check is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,8 +78,6 @@ struct Check {
     purpose: Purpose,
     /// When the check was requested. To find each slot's master, the check uses only answers to queries that were sent later.
     since: LogicalTime,
-    /// When the check's oldest query for a slot's master was sent. Callers that arrived before that query share the result.
-    oldest_query: Mutex<Option<LogicalTime>>,
 }
 
 /// What the metadata slots have replied so far. Each slot is identified by its index.
@@ -108,12 +107,13 @@ impl PartitionCount {
             }),
             must_store: must_store.into(),
             was_confirmed: false.into(),
-            last: Default::default(),
+            checks: std::array::from_fn(|_| SharedQuery::new()),
+            last_request: Mutex::new(connections.tick()),
         }
     }
 
     /// Stores this client's partition count if the cluster has none. For commands that prepare a cluster without taking a lock.
-    pub(crate) async fn store(&self) -> Result<(), Fault> {
+    pub(crate) async fn store(self: &Arc<Self>) -> Result<(), Fault> {
         self.must_store.store(true, Relaxed);
         self.confirm().await
     }
@@ -128,7 +128,7 @@ impl PartitionCount {
 
     /// Fails unless a check that begins after this call finds this client's partition count on a majority of the metadata slots.
     /// A client that takes no locks fails only if it finds another count, or an unknown format.
-    pub(crate) async fn confirm(&self) -> Result<(), Fault> {
+    pub(crate) async fn confirm(self: &Arc<Self>) -> Result<(), Fault> {
         if self.must_store.load(Relaxed) {
             self.shared_check(Purpose::Voting).await
         } else {
@@ -137,26 +137,20 @@ impl PartitionCount {
     }
 
     /// Fails if a client with this partition count could not take locks on the cluster. Stores nothing.
-    pub(crate) async fn report(&self) -> Result<(), Fault> {
+    pub(crate) async fn report(self: &Arc<Self>) -> Result<(), Fault> {
         self.shared_check(Purpose::Reporting).await
     }
 
     /// Runs a check, or reuses the result of a concurrent check that sent all its queries after this call began.
-    async fn shared_check(&self, purpose: Purpose) -> Result<(), Fault> {
+    async fn shared_check(self: &Arc<Self>, purpose: Purpose) -> Result<(), Fault> {
         let since = self.connections.tick();
-        let mut last = self.last[purpose as usize].lock().await;
-        if let Some((_, outcome)) = last.as_ref().filter(|(oldest_query, _)| since < *oldest_query) {
-            return outcome.clone();
-        }
-        let check = Check {
-            purpose,
-            since,
-            oldest_query: Mutex::default(),
+        *lock(&self.last_request) = since;
+        let start = || {
+            let since = since.max(*lock(&self.last_request));
+            let count = self.clone();
+            (since, async move { count.check(&Check { purpose, since }).await })
         };
-        let outcome = self.check(&check).await;
-        let oldest_query = lock(&check.oldest_query).unwrap_or(since);
-        *last = Some((oldest_query, outcome.clone()));
-        outcome
+        self.checks[purpose as usize].since(since, start).await
     }
 
     async fn check(&self, check: &Check) -> Result<(), Fault> {
@@ -234,7 +228,7 @@ impl PartitionCount {
         let first = Mutex::new(Some(check.since));
         hedge_every(DISCOVERY_RETRY_DELAY, || {
             let since = lock(&first).take().unwrap_or_else(|| self.connections.tick());
-            self.read_once(slot, check, since, stores_if_missing)
+            self.read_once(slot, since, stores_if_missing)
         })
         .await
     }
@@ -242,28 +236,28 @@ impl PartitionCount {
     async fn read_once(
         &self,
         slot: usize,
-        check: &Check,
         since: LogicalTime,
         stores_if_missing: bool,
     ) -> Result<Option<usize>, Fault> {
         let (peers, key) = &self.slots[slot];
-        let poll = peers.poll_since(since, false).await;
-        {
-            let mut oldest = lock(&check.oldest_query);
-            *oldest = oldest.iter().chain(&poll.oldest_query).min().copied();
-        }
-        let master = poll.master()?;
-        let mut commands = Vec::new();
-        if stores_if_missing {
-            let value = format!("{FORMAT}{}", self.own);
-            commands.push(resp::command(&["SET", key, &value, "NX"]));
-        }
-        commands.push(resp::command(&["GET", key]));
-        let stored = match self
-            .connections
-            .command((master.host.clone(), master.port), commands)
-            .await
-        {
+        // A heartbeat has time for only one slow round trip (M3), so the likely master is read during the poll.
+        let early = peers
+            .last_master()
+            .map(|likely| (self.send_read(&likely, key, false), likely));
+        let master = peers.poll_since(since, false).await.master()?;
+        let reply =
+            match early.filter(|(_, likely)| *likely == master && likely.address() == master.address()) {
+                None => self.send_read(&master, key, stores_if_missing).await,
+                Some((early, _)) => {
+                    // Only a confirmed master is written to. The write is sent now, because the check may end without this slot.
+                    let write = stores_if_missing.then(|| self.send_read(&master, key, true));
+                    match (early.await, write) {
+                        (Ok(Value::Nil), Some(write)) => write.await,
+                        (reply, _) => reply,
+                    }
+                }
+            };
+        let stored = match reply {
             Ok(Value::Nil) => return Ok(None),
             Ok(value) => value
                 .as_str()
@@ -275,6 +269,23 @@ impl PartitionCount {
             Err(fault) => return Err(advice::at_master(&master, fault)),
         };
         stored.map(Some).ok_or_else(|| fault::unknown_format(key))
+    }
+
+    /// Sends the commands of a read, whether or not the reply is awaited.
+    fn send_read(
+        &self,
+        master: &Master,
+        key: &str,
+        stores_if_missing: bool,
+    ) -> impl Future<Output = Result<Value, Fault>> + use<> {
+        let mut commands = Vec::new();
+        if stores_if_missing {
+            let value = format!("{FORMAT}{}", self.own);
+            commands.push(resp::command(&["SET", key, &value, "NX"]));
+        }
+        commands.push(resp::command(&["GET", key]));
+        self.connections
+            .command((master.host.clone(), master.port), commands)
     }
 }
 

@@ -4,7 +4,7 @@
 //! the slots are scattered or the server refuses `CLUSTER MYID`. Either way, each answer has the server's current view of
 //! the slots' owners (G1).
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio_util::bytes::BytesMut;
 
@@ -21,6 +21,7 @@ use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::reusable::{Replies, ReusableConnection};
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::Stage;
+use crate::sys::mutex::lock;
 
 /// With more ranges of slots than this, `CLUSTER SLOTS` is too long for every poll: about 150 bytes for each range.
 const MANY_RANGES: usize = 128;
@@ -37,10 +38,19 @@ struct Learned {
     refuses_nodes: bool,
 }
 
+impl Learned {
+    fn count_query(&mut self) {
+        if self.queries == QUERIES_TO_REMEMBER {
+            *self = Learned::default();
+        }
+        self.queries += 1;
+    }
+}
+
 pub(super) struct Peer {
     server: Server,
     connection: ReusableConnection,
-    learned: Learned,
+    learned: Mutex<Learned>,
 }
 
 /// How to reach a peer, and how to recognise it.
@@ -51,7 +61,7 @@ struct Server {
     client_name: Arc<str>,
     addresses: OnceLock<Addresses>,
     /// The ID in the server's last answer.
-    id: Option<Arc<str>>,
+    id: Mutex<Option<Arc<str>>>,
 }
 
 impl Server {
@@ -90,7 +100,7 @@ impl Server {
             }
             id => id?.as_str().map(Arc::from),
         };
-        Ok(id.is_some() && id == self.id)
+        Ok(id.is_some() && id == *lock(&self.id))
     }
 }
 
@@ -102,27 +112,31 @@ impl Peer {
                 node,
                 client_name,
                 addresses: OnceLock::new(),
-                id: None,
+                id: Mutex::default(),
             },
             connection: ReusableConnection::default(),
-            learned: Learned::default(),
+            learned: Mutex::default(),
         }
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        self.connection.is_open()
+    }
+
     /// A cluster server's answer covers all hash slots, so the slots can share it.
-    pub(super) async fn ask(&mut self, question: &Question) -> Result<Answer, Fault> {
+    pub(super) async fn ask(&self, question: &Question) -> Result<Answer, Fault> {
         let answer = match question {
             Question::Service(name) => self.ask_sentinel(name).await?,
             Question::Slot(_) => self.ask_cluster().await?,
         };
-        self.server.id.clone_from(&answer.id);
+        lock(&self.server.id).clone_from(&answer.id);
         Ok(answer)
     }
 
     /// Sends the commands over the existing connection. Also uses a new connection if that fails or is slow, or if
     /// `parse` rejects the replies.
     async fn exchange<T>(
-        &mut self,
+        &self,
         commands: Vec<BytesMut>,
         parse: impl Fn(Replies) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
@@ -133,10 +147,7 @@ impl Peer {
     }
 
     /// Sends the commands, and returns the reply to the last one. The server's error reply is an inner `Err`.
-    pub(super) async fn last_reply(
-        &mut self,
-        commands: Vec<BytesMut>,
-    ) -> Result<Result<Value, Fault>, Fault> {
+    pub(super) async fn last_reply(&self, commands: Vec<BytesMut>) -> Result<Result<Value, Fault>, Fault> {
         self.exchange(commands, |mut replies| {
             match replies.pop().unwrap_or(Ok(Value::Nil)) {
                 // Only an authentication error needs a new connection.
@@ -148,7 +159,7 @@ impl Peer {
     }
 
     /// Asks for the master that this sentinel monitors under this name.
-    async fn ask_sentinel(&mut self, name: &str) -> Result<Answer, Fault> {
+    async fn ask_sentinel(&self, name: &str) -> Result<Answer, Fault> {
         // While a sentinel leads a fail-over, only its reply to the last of these commands has the new master's address.
         let commands = vec![
             resp::command(&["SENTINEL", "MASTER", name]),
@@ -164,11 +175,8 @@ impl Peer {
         .await
     }
 
-    async fn ask_cluster(&mut self) -> Result<Answer, Fault> {
-        if self.learned.queries == QUERIES_TO_REMEMBER {
-            self.learned = Learned::default();
-        }
-        self.learned.queries += 1;
+    async fn ask_cluster(&self) -> Result<Answer, Fault> {
+        lock(&self.learned).count_query();
         match self.ask_nodes().await? {
             Some(answer) => Ok(answer),
             None => self.ask_slots().await,
@@ -176,18 +184,18 @@ impl Peer {
     }
 
     /// Answers from `CLUSTER NODES`. `None` if `CLUSTER SLOTS` is needed.
-    async fn ask_nodes(&mut self) -> Result<Option<Answer>, Fault> {
-        if self.learned.known_masters.is_none() {
+    async fn ask_nodes(&self) -> Result<Option<Answer>, Fault> {
+        if lock(&self.learned).known_masters.is_none() {
             return Ok(None);
         }
         let nodes = self.nodes().await?;
         Ok(nodes.and_then(|nodes| {
-            let map = SlotMap::from_nodes(&nodes, self.learned.known_masters.as_ref()?)?;
+            let map = SlotMap::from_nodes(&nodes, lock(&self.learned).known_masters.as_ref()?)?;
             Some(map.into_answer(Some(own_id(&nodes)?)))
         }))
     }
 
-    async fn ask_slots(&mut self) -> Result<Answer, Fault> {
+    async fn ask_slots(&self) -> Result<Answer, Fault> {
         let commands = vec![
             resp::command(&["CLUSTER", "MYID"]),
             resp::command(&["CLUSTER", "SLOTS"]),
@@ -201,7 +209,7 @@ impl Peer {
             Err(fault) => return Err(self.explain_refusal(fault).await),
         };
         let prefers_nodes = id.is_none() || map.range_count() > MANY_RANGES;
-        self.learned.known_masters = prefers_nodes.then(|| map.masters.clone());
+        lock(&self.learned).known_masters = prefers_nodes.then(|| map.masters.clone());
         let id = match id {
             Some(id) => Some(id),
             None => self.id_without_myid(&map).await?,
@@ -210,7 +218,7 @@ impl Peer {
     }
 
     /// Finds the ID of a server that refuses `CLUSTER MYID`. `None` if the server only leads to the master.
-    async fn id_without_myid(&mut self, map: &SlotMap) -> Result<Option<Arc<str>>, Fault> {
+    async fn id_without_myid(&self, map: &SlotMap) -> Result<Option<Arc<str>>, Fault> {
         if let Some(id) = self.nodes().await?.and_then(|nodes| own_id(&nodes)) {
             return Ok(Some(id));
         }
@@ -225,15 +233,15 @@ impl Peer {
     }
 
     /// Returns the reply to `CLUSTER NODES`. `None` if the server gives no usable one.
-    async fn nodes(&mut self) -> Result<Option<String>, Fault> {
-        if self.learned.refuses_nodes {
+    async fn nodes(&self) -> Result<Option<String>, Fault> {
+        if lock(&self.learned).refuses_nodes {
             return Ok(None);
         }
         match self.last_reply(vec![resp::command(&["CLUSTER", "NODES"])]).await {
             Ok(Ok(reply)) => Ok(reply.as_str().map(str::to_owned)),
             Ok(Err(Fault::NoPermission { .. } | Fault::Server { .. })) | Err(Fault::Protocol { .. }) => {
                 // Remember it, because each refusal is an entry in the server's ACL log.
-                self.learned.refuses_nodes = true;
+                lock(&self.learned).refuses_nodes = true;
                 Ok(None)
             }
             Ok(Err(fault)) | Err(fault) => Err(fault),
@@ -242,7 +250,7 @@ impl Peer {
 
     /// Tells a cluster server without `CLUSTER SLOTS` from a server that is in no cluster. The advice for the latter is
     /// `redis://`, which the former would answer with the advice to use `redis-cluster://`.
-    async fn explain_refusal(&mut self, fault: Fault) -> Fault {
+    async fn explain_refusal(&self, fault: Fault) -> Fault {
         let is_refusal = matches!(
             ErrKind::of(&fault),
             Some(ErrKind::UnknownCommand | ErrKind::UnknownArgument | ErrKind::NotAllowed)

@@ -1,8 +1,7 @@
 //! Connections to discovery peers (sentinels or cluster masters), kept open between polls.
 //!
-//! A peer handles one query at a time. A poll that had to wait for its turn reuses the latest answer if that answer was
-//! requested after the poll began. So all hash slots of a cluster share one connection to each master, and often one
-//! query (G9).
+//! A poll reuses a peer's latest answer if that answer was requested after the poll began. So all hash slots of a cluster share one
+//! connection to each master, and often one query (G9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -13,21 +12,14 @@ use tokio_util::bytes::BytesMut;
 
 use super::peer::Peer;
 use super::question::{Answer, Question};
+use super::shared_query::{LogicalTime, SharedQuery, spawn};
 use crate::node::Fault;
-use crate::protocol::timeouts::DISCOVERY_RETRY_DELAY;
+use crate::protocol::timeouts::{DISCOVERY_REPLY_TIMEOUT, DISCOVERY_RETRY_DELAY};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::HostAndPort;
 use crate::redis::wire::resp::Value;
 use crate::redis::wire::stage::Progress;
 use crate::sys::mutex::lock;
-
-/// A counter value that orders a client's polls and their queries. A poll may use an answer only if the query was sent after the
-/// poll began, so that it never confirms a master from stale answers (G2).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LogicalTime(u64);
-
-/// The answer of a sentinel or cluster master, and when the query was sent.
-type Outcome = Result<(LogicalTime, Arc<Answer>), Fault>;
 
 /// The connections to the sentinels of one group, or to the masters of one cluster.
 pub(crate) struct PeerConnections {
@@ -43,15 +35,14 @@ pub(crate) struct PeerConnections {
 struct KnownPeer {
     /// The server that first announced this peer's address. Keeping the first keeps a lasting error's text the same.
     announcer: Option<HostAndPort>,
-    state: Arc<tokio::sync::Mutex<PeerState>>,
-    /// The stage of the running query, which also holds up the queries behind it.
-    progress: Progress,
+    state: Arc<PeerState>,
 }
 
 struct PeerState {
     peer: Peer,
-    /// When the last query was sent, and its outcome.
-    last: Option<(LogicalTime, Outcome)>,
+    query: SharedQuery<Arc<Answer>>,
+    /// Shared by all queries, because they may be waiting for the same new connection.
+    progress: Progress,
 }
 
 impl PeerConnections {
@@ -71,7 +62,7 @@ impl PeerConnections {
     }
 
     /// Returns a logical time that is later than all earlier ones.
-    pub(crate) fn tick(&self) -> LogicalTime {
+    pub(super) fn tick(&self) -> LogicalTime {
         LogicalTime(self.clock.fetch_add(1, SeqCst))
     }
 
@@ -97,27 +88,21 @@ impl PeerConnections {
         lock(&self.peers).retain(|address, _| addresses.contains(address));
     }
 
-    /// Asks the sentinel or cluster server at `to` for the master, unless it has already been asked after `since`. Returns
-    /// the answer, and when its query was sent.
+    /// Asks the sentinel or cluster server at `to` for the master, unless it has already been asked after `since`.
     pub(super) fn ask(
         self: &Arc<Self>,
         to: HostAndPort,
         question: Question,
         since: LogicalTime,
-    ) -> impl Future<Output = Outcome> + use<> {
+    ) -> impl Future<Output = Result<Arc<Answer>, Fault>> + use<> {
         let connections = self.clone();
-        let (state, progress) = self.state(to);
-        spawn(progress.within(self.query_timeout, async move {
-            let state = &mut *state.lock().await;
-            if let Some((_, outcome)) = state.last.as_ref().filter(|(sent_at, _)| since < *sent_at) {
-                return outcome.clone();
-            }
-            let sent_at = connections.tick();
-            let answer = state.peer.ask(&question).await;
-            let outcome = answer.map(|answer| (sent_at, Arc::new(answer)));
-            state.last = Some((sent_at, outcome.clone()));
-            outcome
-        }))
+        let state = self.state(to);
+        async move {
+            let asked = state.clone();
+            let query = async move { asked.peer.ask(&question).await.map(Arc::new) };
+            let query = connections.with_timeout(&state, query);
+            state.query.since(since, || (connections.tick(), query)).await
+        }
     }
 
     /// Returns the IDs and addresses of the peers that the best-informed server of the URL lists. This is no poll, so use the
@@ -134,7 +119,7 @@ impl PeerConnections {
             .await
             .into_iter()
             .flatten();
-        let Some((_, answer)) = answers.max_by_key(|(_, answer)| answer.peers.len()) else {
+        let Some(answer) = answers.max_by_key(|answer| answer.peers.len()) else {
             return Vec::new();
         };
         let peers = answer.peers.iter();
@@ -149,32 +134,33 @@ impl PeerConnections {
         to: HostAndPort,
         commands: Vec<BytesMut>,
     ) -> impl Future<Output = Result<Value, Fault>> + use<> {
-        let (state, progress) = self.state(to);
-        let query = async move { state.lock().await.peer.last_reply(commands).await? };
-        spawn(progress.within(self.query_timeout, query))
+        let state = self.state(to);
+        let asked = state.clone();
+        spawn(self.with_timeout(&state, async move { asked.peer.last_reply(commands).await? }))
     }
 
-    fn state(&self, address: HostAndPort) -> (Arc<tokio::sync::Mutex<PeerState>>, Progress) {
+    fn with_timeout<T, F>(&self, state: &PeerState, query: F) -> impl Future<Output = F::Output> + use<T, F>
+    where
+        F: Future<Output = Result<T, Fault>>,
+    {
+        let limit = if state.peer.is_connected() {
+            self.query_timeout.max(DISCOVERY_REPLY_TIMEOUT)
+        } else {
+            self.query_timeout
+        };
+        state.progress.clone().within(limit, Box::pin(query))
+    }
+
+    fn state(&self, address: HostAndPort) -> Arc<PeerState> {
         let mut peers = lock(&self.peers);
         let known = peers.entry(address).or_insert_with_key(|address| KnownPeer {
             announcer: None,
-            progress: Progress::default(),
-            state: Arc::new(tokio::sync::Mutex::new(PeerState {
+            state: Arc::new(PeerState {
                 peer: Peer::new(address.clone(), self.node.clone(), self.client_name.clone()),
-                last: None,
-            })),
+                query: SharedQuery::new(),
+                progress: Progress::default(),
+            }),
         });
-        (known.state.clone(), known.progress.clone())
+        known.state.clone()
     }
-}
-
-/// Runs `query` in its own task. A poll ends as soon as a majority agrees, and cancelling the slower queries would close their
-/// connections.
-fn spawn<T, F>(query: F) -> impl Future<Output = Result<T, Fault>> + use<T, F>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, Fault>> + Send + 'static,
-{
-    let task = tokio::spawn(query);
-    async { task.await.map_err(|_| Fault::disconnected("no answer"))? }
 }

@@ -12,8 +12,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::advice;
-use super::peer_connections::{LogicalTime, PeerConnections};
+use super::peer_connections::PeerConnections;
 use super::question::{Answer, Question};
+use super::shared_query::LogicalTime;
 use crate::node::{Fault, Unfit};
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::poll::{Count, Master, PeerReport, UNKNOWN_HOST};
@@ -105,7 +106,7 @@ impl DiscoveryPeers {
     }
 
     /// As `poll`, but reuses any answer that a concurrent poll requested after `since`.
-    pub(crate) async fn poll_since(&self, since: LogicalTime, waits_for_all: bool) -> Poll {
+    pub(super) async fn poll_since(&self, since: LogicalTime, waits_for_all: bool) -> Poll {
         Stage::Discovery.enter();
         let last = lock(&self.last).clone();
         let (last_size, mut previous_ids) =
@@ -123,7 +124,6 @@ impl DiscoveryPeers {
             min_peers: seed_peers.max(last_size),
             reports: Vec::new(),
             is_uncovered: false,
-            oldest_query: None,
             failures: Vec::new(),
             announcer_of_unknown_host: None,
         };
@@ -199,10 +199,7 @@ impl DiscoveryPeers {
             let Some((address, outcome)) = next else { break };
             pending_seeds.remove(&address);
             match outcome {
-                Ok((sent_at, answer)) => {
-                    poll.oldest_query = Some(poll.oldest_query.map_or(sent_at, |oldest| oldest.min(sent_at)));
-                    uncounted.push((address, answer));
-                }
+                Ok(answer) => uncounted.push((address, answer)),
                 Err(fault) => poll
                     .failures
                     .push(self.failure(address, self.question.explain(fault))),
@@ -245,8 +242,6 @@ pub(crate) struct Poll {
     reports: Vec<PeerReport>,
     /// Whether a cluster server has answered that no master serves the slot.
     is_uncovered: bool,
-    /// When the oldest of the answers was requested. `None` if no peer answered.
-    pub(super) oldest_query: Option<LogicalTime>,
     failures: Vec<Failure>,
     /// A server that has announced a master without a host.
     announcer_of_unknown_host: Option<HostAndPort>,

@@ -2,32 +2,62 @@
 //!
 //! Discovery polls and the wait for replicas use it. Their connections are idle most of the time, so firewalls and expiring credentials
 //! may end them unnoticed. The connection for locks is reopened by the node's state machine instead.
+//!
+//! Concurrent requests are pipelined, so each takes one round trip.
 
 use std::pin::pin;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, select_ok};
 use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
 
+use super::fault::as_disconnected;
 use super::hedge::hedge_every;
 use super::resp::Value;
+use super::shared_connection::SharedConnection;
 use super::socket::Connection;
 use crate::node::Fault;
+use crate::sys::mutex::lock;
 
 pub(crate) type Replies = Vec<Result<Value, Fault>>;
 
 #[derive(Default)]
 pub(crate) struct ReusableConnection {
-    /// Taken out during a request. A cancelled request thus closes the connection, and its unread reply cannot answer a later request.
-    idle: Option<Connection>,
+    kept: Mutex<Option<Arc<SharedConnection>>>,
+    /// Held while a connection is opened, so that concurrent requests do not open one each.
+    opening: tokio::sync::Mutex<()>,
+}
+
+/// A request on the kept connection. If the request fails or is cancelled, the connection may be dead, and is kept no longer.
+struct InFlight<'a> {
+    owner: &'a ReusableConnection,
+    connection: Arc<SharedConnection>,
+    has_succeeded: bool,
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        if !self.has_succeeded {
+            lock(&self.owner.kept).take_if(|kept| Arc::ptr_eq(kept, &self.connection));
+        }
+    }
 }
 
 impl ReusableConnection {
+    pub(crate) fn is_open(&self) -> bool {
+        self.kept().is_some()
+    }
+
+    fn kept(&self) -> Option<Arc<SharedConnection>> {
+        lock(&self.kept).clone().filter(|kept| kept.is_open())
+    }
+
     /// Sends the commands over the existing connection. If there is none, or that fails, `parse` rejects the replies, or they take longer
     /// than `patience`, also sends them over a new connection. The commands must be safe to execute twice. The caller applies a timeout.
     pub(crate) async fn ask<T, F>(
-        &mut self,
+        &self,
         commands: Vec<BytesMut>,
         patience: Duration,
         open: impl Fn() -> F,
@@ -40,24 +70,48 @@ impl ReusableConnection {
             let answer = parse(connection.ask_all(commands.clone()).await?)?;
             Ok::<_, Fault>((connection, answer))
         };
-        // A new connection needs at least twice as many round trips.
-        let anew = hedge_every(2 * patience, || async { exchange(open().await?).await });
-        let (connection, answer) = match self.idle.take() {
-            None => anew.await?,
-            Some(idle) => {
-                let mut reused = pin!(exchange(idle));
-                match timeout(patience, &mut reused).await {
-                    Ok(Ok(answered)) => answered,
-                    Ok(Err(_)) => anew.await?,
-                    Err(_) => {
-                        select_ok([reused.left_future(), pin!(anew).right_future()])
-                            .await?
-                            .0
-                    }
-                }
-            }
+        let reuse = |connection| async {
+            let mut request = InFlight {
+                owner: self,
+                connection,
+                has_succeeded: false,
+            };
+            let channel = request.connection.channel().map_err(as_disconnected)?;
+            let (_, answer) = exchange(channel).await?;
+            request.has_succeeded = true;
+            Ok(answer)
         };
-        self.idle = Some(connection);
-        Ok(answer)
+        let existing = self.kept();
+        let anew = async {
+            let opening = self.opening.lock().await;
+            let is_newer = |kept: &_| {
+                existing
+                    .as_ref()
+                    .is_none_or(|existing| !Arc::ptr_eq(existing, kept))
+            };
+            if let Some(newer) = self.kept().filter(is_newer) {
+                drop(opening);
+                return reuse(newer).await;
+            }
+            // A new connection needs at least twice as many round trips.
+            let (connection, answer) =
+                hedge_every(2 * patience, || async { exchange(open().await?).await }).await?;
+            *lock(&self.kept) = Some(SharedConnection::new(connection));
+            Ok(answer)
+        };
+        let Some(connection) = existing.clone() else {
+            return anew.await;
+        };
+        let mut reused = pin!(reuse(connection));
+        match timeout(patience, &mut reused).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(_)) => anew.await,
+            Err(_) => {
+                let earlier = select_ok([reused.left_future(), pin!(anew).right_future()])
+                    .await?
+                    .0;
+                Ok(earlier)
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Multiplexes all hash slots on one cluster server over a single connection (G9).
+//! Multiplexes all hash slots on one cluster server over a single connection, and likewise all queries to one peer (G9).
 //!
 //! Each slot gets a *channel*, which it uses like a connection of its own. A channel writes its commands directly to
 //! the shared socket. The server replies in the order of the commands, so a queue records which channel each reply

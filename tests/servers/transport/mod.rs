@@ -12,6 +12,7 @@ mod replicas;
 mod requests;
 mod rights;
 mod silent;
+mod slow_peers;
 mod stopped;
 
 use std::time::Duration;
