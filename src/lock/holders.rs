@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
+use super::reads;
 use crate::node::{ClientId, ClientInfo, Holder, OwnerToken};
 use crate::protocol::quorum::quorum;
 use crate::request::context::Context;
 use crate::sys::mutex::lock;
-use crate::sys::timer::timeout;
 
 /// How long the result of a lookup is reused before the nodes are queried again.
 const CACHE_TTL: Duration = Duration::from_secs(5);
@@ -142,18 +142,21 @@ impl Clients {
 
     /// Queries all nodes, and caches the first description that arrives. Caches its absence only if a quorum has answered.
     async fn fetch(&self, client: ClientId) {
-        let nodes = self.context.nodes();
-        let mut answers: FuturesUnordered<_> = nodes.iter().map(|node| node.client_info(client)).collect();
-        let (mut info, mut answered) = (None, 0);
-        let lookup = async {
-            while info.is_none()
-                && let Some(answer) = answers.next().await
-            {
-                answered += usize::from(answer.is_ok());
-                info = answer.ok().flatten().map(Arc::new);
-            }
+        let nodes = &self.context.nodes();
+        let read = |node: usize| {
+            reads::from_node(&self.context, nodes, node, self.lookup_timeout(), move || {
+                nodes[node].client_info(client)
+            })
         };
-        timeout(&self.context.runtime, self.lookup_timeout(), lookup).await;
+        let mut answers: FuturesUnordered<_> = (0..nodes.len()).map(read).collect();
+        let mut info = None;
+        let mut answered = 0;
+        while info.is_none()
+            && let Some(answer) = answers.next().await
+        {
+            answered += usize::from(answer.is_ok());
+            info = answer.ok().flatten().map(Arc::new);
+        }
         if info.is_some() || answered >= quorum(nodes.members().len()) {
             store(&mut lock(&self.cache), client, info, false);
         }

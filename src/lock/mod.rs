@@ -13,6 +13,7 @@
 //! | `subscription.rs` | one channel on all nodes |
 //! | `failure.rs` | why an attempt failed |
 //! | `holders.rs` | looks up which client holds a lock |
+//! | `reads.rs` | repeats a read that a freeze of the process has spoilt |
 
 pub(crate) mod acquire;
 mod failure;
@@ -20,5 +21,6 @@ mod hold;
 pub(crate) mod holders;
 pub(crate) mod inspect;
 pub(crate) mod lease;
+mod reads;
 mod subscription;
 pub(crate) mod waiting;

@@ -123,7 +123,12 @@ impl Clock {
     /// Returns how long the machine has been suspended so far.
     pub(crate) fn slept(&self) -> Duration {
         let slept = (self.slept)();
+        let known = Duration::from_millis(self.last_slept.load(Relaxed));
         self.last_slept.store(millis(slept), Relaxed);
+        // Without a lease, no task watches for suspensions, and the expired heartbeat would wait for its timer.
+        if slept > known + SUSPENSION_CHECK_INTERVAL && !self.has_leases() {
+            self.jumped();
+        }
         slept
     }
 

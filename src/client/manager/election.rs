@@ -278,7 +278,8 @@ impl Election {
     /// the receiver. The channel closes when the client is shut down, or dropped with its elections.
     ///
     /// Use the value only for display and routing, because it may be out of date. An observer may miss a term that lasts only a
-    /// few round trips, or that passes while the observer reaches no quorum.
+    /// few round trips, or that passes while the observer reaches no quorum. After a freeze of the process, the old value stays
+    /// until the nodes have been read again.
     ///
     /// Each call starts a task that ends with the last receiver: call it once, and clone the receiver.
     ///

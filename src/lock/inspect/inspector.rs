@@ -12,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::inspection::{Inspection, NodeInspection};
 use crate::lock::holders::Clients;
+use crate::lock::reads;
 use crate::node::inspection::WaiterKind;
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Fault, KeyState, KeyValue, OwnerToken, ReleaseNotice, Reply};
@@ -38,7 +39,15 @@ impl Inspector {
     pub(crate) async fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
         let keys: Arc<[Arc<str>]> = Arc::from([key]);
         let members = 0..self.nodes.members().len();
-        let answers = join_all(members.map(|node| self.read_with_queues(node, keys.clone()))).await;
+        let read_all = || {
+            join_all(
+                members
+                    .clone()
+                    .map(|node| self.read_with_queues(node, keys.clone())),
+            )
+        };
+        // Answers from before and after a freeze would not show one state of the lock.
+        let answers = reads::across_freezes(&self.context, read_all).await;
         self.with_clients(Inspection::new(resource, self.on_each_node(&answers, 0)))
             .await
     }
@@ -155,6 +164,10 @@ impl Inspector {
 
     /// Reads a state for each key from one node.
     pub(super) async fn read(&self, node: usize, keys: Arc<[Arc<str>]>) -> Result<Vec<KeyState>, Fault> {
+        self.read_node(node, || self.read_once(node, keys.clone())).await
+    }
+
+    async fn read_once(&self, node: usize, keys: Arc<[Arc<str>]>) -> Result<Vec<KeyState>, Fault> {
         let states = self.with_timeout(self.nodes[node].inspect(keys.clone())).await?;
         if states.len() != keys.len() {
             return Err(Fault::protocol(
@@ -173,14 +186,19 @@ impl Inspector {
         is_trusted: fn(&KeyValue) -> bool,
     ) -> FuturesUnordered<impl Future<Output = (usize, Result<Vec<KeyState>, Fault>)>> {
         let read = move |node: usize| async move {
-            let states = self.read(node, Arc::from([key.clone()])).await?;
+            let states = self.read_once(node, Arc::from([key.clone()])).await?;
             if is_trusted(&states[0].value) {
                 return Ok(states);
             }
             self.check_incarnation(node, key.clone()).await?;
             self.nodes[node].health(guard).left_out.map_or(Ok(states), Err)
         };
-        let numbered = |node| read(node).map(move |answer| (node, answer));
+        // Both requests are repeated together, because the check vouches only for a read of the same incarnation.
+        let limit = 2 * self.context.read_timeout;
+        let numbered = |node| {
+            reads::from_node(&self.context, &self.nodes, node, limit, move || read(node))
+                .map(move |answer| (node, answer))
+        };
         (0..self.nodes.members().len()).map(numbered).collect()
     }
 
@@ -201,10 +219,38 @@ impl Inspector {
         answer.map(drop)
     }
 
-    pub(super) async fn with_timeout<T>(
+    /// Runs a read of one node within the read timeout, and repeats it if necessary (H9).
+    pub(super) async fn read_node<T, R>(&self, node: usize, read: impl Fn() -> R) -> Result<T, Fault>
+    where
+        R: Future<Output = Result<T, Fault>>,
+    {
+        reads::from_node(&self.context, &self.nodes, node, self.context.read_timeout, read).await
+    }
+
+    /// Reads the page of a scan at `cursor`. Fails unless a later page comes over the same `connection` as the first, because a
+    /// restart of the server invalidates the cursor.
+    pub(super) async fn read_page<T>(
         &self,
-        call: BoxFuture<'static, Result<T, Fault>>,
+        node: usize,
+        cursor: u64,
+        connection: &mut Option<u64>,
+        read: impl Fn() -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<T, Fault> {
+        let read = || async {
+            let used = self.nodes[node].delivery().connection;
+            Ok((used, read().await?))
+        };
+        let (used, page) = self.read_node(node, read).await?;
+        if cursor != 0 && used != *connection {
+            return Err(Fault::disconnected(
+                "the connection was reopened while the keys were being listed; list them again",
+            ));
+        }
+        *connection = used;
+        Ok(page)
+    }
+
+    async fn with_timeout<T>(&self, call: BoxFuture<'static, Result<T, Fault>>) -> Result<T, Fault> {
         let answer = timeout(&self.context.runtime, self.context.read_timeout, call).await;
         answer.unwrap_or(Err(Fault::Timeout {
             after: self.context.read_timeout,

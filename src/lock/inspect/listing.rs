@@ -98,18 +98,11 @@ impl Listing {
     /// Reads one page of keys.
     async fn read_page(&mut self) {
         let node = &self.inspector.nodes[self.node];
-        let connection = node.delivery().connection;
-        if self.cursor == 0 && self.pattern == 0 {
-            self.connection = connection;
-        }
-        let scan = node.admin().scan(&self.patterns[self.pattern], self.cursor);
-        let page = match self.inspector.with_timeout(scan).await {
-            Ok(_) if self.connection != connection => Err(Fault::Disconnected {
-                reason: "the connection was reopened while the locks were being listed; list them again"
-                    .into(),
-            }),
-            page => page,
-        };
+        let scan = || node.admin().scan(&self.patterns[self.pattern], self.cursor);
+        let page = self
+            .inspector
+            .read_page(self.node, self.cursor, &mut self.connection, scan)
+            .await;
         match page {
             Ok(page) => self.page = Some((self.keys_of_locks(&page.keys).into(), page.next)),
             Err(fault) => {
@@ -190,8 +183,8 @@ impl Listing {
                 continue;
             }
             // Most locks are on all nodes.
-            let has_all = self.inspector.nodes[earlier].admin().has_all(&keys);
-            match self.inspector.with_timeout(has_all).await {
+            let has_all = || self.inspector.nodes[earlier].admin().has_all(&keys);
+            match self.inspector.read_node(earlier, has_all).await {
                 Ok(true) => return Vec::new(),
                 Ok(false) => {}
                 Err(fault) => {

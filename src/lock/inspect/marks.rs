@@ -9,7 +9,6 @@ use super::inspector::Inspector;
 use crate::node::votes::Votes;
 use crate::node::{Fault, MarkState};
 use crate::protocol::quorum::quorum;
-use crate::request::Voter;
 use crate::schedule::occurrence::{Occurrence, Progress};
 use crate::schedule::period;
 
@@ -49,21 +48,23 @@ impl Inspector {
     }
 
     pub(crate) async fn marks(&self, key: &Arc<str>) -> Vec<NodeMarks> {
-        let listings = self.nodes.iter().map(|node| async move {
+        let listings = (0..self.nodes.len()).map(|node| async move {
             NodeMarks {
-                node: node.name().clone(),
+                node: self.nodes[node].name().clone(),
                 marks: self.marks_on(node, key).await,
             }
         });
         join_all(listings.collect::<Vec<_>>()).await
     }
 
-    async fn marks_on(&self, node: &Arc<dyn Voter>, key: &Arc<str>) -> Result<Vec<MarkState>, Fault> {
+    async fn marks_on(&self, node: usize, key: &Arc<str>) -> Result<Vec<MarkState>, Fault> {
         // `SCAN` may return a key twice, so deduplicate by name.
         let mut by_name = BTreeMap::new();
         let mut next = Some(0);
+        let mut connection = None;
         while let Some(from) = next {
-            let page = self.with_timeout(node.admin().marks(key.clone(), from)).await?;
+            let scan = || self.nodes[node].admin().marks(key.clone(), from);
+            let page = self.read_page(node, from, &mut connection, scan).await?;
             by_name.extend(page.marks.into_iter().map(|mark| (mark.name.clone(), mark)));
             next = page.next;
         }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
+use crate::lock::reads::across_freezes;
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Announcement, Fault, Holder, KeyState, KeyValue, OwnerToken};
 use crate::options::{MAX_TTL, TERM_SUFFIX};
@@ -166,6 +167,11 @@ impl Observer {
     /// Like [`Self::read`], but returns `None` if a quorum has answered inconclusively and a pub/sub message then
     /// reports a change. Starting again is faster than waiting for the remaining nodes, which may be hung.
     async fn read_unless(&self, changes: &Notify) -> Option<ElectionState> {
+        // Answers from before a freeze would show a leader that has expired.
+        across_freezes(&self.inspector.context, || self.read_once(changes)).await
+    }
+
+    async fn read_once(&self, changes: &Notify) -> Option<ElectionState> {
         let nodes = self.inspector.nodes.members().len();
         let sent = Instant::now();
         // A leader's key counts on a restarted node, too, because the leader repairs its keys.

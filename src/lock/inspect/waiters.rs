@@ -23,8 +23,8 @@ impl Inspector {
         node: usize,
         keys: Arc<[Arc<str>]>,
     ) -> Result<Vec<KeyState>, Fault> {
-        let queues = self.with_timeout(self.nodes[node].admin().queues(&keys));
-        let (states, queues) = tokio::join!(self.read(node, keys), queues);
+        let queues = self.read_queues(node, &keys);
+        let (states, queues) = tokio::join!(self.read(node, keys.clone()), queues);
         let mut states = states?;
         for (state, queue) in states.iter_mut().zip(queues.unwrap_or_default()) {
             state.queue = queue;
@@ -32,12 +32,16 @@ impl Inspector {
         Ok(states)
     }
 
+    async fn read_queues(&self, node: usize, keys: &[Arc<str>]) -> Result<Vec<StoredQueue>, Fault> {
+        self.read_node(node, || self.nodes[node].admin().queues(keys))
+            .await
+    }
+
     /// Counts the waiters that are older than this client's entry, or all waiters if it has none yet.
     pub(crate) async fn waiters_ahead(&self, key: Arc<str>) -> Option<usize> {
         let (members, keys) = (self.nodes.members(), [key]);
-        let reads: FuturesUnordered<_> = members
-            .iter()
-            .map(|node| self.with_timeout(node.admin().queues(&keys)))
+        let reads: FuturesUnordered<_> = (0..members.len())
+            .map(|node| self.read_queues(node, &keys))
             .collect();
         let mut answers = reads.filter_map(|answer| ready(answer.unwrap_or_default().pop()));
         let mut entries = Vec::new();

@@ -3,14 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
 use super::inspector::Inspector;
 use super::watch::{Reading, Watch};
 use crate::error::WaitError;
+use crate::lock::reads::{MAX_REPETITIONS, unless_frozen};
 use crate::node::{Holder, KeyValue};
 use crate::options::Wait;
 use crate::protocol::quorum::quorum;
+use crate::request::context::Context;
 use crate::sys::timer::sleep_until;
 
 /// The state of a lock after [`wait_for_release`](crate::LockRequest::wait_for_release). It may be out of date when it arrives.
@@ -47,15 +50,22 @@ impl Watch {
             Wait::Forever => (None, None),
         };
         let (mut awaited, mut outage_since) = (None::<Vec<KeyValue>>, None::<Instant>);
+        let mut freezes = 0;
         loop {
-            let is_time_up = tokio::select! {
-                biased;
-                () = sleep_until(&inspector.context.runtime, end.unwrap_or_else(Instant::now)), if end.is_some() => true,
-                changed = readings.changed() => changed.map(|()| false).map_err(|_| WaitError::ShutDown)?,
+            let next = next_wakeup(&inspector.context, &mut readings, end);
+            let wakeup = if last.is_some() && freezes < MAX_REPETITIONS {
+                unless_frozen(&inspector.context, next)
+                    .await
+                    .unwrap_or(Ok(Wakeup::Thawed))?
+            } else {
+                next.await?
             };
-            if is_time_up && last.is_none() {
+            freezes += usize::from(wakeup == Wakeup::Thawed);
+            let is_time_up = wakeup == Wakeup::TimeIsUp;
+            if wakeup == Wakeup::Thawed || is_time_up && last.is_none() {
                 // A release or an outage may have gone unannounced, so the answer needs a new read.
-                (last, end) = (Some(self.ask()), Some(Instant::now() + overtime));
+                last = Some(self.ask());
+                end = Some(Instant::now() + overtime);
                 continue;
             }
             let reading = readings.borrow_and_update().clone();
@@ -81,6 +91,26 @@ impl Watch {
                 return Err(WaitError::NoQuorum { resource, faults });
             }
         }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Wakeup {
+    NewReading,
+    TimeIsUp,
+    /// The process was frozen during the last read, which therefore has not had its time (H9).
+    Thawed,
+}
+
+async fn next_wakeup(
+    context: &Context,
+    readings: &mut Receiver<Arc<Reading>>,
+    end: Option<Instant>,
+) -> Result<Wakeup, WaitError> {
+    tokio::select! {
+        biased;
+        () = sleep_until(&context.runtime, end.unwrap_or_else(Instant::now)), if end.is_some() => Ok(Wakeup::TimeIsUp),
+        changed = readings.changed() => changed.map(|()| Wakeup::NewReading).map_err(|_| WaitError::ShutDown),
     }
 }
 

@@ -16,6 +16,7 @@
 //! | `distant/` | a scenario with unequal distances, slow nodes and a minority that is down, which also checks the clients' answers |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
+//! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
 //! | `queue/` | many waiters for one lock: their cost, their order, and idle time under faults |
@@ -31,6 +32,7 @@ mod clock;
 mod distant;
 mod evictions;
 mod faults;
+mod frozen_reads;
 mod heartbeats;
 mod jobs;
 mod latency;
