@@ -49,6 +49,7 @@ const LOCK: Rows = &[
     &["lease", "waiting"],
     &["hold", "inspect"],
     &["failure", "holders", "subscription"],
+    &["reads"],
 ];
 
 const REQUEST: Rows = &[
