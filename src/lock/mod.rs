@@ -14,6 +14,7 @@
 //! | `deadline.rs` | when an acquire must answer |
 //! | `failure.rs` | why an attempt failed |
 //! | `holders.rs` | looks up which client holds a lock |
+//! | `reads.rs` | repeats a read that a freeze of the process has spoilt |
 
 pub(crate) mod acquire;
 pub(crate) mod deadline;
@@ -22,5 +23,6 @@ mod hold;
 pub(crate) mod holders;
 pub(crate) mod inspect;
 pub(crate) mod lease;
+mod reads;
 mod subscription;
 pub(crate) mod waiting;
