@@ -66,11 +66,14 @@ impl Deadline {
         self.limit().is_some_and(|limit| Instant::now() >= limit)
     }
 
-    /// Records that the attempts from now on decide the call's answer, if the limit is reached. Returns whether that is new.
-    pub(crate) fn end_wait_if_due(&mut self) -> bool {
-        let is_due = self.is_waiting && self.has_reached_limit();
-        self.is_waiting &= !is_due;
-        is_due
+    /// Records that the attempts from now on decide the call's answer, if the limit is reached.
+    pub(crate) fn end_wait_if_due(&mut self) {
+        self.is_waiting &= !self.has_reached_limit();
+    }
+
+    pub(crate) fn overtime_used(&self) -> Duration {
+        self.overtime_began
+            .map_or(Duration::ZERO, |began| began.elapsed())
     }
 
     /// Lets the overtime count from this time, unless it runs already or the call still waits.

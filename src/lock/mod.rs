@@ -14,6 +14,7 @@
 //! | `deadline.rs` | when an acquire must answer |
 //! | `failure.rs` | why an attempt failed |
 //! | `holders.rs` | looks up which client holds a lock |
+//! | `rivals.rs` | which owners have stayed through a call's split votes |
 //! | `reads.rs` | repeats a read that a freeze of the process has spoilt |
 
 pub(crate) mod acquire;
@@ -24,5 +25,6 @@ pub(crate) mod holders;
 pub(crate) mod inspect;
 pub(crate) mod lease;
 mod reads;
+mod rivals;
 mod subscription;
 pub(crate) mod waiting;

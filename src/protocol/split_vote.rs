@@ -84,28 +84,25 @@ pub(crate) fn next_step(prospect: Prospect, role: Role, phase: Phase, are_replie
     }
 }
 
-/// Returns after how long the reply of a node with this round trip is late. The time grows with the call's `splits` with one rival,
-/// because a rival that stays is dead or holds the lock, and only the slow node can tell which.
-pub(crate) fn patience(round_trip: Duration, splits: u32) -> Duration {
-    doubled(MIN_PATIENCE, splits) + ROUND_TRIPS_TO_REPLY * round_trip
+/// Returns after how long the reply of a node with this round trip is late.
+pub(crate) fn patience(round_trip: Duration) -> Duration {
+    MIN_PATIENCE + ROUND_TRIPS_TO_REPLY * round_trip
 }
 
 /// Returns the time between two requests of a contender that has asked again this often. The losers' deletions take half a
 /// round trip to reach the nodes.
 pub(crate) fn pause(round_trip: Duration, repeats: u32) -> Duration {
-    doubled(MIN_PAUSE, repeats / REPEATS_PER_DOUBLING).max(round_trip / 2)
+    let doublings = MAX_DOUBLINGS.min(repeats / REPEATS_PER_DOUBLING);
+    (MIN_PAUSE * (1 << doublings)).max(round_trip / 2)
 }
 
-/// Returns for how long a loser leaves free nodes to the winner. `random` is between 0 and 1, so that the losers do not split the
-/// vote again.
-pub(crate) fn backoff(round_trip: Duration, splits: u32, random: f64) -> Duration {
-    doubled(MIN_BACKOFF, splits)
+/// Returns for how long a loser leaves free nodes to the winner, if the votes have been split for `elapsed`. `random` is between 0 and 1,
+/// so that the losers do not split the vote again.
+pub(crate) fn backoff(round_trip: Duration, elapsed: Duration, random: f64) -> Duration {
+    MIN_BACKOFF
         .max(2 * round_trip)
+        .max(elapsed / 2)
         .mul_f64(1.0 + random)
-}
-
-fn doubled(time: Duration, times: u32) -> Duration {
-    time * (1 << times.min(MAX_DOUBLINGS))
 }
 
 #[cfg(test)]

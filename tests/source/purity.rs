@@ -49,7 +49,7 @@ const LOCK: Rows = &[
     &["lease", "waiting"],
     &["hold", "inspect"],
     &["failure", "holders", "subscription"],
-    &["reads"],
+    &["deadline", "reads", "rivals"],
 ];
 
 const REQUEST: Rows = &[

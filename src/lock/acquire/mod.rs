@@ -103,7 +103,9 @@ impl Acquire {
 
     /// Counts a failed attempt. Returns when to retry, or `None` if the acquire gives up.
     fn next_attempt(&mut self, failure: &AttemptFailure) -> Option<Instant> {
-        self.retry.count_splits(failure);
+        if failure.kind.is_split() {
+            self.retry.rivals.meet(&failure.votes, failure.began);
+        }
         let retry_at = self
             .retry
             .next_attempt(failure.quorum_reachable(), fastrand::u32(..));

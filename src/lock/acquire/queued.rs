@@ -108,7 +108,7 @@ impl Acquire {
 
     /// Ends a wait whose time is up, with a recent failure of the queue or with an attempt of its own.
     async fn final_attempt(&mut self, ticket: &Ticket) -> Result<Lease, AcquireError> {
-        self.retry.end_wait_if_due();
+        self.retry.deadline.end_wait_if_due();
         let began = Instant::now();
         let overtime = self
             .retry

@@ -155,7 +155,7 @@ impl AcquireAll {
     /// Makes one attempt for all missing resources. If the time is up, a split vote must not be the result (W3).
     async fn attempt(&mut self) -> Result<(), PartFailure> {
         loop {
-            self.retry.end_wait_if_due();
+            self.retry.deadline.end_wait_if_due();
             let Err((number, failure)) = self.attempt_with_retry().await else {
                 return Ok(());
             };

@@ -20,8 +20,6 @@ use crate::sys::timer::timeout;
 
 /// For this long after a node was late, attempts break ties without that node.
 const UNRESPONSIVE_FOR: Duration = Duration::from_secs(1);
-/// A call that has met the same rival this often waits for that node again.
-const SPLITS_WITHOUT_LATE_NODES: u32 = 3;
 
 /// Who is in the way of an attempt on one node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,13 +99,12 @@ impl Acquire {
         let nodes = round.nodes();
         let late_at = |number: usize| {
             let round_trip = nodes[number].round_trip().unwrap_or(round.round_trip());
-            round.asked_at(number) + patience(round_trip, self.retry.splits())
+            round.asked_at(number) + patience(round_trip)
         };
-        let is_stuck = self.retry.splits() >= SPLITS_WITHOUT_LATE_NODES;
-        let awaited = round
-            .silent()
-            .filter(|number| is_stuck || !nodes.is_unresponsive(*number));
-        awaited.map(late_at).max().unwrap_or(round.started)
+        let awaited = round.silent().filter(|number| !nodes.is_unresponsive(*number));
+        let usual = awaited.map(late_at).max().unwrap_or(round.started);
+        // A rival that stays may be dead or hold the lock, and only the slow nodes can tell which.
+        usual + self.retry.rivals.have_stayed_for(&round.votes(), round.started)
     }
 
     fn role(&self, claim: &PendingClaim, repeats: u32) -> Role {

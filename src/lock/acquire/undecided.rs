@@ -45,7 +45,7 @@ impl Content {
 impl Acquire {
     /// Makes attempts until the lock is granted or held, or until a split vote has outlasted the overtime.
     pub(super) async fn last_attempt(&mut self) -> Result<Lease, AttemptFailure> {
-        self.retry.end_wait_if_due();
+        self.retry.deadline.end_wait_if_due();
         loop {
             match self.attempt(Attempt::default()).await {
                 Ok(lease) => return Ok(lease),
@@ -60,7 +60,7 @@ impl Acquire {
         if !failure.kind.is_split() {
             return Err(failure);
         }
-        self.retry.end_wait_if_due();
+        self.retry.deadline.end_wait_if_due();
         self.retry.deadline.begin_overtime(failure.began);
         match self
             .retry
@@ -75,19 +75,19 @@ impl Acquire {
             },
             Phase::Over => self.await_connecting_node(&failure).await?,
         }
-        self.retry.count_splits(&failure);
+        self.retry.rivals.meet(&failure.votes, failure.began);
         Ok(())
     }
 
     /// Waits until a quorum of the nodes agrees. Fails if that quorum shows a holder.
     async fn yield_to_winner(&self, split: &AttemptFailure) -> Result<(), AttemptFailure> {
         let began = Instant::now();
-        let splits = self.retry.splits();
-        let groups_until = began + patience(self.round_trip(split.round_trip), splits);
+        let elapsed = self.retry.deadline.overtime_used();
+        let groups_until = began + patience(self.round_trip(split.round_trip)) + elapsed;
         let agreed = self.read_until_agreed(split, groups_until).await;
         let content = agreed.map_err(|votes| AttemptFailure::after(FailureKind::Held, &votes))?;
         if content == Content::Nothing {
-            let backoff = backoff(split.round_trip, splits, fastrand::f64());
+            let backoff = backoff(split.round_trip, elapsed, fastrand::f64());
             sleep_until(&self.context.runtime, began + backoff).await;
         }
         Ok(())
@@ -99,7 +99,7 @@ impl Acquire {
             && wait_for_returning_node(&split.votes, self.settings.guard, limit, &self.context).await
         {
             // A node that fails each request at once must not cause a busy loop.
-            let backoff = backoff(Duration::ZERO, 0, fastrand::f64());
+            let backoff = backoff(Duration::ZERO, Duration::ZERO, fastrand::f64());
             sleep_until(&self.context.runtime, Instant::now() + backoff).await;
             return Ok(());
         }

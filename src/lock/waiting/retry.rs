@@ -5,8 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::lock::deadline::Deadline;
-use crate::lock::failure::AttemptFailure;
-use crate::node::OwnerToken;
+use crate::lock::rivals::Rivals;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::FAIL_OVER_TIMEOUT;
 
@@ -46,9 +45,7 @@ pub(crate) struct Retry {
     attempts: u32,
     /// Failed attempts since the last reset of the back-off.
     failures: u32,
-    splits: u32,
-    /// The owners that the last split vote has shown.
-    rivals: Box<[OwnerToken]>,
+    pub(crate) rivals: Rivals,
     /// How long nodes may be out of reach before `forever()` ends.
     outage_limit: Duration,
     out_of_reach_since: Option<Instant>,
@@ -65,42 +62,13 @@ impl Retry {
         Retry {
             deadline,
             backoff,
-            splits: 0,
-            rivals: Box::default(),
+            rivals: Rivals::default(),
             head_start,
             attempts: 0,
             failures: 0,
             outage_limit,
             out_of_reach_since: None,
             is_contended: false,
-        }
-    }
-
-    /// Returns how many attempts in a row have split the votes with the same rival.
-    pub(crate) fn splits(&self) -> u32 {
-        self.splits
-    }
-
-    pub(crate) fn count_splits(&mut self, failure: &AttemptFailure) {
-        if !failure.kind.is_split() {
-            self.splits = 0;
-            return;
-        }
-        let rivals: Box<[_]> = failure.votes.owners().into_iter().collect();
-        // The keys of other libraries cannot be told apart.
-        let has_stayed = rivals.is_empty() || rivals.iter().any(|rival| self.rivals.contains(rival));
-        self.splits = if has_stayed {
-            self.splits.saturating_add(1)
-        } else {
-            1
-        };
-        self.rivals = rivals;
-    }
-
-    /// Ends the wait if its limit is reached. The overtime then begins with short delays.
-    pub(crate) fn end_wait_if_due(&mut self) {
-        if self.deadline.end_wait_if_due() {
-            self.splits = 0;
         }
     }
 

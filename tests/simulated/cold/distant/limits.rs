@@ -48,7 +48,11 @@ pub(super) fn calls(run: &mut Run) {
     let situation = draw(run);
     run.world.note("situation", format_args!("{situation:?}"));
     let signal = CancellationToken::new();
-    let contenders = run.world.rng.usize(1..=3);
+    let mut contenders = run.world.rng.usize(1..=3);
+    if situation.is_multi_lock && situation.limit > 0 {
+        // Multi-locks that wait take their resources one by one (C2), so at their limits each may rightly find the other's held.
+        contenders = 1;
+    }
     let answers = Vec::from_iter((0..contenders).map(|_| start_caller(run, &situation, &signal)));
     if situation.is_short_lived {
         run.world.note("short-lived callers", "");
