@@ -95,5 +95,20 @@ since_0_2_3() {
     exits 0 quorlock release "$handle"
 }
 
+since_0_2_4() {
+    exits 0 quorlock wait --no-wait deploy
+    handle=$(quorlock acquire --note 'build 7' deploy)
+    exits 75 quorlock wait --no-wait deploy
+    exits 9 quorlock wait --no-wait -E 9 deploy
+    exits 0 quorlock release "$handle"
+    exits 0 quorlock wait --wait 30s deploy
+    exits 69 quorlock testbed --nodes 3 --dead 2 -- quorlock wait --no-wait -E 0 --connect-timeout 1s deploy
+}
+
+# One node must be down, and another must have a stale key of `job`.
+split_vote_since_0_2_4() {
+    exits 69 quorlock run --no-restart-guard --no-wait --ttl 10s -E 0 job -- true
+}
+
 "$1"
 echo 'all is well'

@@ -33,6 +33,19 @@ async fn a_script_of_0_2_3_works() {
     assert_script_works(testbed, "since_0_2_3").await;
 }
 
+#[tokio::test]
+async fn a_script_of_0_2_4_works() {
+    assert_script_works(testbed().await, "since_0_2_4").await;
+}
+
+#[tokio::test]
+async fn a_script_of_0_2_4_notices_a_split_vote() {
+    let testbed = testbed().await;
+    common::tell(&testbed.nodes()[0], &["SET", "quorlock:job", "stale"]).await;
+    testbed.nodes()[1].kill().await.unwrap();
+    assert_script_works(testbed, "split_vote_since_0_2_4").await;
+}
+
 async fn assert_script_works(testbed: Testbed, function: &str) {
     let mut script = with_tool_on_path("bash", &testbed.urls());
     script.arg(records().join("script.sh")).arg(function);

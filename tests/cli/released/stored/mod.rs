@@ -2,10 +2,12 @@
 //!
 //! A fixture has a line for each key: its name, its life in milliseconds or `-`, and its value. Words in braces stand for what
 //! depends on the test's servers and on the time. The value `cells NUMBER=COUNTER ...` stands for a binary table of counters.
+//! A value that ends in ` doubles NUMBER ...` ends in these numbers as little-endian doubles.
 
 mod of_0_2_1;
 mod of_0_2_2;
 mod of_0_2_3;
+mod of_0_2_4;
 mod until_0_2_0;
 
 use std::fs;
@@ -38,21 +40,25 @@ impl Stored {
         let stored = Stored { testbed, now_ms };
         for (node, fixture) in stored.testbed.nodes().iter().zip(fixtures) {
             tell(node, &["FLUSHALL"]).await;
-            let text = stored.filled_in(node, fixture).await;
-            for line in text.lines().filter(|line| !line.starts_with('#')) {
-                let (key, rest) = line.split_once(' ').unwrap();
-                let (life, value) = rest.trim_start().split_once(' ').unwrap();
-                let is_of_other_shard = node.command(&["EXISTS", key]).await.unwrap().is_error();
-                if is_of_other_shard {
-                    continue;
-                }
-                store(node, key, value.trim_start()).await;
-                if life != "-" {
-                    tell(node, &["PEXPIRE", key, life]).await;
-                }
-            }
+            stored.add(node, fixture).await;
         }
         stored
+    }
+
+    async fn add(&self, node: &TestNode, fixture: &str) {
+        let text = self.filled_in(node, fixture).await;
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            let (key, rest) = line.split_once(' ').unwrap();
+            let (life, value) = rest.trim_start().split_once(' ').unwrap();
+            let is_of_other_shard = node.command(&["EXISTS", key]).await.unwrap().is_error();
+            if is_of_other_shard {
+                continue;
+            }
+            store(node, key, value.trim_start()).await;
+            if life != "-" {
+                tell(node, &["PEXPIRE", key, life]).await;
+            }
+        }
     }
 
     async fn filled_in(&self, node: &TestNode, fixture: &str) -> String {
@@ -133,7 +139,9 @@ impl Stored {
 
 async fn store(node: &TestNode, key: &str, value: &str) {
     let Some(cells) = value.strip_prefix("cells ") else {
-        tell(node, &["SET", key, &value.replace("\\n", "\n")]).await;
+        common::ask::<()>(&node.direct_url(), &[b"SET", key.as_bytes(), &bytes(value)])
+            .await
+            .unwrap();
         return;
     };
     for cell in cells.split(' ') {
@@ -144,4 +152,13 @@ async fn store(node: &TestNode, key: &str, value: &str) {
         )
         .await;
     }
+}
+
+fn bytes(value: &str) -> Vec<u8> {
+    let (text, doubles) = value.split_once(" doubles ").unwrap_or((value, ""));
+    let mut bytes = text.replace("\\n", "\n").replace("\\0", "\0").into_bytes();
+    for number in doubles.split_whitespace() {
+        bytes.extend(number.parse::<f64>().unwrap().to_le_bytes());
+    }
+    bytes
 }
