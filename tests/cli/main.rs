@@ -15,6 +15,7 @@ mod operating;
 mod process;
 mod recipes;
 mod released;
+mod situations;
 mod support;
 mod testbeds;
 
