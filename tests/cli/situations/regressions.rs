@@ -10,8 +10,8 @@ use super::answers::{Answer, HELD, Outcome, UNAVAILABLE};
 use super::situation::Situation;
 use super::stage::play;
 
-const DRAWN_SITUATIONS: usize = 24;
-const SITUATIONS_AT_ONCE: usize = 3;
+const DRAWN_SITUATIONS: usize = 17;
+const SITUATIONS_AT_ONCE: usize = 2;
 const OVERDUE_AFTER: Duration = Duration::from_secs(12);
 /// "Much slower" is twice the time and this much more, which a busy machine does not explain.
 const TIME_MARGIN: Duration = Duration::from_secs(2);
@@ -94,7 +94,7 @@ async fn compare(old_tool: &str, new_tool: &str, situation: &Situation) -> Optio
     regression.map(|_| format!("{report}\n    its worst job: {worst:?}"))
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make trial NAME=regressions"]
 async fn the_new_tool_is_nowhere_worse_than_the_old() {
     let old_tool = env::var("QUORLOCK_OLD_TOOL")

@@ -18,12 +18,16 @@ use crate::support::{finish, on_all, program, text};
 /// The tie-break of a split vote is random, so one job would often miss a fault.
 const JOBS: u32 = 8;
 /// Keeps the jobs from competing for the processors.
-const TIME_BETWEEN_JOBS: Duration = Duration::from_millis(250);
+const TIME_BETWEEN_JOBS: Duration = Duration::from_millis(700);
 
 /// Returns the outcomes of several jobs, each with a lock of its own. An answer is overdue after `limit`.
+///
+/// Needs a runtime with a worker thread. Starting a process blocks the test's thread, which would stall the forwarders.
 pub(super) async fn play(tool: &str, situation: &Situation, limit: Duration) -> Vec<Outcome> {
     let stage = Stage::start(tool, situation).await;
-    stage.allow_ttl().await;
+    stage.prepare(&["window", situation.ttl]).await;
+    // A list of nodes that was never used grants no locks for some seconds if a node is missing (M8).
+    stage.prepare(&["run", "--wait=1m", "first", "--", "true"]).await;
     stage.apply_conditions().await;
     let play_job = async |job| {
         sleep(TIME_BETWEEN_JOBS * job).await;
@@ -63,11 +67,12 @@ impl<'a> Stage<'a> {
         }
     }
 
-    async fn allow_ttl(&self) {
+    /// Runs the tool near all nodes.
+    async fn prepare(&self, arguments: &[&str]) {
         let urls = Vec::from_iter(self.forwarders.iter().map(Forwarder::url));
-        let mut window = program(self.tool, &urls);
-        window.args(["window", "--connect-timeout=1m", self.situation.ttl]);
-        let output = finish(window).await;
+        let mut command = program(self.tool, &urls);
+        command.env("QUORLOCK_CONNECT_TIMEOUT", "1m").args(arguments);
+        let output = finish(command).await;
         assert!(output.status.success(), "{}", text(&output.stderr));
     }
 
