@@ -252,7 +252,7 @@ impl PartitionCount {
                     // Only a confirmed master is written to. The write is sent now, because the check may end without this slot.
                     let write = stores_if_missing.then(|| self.send_read(&master, key, true));
                     match (early.await, write) {
-                        (Ok(Value::Nil), Some(write)) => write.await,
+                        (Ok(Value::Nil) | Err(_), Some(write)) => write.await,
                         (reply, _) => reply,
                     }
                 }
