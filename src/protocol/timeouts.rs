@@ -70,6 +70,8 @@ pub(crate) const RECONNECT_GRACE: Duration = Duration::from_millis(50);
 /// How long a node that has just connected may take to store the client's registration, which its votes need in order to count.
 /// This is the longest heartbeat period, after which a registration is too old to count (M3).
 pub(crate) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// A timeout that is noticed later than this shows a frozen process, and not a server that hangs (D3).
+pub(crate) const MAX_TIMER_DELAY: Duration = Duration::from_secs(1);
 /// How often the state of user-implemented nodes is read during a wait. Unlike Redis nodes, they cannot signal a change.
 pub(crate) const CUSTOM_NODE_REFRESH: Duration = Duration::from_millis(50);
 

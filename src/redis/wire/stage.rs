@@ -8,10 +8,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use crate::node::Fault;
+use crate::protocol::timeouts::MAX_TIMER_DELAY;
 use crate::sys::mutex::lock;
-
-/// A timeout that is noticed later than this shows a frozen process, and not a server that hangs (D3).
-const MAX_TIMER_DELAY: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     static PROGRESS: Progress;

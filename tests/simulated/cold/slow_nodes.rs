@@ -125,6 +125,24 @@ fn a_call_does_not_wait_for_a_server_that_is_known_to_hang() {
     }
 }
 
+#[test]
+fn a_freeze_while_connecting_is_no_outage() {
+    run_once(0, &["done"], |seed, ledger| {
+        let mut world = World::with_three_nodes(seed, ledger);
+        let client = world.start(&NODES, async |host, builder| {
+            let redlock = builder.connect().await.unwrap();
+            drop(redlock.lock("job").try_acquire().await.unwrap());
+            host.note("done", "");
+        });
+        client.routes.latencies = vec![Latency::Constant(20); 3];
+        world.pass(10);
+        world.processes[0].is_frozen = true;
+        world.pass(20_000);
+        world.processes[0].thaw(world.now, false);
+        world.pass(5_000);
+    });
+}
+
 /// Leaves an owner's key on these nodes.
 fn leave_key(world: &mut World, nodes: &[usize]) {
     let asks_at = world.now + CONNECTED;

@@ -10,7 +10,7 @@ use crate::error::ConnectError;
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Fault, ListConflict, NodeState, Unfit};
 use crate::protocol::quorum::quorum;
-use crate::protocol::timeouts::FIRST_HEARTBEAT_DELAY;
+use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MAX_TIMER_DELAY};
 use crate::redis::{Participation, RedisConnector, Settings};
 use crate::request::health::{self, Health};
 use crate::request::{NodeHealth, NodeSet, Nodes};
@@ -39,6 +39,7 @@ pub(super) async fn wait_for_quorum(
     // `connect` does not wait for the restart guard, hence zero. `Some` still makes it wait for the short check, on the first use
     // of a node list, that no other client uses these servers with a different list.
     let guard = settings.rules.is_guarded.then_some(Duration::ZERO);
+    let mut was_frozen = false;
     loop {
         let health = Health::of(set, nodes, guard);
         match wait.check(&health) {
@@ -49,7 +50,13 @@ pub(super) async fn wait_for_quorum(
             None => {}
         }
         let limit = wait.next_deadline().saturating_duration_since(Instant::now());
+        let due = Instant::now() + limit;
         health::outdated(runtime, vec![health], limit).await;
+        if due.elapsed() > MAX_TIMER_DELAY && !was_frozen {
+            // The nodes have not had their time. Only once, so that the wait ends in a process that keeps freezing.
+            was_frozen = true;
+            wait.deadline = Instant::now() + settings.timeout;
+        }
     }
 }
 
