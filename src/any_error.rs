@@ -142,7 +142,9 @@ impl Error {
             | Error::Connect(ConnectError::NoQuorum { .. } | ConnectError::OtherNodes(_))
             | Error::Extend(ExtendError::NoQuorum { .. })
             | Error::Attach(AttachError::NoQuorum { .. })
-            | Error::Wait(WaitError::Held { .. } | WaitError::NoQuorum { .. })
+            | Error::Wait(
+                WaitError::Held { .. } | WaitError::NoQuorum { .. } | WaitError::Overloaded { .. },
+            )
             | Error::Period(PeriodError::NoQuorum { .. }) => true,
             Error::Run(error) => error.is_retryable(),
             _ => false,

@@ -56,6 +56,7 @@ pub mod reference {
         /// The figures of busy locks are in [`fleet`].
         pub mod contended {}
         page!(fleet, "../docs/reference/benchmarks/fleet.md");
+        page!(overload, "../docs/reference/benchmarks/overload.md");
         page!(partitions, "../docs/reference/benchmarks/partitions.md");
         page!(uncontended, "../docs/reference/benchmarks/uncontended.md");
     }
@@ -88,6 +89,7 @@ pub mod design {
     page!(groups, "../docs/design/groups.md");
     page!(holders, "../docs/design/holders.md");
     page!(leases, "../docs/design/leases.md");
+    page!(overload, "../docs/design/overload.md");
     page!(parking, "../docs/design/parking.md");
     page!(testing, "../docs/design/testing.md");
     page!(waiting, "../docs/design/waiting.md");

@@ -135,6 +135,22 @@ pub enum AcquireError {
          that lives as long as locks are taken, or set own_thread(true) on the builder"
     )]
     RuntimeEnded,
+    /// This client gets more calls than it can pass to its nodes, and has shed this one: its time ran out before it was admitted, or
+    /// [too many calls](crate::RedlockBuilder::max_waiting_calls) were waiting. The nodes are up, and the lock may be free.
+    #[error(
+        "{resource:?} was not locked, because this client is overloaded: it gets more calls than it can pass to its nodes \
+         (shed after {}); try again later, or make fewer calls at a time",
+        short(*.waited)
+    )]
+    #[non_exhaustive]
+    Overloaded {
+        /// The requested resource.
+        resource: Arc<str>,
+        /// The number of attempts that were admitted before, which is usually zero.
+        attempts: u32,
+        /// The duration of the call.
+        waited: Duration,
+    },
 }
 
 impl From<End> for AcquireError {
@@ -149,10 +165,11 @@ impl From<End> for AcquireError {
 impl AcquireError {
     /// The [`kind`](Self::kind)s of the errors that are neither contention nor the caller's mistake. Metrics declare
     /// these as label values.
-    pub(crate) const OF_NODES: [&str; 4] = ["no_quorum", "undecided", "other_nodes", "too_late"];
+    pub(crate) const FAILURES: [&str; 5] =
+        ["no_quorum", "undecided", "other_nodes", "too_late", "overloaded"];
 
     /// Returns the error's name, for logs and programs: `held`, `no_quorum`, `undecided`, `other_nodes`, `too_late`, `config`,
-    /// `scope_lost`, `other_kind`, `too_many_readers`, `shut_down` or `runtime_ended`.
+    /// `scope_lost`, `other_kind`, `too_many_readers`, `shut_down`, `runtime_ended` or `overloaded`.
     pub fn kind(&self) -> &'static str {
         match self {
             AcquireError::Config(_) => "config",
@@ -166,6 +183,7 @@ impl AcquireError {
             AcquireError::TooManyReaders { .. } => "too_many_readers",
             AcquireError::ShutDown => "shut_down",
             AcquireError::RuntimeEnded => "runtime_ended",
+            AcquireError::Overloaded { .. } => "overloaded",
         }
     }
 
@@ -193,6 +211,7 @@ impl AcquireError {
             AcquireError::Held { attempts, waited, .. }
             | AcquireError::NoQuorum { attempts, waited, .. }
             | AcquireError::Undecided { attempts, waited, .. }
+            | AcquireError::Overloaded { attempts, waited, .. }
             | AcquireError::OtherNodes { attempts, waited, .. }
             | AcquireError::TooLate { attempts, waited, .. } => Some((*attempts, *waited)),
             AcquireError::Config(_)
@@ -213,6 +232,7 @@ impl AcquireError {
             | AcquireError::TooLate { votes, .. } => Some(votes),
             AcquireError::Config(_)
             | AcquireError::OtherNodes { .. }
+            | AcquireError::Overloaded { .. }
             | AcquireError::OtherKind { .. }
             | AcquireError::TooManyReaders { .. }
             | AcquireError::ScopeLost(_)

@@ -38,6 +38,15 @@ pub enum WaitError {
     /// The client was [shut down](crate::Redlock::shutdown), or the runtime that it was connected on has ended.
     #[error("this Redlock was shut down, or its tokio runtime has ended: connect a new one")]
     ShutDown,
+    /// This client gets more calls than it can pass to its nodes, and the time ran out before the lock could be read.
+    #[error(
+        "{resource:?} may be held or free, because this client is overloaded; try again later, or make fewer calls at a time"
+    )]
+    #[non_exhaustive]
+    Overloaded {
+        /// The lock's name.
+        resource: Arc<str>,
+    },
 }
 
 impl WaitError {

@@ -62,6 +62,14 @@ impl Deadline {
         }
     }
 
+    /// Returns when the wait for admission ends. A single attempt may wait for a request timeout (O4).
+    pub(crate) fn limit_of_admission(&self) -> Option<Instant> {
+        match self.wait {
+            Wait::Try | Wait::Within(Duration::ZERO) => Some(self.started + self.request_timeout),
+            Wait::Within(_) | Wait::Forever => self.limit(),
+        }
+    }
+
     pub(crate) fn has_reached_limit(&self) -> bool {
         self.limit().is_some_and(|limit| Instant::now() >= limit)
     }
@@ -69,6 +77,10 @@ impl Deadline {
     /// Records that the attempts from now on decide the call's answer, if the limit is reached.
     pub(crate) fn end_wait_if_due(&mut self) {
         self.is_waiting &= !self.has_reached_limit();
+    }
+
+    pub(crate) fn is_in_overtime(&self) -> bool {
+        self.overtime_began.is_some()
     }
 
     pub(crate) fn overtime_used(&self) -> Duration {

@@ -59,6 +59,8 @@ pub(crate) enum FailureKind {
     TooLate,
     /// Nodes' clocks jumped forward, so the keys on a quorum may already have expired.
     ClocksJumped,
+    /// The attempt was not admitted in time, and nothing was sent (O4).
+    Shed,
 }
 
 impl FailureKind {
@@ -85,6 +87,7 @@ impl FailureKind {
             FailureKind::BlockedByOwnKeys | FailureKind::OwnKeysRemain => "own_leftovers",
             FailureKind::TooLate => "too_late",
             FailureKind::ClocksJumped => "clocks_moved",
+            FailureKind::Shed => "overloaded",
         }
     }
 }
@@ -105,7 +108,7 @@ impl AttemptFailure {
         }
     }
 
-    /// Returns a failure that happened after the lock was granted, for example while the rest of a multi-lock was acquired.
+    /// Returns a failure that no round of acquires has shown, for example one that happened while the rest of a multi-lock was acquired.
     pub(crate) fn after(kind: FailureKind, votes: &Votes) -> AttemptFailure {
         AttemptFailure {
             kind,

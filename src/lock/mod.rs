@@ -15,7 +15,7 @@
 //! | `failure.rs` | why an attempt failed |
 //! | `holders.rs` | looks up which client holds a lock |
 //! | `rivals.rs` | which owners have stayed through a call's split votes |
-//! | `reads.rs` | repeats a read that a freeze of the process has spoilt |
+//! | `reads.rs` | admits a read, and repeats one that a freeze of the process has spoilt |
 
 pub(crate) mod acquire;
 pub(crate) mod deadline;

@@ -1,4 +1,4 @@
-//! Carries reads over a freeze of this process (H9).
+//! What all users' reads share: they wait for admission (O1), and outlast a freeze of this process (H9).
 //!
 //! After a freeze, timeouts have passed, replies are old, the heartbeat has expired, and the servers may have closed the connections.
 //! None of that is an outage, and a read is safe to repeat.
@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::node::{Fault, NodeState};
+use crate::request::admission::{Demand, Lane, Shed};
 use crate::request::context::Context;
 use crate::request::health::{self, Health};
 use crate::request::{NodeHealth, Nodes};
@@ -92,4 +93,30 @@ async fn recovers(context: &Context, nodes: &Nodes, node: usize, fault: &Fault, 
     };
     let health = health::wait_until(&context.runtime, &context.set, nodes, limit, is_settled).await;
     health.can_recover() && has_recovered(&health.nodes[node])
+}
+
+/// Waits for the admission of a user's read, for as long as the read itself may take (O4).
+pub(super) async fn admit(context: &Context) -> Result<(), Fault> {
+    let demand = demand(Some(Instant::now() + context.read_timeout));
+    context
+        .admission
+        .admit(demand)
+        .await
+        .map_err(|Shed| Fault::Overloaded)
+}
+
+/// Waits for the admission of a read that is never shed.
+pub(super) async fn await_admission(context: &Context) {
+    let admitted = context.admission.admit(demand(None)).await;
+    debug_assert!(admitted.is_ok());
+}
+
+fn demand(until: Option<Instant>) -> Demand {
+    Demand {
+        lane: Lane::Reads,
+        // The key, and its queue or the node's incarnation.
+        requests: 2,
+        started: Instant::now(),
+        until,
+    }
 }

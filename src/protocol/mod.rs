@@ -12,6 +12,7 @@
 //! | `group.rs` | which readers, permits and writers may hold a lock together |
 //! | `node/` | whether a node is connected, and whether its votes count |
 //! | `set/` | which nodes form the set, and when a restarted node may vote again |
+//! | `load_limit.rs` | how many requests may wait at a node |
 //! | `node_clock.rs` | what a server's clock shows |
 //! | `ttl.rs`, `backoff.rs`, `timeouts.rs` | recommended TTLs, retry delays, and the fixed timeouts of connections |
 //! | `format.rs` | the version of the stored data |
@@ -21,6 +22,7 @@ pub(crate) mod expiry;
 pub(crate) mod fencing;
 pub(crate) mod format;
 pub(crate) mod group;
+pub(crate) mod load_limit;
 pub(crate) mod node;
 pub(crate) mod node_clock;
 pub(crate) mod quorum;

@@ -10,12 +10,14 @@
 //! | `cleanup/` | repeats a deletion until the node confirms it, or the key expires |
 //! | `round/` | sends one request to all nodes, and counts the votes |
 //! | `context/` | the runtime, clock and node set of a client |
+//! | `admission/` | lets new calls wait while the nodes have no room |
 //! | `outstanding.rs` | the caller's end of a request |
 //! | `voters/` | the trait that nodes implement, and a client's set of nodes |
 //! | `broadcast.rs` | the nodes' end of a request |
 //! | `key/` | what the client knows of each key that it may have set |
 //! | `outcome.rs`, `operation.rs` | what nodes answer, and what they are asked |
 
+pub(crate) mod admission;
 mod broadcast;
 pub(crate) mod claim;
 pub(crate) mod cleanup;
@@ -35,4 +37,4 @@ pub(crate) use outstanding::Outstanding;
 pub(crate) use voters::health;
 pub(crate) use voters::nodes::{Nodes, begin_in_one_call, in_one_call, listen_to_all};
 pub(crate) use voters::set::{Connector, NodeSet};
-pub(crate) use voters::voter::{Baseline, Delivery, Inspect, NodeHealth, Voter};
+pub(crate) use voters::voter::{Baseline, Delivery, Inspect, Load, NodeHealth, Voter};

@@ -115,6 +115,11 @@ impl GaugeGuard {
         GaugeGuard::new("quorlock_waiters", &[label_pair(label)])
     }
 
+    /// Counts a call that waits for admission.
+    pub(crate) fn awaiting_admission() -> GaugeGuard {
+        GaugeGuard::new("quorlock_calls_awaiting_admission", &[])
+    }
+
     /// Counts a lease that is held.
     pub(crate) fn lease(label: Label) -> GaugeGuard {
         GaugeGuard::new("quorlock_leases_held", &[label_pair(label)])
@@ -315,6 +320,7 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
     // This counts acquires that need a second round of requests to agree on a fencing token. Most processes never have one, so
     // export a zero: a dashboard panel without a series looks broken.
     metrics::counter!("quorlock_token_second_rounds_total", &[label_pair(None)]).increment(0);
+    metrics::gauge!("quorlock_calls_awaiting_admission").increment(0);
     metrics::gauge!("quorlock_set_version").increment(0);
     metrics::gauge!("quorlock_set_changing").increment(0);
 
@@ -365,6 +371,11 @@ pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
             "1 while a change of the set of nodes is under way.",
         ),
         ("quorlock_waiters", Count, "Acquires that wait."),
+        (
+            "quorlock_calls_awaiting_admission",
+            Count,
+            "Calls that wait because the nodes have no room for their requests.",
+        ),
         ("quorlock_leases_held", Count, "Leases held by this process."),
         (
             "quorlock_leftover_keys",

@@ -57,6 +57,7 @@ const REQUEST: Rows = &[
     &["claim"],
     &["cleanup", "round"],
     &["context", "outstanding"],
+    &["admission"],
     &["voters"],
     &["broadcast"],
     &["key"],

@@ -78,7 +78,7 @@ impl Redlock {
             .inner
             .inspector_of(&resource)
             .await
-            .inspect(resource, key)
+            .admit_and_inspect(resource, key)
             .await)
     }
 

@@ -34,6 +34,7 @@ const NEW_HOLD: Duration = Duration::from_millis(40);
 impl Acquire {
     /// Tries to acquire the lock, or any permit of the semaphore, without waiting for a holder.
     pub(super) async fn attempt(&self, attempt: Attempt) -> Result<Lease, AttemptFailure> {
+        self.admit(1).await?;
         match self.settings.kind.limit() {
             Some(limit) => Box::pin(self.search_permit(limit, attempt)).await,
             None => self.attempt_with_retry(None, attempt.queue).await,
@@ -76,6 +77,7 @@ impl Acquire {
         match self.attempt_as(new_owner(), queue).await {
             // Boxed, so that the future of a successful attempt is small.
             Err(failure) if Box::pin(self.is_transient(&failure)).await => {
+                self.admit_retry(&failure, 1).await?;
                 self.attempt_as(new_owner(), queue).await
             }
             outcome => outcome,
@@ -98,7 +100,11 @@ impl Acquire {
                 }
                 may_retry(votes, max_wait, &self.context).await
             }
-            FailureKind::Held | FailureKind::Split | FailureKind::Undecided | FailureKind::TooLate => false,
+            FailureKind::Held
+            | FailureKind::Split
+            | FailureKind::Undecided
+            | FailureKind::TooLate
+            | FailureKind::Shed => false,
         }
     }
 

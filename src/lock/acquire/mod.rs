@@ -4,6 +4,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `admission.rs` | waits until the nodes have room for an attempt |
 //! | `attempt.rs` | one attempt, from the request to the lease |
 //! | `split_vote.rs` | waits for the attempt's verdict, and breaks ties between contenders |
 //! | `parked.rs` | waits for a release to execute the attempt's parked request |
@@ -14,6 +15,7 @@
 //! | `reentry.rs` | acquires through a scope, which makes locks re-entrant |
 //! | `attach.rs` | resumes or releases a lease that another process has detached |
 
+mod admission;
 pub(crate) mod attach;
 mod attempt;
 mod certify;
@@ -60,16 +62,23 @@ pub(crate) struct Acquire {
     pub(crate) queue_id: QueueId,
     pub(crate) settings: LockSettings,
     pub(crate) retry: Retry,
+    /// Whether the next attempt has its admission already. That holds only until the call waits for anything.
+    pub(crate) is_admitted: bool,
     /// The caller's `tracing` span, which becomes the parent of the lease's span.
     pub(crate) caller: Span,
 }
 
 impl Acquire {
-    /// Acquires the lock, or waits for it as long as its settings say, and logs the outcome.
-    pub(crate) fn run(mut self, is_queued: bool) -> BoxFuture<'static, Result<Lease, AcquireError>> {
+    /// Acquires the lock, or waits for it as long as its settings say, and logs the outcome. `pending` times a call that has waited for
+    /// its admission.
+    pub(crate) fn run(
+        mut self,
+        is_queued: bool,
+        pending: Option<OutcomeGuard>,
+    ) -> BoxFuture<'static, Result<Lease, AcquireError>> {
         let span = spans::acquire(&self.resource, self.settings.label);
         let acquiring = async move {
-            let pending = OutcomeGuard::acquire(self.settings.label);
+            let pending = pending.unwrap_or_else(|| OutcomeGuard::acquire(self.settings.label));
             let outcome = if is_queued {
                 self.queued().await
             } else {
@@ -89,7 +98,7 @@ impl Acquire {
         if failure.is_held() {
             self.contended();
         }
-        let _ = self.retry.next_attempt(failure.quorum_reachable(), 0);
+        self.count_last_attempt(&failure);
         Err(self.failed(failure))
     }
 
@@ -103,6 +112,10 @@ impl Acquire {
 
     /// Counts a failed attempt. Returns when to retry, or `None` if the acquire gives up.
     fn next_attempt(&mut self, failure: &AttemptFailure) -> Option<Instant> {
+        if failure.kind == FailureKind::Shed {
+            return None;
+        }
+        self.retry.is_behind_holder = failure.kind == FailureKind::Held;
         if failure.kind.is_split() {
             self.retry.rivals.meet(&failure.votes, failure.began);
         }
@@ -114,6 +127,12 @@ impl Acquire {
             return None;
         }
         retry_at
+    }
+
+    fn count_last_attempt(&mut self, failure: &AttemptFailure) {
+        if failure.kind != FailureKind::Shed {
+            self.retry.next_attempt(failure.quorum_reachable(), 0);
+        }
     }
 
     /// Counts this acquire as contended, at most once.
@@ -158,7 +177,8 @@ impl Acquire {
         };
         votes.was_used = self.context.set.connector.was_used();
         match failure.kind {
-            FailureKind::Held | FailureKind::BlockedByOwnReader => AcquireError::Held {
+            FailureKind::Shed if !retry.is_behind_holder => self.overloaded(),
+            FailureKind::Held | FailureKind::BlockedByOwnReader | FailureKind::Shed => AcquireError::Held {
                 resource,
                 attempts,
                 waited,

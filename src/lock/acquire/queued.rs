@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::Acquire;
 use crate::error::AcquireError;
-use crate::lock::failure::AttemptFailure;
+use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{Attempt, Refusal, Ticket};
 use crate::node::QueueChange;
@@ -25,6 +25,7 @@ impl Acquire {
                 Err(failure) if failure.is_inconclusive() => self.contended(),
                 Err(failure) => drop(self.record_failure(failure)?),
             }
+            self.is_admitted = false;
         }
         let (ticket, first) = self.queues.join(&self.queue_id, &self.retry);
         let mut failed = None;
@@ -55,6 +56,8 @@ impl Acquire {
             None => self.contended(),
         }
         let _waiter = GaugeGuard::waiter(self.settings.label);
+        // A call that was admitted at its very limit goes straight to its final attempt.
+        self.is_admitted &= self.retry.attempts() == 0 && self.retry.deadline.has_reached_limit();
         // Attempts are boxed, so that a waiter's future is small between them.
         while let Some(attempt) = ticket.next_attempt(self.retry.deadline.limit()).await {
             if let Some(shared) = ticket.failure_since(self.retry.deadline.started()) {
@@ -87,6 +90,9 @@ impl Acquire {
         failure: AttemptFailure,
         reservation: &mut Option<Box<Reservation>>,
     ) -> Result<(), AcquireError> {
+        if failure.kind == FailureKind::Shed {
+            return Err(self.failed(ticket.explain_shedding(failure, &self.retry)));
+        }
         if failure.is_held() {
             self.contended();
         }
@@ -121,11 +127,14 @@ impl Acquire {
             // The other task's split vote was this task's, too.
             self.retry.deadline.begin_overtime(began);
         }
-        let failure = match self.last_attempt().await {
+        let mut failure = match self.last_attempt().await {
             Ok(lease) => return Ok(lease),
             Err(failure) => failure,
         };
-        let _ = self.retry.next_attempt(failure.quorum_reachable(), 0);
+        self.count_last_attempt(&failure);
+        if failure.kind == FailureKind::Shed {
+            failure = ticket.explain_shedding(failure, &self.retry);
+        }
         ticket.share(&failure, &self.retry);
         Err(self.failed(failure))
     }

@@ -5,6 +5,7 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
@@ -110,6 +111,22 @@ impl AcquireAll {
         (0..self.parts.len()).filter(|part| !self.held.contains_key(part))
     }
 
+    /// Returns one missing part of each partition, with the number of parts that are missing there.
+    fn missing_by_partition(&self) -> Vec<(usize, u16)> {
+        let set_of = |part: usize| Arc::as_ptr(&self.parts[part].context.set);
+        let mut partitions: Vec<(usize, u16)> = Vec::new();
+        for part in self.missing() {
+            match partitions
+                .iter_mut()
+                .find(|(first, _)| set_of(*first) == set_of(part))
+            {
+                Some((_, count)) => *count += 1,
+                None => partitions.push((part, 1)),
+            }
+        }
+        partitions
+    }
+
     fn nodes(&self) -> Vec<Nodes> {
         Nodes::distinct(self.parts.iter().map(|part| part.context.nodes()))
     }
@@ -180,8 +197,15 @@ impl AcquireAll {
             self.held.insert(0, lease);
             return Ok(());
         }
+        for (part, resources) in self.missing_by_partition() {
+            let admitted = self.parts[part].admit(resources).await;
+            admitted.map_err(|shed| (part, shed))?;
+        }
         let won = match self.joint_attempt().await {
             Err((part, failure)) if self.parts[part].is_transient(&failure).await => {
+                let resources = self.missing().count() as u16;
+                let admitted = self.parts[part].admit_retry(&failure, resources).await;
+                admitted.map_err(|shed| (part, shed))?;
                 self.joint_attempt().await
             }
             outcome => outcome,

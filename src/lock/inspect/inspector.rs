@@ -36,7 +36,17 @@ pub(crate) struct Inspector {
 }
 
 impl Inspector {
-    pub(crate) async fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
+    /// Inspects a lock for a user, once the nodes have room.
+    pub(crate) async fn admit_and_inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
+        if let Err(fault) = reads::admit(&self.context).await {
+            let answers = vec![Err(fault); self.nodes.members().len()];
+            return Inspection::new(resource, self.on_each_node(&answers, 0));
+        }
+        // Boxed, so that the future of a waiting call is small.
+        Box::pin(self.inspect(resource, key)).await
+    }
+
+    pub(super) async fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
         let keys: Arc<[Arc<str>]> = Arc::from([key]);
         let members = 0..self.nodes.members().len();
         let read_all = || {

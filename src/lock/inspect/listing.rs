@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
+use crate::lock::reads;
 use crate::node::{Fault, KeyState, KeyValue};
 use crate::options::{COUNTER_SUFFIX, is_reserved, literal};
 use crate::protocol::quorum::quorum;
@@ -71,6 +72,7 @@ impl Listing {
             if self.node == self.inspector.nodes.members().len() {
                 return None;
             }
+            reads::await_admission(&self.inspector.context).await;
             match &self.page {
                 None => self.read_page().await,
                 Some((keys, next)) if keys.is_empty() => self.next_page(*next),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use super::inspector::Inspector;
+use crate::lock::reads;
 use crate::node::votes::Votes;
 use crate::node::{Fault, MarkState};
 use crate::protocol::quorum::quorum;
@@ -48,6 +49,7 @@ impl Inspector {
     }
 
     pub(crate) async fn marks(&self, key: &Arc<str>) -> Vec<NodeMarks> {
+        reads::await_admission(&self.context).await;
         let listings = (0..self.nodes.len()).map(|node| async move {
             NodeMarks {
                 node: self.nodes[node].name().clone(),

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
-use crate::lock::reads::across_freezes;
+use crate::lock::reads::{self, across_freezes};
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Announcement, Fault, Holder, KeyState, KeyValue, OwnerToken};
 use crate::options::{MAX_TTL, TERM_SUFFIX};
@@ -38,6 +38,7 @@ const MIN_EXPIRY_DELAY: Duration = Duration::from_millis(50);
 pub enum ElectionState {
     /// The nodes have not been read yet, or too few gave a usable answer. A node's answer is unusable if the node is
     /// unreachable, may have lost the leader's key, or has a term in an [unknown format](Inspection::unknown_format).
+    /// An [overloaded](Fault::Overloaded) client may also have shed the read.
     Unknown,
     /// There is no leader. A candidate becomes visible as the leader when it stores its term, just after winning the
     /// campaign. A client that holds the lock without a term is not a leader.
@@ -167,6 +168,9 @@ impl Observer {
     /// Like [`Self::read`], but returns `None` if a quorum has answered inconclusively and a pub/sub message then
     /// reports a change. Starting again is faster than waiting for the remaining nodes, which may be hung.
     async fn read_unless(&self, changes: &Notify) -> Option<ElectionState> {
+        if reads::admit(&self.inspector.context).await.is_err() {
+            return Some(ElectionState::Unknown);
+        }
         // Answers from before a freeze would show a leader that has expired.
         across_freezes(&self.inspector.context, || self.read_once(changes)).await
     }

@@ -1,7 +1,7 @@
 //! Reads one lock for all watchers of a client: when a release is announced, when a key expires, and when a watcher asks (H8).
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::inspector::Inspector;
+use crate::lock::reads;
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Fault, KeyState, KeyValue};
 use crate::options::WATCHERS_SUFFIX;
@@ -128,11 +129,18 @@ pub(crate) struct Watch {
 struct Signals {
     /// The number of the latest read that has begun.
     begun: AtomicU64,
+    awaits_admission: AtomicBool,
     asked: Notify,
     announced: Notify,
 }
 
 impl Watch {
+    /// Returns whether the next read waits for admission, although the nodes have replied since this time.
+    pub(super) fn is_held_up_since(&self, time: Instant, inspector: &Inspector) -> bool {
+        self.signals.awaits_admission.load(SeqCst)
+            && inspector.context.admission.has_quorum_replied_since(time)
+    }
+
     /// Asks for a read that begins after this call. Returns its number.
     pub(super) fn ask(&self) -> u64 {
         let number = self.signals.begun.load(SeqCst) + 1;
@@ -154,6 +162,9 @@ impl Reader {
     async fn run(mut self) {
         self.signals.asked.notified().await;
         loop {
+            self.signals.awaits_admission.store(true, SeqCst);
+            reads::await_admission(&self.inspector.context).await;
+            self.signals.awaits_admission.store(false, SeqCst);
             // The next read serves all watchers that have asked so far.
             self.signals.asked.notified().now_or_never();
             self.inspector.nodes = self.inspector.context.nodes();

@@ -86,6 +86,15 @@ impl Watch {
             }
             outage_since = is_outage(&reading).then(|| outage_since.unwrap_or_else(Instant::now));
             let is_long_outage = outage_since.is_some_and(|since| since.elapsed() >= outage_limit);
+            if is_time_up && self.is_held_up_since(Instant::now() - inspector.context.read_timeout, inspector)
+            {
+                // A call that has waited behind a holder reports that holder (O4).
+                let is_awaited = |holder: &&KeyValue| awaited.iter().flatten().any(|other| other == *holder);
+                return Err(match reading.sure_holders().find(is_awaited).map(describe) {
+                    Some(holder) => WaitError::Held { resource, holder },
+                    None => WaitError::Overloaded { resource },
+                });
+            }
             if is_time_up || is_last && reading.is_complete || wait == Wait::Forever && is_long_outage {
                 let faults = reading.faults.clone();
                 return Err(WaitError::NoQuorum { resource, faults });

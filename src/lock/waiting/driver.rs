@@ -57,6 +57,8 @@ pub(super) struct State {
     pub(super) queue: LocalQueue,
     /// The latest failure of any waiter. Others report it if they time out just afterwards.
     pub(super) failure: Option<Arc<SharedFailure>>,
+    /// When a waiter has last got the lock.
+    pub(super) last_served: Option<Instant>,
     /// The claim of the head's attempt, while that is parked (P10).
     pub(super) parked: Option<Box<Claim>>,
     /// When the driver wakes. `None` while no driver runs.
@@ -78,6 +80,7 @@ impl SharedQueue {
             state: Mutex::new(State {
                 queue,
                 failure: None,
+                last_served: None,
                 parked: None,
                 timer: None,
                 subscription: None,

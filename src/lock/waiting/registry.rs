@@ -231,7 +231,7 @@ mod tests {
             Arc::new(set),
             ClientId::random(),
             Arc::new(OwnerToken::random),
-            Duration::ZERO,
+            Default::default(),
         );
         let queues = LocalQueues::new("", &context, &Cleanup::new(context.clone()));
         let id = QueueId::new(&"job".into(), &LockOptions::default().settings().unwrap());

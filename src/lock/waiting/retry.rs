@@ -50,6 +50,8 @@ pub(crate) struct Retry {
     outage_limit: Duration,
     out_of_reach_since: Option<Instant>,
     is_contended: bool,
+    /// Whether the latest attempt has found the lock held.
+    pub(crate) is_behind_holder: bool,
 }
 
 impl Retry {
@@ -69,6 +71,7 @@ impl Retry {
             outage_limit,
             out_of_reach_since: None,
             is_contended: false,
+            is_behind_holder: false,
         }
     }
 

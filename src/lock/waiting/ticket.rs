@@ -12,7 +12,7 @@ use super::driver::SharedQueue;
 use super::queue::{Attempt, Position, Refusal};
 use super::registry::{LocalQueues, QueueId};
 use super::retry::Retry;
-use crate::lock::failure::{AttemptFailure, SharedFailure};
+use crate::lock::failure::{AttemptFailure, FailureKind, SharedFailure};
 use crate::node::Entry;
 use crate::sys::timer::{sleep_until, timeout};
 
@@ -134,6 +134,26 @@ impl Ticket {
             .read(|state| state.failure.clone().filter(|shared| shared.at >= since))
     }
 
+    /// Returns what a task reports whose attempt was `shed`: the holder that it has waited for, if there was one (O4).
+    pub(crate) fn explain_shedding(&self, mut shed: AttemptFailure, retry: &Retry) -> AttemptFailure {
+        let now = Instant::now();
+        self.shared.read(|state| {
+            if let Some(held) = state
+                .failure
+                .as_ref()
+                .filter(|shared| shared.failure.kind == FailureKind::Held && retry.is_contended())
+            {
+                return AttemptFailure::after(FailureKind::Held, &held.failure_now().votes);
+            }
+            if state.queue.is_held_here(now)
+                || (retry.is_contended() && state.last_served >= Some(retry.deadline.started()))
+            {
+                shed.kind = FailureKind::Held;
+            }
+            shed
+        })
+    }
+
     /// Ends the wait at its time limit. Returns another attempt's failure to report, or `None` if this task must make a final attempt.
     /// Waits up to `limit` for the final attempt of another task.
     pub(crate) async fn time_out(&self, retry: &Retry, limit: Duration) -> Option<Arc<SharedFailure>> {
@@ -163,6 +183,7 @@ impl Drop for Ticket {
         self.shared.update(|state, now| {
             if self.is_served {
                 state.failure = None;
+                state.last_served = Some(now);
             }
             state.queue.leave(self.position, self.is_served, now);
         });

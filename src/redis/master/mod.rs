@@ -12,6 +12,7 @@ mod replicas;
 
 use std::fmt;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
@@ -38,7 +39,7 @@ use crate::redis::heartbeat::{Heartbeat, register};
 use crate::redis::scripts::NOTE;
 use crate::redis::scripts::client_info;
 use crate::redis::wire::resp;
-use crate::request::{Baseline, Delivery, Inspect, NodeHealth, Responder, Voter};
+use crate::request::{Baseline, Delivery, Inspect, Load, NodeHealth, Responder, Voter};
 use crate::sys::changes::ChangeCount;
 use crate::sys::runtime::Runtime;
 use driver::Driver;
@@ -147,6 +148,10 @@ impl Voter for RedisNode {
 
     fn round_trip(&self) -> Option<Duration> {
         self.handle.pipeline.round_trip()
+    }
+
+    fn load(&self, waker: Option<&Waker>) -> Option<Load> {
+        self.handle.pipeline.load(waker)
     }
 
     fn baseline(&self) -> Baseline {

@@ -25,7 +25,7 @@ use crate::request::voters::voter::Voter;
 const LOG_TARGET: &str = "quorlock::keys::cleanup::worker";
 
 /// How many requests may be in flight to a node that does not tell.
-const USUAL_CAPACITY: usize = 256;
+const USUAL_CAPACITY: usize = 128;
 /// How many keys that were deleted late stay tracked.
 const RECENT_KEYS: usize = 128;
 /// How long the clean-up waits for a plain `SET` on an abandoned connection, once the node answers on a new one (A12).
@@ -244,9 +244,10 @@ async fn delete(node: Arc<dyn Voter>, mut leftover: Leftover) -> (Leftover, Inst
     (leftover, sent, answer)
 }
 
-/// Returns how many deletions may be in flight to a healthy node. The other half of its capacity is for acquires.
+/// Returns how many deletions may be in flight to a healthy node. They may take all of its room from new acquires (O1), but a renewal
+/// must not wait behind the deletions of many leases that were dropped together.
 pub(super) fn max_in_flight(node: &Arc<dyn Voter>) -> usize {
-    node.delivery().capacity.unwrap_or(USUAL_CAPACITY) / 2
+    node.delivery().capacity.unwrap_or(USUAL_CAPACITY)
 }
 
 /// Sends a deletion, and also returns the time just before.

@@ -15,6 +15,7 @@ use tokio::sync::SetOnce;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::admission::AdmissionControl;
 use super::voters::nodes::Nodes;
 use super::voters::set::NodeSet;
 use crate::node::{ClientId, OwnerToken};
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     /// Cancelled when the client shuts down and stops acquiring locks.
     pub(crate) closed: CancellationToken,
     pub(crate) set: Arc<NodeSet>,
+    pub(crate) admission: Arc<AdmissionControl>,
     /// The watchdogs of new leases, which have not started yet.
     pub(crate) deferred: DeferredTasks,
     pub(crate) leases: Arc<OwnedLeases>,
@@ -50,6 +52,13 @@ pub(crate) struct Shared {
     owners: Owners,
     /// This client's ID, which is part of each owner token that it creates.
     pub(crate) client: ClientId,
+}
+
+/// The builder's limits for all calls of a client.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Limits {
+    pub(crate) connect_timeout: Duration,
+    pub(crate) max_waiting_calls: usize,
 }
 
 /// Generates a unique owner token on each call.
@@ -90,9 +99,13 @@ impl Context {
         set: Arc<NodeSet>,
         client: ClientId,
         owners: Owners,
-        connect_timeout: Duration,
+        Limits {
+            connect_timeout,
+            max_waiting_calls,
+        }: Limits,
     ) -> Self {
         Context(Arc::new(Shared {
+            admission: AdmissionControl::new(set.clone(), runtime.clone(), closed.clone(), max_waiting_calls),
             deferred: DeferredTasks::new(runtime.clone(), clock.clone(), closed.clone()),
             runtime,
             clock,
@@ -112,6 +125,7 @@ impl Context {
     /// `connecting` is dropped.
     pub(crate) fn with_set(&self, set: Arc<NodeSet>, connecting: &Connecting) -> Context {
         Context(Arc::new(Shared {
+            admission: self.admission.for_set(set.clone()),
             runtime: self.runtime.clone(),
             clock: self.clock.clone(),
             closed: self.closed.clone(),

@@ -2,9 +2,11 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 
 use crate::node::{Admin, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, NodeState};
 use crate::protocol::set::incarnation::IncarnationId;
@@ -35,6 +37,11 @@ pub(crate) trait Voter: Inspect + fmt::Debug + Send + Sync + 'static {
 
     /// Returns how long the node's latest reply took, if the node is connected.
     fn round_trip(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns `None` unless the node is connected, and knows its capacity. `waker` is woken by the node's next reply.
+    fn load(&self, _waker: Option<&Waker>) -> Option<Load> {
         None
     }
 
@@ -85,8 +92,16 @@ pub(crate) struct Delivery {
     pub(crate) connection: Option<u64>,
     /// How long after its timeout a request may still be executed, because the node's clock is only known approximately (A9).
     pub(crate) late_by: Option<Duration>,
-    /// How many requests may be in flight, if that depends on the node's distance.
+    /// How many requests may be queued or in flight, if the node knows that (O6).
     pub(crate) capacity: Option<usize>,
+}
+
+/// How busy a node is with this client's requests (O2).
+pub(crate) struct Load {
+    /// The node's limit, less the requests that are queued or in flight.
+    pub(crate) room: isize,
+    pub(crate) grants_locks: bool,
+    pub(crate) last_reply: Instant,
 }
 
 /// What may void a vote, or shorten its key's life, if it changes after the request was sent. Neither field ever falls.

@@ -14,9 +14,11 @@
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
 //! | `busy/` | a scenario with long-running clients under network and clock faults, with and without membership changes |
 //! | `distant/` | a scenario with unequal distances, slow nodes and a minority that is down, which also checks the clients' answers |
+//! | `overload.rs` | a scenario with more calls than the nodes can serve |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
+//! | `admission.rs` | directed runs with calls that wait for admission |
 //! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
 //! | `queue/` | many waiters for one lock: their cost, their order, and idle time under faults |
@@ -26,6 +28,7 @@
 //! | `seeds.rs` | selects seeds, and runs them in parallel |
 //! | `replay.rs` | checks that runs repeat |
 
+mod admission;
 mod busy;
 mod changes;
 mod clock;
@@ -39,6 +42,7 @@ mod latency;
 mod ledger;
 mod network;
 mod observer;
+mod overload;
 mod plan;
 mod process;
 mod queue;

@@ -156,6 +156,7 @@ mod thorough {
     use crate::cold::SHORT_LIVED;
     use crate::cold::busy::{BUSY, CHANGING};
     use crate::cold::distant::{DISTANT, LIMITS};
+    use crate::cold::overload::OVERLOAD;
 
     #[test]
     fn seeds_that_once_failed_pass() {
@@ -169,6 +170,7 @@ mod thorough {
                 ["changing", seed, _] => (CHANGING, seed),
                 ["distant", seed, _] => (DISTANT, seed),
                 ["limits", seed, _] => (LIMITS, seed),
+                ["overload", seed, _] => (OVERLOAD, seed),
                 _ => panic!("not a simulation, a seed and a reason: {line:?}"),
             };
             if let Err(failure) = simulation.check(seed.parse().unwrap()) {

@@ -30,7 +30,7 @@ use crate::redis::{
     AddressBook, NodeConfig, RedisConnector, Registrations, Rules, Settings, SharedBySlots, partition_of,
     registrations, this_process,
 };
-use crate::request::context::{Connecting, Context};
+use crate::request::context::{Connecting, Context, Limits};
 use crate::request::{self, NodeSet, Nodes};
 use crate::sys::clock::Clock;
 use crate::sys::metrics;
@@ -150,7 +150,7 @@ impl RedlockBuilder {
     /// Validates the settings, and starts connecting in the background. Returns the client, and a future that waits
     /// for a quorum. The client's calls are blocked until that future has completed or is dropped.
     fn start(mut self) -> Result<(Redlock, QuorumWait), ConnectError> {
-        metrics::describe(&LossReason::KINDS, &AcquireError::OF_NODES);
+        metrics::describe(&LossReason::KINDS, &AcquireError::FAILURES);
         if let Some(in_memory) = self.in_memory.take() {
             let client = self.client()?;
             let id = client.id;
@@ -203,7 +203,10 @@ impl RedlockBuilder {
             sets[0].clone(),
             client,
             owner_token_source(client),
-            self.connect_timeout.min(MAX_TTL),
+            Limits {
+                connect_timeout: self.connect_timeout.min(MAX_TTL),
+                max_waiting_calls: self.max_waiting_calls,
+            },
         );
         let contexts = sets.into_iter().map(|set| first.with_set(set, &connecting));
         let partitions = Partitions::new(
@@ -389,7 +392,10 @@ impl RedlockBuilder {
             set,
             client,
             owners,
-            self.connect_timeout.min(MAX_TTL),
+            Limits {
+                connect_timeout: self.connect_timeout.min(MAX_TTL),
+                max_waiting_calls: self.max_waiting_calls,
+            },
         );
         let partitions = Partitions::single(&self.prefix, context.clone());
         Ok(Redlock::from_parts(self.prefix, defaults, context, partitions))

@@ -62,6 +62,7 @@ pub struct RedlockBuilder {
     password_files: Vec<(&'static str, std::path::PathBuf)>,
     fails_when_refused: bool,
     connect_grace: Duration,
+    max_waiting_calls: usize,
     participation: Participation,
     pub(crate) defaults: LockOptions,
     slept: Slept,
@@ -149,6 +150,7 @@ impl RedlockBuilder {
             password_files: Vec::new(),
             fails_when_refused: false,
             connect_grace: Duration::from_millis(250),
+            max_waiting_calls: 1_000_000,
             participation: Participation::Full,
             defaults: LockOptions::default(),
             slept: clock::machine(),
@@ -209,6 +211,16 @@ impl RedlockBuilder {
     /// [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
     pub fn follow_changes(mut self, on: bool) -> Self {
         self.follows_changes = on;
+        self
+    }
+
+    /// Sets how many calls may wait for admission while the client gets more calls than its nodes can serve. A further call fails at once
+    /// with [`AcquireError::Overloaded`](crate::AcquireError::Overloaded). Default one million, which take up to 2 GB; with zero, no call
+    /// waits. On a cluster, the bound applies to each partition.
+    ///
+    /// Calls that wait for a holder do not count, nor do [`forever`](crate::LockRequest::forever) and campaigns, which are never shed.
+    pub fn max_waiting_calls(mut self, calls: usize) -> Self {
+        self.max_waiting_calls = calls;
         self
     }
 

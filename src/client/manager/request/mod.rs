@@ -295,6 +295,7 @@ impl<R> LockRequest<R> {
                 outage_limit(settings.ttl, fails_over),
                 self.options.head_start,
             ),
+            is_admitted: false,
             caller: Span::current(),
         })
     }

@@ -6,8 +6,10 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{LockRequest, One};
+use crate::client::manager::partitions::Partition;
 use crate::error::{AcquireError, LossReason, Lost, RunError, WaitError};
 use crate::lock::acquire::Acquire;
+use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::inspect::WaitOutcome;
 use crate::lock::lease::scoped::{run_and_release, run_under};
 use crate::lock::lease::{Lease, LeaseHandle};
@@ -16,6 +18,7 @@ use crate::options::{self, ConfigError, Wait};
 use crate::protocol::group::Kind;
 use crate::schedule::occurrence::{Occurrence, Standing};
 use crate::schedule::period::Period;
+use crate::sys::metrics::OutcomeGuard;
 
 const LOG_TARGET: &str = "quorlock::manager::request::one";
 
@@ -63,37 +66,62 @@ impl LockRequest<One> {
     ///
     /// # Errors
     /// [`AcquireError::Held`] if the lock is held, [`AcquireError::NoQuorum`] if too few nodes vote: both have every node's
-    /// answer. [`AcquireError::RuntimeEnded`] if the client's runtime has ended.
+    /// answer. [`AcquireError::Overloaded`] if the client gets more calls than it can serve.
+    /// [`AcquireError::RuntimeEnded`] if the client's runtime has ended.
     ///
     /// # Cancel safety
     /// Cancel safe at any point: keys that were set on nodes are deleted in the background.
     ///
     /// A future that is kept but not polled, as after `select!` on `&mut future`, is passed over until it is polled again.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
-        let Some(scope) = self.scope() else {
-            return self.acquire_unscoped().await;
-        };
-        let acquire = self.prepared().await?;
-        let acquiring = Box::pin(scope.acquire(vec![acquire]));
+        match self.scope() {
+            // Boxed, so that the future of a call without a scope is small.
+            Some(scope) => Box::pin(self.acquire_in(scope)).await,
+            None => self.acquire_unscoped().await,
+        }
+    }
+
+    async fn acquire_in(&self, scope: ScopeLeases) -> Result<Lease, AcquireError> {
+        let started = Instant::now();
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+        let acquiring = Box::pin(scope.acquire(vec![self.prepared(partition, started)?]));
         let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
         self.store_note(&leases).await;
         Ok(leases.remove(0))
     }
 
-    /// Waits until the resource's partition is connected, and builds the acquire.
-    async fn prepared(&self) -> Result<Acquire, ConfigError> {
-        let started = Instant::now();
-        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+    fn prepared(&self, partition: &Partition, started: Instant) -> Result<Acquire, ConfigError> {
         self.prepare(&self.resources.0, partition, self.settings(partition)?, started)
     }
 
     /// Acquires the lock, ignoring any re-entrant scope: a lease that the caller already holds is never reused.
     pub(crate) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
-        let acquire = self.prepared().await?;
-        let acquiring = acquire.run(self.options.wait != Wait::Try);
+        let acquiring = self.admitted().await?;
         let lease = self.redlock.acquires.of_one.run(acquiring).await??;
         self.store_note(std::slice::from_ref(&lease)).await;
         Ok(lease)
+    }
+
+    /// Waits until the partition is connected and the call is admitted. Returns the rest of the call.
+    async fn admitted(&self) -> Result<BoxFuture<'static, Result<Lease, AcquireError>>, AcquireError> {
+        let started = Instant::now();
+        let is_queued = self.options.wait != Wait::Try;
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+        let demand = {
+            let mut acquire = self.prepared(partition, started)?;
+            match acquire.try_admit(is_queued) {
+                Some(demand) => demand,
+                None => return Ok(acquire.run(is_queued, None)),
+            }
+        };
+        let pending = OutcomeGuard::acquire(self.options.label);
+        let admitted = partition.context.admission.admit(demand).await;
+        let mut acquire = self.prepared(partition, started)?;
+        if admitted.is_err() {
+            return Err(acquire.shed(pending));
+        }
+        acquire.is_admitted = true;
+        Ok(acquire.run(is_queued, Some(pending)))
     }
 
     /// Waits until the lock's present holder is gone, without taking the lock. Returns at once if the lock is free. Of a shared lock or a

@@ -516,7 +516,12 @@ impl LocalQueue {
 
     /// Returns whether a new task would have to wait, as far as this client knows.
     pub(super) fn is_busy(&self, now: Instant) -> bool {
-        !self.is_unused() || self.grants.are_full(self.limit(), now) || self.lingers_until.is_some()
+        !self.is_unused() || self.is_held_here(now) || self.lingers_until.is_some()
+    }
+
+    /// Returns whether this client's own tasks hold the lock, or all of its permits.
+    pub(super) fn is_held_here(&self, now: Instant) -> bool {
+        self.grants.are_full(self.limit(), now)
     }
 
     pub(super) fn is_listening(&self) -> bool {

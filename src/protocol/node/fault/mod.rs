@@ -258,6 +258,9 @@ pub enum Fault {
         /// Why the vote is void.
         reason: &'static str,
     },
+    /// This client gets more calls than it can pass to its nodes, and has shed a read. Nothing was sent, and the node is not at fault.
+    #[error("not asked, because this client is overloaded")]
+    Overloaded,
 }
 
 impl Fault {
@@ -379,6 +382,7 @@ impl Fault {
             Fault::Loading => "loading",
             Fault::CannotPersist => "cannot_persist",
             Fault::Busy => "busy",
+            Fault::Overloaded => "overloaded",
             Fault::Auth { .. } => "auth",
             Fault::NoPermission { .. } => "no_permission",
             Fault::ClusterDown => "cluster_down",

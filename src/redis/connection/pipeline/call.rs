@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::node::{Fault, QueueChange, ReleaseKind};
+use crate::protocol::load_limit::Flight;
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::scripts::lock::{Item, Parking};
@@ -127,6 +128,11 @@ pub(super) struct InFlight {
     pub(super) sent_uptime: i64,
     /// The reply is overdue once the connection has been silent for this long (T4).
     pub(super) max_silence: Duration,
+    /// The shortest timeout of the requests.
+    pub(super) timeout: Duration,
+    /// The requests of this call, and those together with the calls that were in flight before it.
+    pub(super) own: Flight,
+    pub(super) with_earlier: Flight,
     /// The number of replies that the server will send.
     pub(super) replies: usize,
     /// Whether this is the last call of a batch. A batch has a script call, plain acquires, or both.
@@ -153,18 +159,32 @@ impl InFlight {
         ends_batch: bool,
         (sent, sent_uptime): (Instant, i64),
     ) -> InFlight {
-        let max_silence = match &kind {
+        let (own, timeout) = match &kind {
             Sent::Script { requests, .. } | Sent::Plain(requests) => {
+                let acquires = requests.iter().filter(|pending| pending.responder.is_acquire());
+                let own = Flight {
+                    requests: requests.len(),
+                    admitted: acquires.count(),
+                };
                 let shortest_timeout = requests.iter().map(PendingRequest::timeout).min();
-                // The other half of the timeout is left for a retry on a new connection.
-                (shortest_timeout.unwrap_or_default() / 2).clamp(MIN_SILENCE, MAX_SILENCE)
+                (own, shortest_timeout.unwrap_or_default())
             }
-            Sent::Command(_) => MAX_SILENCE,
+            Sent::Command(_) => (
+                Flight {
+                    requests: 1,
+                    admitted: 1,
+                },
+                Duration::MAX,
+            ),
         };
         InFlight {
             sent,
             sent_uptime,
-            max_silence,
+            // The other half of the timeout is left for a retry on a new connection.
+            max_silence: (timeout / 2).clamp(MIN_SILENCE, MAX_SILENCE),
+            timeout,
+            own,
+            with_earlier: own,
             replies,
             ends_batch,
             kind,

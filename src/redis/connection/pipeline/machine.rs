@@ -10,6 +10,7 @@ use super::Pipeline;
 use super::abandoned::{LostRequests, abandon};
 use super::call::{Route, Sent};
 use crate::node::{Fault, NodeState};
+use crate::protocol::load_limit::Flight;
 use crate::protocol::node::event::{Action, Event};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::connection::link::Link;
@@ -70,6 +71,7 @@ impl Pipeline {
             self.generation.fetch_add(1, SeqCst);
             state.lost.connection_changed();
             let abandoned = abandoned.map(abandon);
+            state.flight = Flight::default();
             for in_flight in std::mem::take(&mut state.in_flight) {
                 let requests = match in_flight.kind {
                     Sent::Plain(acquires) => {
@@ -94,7 +96,7 @@ impl Pipeline {
             }
         }
         if is_heartbeat && state.socket.is_some() {
-            self.batches.store(state.window.batches(), SeqCst);
+            state.limit.age();
             state.window.age();
             for deletion in state.lost.heartbeat_succeeded(now) {
                 state.enqueue(deletion);

@@ -32,6 +32,7 @@ mod window;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Waker;
 use std::time::Duration;
 
 use tokio_util::bytes::BytesMut;
@@ -44,7 +45,7 @@ use crate::protocol::node::machine::NodeMachine;
 use crate::redis::scripts::lock::Parking;
 use crate::redis::scripts::table::TableAccess;
 use crate::redis::wire::resp::Value;
-use crate::request::{Acquire, Operation, Responder};
+use crate::request::{Acquire, Load, Operation, Responder};
 use crate::sys::changes::ChangeCount;
 use crate::sys::metrics::NodeMeter;
 use crate::sys::mutex::lock;
@@ -60,8 +61,8 @@ pub(crate) struct Pipeline {
     /// A copy of the state machine's counter that rises when earlier votes become void, so that counting a vote needs no
     /// mutex. Written only while `state` is locked.
     epoch: AtomicU64,
-    /// A copy of the window's number of batches, as of the last heartbeat.
-    batches: AtomicUsize,
+    /// A copy of the node's limit (O6), as of the last reply.
+    capacity: AtomicUsize,
     /// Signals to the waiters of the whole node set that this node's health may have changed.
     health_changes: Arc<ChangeCount>,
     time: Arc<ServerTime>,
@@ -81,7 +82,7 @@ impl Pipeline {
             state: Mutex::new(State::new(node)),
             generation: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
-            batches: AtomicUsize::new(MIN_BATCHES),
+            capacity: AtomicUsize::new(MIN_BATCHES * MAX_BATCH_SIZE),
             health_changes,
             meter: NodeMeter::new(time.node()),
             time,
@@ -203,9 +204,26 @@ impl Pipeline {
         self.generation.load(SeqCst)
     }
 
-    /// Returns how many requests may be in flight.
+    /// Returns how many requests may be queued or in flight.
     pub(crate) fn capacity(&self) -> usize {
-        self.batches.load(SeqCst) * MAX_BATCH_SIZE
+        self.capacity.load(SeqCst)
+    }
+
+    /// Returns `None` without a connection. `waker` is woken by the next reply.
+    pub(crate) fn load(&self, waker: Option<&Waker>) -> Option<Load> {
+        let endpoint = &self.votes.endpoint;
+        let left_out = self.left_out(endpoint.rules.guard(endpoint.window.seen()));
+        let mut state = self.state();
+        state.link()?;
+        if let Some(waker) = waker {
+            state.awaits_room = Some(waker.clone());
+        }
+        let requests = state.queue.len() + state.flight.requests;
+        Some(Load {
+            room: self.capacity() as isize - requests as isize,
+            grants_locks: left_out.is_none(),
+            last_reply: state.last_reply,
+        })
     }
 
     /// Returns how long the latest reply took, if the node is connected.

@@ -28,7 +28,8 @@ impl Pipeline {
             state.last_reply = now;
             let oldest = state.in_flight.pop_front();
             if let Some(oldest) = &oldest {
-                state.window.observe(now - oldest.sent);
+                state.record_reply(oldest, now);
+                self.capacity.store(state.capacity(), SeqCst);
             }
             let is_call = oldest
                 .as_ref()

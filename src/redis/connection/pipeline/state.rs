@@ -12,8 +12,9 @@ use tokio_util::bytes::BytesMut;
 use super::abandoned::LostRequests;
 use super::call::{InFlight, PendingRequest, Sent};
 use super::scripted_cells::ScriptedCells;
-use super::window::{MIN_BATCHES, Window};
+use super::window::{MAX_BATCH_SIZE, MIN_BATCHES, Window};
 use crate::node::Fault;
+use crate::protocol::load_limit::{Flight, LoadLimit};
 use crate::protocol::node::event::Action;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::connection::link::Link;
@@ -42,7 +43,12 @@ pub(super) struct State {
     pub(super) is_batching: bool,
     /// In the order in which they were sent, which is also the order of their replies.
     pub(super) in_flight: VecDeque<InFlight>,
+    /// The sum over `in_flight`.
+    pub(super) flight: Flight,
     pub(super) window: Window,
+    pub(super) limit: LoadLimit,
+    /// Wakes the task that admits calls, at the next reply.
+    pub(super) awaits_room: Option<Waker>,
     /// When the last reply arrived, or else when the connection was opened.
     pub(super) last_reply: Instant,
     /// The longest timeout of the requests so far.
@@ -71,7 +77,10 @@ impl State {
             write_error: None,
             queue: VecDeque::new(),
             needless: Vec::new(),
+            flight: Flight::default(),
             window: Window::default(),
+            limit: LoadLimit::new(),
+            awaits_room: None,
             prune_at: MIN_PRUNE_LENGTH,
             open_batches: 0,
             is_batching: false,
@@ -217,12 +226,34 @@ impl State {
     }
 
     /// Records a call or command as in flight, and wakes the driver if its timer would miss the overdue reply.
-    pub(super) fn track(&mut self, sent: InFlight) {
+    pub(super) fn track(&mut self, mut sent: InFlight) {
         let due = sent.sent + sent.max_silence;
         if self.silence_deadline.is_none_or(|armed| due < armed) {
             self.driver.wake_by_ref();
         }
+        self.flight.requests += sent.own.requests;
+        self.flight.admitted += sent.own.admitted;
+        sent.with_earlier = self.flight;
         self.in_flight.push_back(sent);
+    }
+
+    /// Learns from the reply to a call that has just left `in_flight`.
+    pub(super) fn record_reply(&mut self, call: &InFlight, now: Instant) {
+        self.flight.requests -= call.own.requests;
+        self.flight.admitted -= call.own.admitted;
+        self.window.observe(now - call.sent);
+        self.limit
+            .observe(now - call.sent, call.with_earlier, call.timeout);
+        if let Some(waker) = self.awaits_room.take() {
+            waker.wake();
+        }
+    }
+
+    /// Returns how many requests may be queued or in flight. A few batches beyond the window keep the connection busy (O6).
+    pub(super) fn capacity(&self) -> usize {
+        self.limit
+            .get()
+            .min((self.window.batches() + MIN_BATCHES) * MAX_BATCH_SIZE)
     }
 
     /// Returns when a reply becomes overdue, or `None` if nothing is in flight. Any reply restarts the wait (T4).

@@ -1,0 +1,326 @@
+//! Admits new acquires and reads as fast as the nodes serve them, and sheds the calls whose time runs out (O1 to O5).
+//!
+//! An admitted call holds nothing: its requests take up the room, until the nodes have replied. So the call must send them before it
+//! awaits anything else. A background task, the *driver*, hands out the room. It runs only while calls wait.
+//!
+//! | file | job |
+//! |---|---|
+//! | `backlog.rs` | the order of the calls that wait |
+//! | `room.rs` | how many more requests the nodes can take |
+
+mod backlog;
+mod room;
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::voters::set::NodeSet;
+use crate::protocol::load_limit::MIN_LIMIT;
+use crate::sys::metrics::GaugeGuard;
+use crate::sys::mutex::lock;
+use crate::sys::runtime::Runtime;
+use crate::sys::timer::sleep_until;
+pub(crate) use backlog::Lane;
+use backlog::{Backlog, Place, Standing};
+use room::Room;
+
+/// How many requests are admitted after one look at the nodes, and so by how many the nodes' limits may be exceeded.
+const TOLERANCE: isize = MIN_LIMIT as isize;
+/// For how long room is kept at least for a call that was woken. Its future may not be polled any more.
+const OFFER_LIFE: Duration = Duration::from_millis(10);
+/// The bounds of the time between two looks at the nodes, by a call whose time is up.
+const MIN_VERDICT_DELAY: Duration = Duration::from_millis(10);
+const MAX_VERDICT_DELAY: Duration = Duration::from_millis(500);
+/// An episode of overload has ended when no call was shed for this long.
+const END_OF_EPISODE: Duration = Duration::from_secs(30);
+
+/// What a call asks for.
+#[derive(Clone, Copy)]
+pub(crate) struct Demand {
+    pub(crate) lane: Lane,
+    /// How many requests the call sends to each node.
+    pub(crate) requests: u16,
+    pub(crate) started: Instant,
+    /// `None` for a call that is never shed.
+    pub(crate) until: Option<Instant>,
+}
+
+impl Demand {
+    fn counts_towards_bound(&self) -> bool {
+        self.until.is_some() && self.lane != Lane::Waiters
+    }
+}
+
+/// The call was not admitted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shed;
+
+/// Admits the calls for one node set.
+pub(crate) struct AdmissionControl {
+    set: Arc<NodeSet>,
+    runtime: Runtime,
+    closed: CancellationToken,
+    max_waiting: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    backlog: Backlog,
+    /// The waiting calls that count towards the bound.
+    counted: usize,
+    /// How many requests may be admitted before the next look at the nodes.
+    credit: isize,
+    /// `None` while no driver runs.
+    driver: Option<Waker>,
+    /// [`Room::quorum_replied`], as of the time when room was last handed out.
+    quorum_replied: Option<Instant>,
+    last_shed: Option<Instant>,
+    /// Set once the client or its runtime has ended. Every call is admitted then, and finds that out for itself.
+    has_ended: bool,
+}
+
+impl AdmissionControl {
+    pub(crate) fn new(
+        set: Arc<NodeSet>,
+        runtime: Runtime,
+        closed: CancellationToken,
+        max_waiting: usize,
+    ) -> Arc<AdmissionControl> {
+        Arc::new(AdmissionControl {
+            set,
+            runtime,
+            closed,
+            max_waiting,
+            state: Mutex::default(),
+        })
+    }
+
+    /// Returns the admission control of the same client for another partition.
+    pub(crate) fn for_set(&self, set: Arc<NodeSet>) -> Arc<AdmissionControl> {
+        AdmissionControl::new(set, self.runtime.clone(), self.closed.clone(), self.max_waiting)
+    }
+
+    /// Admits a call with this many requests, if there is room and no other call waits.
+    pub(crate) fn try_admit(&self, requests: u16) -> bool {
+        let mut state = lock(&self.state);
+        if state.has_ended || !state.backlog.is_empty() {
+            return state.has_ended;
+        }
+        if state.credit <= 0 {
+            let room = self.room(None);
+            state.credit = room.requests.min(TOLERANCE);
+            state.quorum_replied = room.quorum_replied;
+        }
+        let has_room = state.credit > 0;
+        state.credit -= requests as isize;
+        has_room
+    }
+
+    /// Waits until the call is admitted. Fails at once if too many calls wait already (O5). Cancel safe.
+    pub(crate) async fn admit(self: &Arc<Self>, demand: Demand) -> Result<(), Shed> {
+        if self.try_admit(demand.requests) {
+            return Ok(());
+        }
+        let outcome = match self.join(demand) {
+            // Boxed, so that the future of a call that need not wait is small.
+            Some(call) => Box::pin(call.wait()).await,
+            None => Err(Shed),
+        };
+        outcome.inspect_err(|Shed| self.warn_once_per_episode())
+    }
+
+    /// Returns whether the calls that wait are held up by busy nodes, as opposed to an outage.
+    pub(crate) fn has_quorum_replied_since(&self, time: Instant) -> bool {
+        lock(&self.state).quorum_replied >= Some(time)
+    }
+
+    fn join(self: &Arc<Self>, demand: Demand) -> Option<WaitingCall<'_>> {
+        let mut state = lock(&self.state);
+        if demand.counts_towards_bound() {
+            // An outage is no overload, however many calls wait.
+            if state.counted >= self.max_waiting && state.quorum_replied.is_some() {
+                return None;
+            }
+            state.counted += 1;
+        }
+        let place = state.backlog.new_place(demand.started);
+        self.enqueue(state, &demand, place, Waker::noop());
+        Some(WaitingCall {
+            control: self,
+            demand,
+            place,
+            _gauge: GaugeGuard::awaiting_admission(),
+        })
+    }
+
+    fn enqueue(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, State>,
+        demand: &Demand,
+        place: Place,
+        waker: &Waker,
+    ) {
+        state
+            .backlog
+            .insert(demand.lane, place, demand.requests as isize, waker);
+        if state.driver.is_some() {
+            return;
+        }
+        state.driver = Some(Waker::noop().clone());
+        // A runtime that has ended drops the driver at once, which needs the mutex.
+        drop(state);
+        let driver = Driver {
+            control: self.clone(),
+            is_done: false,
+        };
+        self.runtime
+            .spawn(self.closed.clone().run_until_cancelled_owned(driver.run()));
+    }
+
+    fn room(&self, waker: Option<&Waker>) -> Room {
+        Room::on(&self.set.current(), waker)
+    }
+
+    fn warn_once_per_episode(&self) {
+        let now = Instant::now();
+        let last_shed = lock(&self.state).last_shed.replace(now);
+        if last_shed.is_none_or(|last| now - last > END_OF_EPISODE) {
+            tracing::warn!(
+                target: "quorlock::overload",
+                "this client gets more calls than it can pass to its nodes, and sheds the excess; the leases that it holds go first"
+            );
+        }
+    }
+}
+
+/// A call's place in the backlog. Dropping it gives the place up.
+struct WaitingCall<'a> {
+    control: &'a Arc<AdmissionControl>,
+    demand: Demand,
+    place: Place,
+    _gauge: GaugeGuard,
+}
+
+impl WaitingCall<'_> {
+    async fn wait(&self) -> Result<(), Shed> {
+        if self.is_admitted_by(self.demand.until).await {
+            return Ok(());
+        }
+        // Only a further reply tells busy nodes from nodes that hang (O4).
+        let time_up = Instant::now();
+        loop {
+            let delay = (time_up.elapsed() / 2).clamp(MIN_VERDICT_DELAY, MAX_VERDICT_DELAY);
+            if self.is_admitted_by(Some(Instant::now() + delay)).await {
+                return Ok(());
+            }
+            match lock(&self.control.state).quorum_replied {
+                None => return Ok(()),
+                Some(replied) if replied >= time_up => return Err(Shed),
+                Some(_) => {}
+            }
+        }
+    }
+
+    async fn is_admitted_by(&self, time: Option<Instant>) -> bool {
+        let mut timer = pin!(time.map(|time| sleep_until(&self.control.runtime, time)));
+        poll_fn(|cx| {
+            if self.poll_admission(cx.waker()).is_ready() {
+                return Poll::Ready(true);
+            }
+            match timer.as_mut().as_pin_mut() {
+                Some(timer) => timer.poll(cx).map(|()| false),
+                None => Poll::Pending,
+            }
+        })
+        .await
+    }
+
+    fn poll_admission(&self, waker: &Waker) -> Poll<()> {
+        let mut state = lock(&self.control.state);
+        match state.backlog.poll(self.demand.lane, self.place, waker) {
+            _ if state.has_ended => Poll::Ready(()),
+            Standing::Admitted => Poll::Ready(()),
+            Standing::Asleep => Poll::Pending,
+            // Without the tolerance, a task on a slow executor would miss every offer.
+            Standing::PassedOver if self.control.room(None).requests > -TOLERANCE => Poll::Ready(()),
+            Standing::PassedOver => {
+                self.control.enqueue(state, &self.demand, self.place, waker);
+                Poll::Pending
+            }
+        }
+    }
+}
+
+impl Drop for WaitingCall<'_> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.control.state);
+        state.backlog.remove(self.demand.lane, self.place);
+        state.counted -= usize::from(self.demand.counts_towards_bound());
+        // The admitted calls may have sent nothing, so that no reply wakes the driver.
+        let driver = state
+            .driver
+            .as_ref()
+            .filter(|_| !state.backlog.has_offers())
+            .cloned();
+        drop(state);
+        if let Some(driver) = driver {
+            driver.wake();
+        }
+    }
+}
+
+/// Hands out room after each reply, until no call waits.
+struct Driver {
+    control: Arc<AdmissionControl>,
+    is_done: bool,
+}
+
+impl Driver {
+    async fn run(mut self) {
+        while !self.is_done {
+            let began = Instant::now();
+            let handing_out = poll_fn(|cx| self.hand_out_room(cx.waker()));
+            match timeout(OFFER_LIFE, handing_out).await {
+                Ok(()) => self.is_done = true,
+                Err(_) => lock(&self.control.state).backlog.withdraw_offers_made_by(began),
+            }
+        }
+    }
+
+    /// Ready once no call waits.
+    fn hand_out_room(&self, waker: &Waker) -> Poll<()> {
+        let mut state = lock(&self.control.state);
+        if state.backlog.is_empty() {
+            state.driver = None;
+            return Poll::Ready(());
+        }
+        let room = self.control.room(Some(waker));
+        state.driver = Some(waker.clone());
+        state.quorum_replied = room.quorum_replied;
+        let woken = state.backlog.offer(room.requests, Instant::now());
+        drop(state);
+        woken.into_iter().for_each(Waker::wake);
+        Poll::Pending
+    }
+}
+
+impl Drop for Driver {
+    /// Wakes all calls if the client or its runtime has ended.
+    fn drop(&mut self) {
+        if self.is_done {
+            return;
+        }
+        let mut state = lock(&self.control.state);
+        state.has_ended = true;
+        let woken = state.backlog.offer(isize::MAX, Instant::now());
+        drop(state);
+        woken.into_iter().for_each(Waker::wake);
+    }
+}

@@ -1,0 +1,262 @@
+//! What each kind of call gets while other calls wait for admission (O1 to O6). Times are in milliseconds.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use fastrand::Rng;
+use futures_util::future::{FutureExt, join_all};
+use quorlock::node::Fault;
+use quorlock::{AcquireError, Redlock, RedlockBuilder, WaitOutcome};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::latency::Latency;
+use super::plan::Plan;
+use super::process::{Host, ms};
+use super::world::World;
+
+/// Returns a world whose one node serves 500 requests a second.
+fn slow_world() -> World {
+    let mut world = World::new(Rng::with_seed(0), Plan::without_faults(1, 30_000), Rc::default());
+    world.settle();
+    world.nodes[0].slowness.micros_per_request = 2_000;
+    world
+}
+
+fn start(world: &mut World, job: impl AsyncFnOnce(Rc<Host>, RedlockBuilder) + 'static) {
+    world.start(&[0], async |host, builder| job(host, builder).await);
+}
+
+fn finish(mut world: World) {
+    world.pass_until(120_000, |world| world.processes.is_empty());
+    assert!(world.processes.is_empty(), "a client hangs");
+}
+
+fn run(job: impl AsyncFnOnce(Rc<Host>, RedlockBuilder) + 'static) {
+    let mut world = slow_world();
+    start(&mut world, job);
+    finish(world);
+}
+
+fn kind<T>(outcome: Result<T, AcquireError>) -> &'static str {
+    outcome.map_or_else(|error| error.kind(), |_| "acquired")
+}
+
+fn counted(kinds: Vec<&'static str>) -> BTreeMap<&'static str, usize> {
+    let mut counts = BTreeMap::new();
+    for kind in kinds {
+        *counts.entry(kind).or_default() += 1;
+    }
+    counts
+}
+
+/// Starts calls for different names. The task counts their outcomes.
+fn burst(redlock: &Redlock, calls: usize, limit: u64) -> JoinHandle<BTreeMap<&'static str, usize>> {
+    let call = |number| redlock.lock(format!("order {number}")).within(ms(limit));
+    let calls = (0..calls).map(call).map(|call| call.acquire().map(kind));
+    tokio::spawn(join_all(calls).map(counted))
+}
+
+/// Starts a backlog that lasts for five more seconds when this returns.
+async fn backlog(redlock: &Redlock) -> JoinHandle<BTreeMap<&'static str, usize>> {
+    let calls = burst(redlock, 2_000, 20_000);
+    sleep(ms(3_000)).await;
+    calls
+}
+
+#[test]
+fn a_burst_is_served_in_order() {
+    run(async |_, builder| {
+        let redlock = builder.connect().await.unwrap();
+        let order = RefCell::new(Vec::new());
+        let call = async |number: usize| {
+            let lease = redlock.lock(number.to_string()).await.unwrap();
+            order.borrow_mut().push(number);
+            drop(lease);
+        };
+        join_all((0..2_000).map(call)).await;
+        // Calls that are admitted together may end in any order.
+        let order = order.take();
+        assert!(
+            order
+                .iter()
+                .enumerate()
+                .all(|(place, number)| place.abs_diff(*number) < 128),
+            "{order:?}"
+        );
+    });
+}
+
+#[test]
+fn each_kind_of_acquire_is_shed_at_its_limit() {
+    run(async |host, builder| {
+        let redlock = builder.within(ms(200)).connect().await.unwrap();
+        let calls = backlog(&redlock).await;
+        let began = host.now();
+        let scope = redlock.scope();
+        let requests = [
+            redlock.lock("a"),
+            redlock.lock("b").shared(),
+            redlock.semaphore("c", 2),
+            scope.lock("d"),
+        ];
+        let singles = join_all(requests.map(|request| request.acquire()));
+        let (singles, several) = tokio::join!(singles, redlock.lock_all(["e", "f"]).acquire());
+        for error in singles
+            .into_iter()
+            .map(Result::unwrap_err)
+            .chain([several.unwrap_err()])
+        {
+            assert!(
+                matches!(error, AcquireError::Overloaded { attempts: 0, .. }),
+                "{error}"
+            );
+            assert!(error.is_retryable() && error.to_string().contains("this client"));
+        }
+        assert!(
+            (200..500).contains(&(host.now() - began)),
+            "{}",
+            host.now() - began
+        );
+
+        let began = host.now();
+        assert_eq!(kind(redlock.lock("g").try_acquire().await), "overloaded");
+        assert!((3_000..3_300).contains(&(host.now() - began)));
+        assert_eq!(calls.await.unwrap(), [("acquired", 2_000)].into());
+    });
+}
+
+#[test]
+fn holders_waiters_and_reads_do_not_wait_behind_new_calls() {
+    run(async |host, builder| {
+        let redlock = builder.connect().await.unwrap();
+        let scope = redlock.scope();
+        let lease = scope.lock("job").await.unwrap();
+        let calls = backlog(&redlock).await;
+        let began = host.now();
+        lease.extend().await.unwrap();
+        drop(scope.lock("job").within(ms(1)).await.unwrap());
+        assert_eq!(redlock.inspect("job").await.unwrap().owner(), Some(lease.owner()));
+        assert_eq!(kind(redlock.lock("job").within(ms(50)).await), "held");
+        let (next, _) = tokio::join!(redlock.lock("job").acquire(), lease.release());
+        assert_eq!(kind(next), "acquired");
+        assert_eq!(
+            redlock.lock("free").wait_for_release().await.unwrap(),
+            WaitOutcome::Free
+        );
+        assert!(!calls.is_finished(), "{} ms", host.now() - began);
+    });
+}
+
+#[test]
+fn the_bound_sheds_only_new_calls_with_a_limit() {
+    run(async |host, builder| {
+        let redlock = builder.max_waiting_calls(100).connect().await.unwrap();
+        let _lease = redlock.lock("job").await.unwrap();
+        let calls = burst(&redlock, 1_000, 20_000);
+        sleep(ms(1)).await;
+        let began = host.now();
+        assert_eq!(kind(redlock.lock("new").await), "overloaded");
+        let inspection = redlock.inspect("new").await.unwrap();
+        assert_eq!(inspection.nodes[0].key, Err(Fault::Overloaded));
+        assert_eq!(host.now(), began);
+
+        let waiters = (0..200).map(|_| redlock.lock("job").within(ms(10)).acquire().map(kind));
+        let (waiters, patient, leader) = tokio::join!(
+            join_all(waiters),
+            redlock.lock("patient").forever().acquire(),
+            redlock.election("leader").campaign()
+        );
+        assert_eq!(counted(waiters), [("held", 200)].into());
+        assert_eq!([kind(patient), kind(leader)], ["acquired"; 2]);
+        let outcomes = calls.await.unwrap();
+        assert!(outcomes.keys().eq(&["acquired", "overloaded"]), "{outcomes:?}");
+    });
+}
+
+#[test]
+fn calls_that_are_not_polled_keep_nobody_out() {
+    run(async |_, builder| {
+        let redlock = builder.connect().await.unwrap();
+        let mut kept =
+            Vec::from_iter((0..2_000).map(|number| redlock.lock(number.to_string()).acquire().boxed()));
+        for call in &mut kept {
+            assert!(call.now_or_never().is_none());
+        }
+        assert_eq!(kind(redlock.lock("job").within(ms(2_500)).await), "acquired");
+        assert_eq!(kind(kept.pop().unwrap().await), "acquired");
+    });
+}
+
+#[test]
+fn an_outage_is_no_overload_however_many_calls_wait() {
+    for hangs in [false, true] {
+        let mut world = slow_world();
+        start(&mut world, async |_, builder| {
+            let redlock = builder.connect().await.unwrap();
+            sleep(ms(1_000)).await;
+            assert_eq!(
+                burst(&redlock, 2_000, 20).await.unwrap(),
+                [("no_quorum", 2_000)].into()
+            );
+        });
+        world.pass(900);
+        world.nodes[0].is_hung = hangs;
+        if !hangs {
+            world.nodes[0].down_until = u64::MAX;
+            world.nodes[0].generation += 1;
+        }
+        finish(world);
+    }
+}
+
+#[test]
+fn a_shutdown_ends_the_calls_that_wait() {
+    run(async |host, builder| {
+        let redlock = builder.connect().await.unwrap();
+        let calls = backlog(&redlock).await;
+        let began = host.now();
+        let (ended, ()) = tokio::join!(
+            calls.map(|outcomes| (outcomes.unwrap(), host.now())),
+            redlock.shutdown()
+        );
+        assert!(ended.0.keys().eq(&["acquired", "shut_down"]), "{ended:?}");
+        assert_eq!(ended.1, began);
+    });
+}
+
+#[test]
+fn a_distant_node_takes_a_burst_at_once() {
+    let mut world = slow_world();
+    world.nodes[0].slowness.micros_per_request = 0;
+    start(&mut world, async |_, builder| {
+        let redlock = builder.connect().await.unwrap();
+        assert_eq!(
+            burst(&redlock, 3_000, 1).await.unwrap(),
+            [("acquired", 3_000)].into()
+        );
+    });
+    world.processes[0].routes.latencies = vec![Latency::Constant(75)];
+    finish(world);
+}
+
+#[test]
+fn a_node_that_becomes_slow_still_serves_a_steady_load() {
+    let mut world = slow_world();
+    world.nodes[0].slowness.micros_per_request = 0;
+    start(&mut world, async |_, builder| {
+        let redlock = builder.connect().await.unwrap();
+        let call = async |number: u64| {
+            sleep(ms(5 * number)).await;
+            kind(redlock.lock(number.to_string()).await)
+        };
+        assert_eq!(
+            counted(join_all((0..4_000).map(call)).await),
+            [("acquired", 4_000)].into()
+        );
+    });
+    world.pass(2_000);
+    world.nodes[0].slowness.reply_delay = 500;
+    finish(world);
+}
