@@ -3,6 +3,7 @@
 
 pub(crate) mod charts;
 pub(crate) mod info;
+pub(crate) mod memory;
 pub(crate) mod report;
 pub(crate) mod sockets;
 pub(crate) mod stats;

@@ -11,8 +11,8 @@ use crate::plan::{HOLD, Plan};
 
 const KNOWN: &str = "known: --quick --rows ROWS --only NAME --seconds N --warm-up SECONDS --rounds N --hold MS --json FILE \
                      --charts FOLDER";
-const ALL_ROWS: [&str; 5] = ["contended", "durable", "uncontended", "one-name", "bursts"];
-const QUICK_ROWS: [&str; 4] = ["regions:3,2,2", "loopback:4,2,4", "durable", "bursts"];
+const ALL_ROWS: [&str; 4] = ["contended", "durable", "uncontended", "one-name"];
+const QUICK_ROWS: [&str; 3] = ["regions:3,2,2", "loopback:4,2,4", "durable"];
 
 pub(crate) struct Arguments {
     pub(crate) plan: Plan,
@@ -46,7 +46,7 @@ impl Arguments {
         }
         // `cargo test --all-targets` runs benchmarks too, only to check that they run.
         plan.quick |= !benched;
-        if plan.loads.is_empty() && !plan.bursts {
+        if plan.loads.is_empty() {
             for rows in if plan.quick {
                 &QUICK_ROWS[..]
             } else {
@@ -68,10 +68,6 @@ fn add_rows(word: &str, plan: &mut Plan) -> Outcome {
         "durable" => vec![DURABLE],
         "uncontended" => UNCONTENDED.to_vec(),
         "one-name" => vec![FEW_WAITERS, MANY_WAITERS],
-        "bursts" => {
-            plan.bursts = true;
-            Vec::new()
-        }
         _ => vec![load(word).ok_or_else(|| {
             let (rows, networks) = (ALL_ROWS.join("; "), Network::ALL.map(Network::name).join("|"));
             format!("no rows are called `{word}`; known: {rows}; {networks}:CLIENTS,TASKS,NAMES")

@@ -13,7 +13,7 @@
 //!
 //! | argument | meaning |
 //! |---|---|
-//! | `--rows ROWS` | `contended`, `durable`, `uncontended`, `one-name`, `bursts`, or one row such as `zones:16,2,64`; may be repeated |
+//! | `--rows ROWS` | `contended`, `durable`, `uncontended`, `one-name`, or one row such as `zones:16,2,64`; may be repeated |
 //! | `--only NAME` | `quorlock`, `rslock` or `postgres`; may be repeated |
 //! | `--seconds N`, `--warm-up N` | the seconds of a turn's measurement, and of its warm-up |
 //! | `--rounds N` | the rounds of every row |
@@ -25,7 +25,6 @@
 //! open files as far as the rows need, and refuses to start if `ulimit -Hn` is lower.
 
 mod arguments;
-mod burst;
 mod chart;
 mod clients;
 #[path = "../common/mod.rs"]
@@ -85,9 +84,6 @@ async fn main() -> Outcome<ExitCode> {
 
     let all = rounds::measure(&plan, &servers, &mut report).await?;
     tables::add(&plan, &all, &mut report);
-    if plan.bursts {
-        burst::measure(&plan, &servers.addresses(false)?, &mut report).await?;
-    }
     servers.shutdown().await;
     if let Some(folder) = charts {
         chart::draw(&folder, &plan.contenders, &all)?;

@@ -15,7 +15,6 @@ pub(crate) struct Plan {
     /// Only checks that the benchmark runs.
     pub(crate) quick: bool,
     pub(crate) loads: Vec<Load>,
-    pub(crate) bursts: bool,
     pub(crate) contenders: Vec<ContenderKind>,
     pub(crate) hold: Duration,
     pub(crate) rounds: Option<usize>,
@@ -41,10 +40,6 @@ impl Plan {
         let is_crowd = self.lap(load) > Duration::from_secs(1);
         let once = self.quick || is_crowd || load.network != Network::Loopback;
         self.rounds.unwrap_or(if once { 1 } else { 3 })
-    }
-
-    pub(crate) fn burst_rounds(&self) -> usize {
-        self.rounds.unwrap_or(1)
     }
 
     /// Several laps, because all clients arrive and subscribe at once, which keeps their one thread busy for seconds.

@@ -6,6 +6,7 @@ use std::time::Instant;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 
+use crate::common::memory::anonymous_kib;
 use crate::common::report::{Report, Row};
 use crate::{Bench, Case, Outcome, builder};
 
@@ -14,18 +15,12 @@ pub(crate) const AS_CLIENT: &str = "--as-client";
 
 /// Connects, and waits for the end of its input. Prints how many KiB of memory connecting has taken.
 pub(crate) async fn idle(url: &str, resources: &[String]) -> Outcome {
-    let before = anonymous_memory()?;
+    let before = anonymous_kib()?;
     let redlock = builder(url).for_resources(resources).connect().await?;
-    println!("{}", anonymous_memory()? - before);
+    println!("{}", anonymous_kib()? - before);
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
     redlock.shutdown().await;
     Ok(())
-}
-
-fn anonymous_memory() -> Outcome<f64> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-    Ok(line.ok_or("no RssAnon")?.trim_end_matches("kB").trim().parse()?)
 }
 
 pub(crate) async fn measure(bench: &Bench, report: &mut Report) -> Outcome {

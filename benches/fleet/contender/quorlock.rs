@@ -11,7 +11,7 @@ use crate::network::Addresses;
 pub(crate) struct Quorlock(Redlock);
 
 /// Connects without the restart guard, because the servers have just started.
-pub(crate) async fn client(addresses: &Addresses) -> Result<Redlock, Failure> {
+async fn client(addresses: &Addresses) -> Result<Redlock, Failure> {
     let builder = Redlock::builder()
         .urls(urls(addresses))
         .ttl(TTL)

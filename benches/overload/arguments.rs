@@ -1,0 +1,71 @@
+//! The command line.
+
+use std::env;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+
+use crate::common::Outcome;
+
+const KNOWN: &str = "known: --quick --only PART --nodes N --rounds N --json FILE --charts FOLDER";
+
+pub(crate) enum Part {
+    Spike,
+    Bursts,
+    Curve,
+}
+
+#[derive(Default)]
+pub(crate) struct Arguments {
+    pub(crate) quick: bool,
+    pub(crate) parts: Vec<Part>,
+    pub(crate) nodes: Vec<usize>,
+    pub(crate) rounds: usize,
+    pub(crate) json: Option<PathBuf>,
+    pub(crate) charts: Option<PathBuf>,
+}
+
+impl Arguments {
+    pub(crate) fn parse() -> Outcome<Arguments> {
+        let mut arguments = Arguments::default();
+        let mut benched = false;
+        let mut rounds = None;
+        let mut words = env::args().skip(1);
+        while let Some(word) = words.next() {
+            let mut value = || words.next().ok_or(format!("{word} needs a value"));
+            match word.as_str() {
+                "--bench" => benched = true,
+                "--quick" => arguments.quick = true,
+                "--only" => arguments.parts.push(part(&value()?)?),
+                "--nodes" => arguments.nodes.push(count(&value()?)?),
+                "--rounds" => rounds = Some(count(&value()?)?),
+                "--json" => arguments.json = Some(value()?.into()),
+                "--charts" => arguments.charts = Some(value()?.into()),
+                _ => return Err(format!("unknown argument `{word}`; {KNOWN}").into()),
+            }
+        }
+        // `cargo test --all-targets` runs benchmarks too, only to check that they run.
+        arguments.quick |= !benched;
+        arguments.rounds = rounds.unwrap_or(if arguments.quick { 1 } else { 3 });
+        if arguments.parts.is_empty() {
+            arguments.parts = vec![Part::Spike, Part::Bursts, Part::Curve];
+        }
+        if arguments.nodes.is_empty() {
+            arguments.nodes = vec![5, 1];
+        }
+        Ok(arguments)
+    }
+}
+
+fn part(word: &str) -> Outcome<Part> {
+    match word {
+        "spike" => Ok(Part::Spike),
+        "bursts" => Ok(Part::Bursts),
+        "curve" => Ok(Part::Curve),
+        _ => Err(format!("no part is called `{word}`; known: spike; bursts; curve").into()),
+    }
+}
+
+fn count(word: &str) -> Outcome<usize> {
+    let count = word.parse().map(NonZeroUsize::get);
+    Ok(count.map_err(|_| format!("`{word}` is not a whole number above 0"))?)
+}

@@ -1,0 +1,104 @@
+//! Runs each measurement in a process of its own, so that neither a collapse nor its memory can spoil the next.
+
+use std::env;
+use std::process::{self, Stdio};
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::client::{Client, Library};
+use crate::common::Outcome;
+use crate::common::report::Report;
+use crate::{arrivals, bursts, curve, spike};
+
+/// The variable that holds a child's setting and measurement.
+const ORDER: &str = "QUORLOCK_BENCH_MEASUREMENT";
+
+/// What the measurements on one set of nodes share.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Setting {
+    pub(crate) urls: Vec<String>,
+    pub(crate) quick: bool,
+}
+
+impl Setting {
+    /// Shortens a time in a quick run.
+    pub(crate) fn time(&self, full: Duration) -> Duration {
+        if self.quick { full / 25 } else { full }
+    }
+
+    pub(crate) fn name(&self) -> String {
+        match self.urls.len() {
+            1 => "1 node".into(),
+            nodes => format!("{nodes} nodes"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Measurement {
+    Capacity,
+    Spike,
+    Burst { calls: u64 },
+    Steady { library: Library, rate: f64 },
+}
+
+impl Measurement {
+    /// Returns the figures of a child process. If the child fails or hangs, the report says so.
+    pub(crate) async fn run<T: DeserializeOwned>(self, setting: &Setting, report: &mut Report) -> Option<T> {
+        let label = format!("{}: {self:?}", setting.name());
+        eprintln!("{label}");
+        let figures = self.ask_child(setting).await;
+        figures
+            .inspect_err(|error| report.failed(format!("{label}: {error}")))
+            .ok()
+    }
+
+    async fn ask_child<T: DeserializeOwned>(self, setting: &Setting) -> Outcome<T> {
+        let child = Command::new(env::current_exe()?)
+            .env(ORDER, serde_json::to_string(&(setting, self))?)
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        let limit = self.time_limit();
+        let ended = timeout(limit, child.wait_with_output()).await;
+        let output = ended.map_err(|_| format!("no result within {limit:?}"))??;
+        if !output.status.success() {
+            return Err(format!("the client ended with {}", output.status).into());
+        }
+        Ok(serde_json::from_slice(&output.stdout)?)
+    }
+
+    fn time_limit(self) -> Duration {
+        match self {
+            Measurement::Spike => Duration::from_secs(50),
+            _ => Duration::from_secs(20),
+        }
+    }
+}
+
+/// In a child process: measures, prints the figures, and exits.
+pub(crate) async fn serve_if_child() -> Outcome {
+    let Ok(order) = env::var(ORDER) else {
+        return Ok(());
+    };
+    let (setting, measurement): (Setting, Measurement) = serde_json::from_str(&order)?;
+    let library = match measurement {
+        Measurement::Steady { library, .. } => library,
+        _ => Library::Quorlock,
+    };
+    let client = Client::connect(library, &setting).await?;
+    let figures = match measurement {
+        Measurement::Capacity => json!(arrivals::capacity(&client, &setting).await?),
+        Measurement::Spike => json!(spike::measure(&client, &setting).await?),
+        Measurement::Burst { calls } => json!(bursts::measure(&client, calls).await),
+        Measurement::Steady { rate, .. } => json!(curve::measure(&client, &setting, rate).await?),
+    };
+    println!("{figures}");
+    // An orderly end would wait for the backlog.
+    process::exit(0)
+}

@@ -1,0 +1,138 @@
+//! A client of either library, which counts how its calls end.
+
+use std::collections::BTreeMap;
+use std::process;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorlock::{Lease, Redlock, ReleaseOutcome};
+use rslock::LockManager;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::child::Setting;
+use crate::common::Outcome;
+
+const TTL: Duration = Duration::from_secs(30);
+/// Tokens of a new key prefix's first second are ahead of the clock, which leaves counter keys and rules out plain commands.
+const SETTLING: Duration = Duration::from_millis(1_100);
+
+/// The numbers of calls, by the kind of their error or of their release's outcome.
+pub(crate) type Failures = BTreeMap<String, u64>;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Library {
+    Quorlock,
+    Rslock,
+}
+
+enum Locks {
+    Quorlock(Redlock),
+    Rslock(LockManager),
+}
+
+pub(crate) struct Client {
+    locks: Locks,
+    /// Part of each name, because an earlier process may have left its keys.
+    process: u32,
+    names: AtomicU64,
+    unfinished: AtomicU64,
+    completed: AtomicU64,
+    failures: Mutex<Failures>,
+}
+
+impl Client {
+    pub(crate) async fn connect(library: Library, setting: &Setting) -> Outcome<Arc<Client>> {
+        let locks = match library {
+            Library::Quorlock => {
+                let builder = Redlock::builder().urls(&setting.urls).ttl(TTL);
+                // The servers have just started.
+                Locks::Quorlock(builder.restart_guard(false).connect().await?)
+            }
+            Library::Rslock => Locks::Rslock(LockManager::new(setting.urls.clone())),
+        };
+        let client = Client {
+            locks,
+            process: process::id(),
+            names: AtomicU64::default(),
+            unfinished: AtomicU64::default(),
+            completed: AtomicU64::default(),
+            failures: Mutex::default(),
+        };
+        // Opens the connections, and loads the scripts.
+        client.lock_and_release().await?;
+        sleep(setting.time(SETTLING)).await;
+        Ok(Arc::new(client))
+    }
+
+    /// Starts a call in a task of its own.
+    pub(crate) fn start_call(self: &Arc<Self>) {
+        self.unfinished.fetch_add(1, Relaxed);
+        let client = self.clone();
+        tokio::spawn(async move {
+            let outcome = client.lock_and_release().await;
+            client.count(outcome);
+        });
+    }
+
+    /// Everything but quorlock's acquire is boxed, so that a waiting task's size is that of the acquire.
+    pub(crate) async fn lock_and_release(&self) -> Result<(), &'static str> {
+        let redlock = match &self.locks {
+            Locks::Quorlock(redlock) => redlock,
+            Locks::Rslock(manager) => return Box::pin(with_rslock(manager, self.new_name())).await,
+        };
+        let release = match redlock.lock(self.new_name()).acquire().await {
+            Ok(lease) => Box::pin(lease.release()),
+            Err(error) => return Err(error.kind()),
+        };
+        match release.await {
+            ReleaseOutcome::Released => Ok(()),
+            other => Err(other.kind()),
+        }
+    }
+
+    pub(crate) async fn lease(&self) -> Outcome<Lease> {
+        match &self.locks {
+            Locks::Quorlock(redlock) => Ok(redlock.lock(self.new_name()).acquire().await?),
+            Locks::Rslock(_) => Err("rslock renews no leases".into()),
+        }
+    }
+
+    fn new_name(&self) -> String {
+        format!("{}:{}", self.process, self.names.fetch_add(1, Relaxed))
+    }
+
+    fn count(&self, outcome: Result<(), &str>) {
+        if let Err(kind) = outcome {
+            let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+            *failures.entry(kind.into()).or_default() += 1;
+        } else {
+            self.completed.fetch_add(1, Relaxed);
+        }
+        self.unfinished.fetch_sub(1, Relaxed);
+    }
+
+    pub(crate) fn unfinished(&self) -> u64 {
+        self.unfinished.load(Relaxed)
+    }
+
+    pub(crate) fn completed(&self) -> u64 {
+        self.completed.load(Relaxed)
+    }
+
+    pub(crate) fn failures(&self) -> Failures {
+        self.failures
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+}
+
+async fn with_rslock(manager: &LockManager, name: String) -> Result<(), &'static str> {
+    let lock = manager.lock(name.as_str(), TTL).await.map_err(|_| "refused")?;
+    // Its unlock returns no result.
+    manager.unlock(&lock).await;
+    Ok(())
+}

@@ -1,0 +1,95 @@
+//! One client that is asked for more locks than it can serve.
+//!
+//! `cargo bench -p quorlock-benches --bench overload -- [--only PART]... [--nodes N]...`
+//!
+//! `docs/reference/benchmarks/overload.md` has the method and the results. The output is Markdown; progress goes to the error output.
+//!
+//! | argument | meaning |
+//! |---|---|
+//! | `--only PART` | `spike`, `bursts` or `curve`; may be repeated |
+//! | `--nodes N` | the number of nodes, instead of 5 and 1; may be repeated; the curve takes the first |
+//! | `--rounds N` | the rounds of each burst |
+//! | `--json FILE`, `--charts FOLDER` | where to write all figures, and the chart |
+//! | `--quick` | shows that the benchmark runs; the figures mean nothing |
+
+mod arguments;
+mod arrivals;
+mod bursts;
+mod child;
+mod client;
+#[path = "../common/mod.rs"]
+mod common;
+mod curve;
+mod spike;
+
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use quorlock::testbed::Testbed;
+use tokio::time::sleep;
+
+use arguments::{Arguments, Part};
+use child::Setting;
+use common::report::{self, RSLOCK_VERSION, Report};
+use common::{Outcome, info};
+
+/// Servers trust no counter from before their start, whose time is known only to a few seconds.
+const UP_FOR: Duration = Duration::from_secs(4);
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> Outcome {
+    child::serve_if_child().await?;
+    let started = Instant::now();
+    let arguments = Arguments::parse()?;
+    let mut testbeds = Vec::new();
+    for &nodes in &arguments.nodes {
+        testbeds.push(
+            Testbed::builder()
+                .nodes(nodes)
+                .arg("appendonly", "no")
+                .start()
+                .await?,
+        );
+    }
+    let setting = |testbed: &Testbed| Setting {
+        urls: testbed.urls(),
+        quick: arguments.quick,
+    };
+    let settings: Vec<_> = testbeds.iter().map(setting).collect();
+    let mut report = Report::default();
+    report.note("method", &describe(&testbeds[0], arguments.quick).await?);
+    report.note_load("load at the start");
+    sleep(settings[0].time(UP_FOR)).await;
+
+    for part in &arguments.parts {
+        match part {
+            Part::Spike => spike::add_table(&settings, &mut report).await,
+            Part::Bursts => bursts::add_table(&settings, arguments.rounds, &mut report).await,
+            Part::Curve => curve::add_table(&settings[0], arguments.charts.as_deref(), &mut report).await?,
+        }
+    }
+    for testbed in testbeds {
+        testbed.shutdown().await;
+    }
+
+    println!();
+    report.note_load("load at the end");
+    report.note("took", &format!("{:.0} s", started.elapsed().as_secs_f64()));
+    let figures = report.finish();
+    if let Some(file) = arguments.json {
+        fs::write(file, format!("{figures:#}\n"))?;
+    }
+    Ok(())
+}
+
+async fn describe(testbed: &Testbed, quick: bool) -> Outcome<String> {
+    let server = info::info(&testbed.nodes()[0], "server").await?;
+    Ok(format!(
+        "Redis {} and the client on one machine with {} cores; tokio multi_thread with 2 workers; quorlock {}, \
+         rslock {RSLOCK_VERSION}.{}",
+        info::field(&server, "redis_version").ok_or("no version in INFO")?,
+        thread::available_parallelism()?,
+        env!("CARGO_PKG_VERSION"),
+        report::caveat(quick),
+    ))
+}
