@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio_postgres::{Client, NoTls};
 
+use crate::chaos::spikes;
 use crate::chaos::task::Task;
 use common::counted::counted;
 
@@ -15,7 +16,7 @@ const TRUTH: &str = "
     UNION ALL
     SELECT worker, 'acquires_total ' || CASE reason
             WHEN 'Held' THEN 'held' WHEN 'NoQuorum' THEN 'no_quorum' WHEN 'TooLate' THEN 'too_late' WHEN 'Undecided' THEN 'undecided'
-            WHEN 'OtherNodes' THEN 'other_nodes' ELSE reason END, count(*)
+            WHEN 'OtherNodes' THEN 'other_nodes' WHEN 'Overloaded' THEN 'overloaded' ELSE reason END, count(*)
         FROM failures GROUP BY 1, 2
     UNION ALL
     SELECT worker, 'releases_total ' || CASE ending
@@ -27,7 +28,11 @@ const TRUTH: &str = "
         WHERE ending LIKE 'lost: %' OR ending IN ('released: AlreadyGone', 'dropped') GROUP BY 1
     UNION ALL
     SELECT worker, 'stale_writes_refused_total', count(*) FROM writes JOIN leases USING (resource, token)
-        WHERE value IS NULL GROUP BY 1";
+        WHERE value IS NULL GROUP BY 1
+    UNION ALL
+    SELECT worker, operation || 's_total ' || outcome || ' spike', count(*) FROM spike_calls GROUP BY 1, 2
+    UNION ALL
+    SELECT worker, 'lost in a spike', count(*) FROM spike_calls WHERE outcome = 'already_gone' GROUP BY 1";
 const COUNTED: &str = "SELECT worker, what, count FROM counted";
 
 /// Counts from now on, in all of this process.
@@ -44,6 +49,7 @@ pub(crate) async fn write_down(prometheus: &PrometheusHandle, task: &Task) {
     let nonzero = counted(prometheus).into_iter().filter(|(_, count)| *count > 0.0);
     for (name, count) in nonzero {
         let what = match name.split(' ').next().unwrap() {
+            "leases_lost_total" if name.ends_with(spikes::LABEL) => "lost in a spike".to_owned(),
             "leases_lost_total" => "lost or dropped".to_owned(),
             _ if name == "releases_total dropped" => "lost or dropped".to_owned(),
             "acquires_total" | "releases_total" | "stale_writes_refused_total" => name,

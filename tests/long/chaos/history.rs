@@ -46,6 +46,9 @@ pub(crate) const TABLES: &str = "
         handle   TEXT              -- while it is detached, and no client goes on with it
     );
     CREATE TABLE failures (worker BIGINT NOT NULL, reason TEXT NOT NULL, faults TEXT[] NOT NULL);
+    -- The spikes that began, and the outcomes of those that ended. An operation is 'acquire' or 'release'.
+    CREATE TABLE spikes (id BIGINT GENERATED ALWAYS AS IDENTITY);
+    CREATE TABLE spike_calls (worker BIGINT NOT NULL, operation TEXT NOT NULL, outcome TEXT NOT NULL);
     -- What processes that ended in order have counted.
     CREATE TABLE counted (worker BIGINT NOT NULL, what TEXT NOT NULL, count BIGINT NOT NULL);
     -- Accepts tokens that are not smaller than the largest so far. A write reads and writes in one transaction.

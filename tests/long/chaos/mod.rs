@@ -2,6 +2,7 @@
 //! write under locks: no two hold one at the same time, unless clocks are set; and even then, tokens rise, a store that looks at
 //! them takes no stale write, and nothing stays locked. Two more trials do without the restart guard and lose counters: tokens
 //! rise in the order of the grants. `changes.rs`, `cold/`, `commands.rs`, `elections.rs`, `fail_overs/`, `shares.rs` and `transfers.rs` have a trial each.
+//! `spikes.rs` overloads the processes meanwhile.
 //!
 //! `QUORLOCK_CHAOS_SECONDS` says how long each trial takes, `QUORLOCK_GRANTS` how many grants one without the restart guard
 //! sees, `QUORLOCK_SEED` which faults there are.
@@ -18,6 +19,7 @@ mod order;
 mod overlaps;
 mod report;
 mod shares;
+mod spikes;
 mod task;
 mod transfers;
 mod worker;
@@ -182,8 +184,14 @@ async fn trial(model: FaultModel, workload: Workload) {
     let started = Instant::now();
     let mut injector = Injector::new(&testbed, &mut workers, model, seed);
     let mut told = Instant::now();
+    let has_spikes = model.is_guarded() && workload == Workload::Locks;
+    let mut next_spike = started + spikes::FIRST_AFTER;
     loop {
         injector.inject_next().await;
+        if has_spikes && Instant::now() >= next_spike {
+            injector.inject_spike().await;
+            next_spike = Instant::now() + spikes::PERIOD;
+        }
         let grants = number(&history, "SELECT coalesce(max(id), 0) FROM leases").await;
         let is_reached = goal.is_reached(started.elapsed(), grants);
         if is_reached && (injector.has_injected_every_fault() || !goal.includes_every_fault()) {

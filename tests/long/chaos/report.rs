@@ -19,6 +19,9 @@ pub(crate) type Counts = BTreeMap<String, usize>;
 pub(crate) struct Report {
     model: FaultModel,
     faults: BTreeMap<Fault, usize>,
+    spikes: i64,
+    /// The outcomes of the spikes' acquires.
+    spike_calls: Counts,
     lasted: Duration,
     grants: usize,
     /// How many tokens took a second round.
@@ -63,6 +66,12 @@ impl Report {
         let mut report = Report {
             model,
             faults,
+            spikes: number(history, "SELECT count(*) FROM spikes").await,
+            spike_calls: count(
+                history,
+                "SELECT outcome FROM spike_calls WHERE operation = 'acquire'",
+            )
+            .await,
             lasted,
             grants: 0,
             raised: number(history, "SELECT count(*) FROM leases WHERE raised").await,
@@ -219,6 +228,8 @@ impl fmt::Display for Report {
             .map(|(fault, times)| (format!("{fault:?}"), *times))
             .collect();
         table(f, "faults", &faults)?;
+        line(f, "spikes", self.spikes)?;
+        table(f, "calls of the spikes that ended", &self.spike_calls)?;
         line(f, "grants", self.grants)?;
         let minutes = self.lasted.as_secs_f64() / 60.0;
         line(f, "grants a minute", (self.grants as f64 / minutes) as u64)?;

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::chaos::history::{Journal, Won, lock_name, now, resources, seen};
 use crate::chaos::task::{Task, Workload};
 use crate::chaos::workers::INTRUDERS;
-use crate::chaos::{elections, shares, transfers};
+use crate::chaos::{elections, shares, spikes, transfers};
 use common::{MOMENT, PATIENCE};
 
 pub(crate) const TTL: Duration = Duration::from_secs(1);
@@ -54,9 +54,8 @@ pub(crate) async fn work(task: Task) -> ExitCode {
             Workload::Transfers => tasks.spawn(transfers::transfer(redlock, client, over)),
         };
     }
-    let (mut input, mut nothing) = (tokio::io::stdin(), Vec::new());
     tokio::select! {
-        _ = input.read_to_end(&mut nothing) => {}
+        () = spikes::serve_until_input_ends(&task, &redlock) => {}
         // A task has panicked. The runtime would not end while the input is being read.
         _ = tasks.join_next() => std::process::exit(1),
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncWriteExt;
 use tokio::process::Child;
 use tokio::time::timeout;
 
@@ -65,6 +66,12 @@ impl Workers {
 
     pub(crate) fn resume(&self, worker: usize) {
         self.signal(worker, Signal::CONT);
+    }
+
+    /// Orders a spike of calls. A stopped process begins the spike when it is resumed.
+    pub(crate) async fn spike(&mut self, worker: usize) {
+        let input = self.running[worker].stdin.as_mut().unwrap();
+        input.write_all(b"spike\n").await.unwrap();
     }
 
     /// Kills a process, which cannot clean up then, and starts another one in its place.

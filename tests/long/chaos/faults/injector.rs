@@ -97,6 +97,12 @@ impl<'a> Injector<'a> {
         sleep(Duration::from_millis(self.random.u64(20..150))).await;
     }
 
+    /// Overloads a worker, beside whatever faults there are. A spike is no [`Fault`]: it excuses nothing, and has a pace of its own.
+    pub(crate) async fn inject_spike(&mut self) {
+        let worker = self.random.usize(..PROCESSES);
+        self.workers.spike(worker).await;
+    }
+
     /// Takes the first pending fault that is possible now.
     fn next(&mut self) -> Option<Fault> {
         if self.pending.is_empty() {
