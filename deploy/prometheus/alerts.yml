@@ -32,6 +32,17 @@ groups:
           summary: "more than a tenth of the acquires of {{ $labels.instance }} fail because of the nodes"
           runbook: >-
             Run `quorlock doctor` from that host. Nodes may be down, in the restart guard, or slower than a tenth of the TTL.
+      # The sum comes first, as for lost leases: a label's series may begin with all the shed calls of a burst.
+      - alert: QuorlockCallsShed
+        expr: >-
+          increase((sum by (job, instance) (quorlock_acquires_total{outcome="overloaded"}))[10m:15s]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} was overloaded, and shed acquires"
+          runbook: >-
+            The process is asked for more locks than it can serve, and refuses the excess. Look for a surge of requests, for
+            retries without a pause, and for a process or nodes without CPU time. quorlock_calls_awaiting_admission shows the
+            backlog. If only short bursts are shed, raise the calls' time limit or max_waiting_calls.
       # A program's series do not say which partition a node belongs to, so this rule can miss a partition without a quorum.
       # QuorlockNobodyGetsLocks sees each partition: with partitions, run the exporter.
       - alert: QuorlockNoQuorum

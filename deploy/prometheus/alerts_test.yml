@@ -104,6 +104,31 @@ tests:
                 Run `quorlock doctor` from that host. Nodes may be down, in the restart guard, or slower than a tenth of the TTL.
 
   - interval: 15s
+    name: one burst of shed calls is told for ten minutes
+    input_series:
+      - series: 'quorlock_acquires_total{job="workers",instance="a:1",outcome="overloaded",lock_label=""}'
+        values: '0x120'
+      - series: 'quorlock_acquires_total{job="workers",instance="a:1",outcome="overloaded",lock_label="orders"}'
+        values: '_x20 5000x100'
+      - series: 'quorlock_acquires_total{job="workers",instance="b:1",outcome="held",lock_label=""}'
+        values: '0+4x120'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorlockCallsShed
+      - eval_time: 6m
+        alertname: QuorlockCallsShed
+        exp_alerts:
+          - exp_labels: {job: workers, instance: "a:1", severity: ticket}
+            exp_annotations:
+              summary: "a:1 was overloaded, and shed acquires"
+              runbook: >-
+                The process is asked for more locks than it can serve, and refuses the excess. Look for a surge of requests, for
+                retries without a pause, and for a process or nodes without CPU time. quorlock_calls_awaiting_admission shows the
+                backlog. If only short bursts are shed, raise the calls' time limit or max_waiting_calls.
+      - eval_time: 18m
+        alertname: QuorlockCallsShed
+
+  - interval: 15s
     name: one alert for a node that many processes miss
     input_series:
       - series: 'quorlock_node_gives_locks{job="workers",instance="a:1",node="n1"}'
