@@ -22,12 +22,12 @@ const LOAD_BEGINS: u64 = 6_000;
 const CROWD: u64 = 50;
 /// One seed in this many has a crowd of clients, which is costly.
 const SEEDS_PER_CROWD: u64 = 4;
-/// The time after the last call's limit in which the requests in flight are answered.
-const TIME_TO_RECOVER: u64 = 3_000;
+/// The highest target of a round trip (O6).
+const SLOWEST_REPLY: u64 = 2_000;
 
 pub(super) const OVERLOAD: Simulation = Simulation {
     scenario,
-    seeds: (4, 7),
+    seeds: (4, 5),
     events: &["one client", "crowd", "calls shed", "lease kept"],
     rare_events: &[],
 };
@@ -53,8 +53,10 @@ struct Load {
 impl Load {
     /// Returns the time in which calls arrive at a third of the capacity, and must all be served.
     fn calm(&self) -> Range<u64> {
+        // After its limit, a call waits for one more reply (O4), and then for its own.
+        let longest_call = self.limit.max(TTL / 10) + 2 * SLOWEST_REPLY;
         // The calls that arrive behind the spike's backlog take half as long again.
-        let start = self.spike.end + self.limit.max(TTL / 10) * 3 / 2 + TIME_TO_RECOVER;
+        let start = self.spike.end + longest_call * 3 / 2;
         start..start + 2_000
     }
 
@@ -90,7 +92,13 @@ fn scenario(seed: u64, ledger: SharedLedger) {
         clients: if is_crowd { CROWD } else { 1 },
         capacity: if is_crowd { 1_000 } else { rng.u64(100..=200) },
         factor: rng.u64(2..=4),
-        spike: begins..begins + if is_crowd { 5_000 } else { rng.u64(8_000..=20_000) },
+        spike: begins
+            ..begins
+                + if is_crowd {
+                    (5_000 * seed).min(30_000)
+                } else {
+                    rng.u64(8_000..=20_000)
+                },
         limit: [0, 500, 3_000, 10_000][rng.usize(..if is_crowd { 3 } else { 4 })],
         drops_leases: rng.bool(),
     };
@@ -163,7 +171,9 @@ fn check(world: &World, load: &Load, calls: &[Call]) {
         |is_counted: &dyn Fn(&Call) -> bool| calls.iter().filter(|call| is_counted(call)).count() as u64;
     let violation = |text: String| world.ledger.borrow_mut().violations.push(text);
     for second in (load.spike.start..load.calm().end).step_by(1_000) {
-        let ended = calls.iter().filter(|call| (second..second + 1_000).contains(&call.ended));
+        let ended = calls
+            .iter()
+            .filter(|call| (second..second + 1_000).contains(&call.ended));
         let served = ended.clone().filter(|call| call.outcome == "released").count();
         let longest = ended.map(|call| call.ended - call.arrived).max().unwrap_or(0);
         let detail = format_args!("{served} served, after up to {longest} ms");
