@@ -25,6 +25,8 @@ pub(crate) struct LoadLimit {
     limit: usize,
     /// The round trip under a light load.
     base: Option<Duration>,
+    /// The shortest round trip since the client has last made next to no calls.
+    shortest: Duration,
     recent: Replies,
 }
 
@@ -59,6 +61,7 @@ impl LoadLimit {
         LoadLimit {
             limit: usize::MAX,
             base: None,
+            shortest: Duration::MAX,
             recent: Replies::default(),
         }
     }
@@ -70,7 +73,8 @@ impl LoadLimit {
     /// Takes the reply to requests with this `timeout`. `flight` is what was in flight once they had been sent.
     pub(crate) fn observe(&mut self, round_trip: Duration, flight: Flight, timeout: Duration) {
         self.recent.add(round_trip, flight);
-        let target = target(*self.base.get_or_insert(round_trip), timeout);
+        self.shortest = self.shortest.min(round_trip);
+        let target = target(*self.base.get_or_insert(round_trip), self.shortest, timeout);
         // The conversion saturates, also for a round trip of zero.
         let fitting = (flight.requests as f64 * target.div_duration_f64(round_trip)) as usize;
         if round_trip <= target {
@@ -88,13 +92,18 @@ impl LoadLimit {
         let Some(mean) = recent.all.get() else {
             return;
         };
-        self.base = match recent.under_light_load.get() {
-            Some(light) => Some(light),
-            // Renewals alone may be more than a light load.
-            None if recent.peak.admitted < MIN_LIMIT / 4 => Some(mean),
-            None => self.base.min(Some(mean)),
-        };
-        if !recent.has_late_one && recent.peak.requests < self.limit {
+        // Beside a heavy load, the replies to a few requests are late, too.
+        let was_light = self.limit == MIN_LIMIT || recent.peak.requests <= MIN_LIMIT;
+        if recent.peak.admitted < MIN_LIMIT / 4 {
+            // No limit could shorten these round trips. They may be those of many renewals.
+            self.base = Some(mean);
+            self.shortest = mean;
+        } else if let Some(light) = recent.under_light_load.get().filter(|_| was_light) {
+            self.base = Some(light);
+        } else {
+            self.base = self.base.min(Some(mean));
+        }
+        if !recent.has_late_one && recent.peak.requests < self.limit / 2 {
             self.limit = self.limit.saturating_mul(2);
         }
     }
@@ -111,10 +120,11 @@ impl Replies {
     }
 }
 
-/// Returns the round trip to aim for. It stays clear of the timeout, because the base may already include other clients' queues.
-fn target(base: Duration, timeout: Duration) -> Duration {
-    let spare = (timeout.min(LONGEST_TIMEOUT) * 4 / 5).saturating_sub(base);
-    base + (base / 2 + MARGIN).min(spare / 2)
+/// Returns the round trip to aim for. The base may include other clients' queues, so the target stays clear of the timeout, unless even
+/// the `shortest` round trip does not.
+fn target(base: Duration, shortest: Duration, timeout: Duration) -> Duration {
+    let ceiling = (timeout.min(LONGEST_TIMEOUT) / 2).max(shortest * 5 / 4);
+    (base * 3 / 2 + MARGIN).min(ceiling)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const LOAD_BEGINS: u64 = 6_000;
 const CROWD: u64 = 50;
 /// One seed in this many has a crowd of clients, which is costly.
 const SEEDS_PER_CROWD: u64 = 4;
-/// The highest target of a round trip (O6).
+/// The round trip in a crowd, in which each client has the lowest limit (O6), and as many releases in flight.
 const SLOWEST_REPLY: u64 = 2_000;
 
 pub(super) const OVERLOAD: Simulation = Simulation {
