@@ -79,10 +79,6 @@ impl Deadline {
         self.is_waiting &= !self.has_reached_limit();
     }
 
-    pub(crate) fn is_in_overtime(&self) -> bool {
-        self.overtime_began.is_some()
-    }
-
     pub(crate) fn overtime_used(&self) -> Duration {
         self.overtime_began
             .map_or(Duration::ZERO, |began| began.elapsed())

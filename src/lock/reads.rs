@@ -97,26 +97,28 @@ async fn recovers(context: &Context, nodes: &Nodes, node: usize, fault: &Fault, 
 
 /// Waits for the admission of a user's read, for as long as the read itself may take (O4).
 pub(super) async fn admit(context: &Context) -> Result<(), Fault> {
-    let demand = demand(Some(Instant::now() + context.read_timeout));
-    context
-        .admission
-        .admit(demand)
-        .await
-        .map_err(|Shed| Fault::Overloaded)
+    let demand = demand(context, Some(Instant::now() + context.read_timeout));
+    context.admission.admit(demand).await.map_err(|shed| match shed {
+        Shed::Overload => Fault::Overloaded,
+        Shed::Outage => Fault::Timeout {
+            after: context.read_timeout,
+        },
+    })
 }
 
 /// Waits for the admission of a read that is never shed.
 pub(super) async fn await_admission(context: &Context) {
-    let admitted = context.admission.admit(demand(None)).await;
+    let admitted = context.admission.admit(demand(context, None)).await;
     debug_assert!(admitted.is_ok());
 }
 
-fn demand(until: Option<Instant>) -> Demand {
+fn demand(context: &Context, until: Option<Instant>) -> Demand {
     Demand {
         lane: Lane::Reads,
         // The key, and its queue or the node's incarnation.
         requests: 2,
         started: Instant::now(),
         until,
+        request_timeout: context.read_timeout,
     }
 }

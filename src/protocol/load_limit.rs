@@ -7,6 +7,8 @@ use std::time::Duration;
 
 /// A light load never waits because of a few late replies.
 pub(crate) const MIN_LIMIT: usize = 32;
+/// Fewer requests than this are not what makes a reply late.
+const FEW_REQUESTS: usize = 8;
 /// The scheduling delays of a busy host, which say nothing about the node.
 const MARGIN: Duration = Duration::from_millis(50);
 /// Half of the longest heartbeat period. Slower replies do not count, whatever their timeout is (M3).
@@ -79,7 +81,7 @@ impl LoadLimit {
         let fitting = (flight.requests as f64 * target.div_duration_f64(round_trip)) as usize;
         if round_trip <= target {
             self.limit = self.limit.max(fitting);
-        } else {
+        } else if flight.requests >= FEW_REQUESTS {
             self.limit = self.limit.min(fitting.max(MIN_LIMIT));
             self.recent.has_late_one = true;
         }
@@ -94,7 +96,7 @@ impl LoadLimit {
         };
         // Beside a heavy load, the replies to a few requests are late, too.
         let was_light = self.limit == MIN_LIMIT || recent.peak.requests <= MIN_LIMIT;
-        if recent.peak.admitted < MIN_LIMIT / 4 {
+        if recent.peak.admitted < FEW_REQUESTS {
             // No limit could shorten these round trips. They may be those of many renewals.
             self.base = Some(mean);
             self.shortest = mean;
@@ -167,6 +169,13 @@ mod tests {
     #[test]
     fn a_node_that_has_moved_away_gets_its_throughput_back() {
         assert_eq!(saturate(&mut with_base(1), |_| 500), MOST);
+    }
+
+    #[test]
+    fn one_late_reply_to_an_idle_client_changes_nothing() {
+        let mut limit = with_base(150);
+        reply(&mut limit, 1, 1, 900);
+        assert_eq!(limit.get(), usize::MAX);
     }
 
     #[test]

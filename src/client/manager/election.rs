@@ -267,7 +267,7 @@ impl Election {
             .partitions
             .connected(&self.request.resources.0)
             .await;
-        Ok(self.observer()?.read().await)
+        Ok(self.observer()?.admit_and_read().await)
     }
 
     /// Returns a watch channel with the current leader. The caller does not have to campaign. The value is

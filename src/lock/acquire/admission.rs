@@ -1,10 +1,14 @@
 //! Waits for the admission of an attempt (O1, O4).
 
+use tokio::time::Instant;
+
 use super::{Acquire, log_failure};
 use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::node::votes::{NodeVote, Votes};
-use crate::request::admission::{Demand, Lane};
+use crate::node::{Fault, NodeState};
+use crate::request::Voter;
+use crate::request::admission::{Demand, Lane, Shed};
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::spans;
 
@@ -21,10 +25,10 @@ impl Acquire {
     }
 
     /// Ends a new call that was not admitted, and logs that.
-    pub(crate) fn shed(self, pending: OutcomeGuard) -> AcquireError {
+    pub(crate) fn shed(self, shed: Shed, pending: OutcomeGuard) -> AcquireError {
         let span = spans::acquire(&self.resource, self.settings.label);
         let _entered = span.enter();
-        let error = self.overloaded();
+        let error = self.failed(self.not_admitted(shed));
         pending.ended(error.kind());
         log_failure(&error);
         error
@@ -32,8 +36,7 @@ impl Acquire {
 
     /// Waits until an attempt for this many resources may be sent.
     pub(super) async fn admit(&self, resources: u16) -> Result<(), AttemptFailure> {
-        // The attempts of a tie-break are further steps of the one that was split.
-        if self.is_admitted || self.retry.deadline.is_in_overtime() {
+        if self.is_admitted {
             return Ok(());
         }
         self.admit_again(resources).await
@@ -54,37 +57,51 @@ impl Acquire {
 
     async fn admit_again(&self, resources: u16) -> Result<(), AttemptFailure> {
         let outcome = self.context.admission.admit(self.demand(resources)).await;
-        outcome.map_err(|_| AttemptFailure::after(FailureKind::Shed, &self.no_votes()))
+        outcome.map_err(|shed| self.not_admitted(shed))
     }
 
     fn demand(&self, requests: u16) -> Demand {
-        let lane = if self.retry.is_contended() {
-            Lane::Waiters
+        let (lane, started) = if self.retry.is_contended() {
+            // Old waiters that poll must not keep a younger one from its turn on another lock.
+            (Lane::Waiters, Instant::now())
         } else {
-            Lane::NewAcquires
+            (Lane::NewAcquires, self.retry.deadline.started())
         };
         Demand {
             lane,
             requests,
-            started: self.retry.deadline.started(),
+            started,
             until: self.retry.deadline.limit_of_admission(),
+            request_timeout: self.settings.node_budget,
         }
     }
 
-    pub(super) fn overloaded(&self) -> AcquireError {
-        AcquireError::Overloaded {
-            resource: self.resource.clone(),
-            attempts: self.retry.attempts(),
-            waited: self.retry.waited(),
-        }
-    }
-
-    fn no_votes(&self) -> Votes {
+    fn not_admitted(&self, shed: Shed) -> AttemptFailure {
         let nodes = self.context.nodes();
         let votes = nodes.iter().map(|node| NodeVote {
             node: node.name().clone(),
-            answer: None,
+            answer: match shed {
+                Shed::Overload => None,
+                Shed::Outage => self.known_fault(&**node).map(Err),
+            },
         });
-        Votes::of_lists(votes.collect(), nodes.lists())
+        let kind = match shed {
+            Shed::Overload => FailureKind::Shed,
+            Shed::Outage => FailureKind::NoQuorum,
+        };
+        AttemptFailure::after(kind, &Votes::of_lists(votes.collect(), nodes.lists()))
+    }
+
+    /// Returns how an attempt would fail on this node, as far as that is known without a request.
+    fn known_fault(&self, node: &dyn Voter) -> Option<Fault> {
+        let health = node.health(self.settings.guard);
+        if let NodeState::Down(fault) = health.state {
+            return Some(fault);
+        }
+        let after = self.settings.node_budget;
+        let is_silent = node
+            .load(None)
+            .is_none_or(|load| load.last_reply.elapsed() >= after);
+        health.left_out.or(is_silent.then_some(Fault::Timeout { after }))
     }
 }

@@ -62,7 +62,7 @@ pub(crate) struct Acquire {
     pub(crate) queue_id: QueueId,
     pub(crate) settings: LockSettings,
     pub(crate) retry: Retry,
-    /// Whether the next attempt has its admission already. That holds only until the call waits for anything.
+    /// Whether the next attempt has its admission already. That ends when the call waits for a holder.
     pub(crate) is_admitted: bool,
     /// The caller's `tracing` span, which becomes the parent of the lease's span.
     pub(crate) caller: Span,
@@ -177,7 +177,11 @@ impl Acquire {
         };
         votes.was_used = self.context.set.connector.was_used();
         match failure.kind {
-            FailureKind::Shed if !retry.is_behind_holder => self.overloaded(),
+            FailureKind::Shed if !retry.is_behind_holder => AcquireError::Overloaded {
+                resource,
+                attempts,
+                waited,
+            },
             FailureKind::Held | FailureKind::BlockedByOwnReader | FailureKind::Shed => AcquireError::Held {
                 resource,
                 attempts,

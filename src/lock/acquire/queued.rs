@@ -91,7 +91,7 @@ impl Acquire {
         reservation: &mut Option<Box<Reservation>>,
     ) -> Result<(), AcquireError> {
         if failure.kind == FailureKind::Shed {
-            return Err(self.failed(ticket.explain_shedding(failure, &self.retry)));
+            return Err(self.failed(ticket.explain(failure, &self.retry)));
         }
         if failure.is_held() {
             self.contended();
@@ -121,21 +121,18 @@ impl Acquire {
             .deadline
             .overtime_left(began, self.round_trip(Duration::ZERO));
         if let Some(shared) = ticket.time_out(&self.retry, overtime).await {
-            return Err(self.failed(shared.failure_now()));
+            return Err(self.failed(ticket.explain(shared.failure_now(), &self.retry)));
         }
         if began.elapsed() >= overtime {
             // The other task's split vote was this task's, too.
             self.retry.deadline.begin_overtime(began);
         }
-        let mut failure = match self.last_attempt().await {
+        let failure = match self.last_attempt().await {
             Ok(lease) => return Ok(lease),
             Err(failure) => failure,
         };
         self.count_last_attempt(&failure);
-        if failure.kind == FailureKind::Shed {
-            failure = ticket.explain_shedding(failure, &self.retry);
-        }
         ticket.share(&failure, &self.retry);
-        Err(self.failed(failure))
+        Err(self.failed(ticket.explain(failure, &self.retry)))
     }
 }

@@ -180,6 +180,9 @@ impl AcquireAll {
             let outcome = part.await_outcome(failure).await;
             self.retry = part.retry.clone();
             outcome.map_err(|failure| (number, failure))?;
+            for part in &mut self.parts {
+                part.is_admitted = true;
+            }
         }
     }
 
@@ -197,7 +200,9 @@ impl AcquireAll {
             self.held.insert(0, lease);
             return Ok(());
         }
-        for (part, resources) in self.missing_by_partition() {
+        let partitions = self.missing_by_partition();
+        // There and back, because the room of the earlier partitions may be gone after the wait for a later one.
+        for &(part, resources) in partitions.iter().chain(partitions.iter().rev().skip(1)) {
             let admitted = self.parts[part].admit(resources).await;
             admitted.map_err(|shed| (part, shed))?;
         }
@@ -258,6 +263,7 @@ impl AcquireAll {
             Some(lease) => {
                 // The grant shows that a quorum is reachable again.
                 self.retry.learn(None);
+                self.retry.is_behind_holder = false;
                 self.held.insert(number, lease);
             }
             None => self.release_from(0),

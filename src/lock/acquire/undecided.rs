@@ -75,6 +75,8 @@ impl Acquire {
             },
             Phase::Over => self.await_connecting_node(&failure).await?,
         }
+        // The next attempt is a further step of the one that was split (O1).
+        self.is_admitted = true;
         self.retry.rivals.meet(&failure.votes, failure.began);
         Ok(())
     }

@@ -123,6 +123,7 @@ impl Observer {
         let _subscription = Subscription::open(&self.inspector.context, self.key.clone(), report);
         let mut published: Option<Instant> = None;
         loop {
+            reads::await_admission(&self.inspector.context).await;
             self.inspector.nodes = self.inspector.context.nodes();
             let began = Instant::now();
             // A pub/sub message may abort a slow read. If the published state is getting old, finish the read
@@ -158,8 +159,16 @@ impl Observer {
         }
     }
 
+    /// Reads the state for a user, once the nodes have room.
+    pub(crate) async fn admit_and_read(&self) -> ElectionState {
+        match reads::admit(&self.inspector.context).await {
+            Ok(()) => self.read().await,
+            Err(_) => ElectionState::Unknown,
+        }
+    }
+
     /// Reads the state. Returns as soon as enough nodes have answered to determine it.
-    pub(crate) async fn read(&self) -> ElectionState {
+    async fn read(&self) -> ElectionState {
         self.read_unless(&Notify::new())
             .await
             .unwrap_or(ElectionState::Unknown)
@@ -168,9 +177,6 @@ impl Observer {
     /// Like [`Self::read`], but returns `None` if a quorum has answered inconclusively and a pub/sub message then
     /// reports a change. Starting again is faster than waiting for the remaining nodes, which may be hung.
     async fn read_unless(&self, changes: &Notify) -> Option<ElectionState> {
-        if reads::admit(&self.inspector.context).await.is_err() {
-            return Some(ElectionState::Unknown);
-        }
         // Answers from before a freeze would show a leader that has expired.
         across_freezes(&self.inspector.context, || self.read_once(changes)).await
     }

@@ -120,7 +120,11 @@ impl Ticket {
     /// Makes a failure available to the other waiters.
     pub(crate) fn share(&self, failure: &AttemptFailure, retry: &Retry) {
         self.shared.update(|state, at| {
-            state.failure = Some(Arc::new(SharedFailure {
+            let latest = match failure.kind {
+                FailureKind::Shed => &mut state.shed,
+                _ => &mut state.failure,
+            };
+            *latest = Some(Arc::new(SharedFailure {
                 at,
                 failure: failure.clone(),
                 unreachable_since: retry.out_of_reach_since(),
@@ -134,23 +138,25 @@ impl Ticket {
             .read(|state| state.failure.clone().filter(|shared| shared.at >= since))
     }
 
-    /// Returns what a task reports whose attempt was `shed`: the holder that it has waited for, if there was one (O4).
-    pub(crate) fn explain_shedding(&self, mut shed: AttemptFailure, retry: &Retry) -> AttemptFailure {
+    /// Returns what a task reports for its last `failure`. If the attempt was shed, that is the holder which the task has waited for (O4).
+    pub(crate) fn explain(&self, mut failure: AttemptFailure, retry: &Retry) -> AttemptFailure {
+        if failure.kind != FailureKind::Shed || !retry.is_contended() {
+            return failure;
+        }
+        let started = retry.deadline.started();
         let now = Instant::now();
         self.shared.read(|state| {
-            if let Some(held) = state
-                .failure
-                .as_ref()
-                .filter(|shared| shared.failure.kind == FailureKind::Held && retry.is_contended())
+            // A refusal from before this call still holds, unless something has prompted another attempt.
+            if let Some(shared) = &state.failure
+                && shared.failure.kind == FailureKind::Held
+                && (shared.at >= started || !state.queue.is_attempt_due(now))
             {
-                return AttemptFailure::after(FailureKind::Held, &held.failure_now().votes);
+                return shared.failure_now();
             }
-            if state.queue.is_held_here(now)
-                || (retry.is_contended() && state.last_served >= Some(retry.deadline.started()))
-            {
-                shed.kind = FailureKind::Held;
+            if state.queue.is_held_here(now) || state.last_served >= Some(started) {
+                failure.kind = FailureKind::Held;
             }
-            shed
+            failure
         })
     }
 
@@ -165,7 +171,12 @@ impl Ticket {
             |shared: &Arc<SharedFailure>| shared.at + max_age >= end && !shared.failure.is_inconclusive();
         let outcome = poll_fn(|cx| {
             self.shared.update(|state, _| {
-                let failure = state.failure.clone().filter(is_current);
+                let failure = state
+                    .failure
+                    .iter()
+                    .chain(&state.shed)
+                    .find(|shared| is_current(shared))
+                    .cloned();
                 if failure.is_some() || state.queue.poll_final_attempt(self.position, cx.waker()) {
                     return Poll::Ready(failure);
                 }

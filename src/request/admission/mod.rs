@@ -46,20 +46,34 @@ pub(crate) struct Demand {
     pub(crate) lane: Lane,
     /// How many requests the call sends to each node.
     pub(crate) requests: u16,
+    /// Orders the calls of a lane.
     pub(crate) started: Instant,
     /// `None` for a call that is never shed.
     pub(crate) until: Option<Instant>,
+    pub(crate) request_timeout: Duration,
 }
 
 impl Demand {
+    fn shed_by(&self, room: Room) -> Shed {
+        if room.grants_locks || self.lane == Lane::Reads {
+            Shed::Overload
+        } else {
+            Shed::Outage
+        }
+    }
+
     fn counts_towards_bound(&self) -> bool {
         self.until.is_some() && self.lane != Lane::Waiters
     }
 }
 
-/// The call was not admitted.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Shed;
+/// Why a call was not admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shed {
+    Overload,
+    /// The nodes have no room, and they also hang or grant no locks.
+    Outage,
+}
 
 /// Admits the calls for one node set.
 pub(crate) struct AdmissionControl {
@@ -79,8 +93,8 @@ struct State {
     credit: isize,
     /// `None` while no driver runs.
     driver: Option<Waker>,
-    /// [`Room::quorum_replied`], as of the time when room was last handed out.
-    quorum_replied: Option<Instant>,
+    /// As of the time when room was last handed out.
+    room: Room,
     last_shed: Option<Instant>,
     /// Set once the client or its runtime has ended. Every call is admitted then, and finds that out for itself.
     has_ended: bool,
@@ -116,7 +130,7 @@ impl AdmissionControl {
         if state.credit <= 0 {
             let room = self.room(None);
             state.credit = room.requests.min(TOLERANCE);
-            state.quorum_replied = room.quorum_replied;
+            state.room = room;
         }
         let has_room = state.credit > 0;
         state.credit -= requests as isize;
@@ -131,21 +145,24 @@ impl AdmissionControl {
         let outcome = match self.join(demand) {
             // Boxed, so that the future of a call that need not wait is small.
             Some(call) => Box::pin(call.wait()).await,
-            None => Err(Shed),
+            None => Err(demand.shed_by(lock(&self.state).room)),
         };
-        outcome.inspect_err(|Shed| self.warn_once_per_episode())
+        if outcome == Err(Shed::Overload) {
+            self.warn_once_per_episode();
+        }
+        outcome
     }
 
     /// Returns whether the calls that wait are held up by busy nodes, as opposed to an outage.
     pub(crate) fn has_quorum_replied_since(&self, time: Instant) -> bool {
-        lock(&self.state).quorum_replied >= Some(time)
+        lock(&self.state).room.quorum_replied >= Some(time)
     }
 
     fn join(self: &Arc<Self>, demand: Demand) -> Option<WaitingCall<'_>> {
         let mut state = lock(&self.state);
         if demand.counts_towards_bound() {
             // An outage is no overload, however many calls wait.
-            if state.counted >= self.max_waiting && state.quorum_replied.is_some() {
+            if state.counted >= self.max_waiting && !state.room.is_stalled {
                 return None;
             }
             state.counted += 1;
@@ -220,9 +237,12 @@ impl WaitingCall<'_> {
             if self.is_admitted_by(Some(Instant::now() + delay)).await {
                 return Ok(());
             }
-            match lock(&self.control.state).quorum_replied {
+            let room = lock(&self.control.state).room;
+            match room.quorum_replied {
+                // Without connections, the call fails at once, or waits for them (D3).
                 None => return Ok(()),
-                Some(replied) if replied >= time_up => return Err(Shed),
+                Some(replied) if replied >= time_up => return Err(self.demand.shed_by(room)),
+                Some(_) if time_up.elapsed() >= self.demand.request_timeout => return Err(Shed::Outage),
                 Some(_) => {}
             }
         }
@@ -303,7 +323,7 @@ impl Driver {
         }
         let room = self.control.room(Some(waker));
         state.driver = Some(waker.clone());
-        state.quorum_replied = room.quorum_replied;
+        state.room = room;
         let woken = state.backlog.offer(room.requests, Instant::now());
         drop(state);
         woken.into_iter().for_each(Waker::wake);

@@ -11,29 +11,36 @@ use crate::request::voters::voter::Load;
 /// How many calls are admitted at a time if too few nodes are connected. Such calls fail at once.
 const WITHOUT_NODES: isize = 256;
 
+#[derive(Clone, Copy, Default)]
 pub(super) struct Room {
     /// Negative if the nodes have more requests than their limits.
     pub(super) requests: isize,
-    /// A quorum of the nodes has replied at this time or later. `None` if no quorum grants locks.
+    /// A quorum of the nodes has replied at this time or later. `None` if no quorum is connected.
     pub(super) quorum_replied: Option<Instant>,
+    pub(super) grants_locks: bool,
+    /// Whether too many nodes have an overdue reply, so that an outage may have begun.
+    pub(super) is_stalled: bool,
 }
 
 impl Room {
     /// Reads the members' loads. `waker` is woken by the next reply.
     pub(super) fn on(nodes: &Nodes, waker: Option<&Waker>) -> Room {
         let quorum = quorum(nodes.members().len());
-        let connected: Vec<Load> = nodes
+        let mut loads: Vec<Load> = nodes
             .members()
             .iter()
             .filter_map(|node| node.load(waker))
             .collect();
-        // A node that grants no locks has room that no acquire can use. Reads still go to such nodes.
-        let granting = || connected.iter().filter(|load| load.grants_locks);
-        let requests = reached_by(quorum, granting().map(|load| load.room))
-            .or_else(|| reached_by(quorum, connected.iter().map(|load| load.room)));
+        let grants_locks = loads.iter().filter(|load| load.grants_locks).count() >= quorum;
+        if grants_locks {
+            // The other nodes have room that no acquire can use.
+            loads.retain(|load| load.grants_locks);
+        }
         Room {
-            requests: requests.unwrap_or(WITHOUT_NODES),
-            quorum_replied: reached_by(quorum, granting().map(|load| load.last_reply)),
+            requests: reached_by(quorum, loads.iter().map(|load| load.room)).unwrap_or(WITHOUT_NODES),
+            quorum_replied: reached_by(quorum, loads.iter().map(|load| load.last_reply)),
+            grants_locks,
+            is_stalled: loads.iter().filter(|load| !load.is_overdue).count() < quorum,
         }
     }
 }

@@ -101,6 +101,8 @@ pub(crate) struct Load {
     /// The node's limit, less the requests that are queued or in flight.
     pub(crate) room: isize,
     pub(crate) grants_locks: bool,
+    /// Whether a reply is overdue (T4).
+    pub(crate) is_overdue: bool,
     pub(crate) last_reply: Instant,
 }
 

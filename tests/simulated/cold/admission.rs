@@ -212,6 +212,50 @@ fn an_outage_is_no_overload_however_many_calls_wait() {
 }
 
 #[test]
+fn the_restart_guard_is_no_overload_and_lets_no_flood_through() {
+    let mut world = World::new(Rng::with_seed(0), Plan::without_faults(1, 30_000), Rc::default());
+    world.nodes[0].slowness.micros_per_request = 2_000;
+    start(&mut world, async |host, builder| {
+        let redlock = builder.connect().await.unwrap();
+        let began = host.now();
+        assert_eq!(
+            burst(&redlock, 3_000, 20).await.unwrap(),
+            [("no_quorum", 3_000)].into()
+        );
+        assert!(redlock.inspect("job").await.unwrap().nodes[0].key.is_ok());
+        assert!(host.now() - began < 2_000, "{} ms", host.now() - began);
+    });
+    finish(world);
+}
+
+#[test]
+fn waiters_of_another_clients_lock_report_its_holder() {
+    run(async |host, builder| {
+        let other = host.builder(&[0]).connect().await.unwrap();
+        let _lease = other.lock("job").await.unwrap();
+        let redlock = builder.connect().await.unwrap();
+        let head = tokio::spawn(redlock.lock("job").within(ms(4_000)).acquire());
+        let _calls = backlog(&redlock).await;
+        let waiters = (1..200).map(|limit| redlock.lock("job").within(ms(limit)).acquire().map(kind));
+        assert_eq!(counted(join_all(waiters).await), [("held", 199)].into());
+        assert_eq!(kind(head.await.unwrap()), "held");
+    });
+}
+
+#[test]
+fn an_episode_has_one_warning() {
+    let (log, _guard) = common::log::Log::start();
+    run(async |_, builder| {
+        let redlock = builder.connect().await.unwrap();
+        for pause in [5_000, 40_000, 0] {
+            assert!(burst(&redlock, 1_000, 20).await.unwrap()["overloaded"] > 100);
+            sleep(ms(pause)).await;
+        }
+    });
+    assert_eq!(log.lines("WARN", "sheds the excess"), 2);
+}
+
+#[test]
 fn a_shutdown_ends_the_calls_that_wait() {
     run(async |host, builder| {
         let redlock = builder.connect().await.unwrap();

@@ -117,8 +117,8 @@ impl LockRequest<One> {
         let pending = OutcomeGuard::acquire(self.options.label);
         let admitted = partition.context.admission.admit(demand).await;
         let mut acquire = self.prepared(partition, started)?;
-        if admitted.is_err() {
-            return Err(acquire.shed(pending));
+        if let Err(shed) = admitted {
+            return Err(acquire.shed(shed, pending));
         }
         acquire.is_admitted = true;
         Ok(acquire.run(is_queued, Some(pending)))

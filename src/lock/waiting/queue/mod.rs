@@ -524,6 +524,11 @@ impl LocalQueue {
         self.grants.are_full(self.limit(), now)
     }
 
+    /// Returns whether the head asks the nodes, or has a reason to.
+    pub(super) fn is_attempt_due(&self, now: Instant) -> bool {
+        self.next_attempt(now).is_none_or(|at| at <= now)
+    }
+
     pub(super) fn is_listening(&self) -> bool {
         self.outsiders.is_listening()
     }

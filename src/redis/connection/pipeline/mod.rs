@@ -222,6 +222,7 @@ impl Pipeline {
         Some(Load {
             room: self.capacity() as isize - requests as isize,
             grants_locks: left_out.is_none(),
+            is_overdue: state.node.is_suspect(),
             last_reply: state.last_reply,
         })
     }
