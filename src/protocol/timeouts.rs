@@ -13,10 +13,10 @@ pub(crate) const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(5);
 pub(crate) const MAX_RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// Longest delay for a server that accepts connections and closes them early. Short, because such a server can still grant locks.
 pub(crate) const MAX_RECONNECT_DELAY_AFTER_DROP: Duration = Duration::from_millis(20);
-/// First reconnect delay for a server that passes the probe and then hangs. Long, because each such connection makes requests
-/// time out.
+/// First reconnect delay for a server that accepts a connection and then hangs. Long, because each such connection adds to the
+/// server's backlog, or makes requests time out.
 pub(crate) const MIN_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_millis(250);
-/// Longest reconnect delay for a server that keeps hanging after it has passed the probe.
+/// Longest reconnect delay for a server that keeps hanging after it has accepted a connection. Below `FIRST_USE_DELAY`.
 pub(crate) const MAX_RECONNECT_DELAY_AFTER_HANG: Duration = Duration::from_secs(2);
 /// A connection that has lasted this long counts as stable. Only then is the recovery logged, so a flapping node logs one outage.
 pub(crate) const STABLE_CONNECTION_AGE: Duration = Duration::from_millis(500);
@@ -98,6 +98,12 @@ pub(crate) const REPLICA_WAIT_MARGIN: Duration = Duration::from_millis(500);
 pub(crate) const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The least time for which a connection attempt runs alone, before a second one starts beside it.
 pub(crate) const MIN_CONNECT_RETRY_DELAY: Duration = Duration::from_millis(600);
+/// How long an attempt with a TLS handshake may go on (T11). A server with a tenth of a core needs seconds for a hundred clients.
+pub(crate) const HANDSHAKE_LIMIT: Duration = Duration::from_secs(30);
+/// How often a server that leaves a handshake unanswered is checked. M8's waits allow for no more than the longest reconnect delay.
+pub(crate) const BUSY_CHECK_INTERVAL: Duration = MAX_RECONNECT_DELAY_AFTER_HANG;
+/// A server that reacts within this time, beyond the network's delay, has no backlog of handshakes.
+pub(crate) const IDLE_SERVER_DELAY: Duration = Duration::from_millis(100);
 /// How long a DNS look-up runs alone. The system repeats a lost query only after 5 s, which is the whole default connect timeout.
 pub(crate) const LOOK_UP_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a reconnect waits for DNS before it dials the last address (T8). The name may have moved since the connection ended.

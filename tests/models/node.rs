@@ -61,14 +61,7 @@ impl Decided {
     }
 
     fn ask_machine(self) -> [bool; 2] {
-        let machine = self.machine();
-        let ttl = TICK;
-        let is_guarded = true;
-        [
-            VoteKind::Grant { ttl, is_guarded },
-            VoteKind::Renewal { ttl, is_guarded },
-        ]
-        .map(|vote| machine.admission().rejects(vote, NOW).is_none())
+        counted_votes(&self.machine())
     }
 
     /// Returns a machine that is connected to incarnation 1, and has received this decision.
@@ -112,16 +105,44 @@ pub(crate) fn new_incarnation_voids_votes() -> bool {
     *VOIDS
 }
 
+/// The models have no step for a connection that recovers (T11, T12), because it changes no decision.
+#[test]
+fn recovered_connection_counts_the_same_votes_as_one_that_stayed_in_use() {
+    for decided in (0..32).map(Decided::from_index) {
+        let mut machine = decided.machine();
+        machine.handle(Event::ReplyOverdue, Uptime::default());
+        machine.handle(Event::Timeout, NOW);
+        assert!(machine.offline_fault().is_some());
+        machine.handle(Event::Recovered(probed(1)), NOW);
+        assert!(machine.offline_fault().is_none());
+        assert_eq!(counted_votes(&machine), decided.ask_machine());
+    }
+}
+
+fn counted_votes(machine: &NodeMachine) -> [bool; 2] {
+    let ttl = TICK;
+    let is_guarded = true;
+    [
+        VoteKind::Grant { ttl, is_guarded },
+        VoteKind::Renewal { ttl, is_guarded },
+    ]
+    .map(|vote| machine.admission().rejects(vote, NOW).is_none())
+}
+
 /// Returns a deadline that is still ahead, or one that has just passed.
 fn until(is_ahead: bool) -> Option<Uptime> {
     Some(if is_ahead { NOW + TICK } else { NOW })
 }
 
 fn connected(incarnation: u8) -> Event {
-    Event::Connected(Probed {
+    Event::Connected(probed(incarnation))
+}
+
+fn probed(incarnation: u8) -> Probed {
+    Probed {
         master: None,
         id: ConnectionId(incarnation.into()),
         incarnation: u128::from(incarnation).into(),
         warnings: Vec::new(),
-    })
+    }
 }

@@ -27,6 +27,8 @@ pub(crate) enum Event {
     Connected(Probed),
     /// The attempt that [`Action::Connect`] started has failed.
     ConnectFailed(Fault),
+    /// While the node is down, a connection that was given up works after all: a slow handshake (T11), or a silent connection (T12).
+    Recovered(Probed),
     /// The node's host name resolves to a new address, and the server there has passed the probe.
     AddressChanged(Probed),
     /// The node's server goes to another node of the client, because their host names were exchanged (T9).
@@ -71,7 +73,7 @@ pub(crate) enum Action {
         /// Whether the last connection's probe may be reused if the server process is the same.
         may_skip_probe: bool,
     },
-    /// Abort the connection attempt in progress.
+    /// Abort the connection attempt in progress. A TLS handshake may still finish (T11).
     CancelConnect,
     /// Send all further requests over the newly opened and checked connection. Requests in flight on the old one fail.
     UseConnection {
@@ -79,7 +81,7 @@ pub(crate) enum Action {
         /// because the server may have lost locks.
         keeps_queue: bool,
     },
-    /// Close the current connection, if any, and fail all requests with this fault.
+    /// Close the current connection, if any, and fail all requests with this fault. A silent connection stays open (T12).
     Disconnect(Fault),
     /// Start a heartbeat on all nodes without waiting for the next regular one.
     StartHeartbeat,

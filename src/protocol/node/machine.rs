@@ -13,7 +13,7 @@
 //! BackingOff <---------------+  connection broken or hung, or the server has changed
 //! ```
 //!
-//! `Stopped` can follow any phase, and is final.
+//! `Stopped` can follow any phase, and is final. [`Event::Recovered`] leads to `Connected` from both other phases.
 //!
 //! Being connected is not enough to vote. A server that restarts, or a replica that is promoted, may lack locks that are still held.
 //! So each server stores an *incarnation*, a random ID that changes whenever its keys may have been lost. A node votes only while a
@@ -182,6 +182,7 @@ impl NodeMachine {
         match event {
             Event::Connected(probed) => self.on_connected(probed, now, &mut actions),
             Event::ConnectFailed(fault) => self.on_connect_failed(fault, now, &mut actions),
+            Event::Recovered(probed) => self.on_recovered(probed, now, &mut actions),
             Event::AddressChanged(probed) => self.on_address_changed(probed, now, &mut actions),
             Event::NamesExchanged => {
                 // The server will vote as another node, so its votes as this node must be void first.
@@ -307,6 +308,14 @@ impl NodeMachine {
         self.use_connection(probed, follows_hang, now, actions);
     }
 
+    fn on_recovered(&mut self, probed: Probed, now: Uptime, actions: &mut Vec<Action>) {
+        debug_assert!(self.connection().is_none(), "only a node that is down recovers");
+        if matches!(self.phase, Phase::Connecting(_)) {
+            actions.push(Action::CancelConnect);
+        }
+        self.on_connected(probed, now, actions);
+    }
+
     fn on_address_changed(&mut self, probed: Probed, now: Uptime, actions: &mut Vec<Action>) {
         let Some(old) = self.connection() else {
             return;
@@ -358,7 +367,7 @@ impl NodeMachine {
 
     fn on_connect_failed(&mut self, fault: Fault, now: Uptime, actions: &mut Vec<Action>) {
         let Phase::Connected(connection) = &mut self.phase else {
-            return self.disconnect(Outcome::Failed, fault, false, now, actions);
+            return self.disconnect(Outcome::of_failed_attempt(&fault), fault, false, now, actions);
         };
         // Only the replacement has failed. The silent connection may still reply before its deadline.
         if let Liveness::Replacing { is_connecting, .. } = &mut connection.liveness {

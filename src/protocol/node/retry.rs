@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::fault::Fault;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::{
     MAX_RECONNECT_DELAY, MAX_RECONNECT_DELAY_AFTER_DROP, MAX_RECONNECT_DELAY_AFTER_HANG, MIN_RECONNECT_DELAY,
@@ -23,6 +24,19 @@ pub(super) enum Outcome {
     Failed,
     /// The connection passed the probe, and never replied again.
     Hung,
+    /// The server accepted the connection, and did not finish the handshake or the probe in time.
+    TimedOut,
+}
+
+impl Outcome {
+    /// A timeout at an earlier stage has cost the server nothing, so a longer delay would only prolong the outage.
+    pub(super) fn of_failed_attempt(fault: &Fault) -> Outcome {
+        if fault.is_timeout_after_accept() {
+            Outcome::TimedOut
+        } else {
+            Outcome::Failed
+        }
+    }
 }
 
 /// Counts the bad outcomes since the last useful connection.
@@ -48,10 +62,15 @@ impl RetryHistory {
                 self.consecutive_failures = 0;
                 self.drops = self.drops.saturating_add(1);
             }
-            Outcome::Failed => self.consecutive_failures = self.consecutive_failures.saturating_add(1),
+            Outcome::Failed | Outcome::TimedOut => {
+                self.consecutive_failures = self.consecutive_failures.saturating_add(1)
+            }
             Outcome::Hung => self.hangs = self.hangs.saturating_add(1),
         }
-        let delay = if outcome == Outcome::Failed {
+        let after_hang = Backoff::new(MIN_RECONNECT_DELAY_AFTER_HANG, MAX_RECONNECT_DELAY_AFTER_HANG);
+        let delay = if outcome == Outcome::TimedOut {
+            after_hang.delay(self.consecutive_failures, jitter)
+        } else if outcome == Outcome::Failed {
             Backoff::new(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY).delay(self.consecutive_failures, jitter)
         } else {
             self.has_connected = true;
@@ -61,7 +80,6 @@ impl RetryHistory {
         if self.hangs == 0 {
             return delay;
         }
-        let after_hang = Backoff::new(MIN_RECONNECT_DELAY_AFTER_HANG, MAX_RECONNECT_DELAY_AFTER_HANG);
         delay.max(after_hang.delay(self.hangs, jitter))
     }
 }
@@ -91,6 +109,19 @@ mod tests {
         assert_eq!(delays[19], MAX_RECONNECT_DELAY_AFTER_HANG);
         let after_failure = history.record(Outcome::Failed, u32::MAX);
         assert_eq!(after_failure, MAX_RECONNECT_DELAY_AFTER_HANG);
+    }
+
+    #[test]
+    fn timeouts_back_off_with_jitter_within_the_wait_for_a_first_use() {
+        let mut history = RetryHistory::default();
+        let delays = delays(&mut history, Outcome::TimedOut);
+        assert_eq!(delays[..3], [500, 1_000, 2_000].map(Duration::from_millis));
+        assert!(delays[19] < crate::protocol::timeouts::FIRST_USE_DELAY);
+        assert_eq!(
+            history.record(Outcome::TimedOut, 0),
+            MIN_RECONNECT_DELAY_AFTER_HANG
+        );
+        assert_eq!(history.record(Outcome::Failed, u32::MAX), MAX_RECONNECT_DELAY);
     }
 
     #[test]

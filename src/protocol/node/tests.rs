@@ -496,7 +496,7 @@ fn explore(node: &Node, sockets: Sockets, depth: u32) -> usize {
         return 1;
     }
     let mut checked = 1;
-    for choice in 0..11 {
+    for choice in 0..12 {
         let (mut next, mut after) = (node.clone(), sockets);
         let actions = match choice {
             0 | 1 if sockets.is_connecting => {
@@ -525,6 +525,11 @@ fn explore(node: &Node, sockets: Sockets, depth: u32) -> usize {
                 next.send(Event::HeartbeatSucceeded(incarnation(1), node.admission()))
             }
             10 if node.timer().is_some() => next.expire(),
+            11 if !sockets.is_connected => {
+                after.admitted = sockets.admitted.filter(|admitted| *admitted == 1);
+                let probed = next.probe(1);
+                next.send(Event::Recovered(probed))
+            }
             _ => continue,
         };
         for action in actions {

@@ -14,7 +14,7 @@ use super::route::Route;
 use crate::node::Fault;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::fault;
-use crate::redis::wire::hedge::hedge_every;
+use crate::redis::wire::hedge::hedge_dials;
 use crate::redis::wire::pool::{Pool, Server};
 use crate::redis::wire::shared_connection::SharedConnection;
 use crate::redis::wire::socket::Connection;
@@ -99,7 +99,7 @@ impl Cluster {
                     }
                     Ok::<_, Fault>(connection)
                 };
-                let connection = hedge_every(retry_delay, dial).await?;
+                let connection = hedge_dials(retry_delay, dial).await?;
                 match old.filter(|old| old.is_open() && Some(old.replies_received()) != replies_before) {
                     Some(old) => old,
                     // Hash slots that connect later use the new connection. The old one stays open until its last user drops it.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio_util::bytes::BytesMut;
 
 use super::peer::Peer;
@@ -99,7 +100,8 @@ impl PeerConnections {
         let state = self.state(to);
         async move {
             let asked = state.clone();
-            let query = async move { asked.peer.ask(&question).await.map(Arc::new) };
+            // Boxed, because the callers' futures would otherwise be nested too deeply for the compiler.
+            let query = async move { asked.peer.ask(&question).await.map(Arc::new) }.boxed();
             let query = connections.with_timeout(&state, query);
             state.query.since(since, || (connections.tick(), query)).await
         }

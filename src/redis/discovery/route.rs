@@ -96,15 +96,20 @@ impl Route {
     async fn resolved_by(mut self, addresses: Arc<Addresses>, patience: Duration) -> Result<Route, Fault> {
         let choice = addresses.resolve(patience).await;
         let choice = choice.map_err(|fault| self.explain(fault))?;
-        self.peer = choice.peer.or_else(|| match &self.config.server {
+        self.peer = choice.peer.or_else(|| self.configured_address());
+        self.fallback = choice.fallback;
+        self.master_addresses = Some(addresses);
+        Ok(self)
+    }
+
+    /// Returns the server's address if the configuration has an IP address.
+    pub(crate) fn configured_address(&self) -> Option<SocketAddr> {
+        match &self.config.server {
             ServerConfig::Centralized { server } => {
                 Some(SocketAddr::new(server.host.parse().ok()?, server.port))
             }
             _ => None,
-        });
-        self.fallback = choice.fallback;
-        self.master_addresses = Some(addresses);
-        Ok(self)
+        }
     }
 
     /// Returns the route to an address that the caller has chosen. Fetches the current credentials.

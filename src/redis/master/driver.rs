@@ -13,6 +13,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::attempt::{Attempts, Ended};
 use crate::node::Fault;
 use crate::protocol::node::event::{Action, ConnectionId, Event, Notice, Probed};
 use crate::redis::admin::handle::NodeHandle;
@@ -32,8 +33,9 @@ pub(super) struct Driver {
     node: NodeHandle,
     retired: CancellationToken,
     heartbeat: Arc<Heartbeat>,
-    /// The connection attempt in progress.
-    attempt: Option<BoxFuture<'static, Result<Opened, Fault>>>,
+    attempts: Attempts,
+    /// Completes if the connection whose silence took the node down works again, or ends (T12).
+    silent: Option<BoxFuture<'static, Result<Opened, Fault>>>,
     socket: Option<Socket>,
     /// The latest connection, open or closed. The next attempt may reuse its probe results.
     latest: Option<Arc<Link>>,
@@ -43,6 +45,7 @@ pub(super) struct Driver {
 struct Socket {
     link: Arc<Link>,
     reader: Reader,
+    credentials_expire: bool,
     /// Renews the connection's credentials, and completes with a new connection if the node's address changes.
     upkeep: BoxFuture<'static, Opened>,
 }
@@ -53,7 +56,8 @@ enum Wakeup {
     MachineChanged,
     /// The timer has fired, or the connection has broken.
     Event(Event),
-    AttemptEnded(Result<Opened, Fault>),
+    AttemptEnded(Ended),
+    SilenceEnded(Result<Opened, Fault>),
     AddressChanged(Opened),
     NamesExchanged,
 }
@@ -61,10 +65,11 @@ enum Wakeup {
 impl Driver {
     pub(super) fn new(node: NodeHandle, heartbeat: Arc<Heartbeat>, retired: CancellationToken) -> Driver {
         Driver {
+            attempts: Attempts::new(node.endpoint.clone()),
             node,
             retired,
             heartbeat,
-            attempt: None,
+            silent: None,
             socket: None,
             latest: None,
         }
@@ -78,18 +83,24 @@ impl Driver {
             match self.wait().await {
                 Wakeup::MachineChanged => {}
                 Wakeup::Event(event) => self.node.pipeline.report(event),
-                Wakeup::AttemptEnded(outcome) => {
-                    self.attempt = None;
+                Wakeup::AttemptEnded(Ended::Awaited(outcome)) => {
                     let current = self.node.pipeline.link();
                     match outcome.and_then(|opened| opened.adopt(&self.node.endpoint, current.as_deref())) {
                         Ok(opened) => new_socket = Some(self.report_connection(opened, Event::Connected)),
                         Err(fault) => self.node.pipeline.report(Event::ConnectFailed(fault)),
                     }
                 }
+                Wakeup::AttemptEnded(Ended::Late(opened)) => new_socket = self.recover(opened),
+                Wakeup::SilenceEnded(outcome) => {
+                    self.silent = None;
+                    new_socket = outcome.ok().and_then(|opened| self.recover(opened));
+                }
                 Wakeup::AddressChanged(opened) => {
                     new_socket = Some(self.report_connection(opened, Event::AddressChanged));
                 }
                 Wakeup::NamesExchanged => {
+                    self.silent = None;
+                    self.attempts.abort_unless_awaited();
                     let NodeHandle { endpoint, pipeline } = &self.node;
                     tracing::info!(target: LOG_TARGET, node = &*endpoint.name, "node moved: its host name was exchanged with another node's, and the client follows");
                     pipeline.report(Event::NamesExchanged);
@@ -117,13 +128,15 @@ impl Driver {
             ),
             None => (None, None),
         };
-        let attempt = self.attempt.as_mut();
+        let attempts = &mut self.attempts;
+        let silent = self.silent.as_mut();
         let endpoint = &self.node.endpoint;
         let rare_event = async {
             tokio::select! {
                 biased;
                 () = endpoint.run_ids.until_exchanged(endpoint.number) => Wakeup::NamesExchanged,
-                outcome = if_present(attempt) => Wakeup::AttemptEnded(outcome),
+                ended = attempts.ended() => Wakeup::AttemptEnded(ended),
+                outcome = if_present(silent) => Wakeup::SilenceEnded(outcome),
                 () = if_present(deadline.map(sleep_until)) => Wakeup::Event(Event::Timeout),
                 opened = if_present(upkeep) => Wakeup::AddressChanged(opened),
             }
@@ -141,6 +154,15 @@ impl Driver {
         }
     }
 
+    /// Puts a connection that was given up to use, unless the node has another.
+    fn recover(&mut self, opened: Opened) -> Option<Socket> {
+        if self.socket.is_some() {
+            return None;
+        }
+        let opened = opened.adopt(&self.node.endpoint, None).ok()?;
+        Some(self.report_connection(opened, Event::Recovered))
+    }
+
     /// Hands a checked connection to the state machine and the pipeline. Returns the reading half, which this task keeps.
     fn report_connection(&mut self, opened: Opened, event: fn(Probed) -> Event) -> Socket {
         let (reader, writer) = opened.connection.into_parts();
@@ -155,6 +177,7 @@ impl Driver {
         Socket {
             link,
             reader,
+            credentials_expire: opened.valid_for.is_some(),
             upkeep: upkeep.boxed(),
         }
     }
@@ -164,15 +187,18 @@ impl Driver {
     fn execute(&mut self, action: Action, new_socket: &mut Option<Socket>) {
         match action {
             Action::Connect { may_skip_probe } => self.start_attempt(may_skip_probe),
-            Action::CancelConnect => self.attempt = None,
+            Action::CancelConnect => self.attempts.stop_waiting(),
             Action::UseConnection { .. } => {
                 debug_assert!(new_socket.is_some(), "only a new connection can be put to use");
                 self.socket = new_socket.take();
+                self.silent = None;
                 let peer = self.socket.as_ref().and_then(|socket| socket.link.peer);
                 self.node.endpoint.addresses.set_current(peer);
             }
             Action::Disconnect(_) => {
-                self.socket = None;
+                if let Some(socket) = self.socket.take() {
+                    self.give_up(socket);
+                }
                 self.node.endpoint.addresses.set_current(None);
             }
             Action::StartHeartbeat => self.heartbeat.trigger(),
@@ -180,13 +206,29 @@ impl Driver {
         }
     }
 
-    fn start_attempt(&mut self, may_skip_probe: bool) {
-        debug_assert!(self.attempt.is_none(), "one connection attempt at a time");
-        let previous = if may_skip_probe { self.latest.clone() } else { None };
+    /// Closes the connection, unless it is only silent.
+    fn give_up(&mut self, socket: Socket) {
+        let Some(silent) = self.node.pipeline.take_silent() else {
+            // The server may have changed since that attempt began.
+            return self.attempts.abort_unless_awaited();
+        };
         let endpoint = self.node.endpoint.clone();
-        let rejected = self.node.pipeline.rejected_incarnation();
-        self.attempt =
-            Some(async move { Link::open(&endpoint, previous.as_deref(), rejected).await }.boxed());
+        let Socket {
+            link,
+            reader,
+            credentials_expire,
+            ..
+        } = socket;
+        self.silent = Some(Box::pin(async move {
+            let connection = silent.catch_up(reader).await?;
+            link.resume(&endpoint, connection, credentials_expire).await
+        }));
+    }
+
+    fn start_attempt(&mut self, may_skip_probe: bool) {
+        let previous = if may_skip_probe { self.latest.clone() } else { None };
+        self.attempts
+            .start(previous, self.node.pipeline.rejected_incarnation());
     }
 }
 
@@ -241,7 +283,7 @@ async fn follow_address(node: &NodeHandle, link: &Link) -> Opened {
         };
         let rejected = pipeline.rejected_incarnation();
         let opened = if endpoint.discovery.is_some() {
-            Link::open(endpoint, None, rejected).await
+            Link::open(endpoint, rejected).await
         } else {
             Link::open_at(endpoint, addresses, rejected).await
         };

@@ -2,10 +2,12 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `attempt.rs` | times a connection attempt, and lets its TLS handshake finish |
 //! | `connector.rs` | creates the nodes of a node set, and retires those that leave it |
 //! | `driver.rs` | the task that does the I/O for a node's state machine, and follows DNS changes |
 //! | `replicas.rs` | delays a vote until the replicas have acknowledged it |
 
+mod attempt;
 pub(crate) mod connector;
 mod driver;
 mod replicas;

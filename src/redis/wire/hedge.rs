@@ -4,11 +4,14 @@
 //! the whole timeout would delay the retry by seconds. So a second attempt runs beside the first, and the earlier result counts (T4).
 
 use std::future::ready;
+use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::handshake::may_dial_again;
 use super::stage::Progress;
 use crate::node::Fault;
 use crate::protocol::timeouts::MIN_CONNECT_RETRY_DELAY;
@@ -47,9 +50,30 @@ pub(crate) async fn hedge_every<F: Future>(interval: Duration, attempt: impl Fn(
     hedge(attempt(), interval, retries).await
 }
 
+/// As `hedge_every`, for attempts that dial one server. Starts none while that server is busy with an earlier one's handshake (T11).
+pub(crate) async fn hedge_dials<F: Future>(interval: Duration, dial: impl Fn() -> F) -> F::Output {
+    let next_turn = || async {
+        sleep(interval).await;
+        while !may_dial_again(None).await {}
+    };
+    let retries = async {
+        next_turn().await;
+        loop {
+            tokio::select! {
+                biased;
+                outcome = dial() => return outcome,
+                () = next_turn() => {}
+            }
+        }
+    };
+    hedge(dial(), Duration::ZERO, retries).await
+}
+
 /// Hedges connection attempts that take much longer than the last successful one. The caller applies the connect timeout.
 pub(crate) struct ConnectHedge {
     delay: Mutex<Duration>,
+    /// Limits the delays, because an attempt with a handshake may outlast it (T11).
+    connect_timeout: Duration,
 }
 
 impl ConnectHedge {
@@ -57,6 +81,7 @@ impl ConnectHedge {
     pub(crate) fn new(connect_timeout: Duration) -> ConnectHedge {
         ConnectHedge {
             delay: Mutex::new(connect_timeout),
+            connect_timeout,
         }
     }
 
@@ -70,7 +95,8 @@ impl ConnectHedge {
     where
         C: Future<Output = Result<T, Fault>>,
     {
-        self.find_and_open(|| ready(Ok(())), |()| connect()).await
+        self.find_and_open(|| ready(Ok(())), |()| None, |()| connect())
+            .await
     }
 
     /// Opens a connection by the route that `find` returns. Each attempt finds its own route, because the server may have moved. Only
@@ -78,6 +104,7 @@ impl ConnectHedge {
     pub(crate) async fn find_and_open<R, T, F, C>(
         &self,
         find: impl Fn() -> F,
+        peer_of: impl Fn(&R) -> Option<SocketAddr>,
         connect: impl Fn(R) -> C,
     ) -> Result<T, Fault>
     where
@@ -90,25 +117,41 @@ impl ConnectHedge {
             *lock(&self.delay) = (started.elapsed() * GROWTH_FACTOR).max(MIN_CONNECT_RETRY_DELAY);
             Ok(opened)
         };
+        let next_route = || async {
+            loop {
+                let Ok(route) = find().await else {
+                    sleep(MIN_CONNECT_RETRY_DELAY).await;
+                    continue;
+                };
+                if may_dial_again(peer_of(&route)).await {
+                    return route;
+                }
+            }
+        };
         let route = find().await?;
         let retries = async {
             let mut limit = self.delay().saturating_mul(GROWTH_FACTOR);
-            // The first attempt may still succeed, for example if it has got the server's last free connection.
+            let mut route = next_route().await;
             loop {
-                if let Ok(route) = find().await {
-                    match timeout(limit, timed(route)).await {
-                        Ok(Ok(opened)) => return Ok(opened),
-                        Ok(Err(_)) => {}
-                        Err(_) => {
-                            limit = limit.saturating_mul(GROWTH_FACTOR);
-                            continue;
+                let overdue = sleep(limit.min(self.connect_timeout));
+                route = tokio::select! {
+                    biased;
+                    outcome = timed(route) => {
+                        if outcome.is_ok() {
+                            return outcome;
                         }
+                        // The first attempt may still succeed, for example if it has got the server's last free connection.
+                        sleep(MIN_CONNECT_RETRY_DELAY).await;
+                        next_route().await
                     }
-                }
-                sleep(MIN_CONNECT_RETRY_DELAY).await;
+                    route = overdue.then(|()| next_route()) => {
+                        limit = limit.saturating_mul(GROWTH_FACTOR);
+                        route
+                    }
+                };
             }
         };
-        hedge(timed(route), self.delay(), retries).await
+        hedge(timed(route), self.delay().min(self.connect_timeout), retries).await
     }
 }
 

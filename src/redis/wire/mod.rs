@@ -8,6 +8,8 @@
 //! | `unix.rs` | Unix socket addresses, on the systems that have them |
 //! | `tls.rs` | TLS options, and the handshake |
 //! | `verifier.rs` | accepts pinned certificates, and the URL's name in the certificate of an announced server |
+//! | `given_up.rs` | a connection whose replies nobody awaits |
+//! | `handshake.rs` | spares a busy server a second TLS handshake |
 //! | `hedge.rs` | repeats a slow attempt without giving up on it |
 //! | `stage.rs` | names the stage at which a connection attempt has timed out |
 //! | `shared_connection.rs` | multiplexes the hash slots on one cluster server over one connection |
@@ -22,6 +24,8 @@
 pub(crate) mod address;
 pub(crate) mod blocking;
 pub(crate) mod fault;
+pub(crate) mod given_up;
+pub(crate) mod handshake;
 pub(crate) mod hedge;
 pub(crate) mod long_lists;
 mod long_values;

@@ -14,7 +14,8 @@ use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
 
 use super::fault::as_disconnected;
-use super::hedge::hedge_every;
+use super::handshake::Handshakes;
+use super::hedge::hedge_dials;
 use super::resp::Value;
 use super::shared_connection::SharedConnection;
 use super::socket::Connection;
@@ -94,8 +95,8 @@ impl ReusableConnection {
                 return reuse(newer).await;
             }
             // A new connection needs at least twice as many round trips.
-            let (connection, answer) =
-                hedge_every(2 * patience, || async { exchange(open().await?).await }).await?;
+            let dials = hedge_dials(2 * patience, || async { exchange(open().await?).await });
+            let (connection, answer) = Handshakes::default().track(dials).await?;
             *lock(&self.kept) = Some(SharedConnection::new(connection));
             Ok(answer)
         };

@@ -331,6 +331,10 @@ impl Connection {
         Ok(replies)
     }
 
+    pub(crate) fn from_parts(reader: Reader, writer: Writer) -> Connection {
+        Connection { reader, writer }
+    }
+
     pub(crate) fn into_parts(self) -> (Reader, Writer) {
         (self.reader, self.writer)
     }

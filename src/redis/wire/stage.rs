@@ -43,7 +43,7 @@ impl Stage {
             Stage::Credentials => "fetching the credentials",
             Stage::Connecting => "connecting",
             #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-            Stage::Tls => "waiting for the TLS handshake",
+            Stage::Tls => Fault::AWAITING_HANDSHAKE,
             Stage::Reply => Fault::AWAITING_FIRST_REPLIES,
         }
     }
@@ -68,11 +68,16 @@ impl Progress {
         let started = Instant::now();
         match timeout(limit, self.track(attempt)).await {
             Ok(outcome) => outcome,
-            Err(_) if started.elapsed().saturating_sub(limit) > MAX_TIMER_DELAY => Err(Fault::disconnected(
-                "this process was paused while it was connecting",
-            )),
-            Err(_) => Err(self.timed_out()),
+            Err(_) => Err(self.missed(started + limit)),
         }
+    }
+
+    /// Returns the fault of an attempt whose deadline has passed.
+    pub(crate) fn missed(&self, deadline: Instant) -> Fault {
+        if deadline.elapsed() > MAX_TIMER_DELAY {
+            return Fault::disconnected("this process was paused while it was connecting");
+        }
+        self.timed_out()
     }
 
     /// Returns the fault of an attempt that is given up at its present stage.

@@ -265,6 +265,7 @@ pub(crate) async fn handshake(
     let name = ServerName::try_from(name.to_owned())
         .map_err(|_| tls_fault(format!("{name:?} is not a valid server name")))?;
     let server = stream.peer_addr().map_err(|error| fault::from_io(&error))?;
+    super::handshake::begin(server);
     tokio::select! {
         biased;
         encrypted = connector.connect(name, stream) => match encrypted {

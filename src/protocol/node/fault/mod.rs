@@ -264,6 +264,9 @@ impl Fault {
     /// The last stage of a connection attempt, as the reason of a timeout names it.
     pub(crate) const AWAITING_FIRST_REPLIES: &str = "waiting for the reply to the first commands";
 
+    /// The stage before, on a connection with TLS.
+    pub(crate) const AWAITING_HANDSHAKE: &str = "waiting for the TLS handshake";
+
     /// Why a connection that has stopped replying is given up.
     pub(crate) const SILENT: &str = "no answer for too long";
 
@@ -323,6 +326,17 @@ impl Fault {
 
     pub(crate) fn is_connect_timeout(&self) -> bool {
         matches!(self, Fault::Disconnected { reason } if reason.contains(Fault::TIMED_OUT))
+    }
+
+    /// Returns whether a connection attempt has timed out after the server had accepted it.
+    pub(crate) fn is_timeout_after_accept(&self) -> bool {
+        let stages = [Fault::AWAITING_HANDSHAKE, Fault::AWAITING_FIRST_REPLIES];
+        matches!(self, Fault::Disconnected { reason } if stages.iter().any(|stage| reason.ends_with(stage)))
+    }
+
+    /// Returns whether a connection was given up only because it had stopped replying.
+    pub(crate) fn is_silence(&self) -> bool {
+        matches!(self, Fault::Disconnected { reason } if reason.ends_with(Fault::SILENT))
     }
 
     /// Returns whether a server has accepted the connection, and has not replied in time: the server is slow, or hangs.

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `endpoint.rs` | how to reach the node, and what all its connections share |
 //! | `identify.rs` | finds out whether the server still has the data that it had before |
+//! | `resume.rs` | checks a silent connection that replies again |
 //! | `run_ids.rs` | detects duplicate servers, and names that were exchanged |
 //! | `succession.rs` | asks the old master of a fail-over whether the new one has all its data |
 //! | `window.rs` | the guard window, as stored on the nodes |
@@ -13,6 +14,7 @@
 
 pub(crate) mod endpoint;
 pub(crate) mod identify;
+mod resume;
 pub(crate) mod run_ids;
 pub(crate) mod succession;
 pub(crate) mod time;
@@ -106,7 +108,7 @@ impl Link {
     /// If `INFO` shows the same server process as for `previous`, the other checks are skipped. So requests get through even
     /// where a proxy closes connections within milliseconds. If the server's incarnation is `rejected`, the server gets a new
     /// incarnation, as if it had lost its keys.
-    pub(crate) async fn open(
+    pub(crate) async fn open_without_timeout(
         endpoint: &Endpoint,
         previous: Option<&Link>,
         rejected: Option<IncarnationId>,
@@ -115,8 +117,15 @@ impl Link {
             let opened = Link::connect(endpoint, &route, previous, rejected).await;
             opened.map_err(|fault| name_master_in_fault(&route, fault))
         };
-        let opening = endpoint.lock_hedge.find_and_open(|| endpoint.route(), connect);
-        with_connect_timeout(endpoint, opening).await
+        endpoint
+            .lock_hedge
+            .find_and_open(|| endpoint.route(), |route| route.peer, connect)
+            .await
+    }
+
+    /// As `open_without_timeout`, with all checks, and within the connect timeout.
+    pub(crate) async fn open(endpoint: &Endpoint, rejected: Option<IncarnationId>) -> Result<Opened, Fault> {
+        with_connect_timeout(endpoint, Link::open_without_timeout(endpoint, None, rejected)).await
     }
 
     /// Connects to one of these addresses, and checks that the server may vote.

@@ -1,7 +1,6 @@
 //! Keeps a connection with unanswered plain `SET`s open (A12), and keeps unchecked keys tracked (A11).
 
-use std::sync::{Arc, Mutex, OnceLock};
-use std::task::{Context, Waker};
+use std::sync::{Arc, OnceLock};
 
 use tokio::time::Instant;
 
@@ -11,9 +10,8 @@ use crate::protocol::timeouts::MAX_SILENCE;
 use crate::redis::connection::link::Link;
 use crate::redis::plain::evictions::expected_evictions;
 use crate::redis::scripts::lock::{self, Item, Parking};
-use crate::redis::wire::socket::Writer;
+use crate::redis::wire::given_up::GivenUp;
 use crate::request::key::{AbandonedConnection, KeyMachine, NodeId, TrackedKey};
-use crate::sys::mutex::lock;
 
 /// After this many heartbeats, the node has read its old connections, and has executed the deletion behind an earlier heartbeat.
 const HEARTBEATS_UNTIL_READ: u32 = 3;
@@ -110,10 +108,8 @@ impl LostRequests {
 }
 
 /// The result writes as much as the socket takes at once. Nobody reads the reply: the node's current connection has the same request.
-pub(super) fn abandon((link, writer): (Arc<Link>, Writer)) -> Arc<AbandonedConnection> {
-    let writer = Mutex::new(writer);
+pub(super) fn abandon((link, connection): (Arc<Link>, GivenUp)) -> Arc<AbandonedConnection> {
     Arc::new(move |request| {
-        let mut writer = lock(&writer);
         let item = Item {
             request,
             latest: 0,
@@ -121,12 +117,8 @@ pub(super) fn abandon((link, writer): (Arc<Link>, Writer)) -> Arc<AbandonedConne
             parking: Parking::Forbidden,
             encoded: &OnceLock::new(),
         };
-        lock::encode(
-            link.digest(),
-            link.target(),
-            [item].into_iter(),
-            writer.next_commands(1),
-        );
-        let _ = writer.poll_flush(&mut Context::from_waker(Waker::noop()));
+        connection.append(|buffer| {
+            lock::encode(link.digest(), link.target(), [item].into_iter(), buffer);
+        });
     })
 }

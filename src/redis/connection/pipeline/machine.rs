@@ -13,6 +13,7 @@ use crate::node::{Fault, NodeState};
 use crate::protocol::node::event::{Action, Event};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::connection::link::Link;
+use crate::redis::wire::given_up::GivenUp;
 use crate::redis::wire::socket::Writer;
 use crate::request::Outcome;
 
@@ -69,6 +70,14 @@ impl Pipeline {
             };
             self.generation.fetch_add(1, SeqCst);
             state.lost.connection_changed();
+            let missing_replies = state.in_flight.iter().map(|sent| sent.replies).sum();
+            let abandoned = abandoned.map(|(link, writer)| (link, GivenUp::new(writer, missing_replies)));
+            state.silent = match (action, &abandoned) {
+                (Action::Disconnect(fault), Some((_, connection))) if fault.is_silence() => {
+                    Some(connection.clone())
+                }
+                _ => None,
+            };
             let abandoned = abandoned.map(abandon);
             for in_flight in std::mem::take(&mut state.in_flight) {
                 let requests = match in_flight.kind {
@@ -138,6 +147,17 @@ impl Pipeline {
         let mut state = self.state();
         state.needs_driver = false;
         std::mem::take(&mut state.actions)
+    }
+
+    /// Returns the connection that has just been given up, if it is to stay open (T12).
+    pub(crate) fn take_silent(&self) -> Option<GivenUp> {
+        self.state().silent.take()
+    }
+
+    /// Returns whether the node is connected, and no reply is overdue.
+    pub(crate) fn is_responsive(&self) -> bool {
+        let state = self.state();
+        state.link().is_some() && !state.node.is_suspect()
     }
 
     /// Returns how long the driver may wait before it must send [`Event::Timeout`].

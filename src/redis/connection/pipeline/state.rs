@@ -17,6 +17,7 @@ use crate::node::Fault;
 use crate::protocol::node::event::Action;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::connection::link::Link;
+use crate::redis::wire::given_up::GivenUp;
 use crate::redis::wire::resp::Value;
 use crate::redis::wire::socket::Writer;
 use crate::request::Responder;
@@ -28,6 +29,8 @@ pub(super) struct State {
     pub(super) node: NodeMachine,
     /// The current connection and its writing half. Present exactly while the state machine is in a connected state.
     pub(super) socket: Option<(Arc<Link>, Writer)>,
+    /// A connection that was given up for its silence, until the driver takes it (T12).
+    pub(super) silent: Option<GivenUp>,
     /// A failed write, kept until the driver's task sees it.
     pub(super) write_error: Option<Fault>,
 
@@ -68,6 +71,7 @@ impl State {
         State {
             node,
             socket: None,
+            silent: None,
             write_error: None,
             queue: VecDeque::new(),
             needless: Vec::new(),

@@ -18,12 +18,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::listeners::{Change, Listeners, Order, Subscription};
 use super::subscriber::{Subscriber, Subscribers};
-use super::transport::Transport;
 use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::{
-    MAX_PUBSUB_RECONNECT_DELAY, MIN_PUBSUB_RECONNECT_DELAY, PUBSUB_IDLE_TIMEOUT, PUBSUB_PING_INTERVAL,
-    PUBSUB_RESUBSCRIBE_INTERVAL,
+    HANDSHAKE_LIMIT, MAX_PUBSUB_RECONNECT_DELAY, MAX_SILENCE, MIN_PUBSUB_RECONNECT_DELAY,
+    PUBSUB_IDLE_TIMEOUT, PUBSUB_PING_INTERVAL, PUBSUB_RESUBSCRIBE_INTERVAL,
 };
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::pipeline::Pipeline;
@@ -120,7 +119,10 @@ async fn run_subscriptions(
         }
         let since = Instant::now();
         let opening = Session::open(&endpoint, &pipeline, &shared);
-        let fault = match Progress::default().within(endpoint.timeout, opening).await {
+        let fault = match Progress::default()
+            .within(opening_timeout(&endpoint), opening)
+            .await
+        {
             Ok(mut connection) => {
                 let fault = connection
                     .serve(&endpoint.addresses, &mut listeners, &mut inbox)
@@ -158,17 +160,34 @@ async fn run_subscriptions(
         } else if failures == 1 {
             tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, %fault, "no announcements: waiters poll");
         }
-        sleep(backoff.delay(failures, fastrand::u32(..))).await;
-        // Listeners may have left during the delay, which can make the reconnect unnecessary.
-        while let Ok(order) = inbox.try_recv() {
-            listeners.apply(order);
+        loop {
+            sleep(backoff.delay(failures, fastrand::u32(..))).await;
+            // Listeners may have left during the delay, which can make the reconnect unnecessary.
+            while let Ok(order) = inbox.try_recv() {
+                listeners.apply(order);
+            }
+            // Leases depend on the connection for locks, so a busy server gets to serve that first.
+            if listeners.is_empty() || pipeline.is_responsive() {
+                break;
+            }
+            failures += 1;
         }
+    }
+}
+
+/// A TLS handshake may outlast the connect timeout (T11). No call waits for this connection.
+fn opening_timeout(endpoint: &Endpoint) -> Duration {
+    if endpoint.node.config().uses_tls() {
+        endpoint.timeout.max(HANDSHAKE_LIMIT)
+    } else {
+        endpoint.timeout
     }
 }
 
 /// One node's subscriptions on one connection. On a cluster, several slots share that connection.
 struct Session {
     subscriber: Arc<Subscriber>,
+    pipeline: Arc<Pipeline>,
     is_sharded: bool,
     /// The IP address that the node's host name resolved to. `None` if the URL has no host name.
     peer: Option<SocketAddr>,
@@ -183,7 +202,11 @@ type Confirmation = BoxFuture<'static, (Vec<Subscription>, Result<(), Fault>)>;
 
 impl Session {
     /// Connects to the same address as the connection for locks. If that connection is down, looks the address up.
-    async fn open(endpoint: &Endpoint, pipeline: &Pipeline, shared: &Subscribers) -> Result<Session, Fault> {
+    async fn open(
+        endpoint: &Endpoint,
+        pipeline: &Arc<Pipeline>,
+        shared: &Subscribers,
+    ) -> Result<Session, Fault> {
         // On a cluster, the probe of the connection for locks has found out whether the server supports sharded pub/sub.
         let is_sharded =
             endpoint.node.is_on_cluster() && pipeline.connected()?.target().dialect.has_sharded_channels();
@@ -207,6 +230,7 @@ impl Session {
         Ok(Session {
             messages: subscriber.transport.messages(),
             subscriber,
+            pipeline: pipeline.clone(),
             is_sharded,
             peer: route.peer,
             answer_timeout: endpoint.timeout,
@@ -267,7 +291,7 @@ impl Session {
                 }
                 () = sleep_until(next_ping), if !is_idle => {
                     next_ping = Instant::now() + PUBSUB_PING_INTERVAL;
-                    let alive = confirm(self.subscriber.transport.clone(), self.ping_timeout);
+                    let alive = self.confirm(self.ping_timeout);
                     confirmations.push(alive.map(|outcome| (Vec::new(), outcome)).boxed());
                 }
                 // A master ends the subscriptions of a slot that it gives away, and fred discards the notice. If the slot returns
@@ -289,11 +313,10 @@ impl Session {
     /// `SUBSCRIBE` fails, fred mistakes its error for the ping's reply. All later replies would be mismatched, so the caller reconnects.
     async fn subscribe(&self, channels: Vec<Subscription>) -> Confirmation {
         let subscribed = self.send_subscribe(&channels).await;
-        let transport = self.subscriber.transport.clone();
-        let answer_timeout = self.answer_timeout;
+        let confirmed = self.confirm(self.answer_timeout);
         Box::pin(async move {
             let outcome = match subscribed {
-                Ok(()) => confirm(transport, answer_timeout).await,
+                Ok(()) => confirmed.await,
                 Err(fault) => Err(fault),
             };
             (channels, outcome)
@@ -305,9 +328,20 @@ impl Session {
         let transport = &self.subscriber.transport;
         transport.add_channels(names, self.is_sharded).await
     }
-}
 
-/// Pings the server. The answer shows that all earlier commands were executed.
-async fn confirm(transport: Arc<dyn Transport>, answer_timeout: Duration) -> Result<(), Fault> {
-    within(answer_timeout, transport.ping()).await
+    /// Pings the server. The answer shows that all earlier commands were executed.
+    fn confirm(&self, timeout: Duration) -> impl Future<Output = Result<(), Fault>> + use<> {
+        let transport = self.subscriber.transport.clone();
+        let pipeline = self.pipeline.clone();
+        async move {
+            let sent = Instant::now();
+            let mut ping = transport.ping().map(Ok);
+            let mut answered = within(timeout, &mut ping).await;
+            // If the connection for locks is silent, too, a new connection would only add to the server's backlog.
+            while answered.is_err() && !pipeline.is_responsive() && sent.elapsed() < HANDSHAKE_LIMIT {
+                answered = within(MAX_SILENCE, &mut ping).await;
+            }
+            answered?
+        }
+    }
 }

@@ -9,9 +9,11 @@ use tokio_util::task::AbortOnDropHandle;
 use super::fred_client;
 use super::transport::{Running, Transport};
 use crate::node::Fault;
+use crate::protocol::timeouts::HANDSHAKE_LIMIT;
 use crate::redis::connection::authentication::renew_credentials;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::discovery::route::Route;
+use crate::redis::wire::handshake::{self, Handshakes};
 use crate::redis::wire::pool::Pool;
 use crate::redis::wire::stage::Stage;
 
@@ -49,8 +51,17 @@ impl Subscriber {
 
     async fn open(endpoint: &Endpoint, route: &Route) -> Result<Arc<Subscriber>, Fault> {
         let name = format!("{}/announcements", endpoint.client_name);
-        let connect = || connect(route, name.clone(), endpoint.timeout);
-        let (transport, running) = endpoint.pubsub_hedge.open(connect).await?;
+        // The session decides when to give up, because it knows whether the server is busy.
+        let connect = || connect(route, name.clone(), endpoint.timeout.max(HANDSHAKE_LIMIT));
+        let opening = async {
+            if route.config.uses_tls()
+                && let Some(server) = route.peer.or_else(|| route.configured_address())
+            {
+                handshake::begin(server);
+            }
+            endpoint.pubsub_hedge.open(connect).await
+        };
+        let (transport, running) = Handshakes::default().track(opening).await?;
         let ended = Arc::new(SetOnce::new());
         let (reason, connection) = (ended.clone(), transport.clone());
         let (node, valid_for, timeout) = (endpoint.node.clone(), route.valid_for, endpoint.timeout);

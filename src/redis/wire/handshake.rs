@@ -1,0 +1,69 @@
+//! Tracks the TLS handshakes of a connection attempt, so that a busy server gets no second one (T11).
+//!
+//! A handshake costs a server as much as hundreds of requests, even if the client abandons it. The record is a task-local value for the
+//! same reason as the stage (`stage.rs`).
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use crate::protocol::timeouts::{BUSY_CHECK_INTERVAL, IDLE_SERVER_DELAY};
+use crate::sys::mutex::lock;
+
+tokio::task_local! {
+    static HANDSHAKES: Handshakes;
+}
+
+/// The servers with which an attempt has begun a handshake. Clones share the list.
+#[derive(Clone, Default)]
+pub(crate) struct Handshakes(Arc<Mutex<Vec<SocketAddr>>>);
+
+impl Handshakes {
+    /// Runs `attempt`, and records the handshakes that it begins.
+    pub(crate) fn track<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
+        HANDSHAKES.scope(self.clone(), Box::pin(attempt))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.0).is_empty()
+    }
+
+    fn find(&self, peer: Option<SocketAddr>) -> Option<SocketAddr> {
+        let is_wanted = |server: &SocketAddr| peer.is_none_or(|peer| peer == *server);
+        lock(&self.0).iter().copied().find(is_wanted)
+    }
+}
+
+/// Records that the calling attempt begins a handshake. Does nothing outside of [`Handshakes::track`].
+pub(crate) fn begin(server: SocketAddr) {
+    let _ = HANDSHAKES.try_with(|handshakes| lock(&handshakes.0).push(server));
+}
+
+/// Returns whether the calling attempt may dial `peer` again (`None`: the same server as before). A refusal takes until the next check
+/// is due.
+pub(super) async fn may_dial_again(peer: Option<SocketAddr>) -> bool {
+    let Ok(Some(server)) = HANDSHAKES.try_with(|handshakes| handshakes.find(peer)) else {
+        return true;
+    };
+    let next_check = Instant::now() + BUSY_CHECK_INTERVAL;
+    // An idle server would have answered the handshake, so that connection has died.
+    if let Ok(Ok(true)) = timeout_at(next_check, is_idle(server)).await {
+        return true;
+    }
+    sleep_until(next_check).await;
+    false
+}
+
+/// Returns whether a TLS server rejects plain text at once, which takes no cryptography.
+async fn is_idle(server: SocketAddr) -> io::Result<bool> {
+    let started = Instant::now();
+    let mut stream = TcpStream::connect(server).await?;
+    let round_trip = started.elapsed();
+    stream.write_all(b"PING\r\n").await?;
+    let rejection = timeout(2 * round_trip + IDLE_SERVER_DELAY, stream.read_u8()).await;
+    Ok(rejection.is_ok())
+}
