@@ -16,6 +16,7 @@
 //! | `distant/` | a scenario with unequal distances, slow nodes and a minority that is down, which also checks the clients' answers |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
+//! | `storms.rs` | connections and subscriptions outlast a stall |
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
@@ -49,6 +50,7 @@ mod seeds;
 mod server;
 mod slow_nodes;
 mod slowness;
+mod storms;
 mod subscriptions;
 mod wire;
 mod world;

@@ -48,6 +48,8 @@ pub(super) struct Network {
     opened: usize,
     /// Whether some pub/sub messages are lost, or overtake others.
     pub(super) garbles_messages: bool,
+    /// Whether new connections fail while open ones work, as without file descriptors or at `maxclients`.
+    pub(super) refuses_connections: bool,
 }
 
 impl Network {
@@ -122,7 +124,7 @@ impl World {
                 node: wire.node,
                 wire: Some(wire),
                 generation: None,
-                is_reset: false,
+                is_reset: self.network.refuses_connections,
                 is_subscribed: false,
                 requests: VecDeque::new(),
                 replies: VecDeque::new(),
