@@ -110,10 +110,10 @@ pub(crate) fn new_incarnation_voids_votes() -> bool {
 fn recovered_connection_counts_the_same_votes_as_one_that_stayed_in_use() {
     for decided in (0..32).map(Decided::from_index) {
         let mut machine = decided.machine();
-        machine.handle(Event::ReplyOverdue, Uptime::default());
-        machine.handle(Event::Timeout, NOW);
+        machine.handle(Event::ReplyOverdue, NOW);
+        machine.handle(Event::Timeout, NOW + TICK);
         assert!(machine.offline_fault().is_some());
-        machine.handle(Event::Recovered(probed(1)), NOW);
+        machine.handle(Event::Recovered(probed(1)), NOW + TICK);
         assert!(machine.offline_fault().is_none());
         assert_eq!(counted_votes(&machine), decided.ask_machine());
     }
