@@ -9,6 +9,7 @@ use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{NodeConfig, Redlock, ReleaseOutcome, TlsOptions};
 use tokio::time::{sleep, timeout};
 
+use super::requests::{asked_for, log_every_command};
 use super::{PATIENCE, eventually, grants, is_up, keys, only_fault};
 use crate::tls::{Encrypted, server};
 
@@ -128,7 +129,7 @@ async fn late_node_gets_no_plain_acquire(path: Path) {
 async fn stale_request_leaves_no_key_on_a_resumed_server(path: Path) {
     let (servers, redlock) = path.start(false).await;
     let node = &servers.testbed.nodes()[0];
-    let before = common::lock_calls(node).await;
+    log_every_command(node).await;
     node.stop().unwrap();
     let request = redlock
         .lock("late")
@@ -143,7 +144,7 @@ async fn stale_request_leaves_no_key_on_a_resumed_server(path: Path) {
         "the shutdown waited for the TTL"
     );
     assert!(
-        common::lock_calls(node).await > before,
+        asked_for(node).await > 0,
         "the request never arrived, so this test shows nothing"
     );
     path.assert_no_effect(node).await;

@@ -75,14 +75,14 @@ async fn stale_extension_is_rejected_by_resumed_server() {
     }
 }
 
-async fn log_every_command(node: &TestNode) {
+pub(super) async fn log_every_command(node: &TestNode) {
     for (setting, value) in [("slowlog-log-slower-than", "0"), ("slowlog-max-len", "10000")] {
         node.command(&["CONFIG", "SET", setting, value]).await.unwrap();
     }
 }
 
 /// Returns how many acquires the server's slow log has.
-async fn asked_for(node: &TestNode) -> usize {
+pub(super) async fn asked_for(node: &TestNode) -> usize {
     let log = node.command(&["SLOWLOG", "GET", "-1"]).await.unwrap();
     let is_plain = |entry: &&Value| {
         let fields = entry.as_array().unwrap();
