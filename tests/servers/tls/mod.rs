@@ -2,6 +2,7 @@
 
 mod announced;
 mod forwarded;
+mod storms;
 
 use std::fs;
 use std::path::PathBuf;
