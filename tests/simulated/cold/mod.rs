@@ -17,6 +17,7 @@
 //! | `overload.rs` | a scenario with more calls than the nodes can serve |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
+//! | `storms.rs` | connections and subscriptions outlast a stall |
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `admission.rs` | directed runs with calls that wait for admission |
 //! | `heartbeats.rs` | what heartbeats cost |
@@ -53,6 +54,7 @@ mod seeds;
 mod server;
 mod slow_nodes;
 mod slowness;
+mod storms;
 mod subscriptions;
 mod wire;
 mod world;
