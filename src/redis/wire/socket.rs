@@ -377,6 +377,10 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     // Reset the connection on close. Otherwise the kernel could still deliver buffered requests much later, when a
     // network partition ends.
     socket.set_linger(Some(Duration::ZERO))?;
+    // Keepalive does not run while bytes are unacknowledged. This ends such a connection after the same time, if it has died (T12).
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    // Some sandboxes lack the option.
+    let _ = socket.set_tcp_user_timeout(Some(10 * TCP_KEEPALIVE));
     socket.set_tcp_keepalive(
         &TcpKeepalive::new()
             .with_time(TCP_KEEPALIVE)

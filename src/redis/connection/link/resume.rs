@@ -32,7 +32,11 @@ impl Link {
 
     async fn is_ready(&self, endpoint: &Endpoint, connection: &mut Connection) -> Result<bool, Fault> {
         let asked = Instant::now();
-        let info = succession::read_info(connection).await?;
+        let info = match succession::read_info(connection).await {
+            // The stall may be another program's script.
+            Err(Fault::Busy | Fault::Loading) => return Ok(false),
+            info => info?,
+        };
         // Calls would wait for a slower server, although its votes seldom count (M3).
         if asked.elapsed() > endpoint.heartbeat_period() / 2 {
             return Ok(false);
