@@ -72,6 +72,10 @@ impl LoadLimit {
         self.limit
     }
 
+    pub(crate) fn base(&self) -> Duration {
+        self.base.unwrap_or_default()
+    }
+
     /// Takes the reply to requests with this `timeout`. `flight` is what was in flight once they had been sent.
     pub(crate) fn observe(&mut self, round_trip: Duration, flight: Flight, timeout: Duration) {
         self.recent.add(round_trip, flight);

@@ -12,7 +12,7 @@ use tokio_util::bytes::BytesMut;
 use super::abandoned::LostRequests;
 use super::call::{InFlight, PendingRequest, Sent};
 use super::scripted_cells::ScriptedCells;
-use super::window::{MAX_BATCH_SIZE, MIN_BATCHES, Window};
+use super::window::{MAX_BATCH_SIZE, MIN_BATCHES, Window, batches_for};
 use crate::node::Fault;
 use crate::protocol::load_limit::{Flight, LoadLimit};
 use crate::protocol::node::event::Action;
@@ -253,11 +253,11 @@ impl State {
         }
     }
 
-    /// Returns how many requests may be queued or in flight. A few batches beyond the window keep the connection busy (O6).
+    /// Returns how many requests may be queued or in flight. A few batches beyond the distance's keep the connection busy. More would
+    /// only wait, and spread the client's work over more memory (O6).
     pub(super) fn capacity(&self) -> usize {
-        self.limit
-            .get()
-            .min((self.window.batches() + MIN_BATCHES) * MAX_BATCH_SIZE)
+        let batches = self.window.batches().min(batches_for(self.limit.base()));
+        self.limit.get().min((batches + MIN_BATCHES) * MAX_BATCH_SIZE)
     }
 
     /// Returns when a reply becomes overdue, or `None` if nothing is in flight. Any reply restarts the wait (T4).

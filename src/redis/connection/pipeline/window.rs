@@ -41,9 +41,13 @@ impl Window {
 
     pub(super) fn batches(&self) -> usize {
         let round_trip = self.shortest.into_iter().flatten().min().unwrap_or_default();
-        let for_distance = round_trip.div_duration_f32(TIME_PER_BATCH) as usize;
-        MIN_BATCHES.saturating_add(for_distance).min(MAX_BATCHES)
+        batches_for(round_trip)
     }
+}
+
+pub(super) fn batches_for(round_trip: Duration) -> usize {
+    let for_distance = round_trip.div_duration_f32(TIME_PER_BATCH) as usize;
+    MIN_BATCHES.saturating_add(for_distance).min(MAX_BATCHES)
 }
 
 #[cfg(test)]
