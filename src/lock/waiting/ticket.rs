@@ -146,12 +146,15 @@ impl Ticket {
         let started = retry.deadline.started();
         let now = Instant::now();
         self.shared.read(|state| {
-            // A refusal from before this call still holds, unless something has prompted another attempt.
             if let Some(shared) = &state.failure
                 && shared.failure.kind == FailureKind::Held
-                && (shared.at >= started || !state.queue.is_attempt_due(now))
             {
-                return shared.failure_now();
+                let held = shared.failure_now();
+                let is_outdated = state.queue.has_heard_of_release_since(shared.at)
+                    || held.votes.longest_remaining() == Some(Duration::ZERO);
+                if shared.at >= started || !is_outdated {
+                    return held;
+                }
             }
             if state.queue.is_held_here(now) || state.last_served >= Some(started) {
                 failure.kind = FailureKind::Held;

@@ -156,6 +156,10 @@ impl Voter for RedisNode {
         self.handle.pipeline.load(waker)
     }
 
+    fn expect_deletions(&self, count: usize) {
+        self.handle.pipeline.expect_deletions(count);
+    }
+
     fn baseline(&self) -> Baseline {
         let pipeline = &self.handle.pipeline;
         Baseline {

@@ -93,6 +93,13 @@ impl CleanupWorker {
             if in_flight.is_empty() && self.queued.is_empty() && self.outage.take().is_some() {
                 self.is_failing.store(false, Relaxed);
             }
+            // A node whose deletions fail may still grant locks.
+            let expected = if self.outage.is_none() {
+                self.queued.len()
+            } else {
+                0
+            };
+            self.node.expect_deletions(expected);
             let wake_at = self.next_timer(in_flight.is_empty());
             tokio::select! {
                 biased;

@@ -45,6 +45,9 @@ pub(crate) trait Voter: Inspect + fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Tells the node how many deletions the clean-up has yet to send. They count towards its load, so that acquires cannot outrun them.
+    fn expect_deletions(&self, _count: usize) {}
+
     fn baseline(&self) -> Baseline {
         Baseline::default()
     }

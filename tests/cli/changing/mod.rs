@@ -332,10 +332,20 @@ async fn second_change_waits_for_lease_copy() {
     let lease = redlock.lock("r").watchdog(false).acquire().await.unwrap();
     succeed(&urls[..1], &["change", "--to", &urls[1], "--no-finish", "--yes"]).await;
     // An extension waits for only one heartbeat of a new node, and on a stalled machine that heartbeat times out.
-    eventually("the client is registered on the new node", async || {
-        let registrations = testbed.nodes()[1].command(&["GET", "quorlock:#views"]).await;
-        matches!(registrations, Ok(quorlock::testbed::Value::Bulk(Some(lines))) if text(&lines).contains("name=holder"))
-    })
+    // The node stores the registration before the client has the reply, so only a later heartbeat shows that the first has ended.
+    let seen = std::cell::RefCell::new(std::collections::BTreeSet::new());
+    eventually(
+        "the client has renewed its registration on the new node",
+        async || {
+            let registrations = testbed.nodes()[1].command(&["GET", "quorlock:#views"]).await;
+            if let Ok(quorlock::testbed::Value::Bulk(Some(lines))) = registrations
+                && text(&lines).contains("name=holder")
+            {
+                seen.borrow_mut().insert(lines);
+            }
+            seen.borrow().len() > 2
+        },
+    )
     .await;
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     tokio::task::spawn_blocking(move || runtime.block_on(lease.extend()))

@@ -524,9 +524,8 @@ impl LocalQueue {
         self.grants.are_full(self.limit(), now)
     }
 
-    /// Returns whether the head asks the nodes, or has a reason to.
-    pub(super) fn is_attempt_due(&self, now: Instant) -> bool {
-        self.next_attempt(now).is_none_or(|at| at <= now)
+    pub(super) fn has_heard_of_release_since(&self, time: Instant) -> bool {
+        self.schedule.last_release >= Some(time)
     }
 
     pub(super) fn is_listening(&self) -> bool {

@@ -49,6 +49,8 @@ pub(super) struct Schedule {
     quorum: usize,
     /// The permit that this client has released last.
     released: Option<u16>,
+    /// When this client has last released the lock, or was told of a release.
+    pub(super) last_release: Option<Instant>,
     last_holder: Option<OwnerToken>,
     /// When this waiter has last found the lock free, or with a new holder.
     changed_at: Option<Instant>,
@@ -88,6 +90,7 @@ impl Schedule {
 
     /// Records another client's release that was announced on the lock's channel.
     pub(super) fn heard_release(&mut self, node: usize, permit: u16, now: Instant) {
+        self.last_release = Some(now);
         if self.is_in_crowd() {
             return self.ask_by(now + self.crowd_delay);
         }
@@ -97,6 +100,7 @@ impl Schedule {
     }
 
     pub(super) fn woken(&mut self, node: usize, permit: u16, now: Instant) {
+        self.last_release = Some(now);
         self.woken_by.retain(|(other, _)| *other != node);
         self.woken_by.push((node, permit));
         self.ask_by(if self.has_turn() { now } else { now + WAKE_UP_DELAY });
@@ -111,6 +115,7 @@ impl Schedule {
     }
 
     pub(super) fn released(&mut self, permit: u16, now: Instant) {
+        self.last_release = Some(now);
         self.released = Some(permit);
         self.ask_by(now);
     }

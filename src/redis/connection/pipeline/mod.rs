@@ -63,6 +63,8 @@ pub(crate) struct Pipeline {
     epoch: AtomicU64,
     /// A copy of the node's limit (O6), as of the last reply.
     capacity: AtomicUsize,
+    /// How many deletions the clean-up has yet to send.
+    expected_deletions: AtomicUsize,
     /// Signals to the waiters of the whole node set that this node's health may have changed.
     health_changes: Arc<ChangeCount>,
     time: Arc<ServerTime>,
@@ -83,6 +85,7 @@ impl Pipeline {
             generation: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
             capacity: AtomicUsize::new(MIN_BATCHES * MAX_BATCH_SIZE),
+            expected_deletions: AtomicUsize::new(0),
             health_changes,
             meter: NodeMeter::new(time.node()),
             time,
@@ -209,6 +212,10 @@ impl Pipeline {
         self.capacity.load(SeqCst)
     }
 
+    pub(crate) fn expect_deletions(&self, count: usize) {
+        self.expected_deletions.store(count, SeqCst);
+    }
+
     /// Returns `None` without a connection. `waker` is woken by the next reply.
     pub(crate) fn load(&self, waker: Option<&Waker>) -> Option<Load> {
         let endpoint = &self.votes.endpoint;
@@ -218,7 +225,7 @@ impl Pipeline {
         if let Some(waker) = waker {
             state.awaits_room = Some(waker.clone());
         }
-        let requests = state.queue.len() + state.flight.requests;
+        let requests = state.queue.len() + state.flight.requests + self.expected_deletions.load(SeqCst);
         Some(Load {
             room: self.capacity() as isize - requests as isize,
             grants_locks: left_out.is_none(),
