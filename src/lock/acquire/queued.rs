@@ -9,8 +9,9 @@ use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{Attempt, Refusal, Ticket};
-use crate::node::QueueChange;
+use crate::node::{QueueChange, Reply};
 use crate::protocol::group::Kind;
+use crate::protocol::quorum::Vote;
 use crate::request::reservation::Reservation;
 use crate::sys::metrics::GaugeGuard;
 
@@ -128,11 +129,29 @@ impl Acquire {
             self.retry.deadline.begin_overtime(began);
         }
         let failure = match self.last_attempt().await {
-            Ok(lease) => return Ok(lease),
+            Ok(lease) => {
+                ticket.share_win(held_by(&lease));
+                return Ok(lease);
+            }
             Err(failure) => failure,
         };
         self.count_last_attempt(&failure);
         ticket.share(&failure, &self.retry);
         Err(self.failed(ticket.explain(failure, &self.retry)))
     }
+}
+
+/// Returns the failure of an attempt that meets this lease.
+fn held_by(lease: &Lease) -> AttemptFailure {
+    let mut failure = AttemptFailure::after(FailureKind::Held, lease.votes());
+    for (node, vote) in lease.votes().iter().enumerate() {
+        if vote.vote() == Some(Vote::Yes) {
+            let refusal = Reply::Held {
+                remaining: Some(lease.remaining()),
+                holder: Some(lease.owner()),
+            };
+            failure.votes.replace_answer(node, Ok(refusal));
+        }
+    }
+    failure
 }

@@ -57,8 +57,8 @@ pub(super) struct State {
     pub(super) queue: LocalQueue,
     /// The latest failure of any waiter. Others report it if they time out just afterwards.
     pub(super) failure: Option<Arc<SharedFailure>>,
-    /// The latest final attempt that was shed, which says nothing about the lock.
-    pub(super) shed: Option<Arc<SharedFailure>>,
+    /// The answer for the waiters whose time was up when a final attempt won, or was shed.
+    pub(super) for_late_waiters: Option<Arc<SharedFailure>>,
     /// When a waiter has last got the lock.
     pub(super) last_served: Option<Instant>,
     /// The claim of the head's attempt, while that is parked (P10).
@@ -82,7 +82,7 @@ impl SharedQueue {
             state: Mutex::new(State {
                 queue,
                 failure: None,
-                shed: None,
+                for_late_waiters: None,
                 last_served: None,
                 parked: None,
                 timer: None,

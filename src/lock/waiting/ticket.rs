@@ -121,7 +121,7 @@ impl Ticket {
     pub(crate) fn share(&self, failure: &AttemptFailure, retry: &Retry) {
         self.shared.update(|state, at| {
             let latest = match failure.kind {
-                FailureKind::Shed => &mut state.shed,
+                FailureKind::Shed => &mut state.for_late_waiters,
                 _ => &mut state.failure,
             };
             *latest = Some(Arc::new(SharedFailure {
@@ -129,6 +129,20 @@ impl Ticket {
                 failure: failure.clone(),
                 unreachable_since: retry.out_of_reach_since(),
             }));
+        });
+    }
+
+    /// Tells the other tasks whose time is up that this task's final attempt has won. They would otherwise take the lock one after the
+    /// other, long after their limits. `held` is what their attempts would show.
+    pub(crate) fn share_win(&self, held: AttemptFailure) {
+        self.shared.update(|state, at| {
+            if state.queue.is_held_here(at) {
+                state.for_late_waiters = Some(Arc::new(SharedFailure {
+                    at,
+                    failure: held,
+                    unreachable_since: None,
+                }));
+            }
         });
     }
 
@@ -174,12 +188,8 @@ impl Ticket {
             |shared: &Arc<SharedFailure>| shared.at + max_age >= end && !shared.failure.is_inconclusive();
         let outcome = poll_fn(|cx| {
             self.shared.update(|state, _| {
-                let failure = state
-                    .failure
-                    .iter()
-                    .chain(&state.shed)
-                    .find(|shared| is_current(shared))
-                    .cloned();
+                let since_limit = state.for_late_waiters.clone().filter(|shared| shared.at >= end);
+                let failure = state.failure.clone().filter(is_current).or(since_limit);
                 if failure.is_some() || state.queue.poll_final_attempt(self.position, cx.waker()) {
                     return Poll::Ready(failure);
                 }

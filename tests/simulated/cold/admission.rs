@@ -243,6 +243,18 @@ fn waiters_of_another_clients_lock_report_its_holder() {
 }
 
 #[test]
+fn a_crowd_on_one_name_is_answered_at_its_limit() {
+    run(async |host, builder| {
+        let redlock = builder.connect().await.unwrap();
+        let began = host.now();
+        let calls = (0..1_000).map(|_| redlock.lock("job").within(ms(200)).acquire().map(kind));
+        let outcomes = counted(join_all(calls).await);
+        assert!(outcomes.keys().eq(&["acquired", "held"]), "{outcomes:?}");
+        assert!(host.now() - began < 250, "{} ms", host.now() - began);
+    });
+}
+
+#[test]
 fn an_episode_has_one_warning() {
     let (log, _guard) = common::log::Log::start();
     run(async |_, builder| {
