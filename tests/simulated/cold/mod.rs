@@ -85,7 +85,7 @@ struct Simulation {
 
 const SHORT_LIVED: Simulation = Simulation {
     scenario: scenes::run,
-    seeds: (14, 32),
+    seeds: (14, 56),
     events: &[
         "granted",
         "released",
