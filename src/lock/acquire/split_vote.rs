@@ -65,7 +65,14 @@ impl Acquire {
                     }
                 }
                 Step::AskAgain => {
-                    if !ask_again(round, repeats).await {
+                    let longest_pause = match phase {
+                        Phase::Overtime => self
+                            .retry
+                            .deadline
+                            .overtime_left(round.started, self.round_trip(round.round_trip())),
+                        Phase::Waiting | Phase::Over => Duration::MAX,
+                    };
+                    if !ask_again(round, repeats, longest_pause).await {
                         return;
                     }
                     repeats += 1;
@@ -123,7 +130,7 @@ impl Acquire {
 }
 
 /// Asks the nodes that have refused again, after a pause. Returns `false` if the attempt ends instead.
-async fn ask_again(round: &mut Round, repeats: u32) -> bool {
+async fn ask_again(round: &mut Round, repeats: u32, longest_pause: Duration) -> bool {
     let refusing = round.asked().filter(|number| round.refusal(*number).is_some());
     let round_trip = refusing
         .filter_map(|number| round.nodes()[number].round_trip())
@@ -133,7 +140,7 @@ async fn ask_again(round: &mut Round, repeats: u32) -> bool {
     if round.started.elapsed() + pause >= round.timeout {
         return false;
     }
-    round.sleep_until(Instant::now() + pause).await;
+    round.sleep_until(Instant::now() + pause.min(longest_pause)).await;
     // A slow node may have replied meanwhile.
     round.settle(|_| true).await;
     if prospect(round) == Prospect::Decided {
