@@ -130,7 +130,10 @@ fn judge_server(
             {
                 findings.push(finding);
             }
-            findings.extend(settings::eviction(info));
+            if let Some(may_evict) = settings::eviction(info) {
+                findings.push(may_evict);
+                findings.extend(rights::judge_for_backups(&server.missing_rights));
+            }
             findings.extend(persistence(info, node));
             findings.extend(memory(info, node));
             findings.extend(connections(info));

@@ -26,6 +26,8 @@ pub(crate) enum Purpose {
     Locks,
     /// Counting fencing tokens in the node's table. Without it, each lock name gets a counter key (F7).
     Counting,
+    /// Adding a completion mark's copy to its backup. Without it, each mark rewrites the backup (L7).
+    Appending,
     /// Reading the persistence settings. Without it, every restart counts as a loss of data.
     Durability,
     /// Loading the lock script. Without it, each request carries the text of the script.
@@ -55,7 +57,7 @@ const fn right(name: &'static str, trial: &'static [&'static str], purpose: Purp
 
 /// The permissions, in the order in which they are tried. `INCR` and `INCRBY` change nothing, because the existing key
 /// does not hold a number.
-pub(crate) const RIGHTS: [Right; 21] = [
+pub(crate) const RIGHTS: [Right; 22] = [
     right("+info", &["INFO", "server"], Purpose::Locks),
     right("+time", &["TIME"], Purpose::Locks),
     right("+eval", &["EVAL", "return", "1", MISSING_KEY], Purpose::Locks),
@@ -74,6 +76,7 @@ pub(crate) const RIGHTS: [Right; 21] = [
     right("+pttl", &["PTTL", MISSING_KEY], Purpose::Locks),
     right("+incr", &["INCR", EXISTING_KEY], Purpose::Locks),
     right("+incrby", &["INCRBY", EXISTING_KEY, "1"], Purpose::Locks),
+    right("+append", &["APPEND", EXISTING_KEY, ""], Purpose::Appending),
     right("+pexpire", &["PEXPIRE", MISSING_KEY, "1"], Purpose::Locks),
     right("+set", &["SET", MISSING_KEY, "x", "XX"], Purpose::Locks),
     right("+del", &["DEL", MISSING_KEY], Purpose::Locks),
@@ -180,6 +183,15 @@ pub(crate) fn judge(missing: &[MissingRight], prefix: &str) -> Vec<Finding> {
         findings.push(Finding::warning("cannot_subscribe", seen, advice(&names)));
     }
     findings
+}
+
+/// Returns the finding about the permission that only a node which may evict needs.
+pub(crate) fn judge_for_backups(missing: &[MissingRight]) -> Option<Finding> {
+    let names = names_for(missing, Purpose::Appending)?;
+    let seen = format!(
+        "the user lacks {names}: on a node that may evict, each completion mark rewrites the copies of many others"
+    );
+    Some(Finding::warning("cannot_append", seen, advice(&names)))
 }
 
 /// Joins the names of the missing permissions for `purpose`, without duplicates. `None` if none is missing.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::availability::{Guarded, log_guarded};
 use super::membership::{Decision, HeartbeatAnswer, HeartbeatStart};
 use super::patience::Patience;
-use super::register::{Mode, Registered, Registration};
+use super::register::{Mode, Registered, Registration, Sweep};
 use super::{Heartbeat, MAX_ATTEMPTS, Roster, register, succession};
 use crate::node::{Fault, Swap};
 use crate::options::DEFAULT_GUARD_WINDOW;
@@ -304,19 +304,29 @@ impl Heartbeat {
                 "the node's host name resolves to another address",
             ));
         }
-        match registration.send(&node.pipeline, link).await {
+        let mut registration = registration.clone();
+        if registration.mode != Mode::Read && link.needs_sweep.load(Relaxed) {
+            registration.sweep = Sweep::Regular;
+        }
+        let registered = match registration.send(&node.pipeline, link).await {
             // A server at its memory limit grants no locks to any client, so reading is enough to keep renewals going.
             Err(Fault::OutOfMemory) => {
                 let read = Registration {
                     mode: Mode::Read,
-                    ..registration.clone()
+                    sweep: Sweep::Urgent,
+                    ..registration
                 };
                 let mut registered = read.send(&node.pipeline, link).await?;
                 registered.is_full = true;
-                Ok(registered)
+                registered
             }
-            outcome => outcome,
+            outcome => outcome?,
+        };
+        // A full server may have backups from an earlier policy.
+        if registered.node.may_evict || registered.is_full {
+            link.needs_sweep.store(true, Relaxed);
         }
+        Ok(registered)
     }
 
     /// Adopts the guard window that is stored on the nodes. Returns whether it has changed.

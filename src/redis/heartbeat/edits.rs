@@ -2,37 +2,55 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::timeout;
 
 use super::register;
-use super::register::{Mode, date_back};
+use super::register::{Departure, Mode, date_back};
 use super::{Heartbeat, MAX_ATTEMPTS};
 use crate::node::Fault;
+use crate::protocol::quorum::quorum;
 use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::restart_guard::Window;
 use crate::protocol::set::view::View;
 use crate::redis::admin::handle::NodeHandle;
 
 impl Heartbeat {
-    /// Returns whether the client should delete its registration at shutdown: the registration is long-lived and not shared, and
-    /// no lease needs it.
+    /// Returns whether the client owns its registrations, and so should remove them at shutdown.
     pub(crate) fn has_to_leave(&self) -> bool {
-        self.rules.registers_alone(self.window.seen()) && !self.uptime.clock.may_have_leases()
+        self.rules.registers_alone(self.window.seen())
     }
 
-    /// Deletes this client's registration from all nodes. Where that fails, the registration expires.
+    /// Removes this client's own registrations from all nodes. Where that fails, a later heartbeat of any client makes them shared.
     pub(crate) async fn leave(self: Arc<Self>) {
-        let _in_progress = self.in_progress.lock().await;
         let roster = self.roster();
-        let mut withdrawals = Vec::new();
-        for node in &roster.nodes {
-            let withdrawal = register::shorten(node, Duration::ZERO, Some(self.client.id));
-            withdrawals.push(timeout(self.write_timeout(), withdrawal));
+        let nodes = &roster.nodes;
+        if self.uptime.clock.may_have_leases() {
+            // Sharing only saves space for a minute, which is not worth waiting for a slow node.
+            self.depart(nodes, Departure::Share, quorum(nodes.len())).await;
+        } else {
+            let _in_progress = self.in_progress.lock().await;
+            self.depart(nodes, Departure::Withdraw, nodes.len()).await;
         }
-        join_all(withdrawals).await;
+    }
+
+    /// Sends the departure to all `nodes`, and waits until `awaited` of them have executed it.
+    async fn depart(&self, nodes: &[NodeHandle], departure: Departure, mut awaited: usize) {
+        let mut requests = FuturesUnordered::new();
+        for node in nodes {
+            requests.push(timeout(
+                self.write_timeout(),
+                register::leave(node, self.client.id, departure),
+            ));
+        }
+        while awaited > 0
+            && let Some(reply) = requests.next().await
+        {
+            if matches!(reply, Ok(Ok(()))) {
+                awaited -= 1;
+            }
+        }
     }
 
     /// Stores the guard window on one node.

@@ -44,7 +44,7 @@ use crate::redis::connection::link::window::StoredWindow;
 use crate::redis::scripts::client_info::FurtherNodes;
 use crate::sys::mutex::lock;
 use membership::Membership;
-use register::{Mode, Registration};
+use register::{Mode, Registration, Sweep};
 
 /// The limit for attempts of a step that another client's concurrent write can invalidate.
 const MAX_ATTEMPTS: u32 = 4;
@@ -150,6 +150,7 @@ impl Heartbeat {
         Registration {
             client: self.client.clone(),
             mode,
+            sweep: Sweep::None,
             lifetime: self.rules.longest_ttl(stored) + period,
             fresh: period,
             view: view.to_string(),

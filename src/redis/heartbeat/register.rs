@@ -22,7 +22,7 @@ use crate::redis::connection::probe::settings::eviction_policy;
 use crate::redis::scripts::answer::OTHER_INCARNATION;
 use crate::redis::scripts::client_info::FurtherNodes;
 use crate::redis::scripts::lock::Target;
-use crate::redis::scripts::{RECORD, SHORTEN, SWAP, VIEWS, client_info};
+use crate::redis::scripts::{LEAVE, RECORD, SHORTEN, SWAP, VIEWS, client_info};
 use crate::redis::wire::fault::unknown_format;
 use crate::redis::wire::resp::{self, Value};
 
@@ -34,6 +34,7 @@ const INFO_SECTIONS: &[&str] = &["INFO", "server", "memory", "stats", "replicati
 pub(super) struct Registration {
     pub(super) client: Arc<LocalClient>,
     pub(super) mode: Mode,
+    pub(super) sweep: Sweep,
     /// How long the registration stays on the node. It must outlast the client's longest lease.
     pub(super) lifetime: Duration,
     /// How long this client may take locks without another heartbeat.
@@ -64,6 +65,23 @@ pub(super) enum Mode {
     Add,
     /// Register this client's view even if it conflicts with another, because the client holds leases.
     Force,
+}
+
+/// Whether a heartbeat removes expired copies of completion marks from the node's backups (L7).
+#[derive(Clone, Copy)]
+pub(super) enum Sweep {
+    None,
+    Regular,
+    /// The node is at its memory limit.
+    Urgent,
+}
+
+/// What becomes of the registrations that a client owns when the client shuts down (M4).
+#[derive(Clone, Copy)]
+pub(super) enum Departure {
+    Withdraw,
+    /// A lease may outlive the client, so each registration is merged into the shared one of its list.
+    Share,
 }
 
 /// A node's reply to a heartbeat.
@@ -101,7 +119,7 @@ pub(super) struct OtherView {
     pub(super) remaining: Duration,
     /// How long clients may still take locks with this view without another heartbeat.
     pub(super) fresh: Duration,
-    /// The description of the client that registered this view last.
+    /// The description of the client that needs this view longest.
     pub(super) user: String,
 }
 
@@ -171,6 +189,11 @@ impl Registration {
             Mode::Add => "add",
             Mode::Force => "keep",
         };
+        let sweep = match self.sweep {
+            Sweep::None => "none",
+            Sweep::Regular => "regular",
+            Sweep::Urgent => "urgent",
+        };
         let mut description = client_info::encode(self.client.info.as_ref(), self.locks);
         if self.client.info.is_some() {
             description += &client_info::window_field(self.window);
@@ -189,6 +212,7 @@ impl Registration {
             self.view.clone(),
             description,
             self.fresh.as_millis().to_string(),
+            sweep.to_owned(),
         ];
         arguments.extend(self.compatible.iter().cloned());
         arguments
@@ -280,20 +304,27 @@ fn malformed_reply() -> Fault {
     Fault::protocol("the reply to a heartbeat lacks the registered node lists")
 }
 
-/// Makes the registrations expire within `longest`: all of them, or only those that belong to `owner` alone.
-pub(crate) async fn shorten(
-    node: &NodeHandle,
-    longest: Duration,
-    owner: Option<ClientId>,
-) -> Result<(), Fault> {
+/// Makes all registrations expire within `longest`.
+pub(crate) async fn shorten(node: &NodeHandle, longest: Duration) -> Result<(), Fault> {
     let prefix = &node.endpoint.prefix;
-    let mut keys = vec![format!("{prefix}{VIEWS_SUFFIX}")];
-    keys.extend(owner.map(|client| client_key(prefix, client)));
-    let mut arguments = vec![longest.as_millis().to_string(), prefix.to_string()];
-    arguments.extend(owner.map(|client| client.to_string()));
+    let keys = [format!("{prefix}{VIEWS_SUFFIX}")];
+    let arguments = [longest.as_millis().to_string(), prefix.to_string()];
     node.pipeline
         .ask_one(resp::eval(SHORTEN, &keys, &arguments))
         .await?;
+    Ok(())
+}
+
+/// Removes the registrations that `client` owns.
+pub(super) async fn leave(node: &NodeHandle, client: ClientId, departure: Departure) -> Result<(), Fault> {
+    let prefix = &node.endpoint.prefix;
+    let keys = [format!("{prefix}{VIEWS_SUFFIX}"), client_key(prefix, client)];
+    let act = match departure {
+        Departure::Withdraw => "withdraw",
+        Departure::Share => "share",
+    };
+    let arguments = [client.to_string(), act.to_owned()];
+    node.pipeline.ask_one(LEAVE.by_text(&keys, &arguments)).await?;
     Ok(())
 }
 

@@ -289,7 +289,7 @@ impl Admin for RedisNode {
 
     fn shorten_registrations(&self, longest: Duration) -> BoxFuture<'static, Result<(), Fault>> {
         let node = self.handle.clone();
-        async move { register::shorten(&node, longest, None).await }.boxed()
+        async move { register::shorten(&node, longest).await }.boxed()
     }
 
     fn has_held_lock(&self, client: ClientId) -> BoxFuture<'static, Result<bool, Fault>> {

@@ -35,7 +35,7 @@ if operation == 'export' then
     if key:find('#fence$') then
       -- A counter that the user may not read is an error, too: skipping it could make fencing tokens go backwards.
       local counter
-      counter, failure = marks.read_string(key)
+      counter, failure = require('stored').read_string(key)
       if counter and (not counter:find('^%-?%d+$') or counter:find(('%d'):rep(17))) then failure = 'FORMAT ' .. key end
       counters[#counters + 1] = counter or nil
     elseif key:find('#counters:1#views$') then
@@ -47,7 +47,7 @@ if operation == 'export' then
 end
 
 if operation == 'table' then
-  local cells, failure = marks.read_string(KEYS[3])
+  local cells, failure = require('stored').read_string(KEYS[3])
   return failure and { err = failure } or { cells or '' }
 end
 
@@ -62,7 +62,7 @@ for i = 3, #KEYS, 2 do
     failure = marks.store(key, backup, value, life, may_evict)
   elseif may_evict and left > 0 then
     -- The mark may have no backup copy, if an earlier version set it or the eviction policy has changed since.
-    failure = marks.store(key, backup, stored, left, true)
+    failure = marks.back_up(key, backup, stored, left)
   end
   if failure then return { err = failure } end
 end

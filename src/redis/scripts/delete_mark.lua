@@ -4,15 +4,11 @@
 --
 -- Returns 1 if there was a mark, and 0 if not.
 
-local marks = require('marks')
-local value, failure = marks.read(KEYS[1], KEYS[2])
+local backups = require('backup')
+local value, failure = require('marks').read(KEYS[1], KEYS[2])
 if value == nil then return { err = failure } end
-local copies, why = marks.read_backup(KEYS[2])
-if not copies then return { err = why } end
-if copies[KEYS[1]] then
-  copies[KEYS[1]] = nil
-  why = marks.write_backup(KEYS[2], copies)
-  if why then return { err = why } end
-end
+local backup, why = backups.read(KEYS[2])
+if backup and backups.find(backup, KEYS[1]) then why = backups.remove(backup, KEYS[1]) end
+if why then return { err = why } end
 redis.call('DEL', KEYS[1])
 return value and 1 or 0

@@ -1,16 +1,11 @@
--- Returns the node lists that clients have registered, each followed by the ms until it expires. KEYS: the lists (see views.lua).
+-- Returns the node lists that clients have registered, each followed by the ms until it expires. KEYS: the registrations.
 
-local time = redis.call('TIME')
-local now = time[1] * 1000 + math.floor(time[2] / 1000)
+local registrations, now = require('registrations'), require('stored').node_millis()
+local registered, failure = registrations.read(KEYS[1], now)
+if failure then return { err = failure } end
 local answer = {}
-local stored = redis.pcall('GET', KEYS[1])
-if type(stored) == 'table' then return stored.err:find('^WRONGTYPE') and { err = 'FORMAT ' .. KEYS[1] } or stored end
-for line in (stored or ''):gmatch('[^\n]+') do
-  local ends, view = line:match('^%d+ %d+ %d+ (%d+) %S+ (.+)$')
-  if not view then return { err = 'FORMAT ' .. KEYS[1] } end
-  if tonumber(ends) > now then
-    answer[#answer + 1] = view
-    answer[#answer + 1] = ('%.0f'):format(tonumber(ends) - now)
-  end
+for _, registration in ipairs(registrations.by_list(registered)) do
+  answer[#answer + 1] = registration.list
+  answer[#answer + 1] = ('%.0f'):format(registration.ends - now)
 end
 return answer

@@ -4,11 +4,11 @@
 
 use crate::options::VIEWS_SUFFIX;
 
-/// The number of backup keys under a key prefix. Each write rewrites a whole backup, so many small ones are cheaper than a few large ones.
+/// The number of backup keys under a key prefix. Looking for a missing mark reads a whole backup, so each should be small.
 const BACKUPS: u16 = 1_024;
 
 /// Returns the number of the backup key that holds a copy of this completion mark.
-pub(super) fn backup_number(mark_key: &str) -> u16 {
+pub(crate) fn backup_number(mark_key: &str) -> u16 {
     let digest = sha1_smol::Sha1::from(mark_key).digest().bytes();
     u16::from_be_bytes([digest[0], digest[1]]) % BACKUPS
 }

@@ -44,27 +44,33 @@ pub(crate) const LOCK: &str = with_modules!(
     "permits",
     "share",
     "group",
-    "marks"
+    "marks",
+    "backup",
+    "stored"
 );
 /// Creates or replaces a node's incarnation record (M1).
 pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());
 /// Registers a client's view on a node, and returns the views of other clients (M4).
-pub(crate) static VIEWS: Script = Script::new(|| include_str!("views.lua").into());
+pub(crate) static VIEWS: Script =
+    Script::new(|| with_modules!("views.lua", "registrations", "stored", "sweep", "backup").into());
 /// Shortens the expiry of registrations (M4).
-pub(crate) const SHORTEN: &str = include_str!("shorten.lua");
+pub(crate) const SHORTEN: &str = with_modules!("shorten.lua", "registrations", "stored");
+/// Withdraws or shares the registrations of a client that shuts down (M4).
+pub(crate) static LEAVE: Script =
+    Script::new(|| with_modules!("leave.lua", "registrations", "stored").into());
 /// Compare-and-set of a node's membership record (M8).
 pub(crate) const SWAP: &str = include_str!("swap.lua");
 /// Reads the registered views.
-pub(crate) const LISTS: &str = include_str!("lists.lua");
+pub(crate) const LISTS: &str = with_modules!("lists.lua", "registrations", "stored");
 /// Reads locks without taking them (H4).
-pub(crate) const INSPECT: &str = with_modules!("inspect.lua", "marks");
+pub(crate) const INSPECT: &str = with_modules!("inspect.lua", "marks", "backup", "stored");
 /// Stores or removes a holder's note (H7).
 pub(crate) const NOTE: &str = include_str!("note.lua");
 /// Reads who waits for locks.
 pub(crate) const READ_QUEUES: &str = with_modules!("read_queues.lua", "queue");
 /// Lists a lock's completion marks (L7).
-pub(crate) const LIST_MARKS: &str = with_modules!("list_marks.lua", "marks");
+pub(crate) const LIST_MARKS: &str = with_modules!("list_marks.lua", "marks", "backup", "stored");
 /// Deletes a completion mark, so that the job may run again (L7).
-pub(crate) const DELETE_MARK: &str = with_modules!("delete_mark.lua", "marks");
+pub(crate) const DELETE_MARK: &str = with_modules!("delete_mark.lua", "marks", "backup", "stored");
 /// One node's side of a change of the node set (N).
-pub(crate) const CHANGE: &str = with_modules!("change.lua", "marks");
+pub(crate) const CHANGE: &str = with_modules!("change.lua", "marks", "backup", "stored");

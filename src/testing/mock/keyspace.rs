@@ -142,7 +142,10 @@ impl Keyspace {
     }
 
     fn refusal(&self, name: &[u8], args: &[impl AsRef<[u8]>]) -> Option<Error> {
-        let adds = matches!(name, b"SET" | b"INCR" | b"INCRBY" | b"BITFIELD" | b"RPUSH");
+        let adds = matches!(
+            name,
+            b"SET" | b"APPEND" | b"INCR" | b"INCRBY" | b"BITFIELD" | b"RPUSH"
+        );
         let writes = adds || matches!(name, b"DEL" | b"PEXPIRE" | b"PERSIST");
         match self.trouble {
             Trouble::ReadOnly if writes => {
@@ -169,6 +172,12 @@ impl Keyspace {
             }
             (b"SET", [key, value, options @ ..]) => self.set(key.as_ref(), value.as_ref(), options)?,
             (b"GET", [key]) => self.text(key.as_ref())?.map_or(Resp::Nil, Resp::Bulk),
+            (b"APPEND", [key, tail]) => {
+                let text = [&self.text(key.as_ref())?.unwrap_or_default()[..], tail.as_ref()].concat();
+                let length = text.len() as i64;
+                self.put(key.as_ref(), Data::Text(text.into()));
+                Resp::Integer(length)
+            }
             (b"GETRANGE", [key, from, to]) => {
                 let text = self.text(key.as_ref())?.unwrap_or_default();
                 let place = |digits: &A| usize::try_from(integer(digits.as_ref())?).ok();

@@ -2,6 +2,7 @@
 //! asserts exact times.
 
 pub(crate) mod acquiring;
+mod ageing;
 mod changing;
 mod cleaning;
 mod deprecated_node;

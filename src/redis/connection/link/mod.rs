@@ -62,6 +62,8 @@ pub(crate) struct Link {
     has_script: bool,
     /// Whether heartbeats ask only for their sections of `INFO`.
     pub(crate) has_info_sections: Arc<AtomicBool>,
+    /// Whether heartbeats sweep the server's backups: a heartbeat has found that the server may evict, or is full (L7).
+    pub(crate) needs_sweep: Arc<AtomicBool>,
     time: Arc<ServerTime>,
     process: Process,
     target: Target,
@@ -235,6 +237,7 @@ impl Link {
             has_script: permissions.has_script,
             // Both came with Redis 7.
             has_info_sections: Arc::new(probe::has_sharded_channels(info).into()),
+            needs_sweep: Arc::default(),
             time: endpoint.time.clone(),
             process,
             target,

@@ -28,6 +28,7 @@ macro_rules! for_each_release {
     };
 }
 
+mod aged;
 mod all_releases;
 mod busy;
 mod counters;

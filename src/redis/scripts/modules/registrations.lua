@@ -1,0 +1,79 @@
+-- Reads and writes the registrations, with which clients declare their node lists (M4).
+--
+-- The key has a line for each registration: when it was added, when it was last confirmed, for how long after that locks may be taken
+-- under it, when it ends, its client's description, and the list. Times are in ms of the node's clock. The clients of a list share one
+-- registration, except for an owner: a client that may withdraw its own, and whose description ends in "&own=" and its ID.
+
+-- An owner that has sent no heartbeat for this long counts as ended.
+local SILENCE_MS = 60000
+
+-- Returns the registrations that have not ended, or nil and the error.
+local function read(key, now)
+  local text, failure = require('stored').read_string(key)
+  if failure then return nil, failure end
+  local found = {}
+  for line in (text or ''):gmatch('[^\n]+') do
+    local added, confirmed, fresh, ends, who, list = line:match('^(%d+) (%d+) (%d+) (%d+) (%S+) (.+)$')
+    if not list then return nil, 'FORMAT ' .. key end
+    added, confirmed, ends = tonumber(added), tonumber(confirmed), tonumber(ends)
+    if confirmed > now then
+      -- The clock has jumped backward. Count the line from now, or it would last until the clock catches up.
+      added, confirmed, ends = math.min(added, now), now, now + ends - confirmed
+    end
+    if ends > now then
+      local description, owner = who:match('^(.*)&own=(%x+)$')
+      found[#found + 1] = { added = added, confirmed = confirmed, fresh_until = confirmed + fresh, ends = ends,
+        who = description or who, owner = owner, list = list }
+    end
+  end
+  return found
+end
+
+-- Returns a registration that protects all that either of two registrations of one list protects.
+local function union(one, other)
+  local longer = other.ends >= one.ends and other or one
+  return { added = math.min(one.added, other.added), confirmed = math.max(one.confirmed, other.confirmed),
+    fresh_until = math.max(one.fresh_until, other.fresh_until), ends = longer.ends, who = longer.who, owner = one.owner, list = one.list }
+end
+
+-- Returns one registration for each list, or with `by_owner`, for each list and owner.
+local function merged(registrations, by_owner)
+  local result, places = {}, {}
+  for _, registration in ipairs(registrations) do
+    local name = (by_owner and registration.owner or '') .. ' ' .. registration.list
+    local place = places[name] or #result + 1
+    places[name] = place
+    result[place] = result[place] and union(result[place], registration) or registration
+  end
+  return result
+end
+
+-- An ended client withdraws nothing, so its registrations become shared. A running client also keeps those of its earlier lists.
+local function share_those_of_ended_owners(registrations, now)
+  local is_running = {}
+  for _, registration in ipairs(registrations) do
+    if registration.owner and now - registration.confirmed < SILENCE_MS then is_running[registration.owner] = true end
+  end
+  for _, registration in ipairs(registrations) do
+    if not is_running[registration.owner] then registration.owner = nil end
+  end
+end
+
+local function write(key, registrations, now)
+  share_those_of_ended_owners(registrations, now)
+  local lines, last_end = {}, now
+  for _, line in ipairs(merged(registrations, true)) do
+    if line.ends > now then
+      local times = ('%.0f %.0f %.0f %.0f '):format(line.added, line.confirmed, line.fresh_until - line.confirmed, line.ends)
+      lines[#lines + 1] = times .. line.who .. (line.owner and '&own=' .. line.owner or '') .. ' ' .. line.list
+      last_end = math.max(last_end, line.ends)
+    end
+  end
+  if #lines > 0 then
+    redis.call('SET', key, table.concat(lines, '\n'), 'PX', ('%.0f'):format(last_end - now))
+  else
+    redis.call('DEL', key)
+  end
+end
+
+return { read = read, by_list = merged, write = write }

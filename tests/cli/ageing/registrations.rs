@@ -1,0 +1,50 @@
+//! The size of the registrations follows the number of lists, not that of past clients (M4).
+
+use common::tell;
+use quorlock::testbed::TestNode;
+
+use super::{pipeline, remains};
+use crate::support::{ends, holder};
+use crate::{one_node, testbed};
+
+async fn integer(node: &TestNode, command: &str) -> i64 {
+    tell(node, &[command, "quorlock:#views"]).await.as_int().unwrap()
+}
+
+#[tokio::test]
+async fn finished_pipelines_share_one_registration() {
+    let testbed = one_node().await;
+    let node = &testbed.nodes()[0];
+    pipeline(&testbed.urls()).await;
+    let at_first = integer(node, "STRLEN").await;
+    for _ in 0..10 {
+        pipeline(&testbed.urls()).await;
+    }
+    let at_last = integer(node, "STRLEN").await;
+    assert!(
+        at_last <= at_first * 6 / 5,
+        "{at_first} bytes, and then {at_last}"
+    );
+    assert!(integer(node, "PTTL").await > 540_000);
+}
+
+#[tokio::test]
+async fn bloated_nodes_recover_with_one_node_down() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    ends(&urls, "run --connect-grace=30s first -- true", 0).await;
+    for node in testbed.nodes() {
+        remains::ended_clients(node, 17_000).await;
+    }
+    ends(&urls, "window --connect-timeout=1m", 0).await;
+    testbed.nodes()[2].kill().await.unwrap();
+
+    let mut holder = holder(&urls, "job").await;
+    ends(&urls, "run other -- true", 0).await;
+    for node in &testbed.nodes()[..2] {
+        assert!(integer(node, "STRLEN").await < 2_000);
+        assert!(integer(node, "PTTL").await > 22 * 3_600_000);
+    }
+    holder.close_input();
+    assert_eq!(holder.end().await.0, Some(0));
+}

@@ -1,0 +1,52 @@
+//! Releases on aged nodes, after today's tool has merged their registrations and appended to their backups.
+
+use super::{Release, Tool, both_ways};
+use crate::ageing::remains::{self, WEEK_MS};
+use crate::support::on_all;
+
+for_each_release![
+    since V0_2_2:
+    each_copy_is_found,
+    a_merged_registration_still_conflicts,
+];
+
+async fn each_copy_is_found(release: Release) {
+    both_ways(release, 3, async |one, other, testbed| {
+        on_all(testbed, &["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]).await;
+        for node in testbed.nodes() {
+            remains::events(node, "job", 15_000, WEEK_MS).await;
+            remains::events(node, "expired", 1_000, -1).await;
+        }
+        // Each attempt adds a line for the same mark.
+        one.ends("run --once-for=done --attempts=3 job -- false", 1).await;
+        one.ends("run --once-for=done --attempts=3 job -- true", 0).await;
+        one.ends("run --once-for=failed --attempts=1 job -- false", 1)
+            .await;
+        for node in testbed.nodes() {
+            remains::evict_marks(node).await;
+        }
+        other
+            .ends("run --once-for=done --attempts=3 job -- false", 0)
+            .await;
+        other
+            .ends("run --once-for=failed --attempts=1 job -- true", 75)
+            .await;
+        other.ends("run --once-for=event-7 job -- false", 0).await;
+        other.ends("run --once-for=event-7 expired -- false", 1).await;
+    })
+    .await;
+}
+
+async fn a_merged_registration_still_conflicts(release: Release) {
+    both_ways(release, 3, async |one, other, testbed| {
+        other.ends("run --connect-grace=30s first -- true", 0).await;
+        for node in testbed.nodes() {
+            remains::ended_clients(node, 1_000).await;
+        }
+        one.ends("acquire --ttl=10m --guard-window=10m second", 0).await;
+        other.ends("run job -- true", 0).await;
+        let with_one_node = Tool::new(&other.path, &other.urls[..1]);
+        with_one_node.ends("run --no-wait job -- true", 78).await;
+    })
+    .await;
+}

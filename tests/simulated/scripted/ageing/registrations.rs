@@ -1,0 +1,181 @@
+//! Merged registrations protect exactly what separate ones would (M4).
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use super::{Script, advance, new_node};
+use crate::node_model::{Keyspace, Resp};
+
+const STAMP: &str = "1 00000000000000000000000000000001";
+const FRESH: i64 = 5_000;
+const HOUR: i64 = 3_600_000;
+
+/// For how long each list is in use, and for how long locks may be taken under it.
+type Lists = BTreeMap<String, (i64, i64)>;
+
+struct Node {
+    keyspace: Keyspace,
+    views: Script,
+    leave: Script,
+}
+
+impl Node {
+    fn new() -> Node {
+        let mut keyspace = new_node();
+        keyspace.execute(&["SET", "#node", STAMP]);
+        Node {
+            keyspace,
+            views: Script::new(include_str!("../../../../src/redis/scripts/views.lua")),
+            leave: Script::new(include_str!("../../../../src/redis/scripts/leave.lua")),
+        }
+    }
+
+    fn heartbeat(&mut self, act: &str, owner: Option<u8>, list: &str, lifetime: i64) -> Lists {
+        let who = owner.map_or("-".to_owned(), |owner| format!("-&own={owner}"));
+        let keys = ["#views", "#node", "a#client", "#set#views"];
+        let arguments = [
+            STAMP,
+            act,
+            &lifetime.to_string(),
+            list,
+            &who,
+            &FRESH.to_string(),
+            "none",
+        ];
+        let Resp::Array(reply) = self.views.run(&mut self.keyspace, &keys, &arguments) else {
+            panic!("no list")
+        };
+        let Resp::Array(others) = &reply[3] else {
+            panic!("{reply:?}")
+        };
+        let mut lists = Lists::new();
+        for other in others.chunks(4) {
+            let [
+                Resp::Bulk(list),
+                Resp::Integer(remaining),
+                Resp::Integer(fresh),
+                _,
+            ] = other
+            else {
+                panic!("{other:?}")
+            };
+            let earlier = lists.insert(String::from_utf8_lossy(list).into(), (*remaining, *fresh));
+            assert_eq!(earlier, None, "a list is reported twice");
+        }
+        lists
+    }
+
+    fn leave(&mut self, owner: u8, act: &str) {
+        self.leave.run(
+            &mut self.keyspace,
+            &["#views", "a#client"],
+            &[&owner.to_string(), act],
+        );
+    }
+
+    fn lists(&mut self) -> Lists {
+        self.heartbeat("read", None, "observer", 1)
+    }
+
+    fn lines(&self) -> usize {
+        self.keyspace.string("#views").unwrap_or_default().lines().count()
+    }
+}
+
+struct Heartbeat {
+    owner: Option<u8>,
+    list: &'static str,
+    at: i64,
+    lifetime: i64,
+}
+
+/// The model keeps each heartbeat until its owner withdraws it.
+fn lists_of(heartbeats: &[Heartbeat], now: i64) -> Lists {
+    let mut lists = Lists::new();
+    for heartbeat in heartbeats
+        .iter()
+        .filter(|heartbeat| heartbeat.at + heartbeat.lifetime > now)
+    {
+        let (remaining, fresh) = lists.entry(heartbeat.list.into()).or_default();
+        *remaining = (heartbeat.at + heartbeat.lifetime - now).max(*remaining);
+        *fresh = (heartbeat.at + FRESH - now).max(*fresh);
+    }
+    lists
+}
+
+#[test]
+fn no_registration_ends_early() {
+    for seed in 0..40 {
+        let mut random = Rng::with_seed(seed);
+        let mut node = Node::new();
+        let mut model = Vec::new();
+        // Within a minute, no owner counts as ended, so each withdrawal is complete.
+        let is_brief = seed % 2 == 0;
+        for _ in 0..100 {
+            let now = advance(
+                &mut node.keyspace,
+                random.i64(0..if is_brief { 600 } else { 20_000 }),
+            );
+            let client = random.u8(..6);
+            match random.u8(..6) {
+                0 => {
+                    node.leave(client, "withdraw");
+                    model.retain(|heartbeat: &Heartbeat| heartbeat.owner != Some(client));
+                }
+                1 => {
+                    node.leave(client, "share");
+                    for heartbeat in &mut model {
+                        heartbeat.owner = heartbeat.owner.filter(|owner| *owner != client);
+                    }
+                }
+                _ => {
+                    let owner = (client > 0).then_some(client);
+                    let list = ["a", "b", "c"][random.usize(..3)];
+                    let lifetime = random.i64(FRESH..300_000);
+                    node.heartbeat("keep", owner, list, lifetime);
+                    model.push(Heartbeat {
+                        owner,
+                        list,
+                        at: now,
+                        lifetime,
+                    });
+                }
+            }
+            let found = node.lists();
+            let needed = lists_of(&model, now);
+            assert!(
+                !is_brief || found == needed,
+                "seed {seed}: {found:?}, not {needed:?}"
+            );
+            for (list, (remaining, fresh)) in needed {
+                assert!(
+                    found[&list].0 >= remaining && found[&list].1 >= fresh,
+                    "seed {seed}: {found:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn killed_owners_leave_one_line_for_their_list() {
+    let mut node = Node::new();
+    for owner in 0..50 {
+        node.heartbeat("keep", Some(owner), "a", HOUR);
+    }
+    advance(&mut node.keyspace, 60_000);
+    node.heartbeat("keep", None, "b", FRESH);
+    assert_eq!(node.lines(), 2);
+    assert_eq!(node.lists()["a"], (HOUR - 60_000, 0));
+}
+
+#[test]
+fn a_running_owner_withdraws_its_earlier_lists() {
+    let mut node = Node::new();
+    node.heartbeat("keep", Some(1), "a", HOUR);
+    advance(&mut node.keyspace, 600_000);
+    node.heartbeat("keep", Some(1), "b", HOUR);
+    node.leave(1, "withdraw");
+    assert_eq!(node.lines(), 0);
+}
