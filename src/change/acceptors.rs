@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
+use super::node_data::{NodeData, RequestTimeout};
 use super::survey::{NodeSnapshot, Survey};
 use crate::node::{Fault, Swap};
 use crate::protocol::set::acceptor::Acceptor;
@@ -16,7 +17,7 @@ use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 use crate::request::{Connector, Voter};
 use crate::sys::runtime::Runtime;
-use crate::sys::timer::{sleep_until, timeout};
+use crate::sys::timer::sleep_until;
 
 /// The limit for compare-and-set attempts in one update of a node. An attempt fails if another process has written
 /// since the read.
@@ -230,10 +231,23 @@ impl Acceptors {
         &self,
         call: BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<T, Fault> {
-        let after = self.times.timeout;
-        timeout(&self.runtime, after, call)
-            .await
-            .unwrap_or(Err(Fault::Timeout { after }))
+        self.request_timeout().apply(call).await
+    }
+
+    /// Gives access to the counters and completion marks of a surveyed node.
+    pub(super) fn data(&self, snapshot: &NodeSnapshot) -> Result<NodeData, Fault> {
+        Ok(NodeData {
+            node: self.node(&snapshot.address)?.clone(),
+            state: snapshot.agreement.clone(),
+            timeout: self.request_timeout(),
+        })
+    }
+
+    fn request_timeout(&self) -> RequestTimeout {
+        RequestTimeout {
+            runtime: self.runtime.clone(),
+            after: self.times.timeout,
+        }
     }
 
     pub(super) async fn sleep(&self, time: Duration) {

@@ -29,6 +29,8 @@
 // * `acceptors.rs`: reads and updates the state on each node.
 // * `ballot.rs`: one round of Paxos.
 // * `transfer.rs`: copies the data that outlives leases to the new nodes.
+// * `node_data.rs`: reads and writes that data on one node.
+// * `marks.rs`: copies completion marks between the members, for a server that was replaced without a change.
 // * `way_out.rs`: detects a stuck change, and chooses the step that recovers from it.
 // * `prefixes.rs`: finds other key prefixes on the same nodes.
 // * `error.rs`: `ChangeError`.
@@ -36,6 +38,8 @@
 mod acceptors;
 mod ballot;
 mod error;
+pub(crate) mod marks;
+mod node_data;
 mod plan;
 mod prefixes;
 mod proposer;
@@ -46,6 +50,8 @@ mod way_out;
 pub use crate::protocol::set::agreed_view::AgreedView;
 pub(crate) use acceptors::{Acceptors, Times};
 pub use error::ChangeError;
+pub use marks::CopiedMarks;
+pub(crate) use node_data::RequestTimeout;
 pub use plan::Plan;
 pub use proposer::{Proposer, Step};
 pub use survey::{Survey, SurveyedNode};

@@ -15,15 +15,12 @@ use tokio::time::Instant;
 
 use super::acceptors::Acceptors;
 use super::error::ChangeError;
+use super::node_data::Exported;
 use super::survey::{NodeSnapshot, Survey, quorum_of, require_quorum};
 use crate::node::{Fault, StoredMark};
-use crate::protocol::fencing::TEN_YEARS;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::List;
 use crate::protocol::set::restart_guard::Window;
-
-/// How many completion marks are written to a node in one request.
-const MARKS_PER_REQUEST: usize = 200;
 
 /// Copies the completion marks to a quorum of `list`, and returns a lower bound for future fencing tokens. `survey` must show a
 /// change that is under way.
@@ -84,9 +81,6 @@ pub(super) async fn transfer(
     }
 }
 
-/// A node's largest fencing counter, and its completion marks.
-type Exported = Result<(u64, Vec<StoredMark>), Fault>;
-
 /// Returns whether to copy the completion marks from this node. Normally only the old nodes are sources. With force, so are the
 /// new nodes and those that were removed from this set.
 ///
@@ -143,32 +137,7 @@ fn require_known_formats<'a, T: 'a>(
 
 /// Scans one node for its largest fencing counter, and for its completion marks.
 async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
-    let state = &snapshot.agreement;
-    let node = acceptors.node(&snapshot.address)?;
-    let connection = node.delivery().connection;
-    let mut floor = state.min_fencing_counter;
-    let mut marks = Vec::new();
-    let mut next = Some(0);
-    while let Some(cursor) = next {
-        let page = acceptors
-            .with_timeout(node.admin().export(state.memory, cursor))
-            .await?;
-        // Skip a counter that is ten years or more ahead of the node's clock. Clients reject such counters, so no token
-        // came from it (F5).
-        let plausible = page
-            .counters
-            .into_iter()
-            .filter(|counter| counter.saturating_sub(state.clock) < TEN_YEARS);
-        floor = plausible.fold(floor, u64::max);
-        marks.extend(page.marks);
-        next = page.next;
-    }
-    // A reconnect may mean that the server has restarted. A `SCAN` cursor is not valid across a restart, so keys may
-    // have been skipped.
-    if node.delivery().connection != connection {
-        return Err(Fault::connection_lost("while its counters were read"));
-    }
-    Ok((floor, marks))
+    acceptors.data(snapshot)?.export(None).await
 }
 
 /// Keeps only the latest completion mark for each Redis key.
@@ -195,10 +164,6 @@ async fn import(
     if let Some(window) = window.filter(|window| state.window != Some(*window)) {
         acceptors.with_timeout(node.admin().store_window(window)).await?;
     }
-    for page in marks.chunks(MARKS_PER_REQUEST) {
-        acceptors
-            .with_timeout(node.admin().import(state.memory, page.to_vec()))
-            .await?;
-    }
+    acceptors.data(snapshot)?.import(marks).await?;
     Ok(state.clock)
 }

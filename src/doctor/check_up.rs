@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::examination::{cluster, examine, metadata_slots};
 use super::judge::{Deployment, ListsInUse, LocksWithoutExpiry, NodeFacts, SetFacts, deployment, judge};
 use super::peers::ask_peers;
-use super::trial_lock;
+use super::{missing_marks, trial_lock};
 use crate::client::manager::builder::RedlockBuilder;
 use crate::client::manager::{NodeStatus, Redlock};
 use crate::error::ConnectError;
@@ -84,7 +84,7 @@ impl RedlockBuilder {
     /// Cancel safe.
     #[doc(hidden)]
     pub async fn check_up(mut self) -> Result<CheckUp, ConnectError> {
-        Runtime::current_with_io()?;
+        let runtime = Runtime::current_with_io()?;
         self.first_resources.clear();
         let (books, settings) = self.node_settings()?;
         let book = AddressBook {
@@ -116,7 +116,10 @@ impl RedlockBuilder {
         let (redlock, _) = connected?;
         let writes = redlock.check_writes().await;
         let lock_faults = trial_lock::try_on_all(&redlock.node_sets(), &prefix, limit).await;
-        let without_expiry = locks_without_expiry(&redlock).await;
+        let (without_expiry, missing_marks) = tokio::join!(
+            locks_without_expiry(&redlock),
+            missing_marks::count(redlock.node_sets(), runtime)
+        );
         let statuses = redlock.nodes();
         let view = redlock.watch_nodes().borrow().clone();
         let longest_window = registered.lists.iter().map(longest_window).max();
@@ -181,6 +184,7 @@ impl RedlockBuilder {
             partitions: books.len(),
             metadata_slots,
             peers,
+            missing_marks,
             ttl,
             has_restart_guard,
             prefix,

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `check_up.rs` | the entry point: collects the facts, partly through an ordinary client, and returns the findings |
 //! | `examination.rs` | queries each server directly, over a separate connection |
+//! | `missing_marks.rs` | compares a sample of the nodes' completion marks |
 //! | `peers.rs` | asks sentinels and cluster masters for their timeouts, and for the shards |
 //! | `permissions.rs` | finds the ACL permissions that the user lacks, by trying each command |
 //! | `trial_lock.rs` | acquires, renews and releases a lock on each node |
@@ -15,6 +16,7 @@
 pub(crate) mod check_up;
 mod examination;
 mod judge;
+mod missing_marks;
 mod peers;
 mod permissions;
 mod trial_lock;

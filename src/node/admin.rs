@@ -112,6 +112,17 @@ pub trait Admin: Send + Sync {
         unsupported()
     }
 
+    /// Reads the completion marks that exist under these keys, or in their backups. Fails if the node's incarnation is not `incarnation`.
+    #[doc(hidden)]
+    fn read_marks(
+        &self,
+        incarnation: IncarnationId,
+        keys: Vec<Arc<str>>,
+    ) -> BoxFuture<'static, Result<Vec<StoredMark>, Fault>> {
+        let _ = (incarnation, keys);
+        unsupported()
+    }
+
     /// Stores each completion mark, unless the node has one that ends at least as late. Fails if the node's incarnation is not
     /// `incarnation`.
     fn import(

@@ -63,6 +63,11 @@ impl Occurrence {
     }
 }
 
+/// Returns whether a name such as `zone:day` belongs to a note, and not to a completion mark.
+pub(crate) fn is_note(name: &str) -> bool {
+    matches!(name.split_once(':'), Some(("zone" | "early", _)))
+}
+
 fn distance(one: SystemTime, other: SystemTime) -> Duration {
     one.duration_since(other)
         .unwrap_or_else(|before| before.duration())

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 
 use super::Redlock;
+use crate::change::{self, CopiedMarks, RequestTimeout};
 use crate::error::{AttachError, ReleaseOutcome};
 use crate::lock::acquire::attach::Attach;
 use crate::lock::inspect::{Inspection, Inspector, Locks, NodeMarks};
@@ -234,6 +235,30 @@ impl Redlock {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
         let inspector = self.inner.inspector_of(resource.as_ref()).await;
         Ok(inspector.break_mark(key, mark.into()).await)
+    }
+
+    /// Copies the [completion marks](crate::docs::glossary) under the key prefix to each node that lacks them. Call it after a node has
+    /// lost its data or has got a new server: scheduled work runs again once no node has its mark. The copies expire with the originals.
+    ///
+    /// Needs the ACL permission `+scan`, and scans all keys of each node. Locks keep working meanwhile. Returns the outcome for each
+    /// node. A node that fails, or is silent for five seconds, does not stop the others: repeat the call until none has a fault.
+    ///
+    /// A mark that is [deleted](Self::break_mark) just as it is copied can remain.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the next call copies the rest.
+    pub async fn copy_marks(&self) -> Vec<CopiedMarks> {
+        let mut copies = Vec::new();
+        for partition in self.inner.partitions.all() {
+            let context = &partition.context;
+            context.connected().await;
+            let timeout = RequestTimeout {
+                runtime: context.runtime.clone(),
+                after: ADMIN_TIMEOUT,
+            };
+            copies.push(change::marks::copy(context.nodes(), timeout));
+        }
+        join_all(copies).await.concat()
     }
 
     /// Tests whether each node accepts writes, by writing and deleting a temporary key. Returns the latency or the

@@ -21,6 +21,8 @@ pub(crate) struct SetFacts {
     /// The metadata slots, each with the cluster's replies about its master. Empty if there is only one partition.
     pub(crate) metadata_slots: Vec<(Arc<str>, Count)>,
     pub(crate) peers: PeerFacts,
+    /// The nodes that lack completion marks, each with a lower bound of their number.
+    pub(crate) missing_marks: Vec<(Arc<str>, usize)>,
     pub(crate) ttl: Duration,
     pub(crate) has_restart_guard: bool,
     pub(crate) prefix: Arc<str>,

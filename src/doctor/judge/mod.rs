@@ -9,6 +9,7 @@
 //! | `rights.rs` | the ACL permissions that the library needs, and the effect of lacking each |
 //! | `deployment.rs` | classifies the deployment, and checks replicas, sentinels and clusters |
 //! | `set.rs` | checks the node set as a whole: size, shared hosts, clocks, conflicting node lists |
+//! | `marks.rs` | reports nodes that lack completion marks |
 //! | `shards.rs` | checks how a cluster's hash slots are spread over its shards |
 //! | `slot_moves.rs` | plans the moves that part slots on one shard, and writes their commands |
 //! | `fail_over_time.rs` | compares the time that a fail-over takes with the TTL |
@@ -18,6 +19,7 @@ mod deployment;
 mod facts;
 mod fail_over_time;
 mod faults;
+mod marks;
 mod node;
 mod rights;
 mod set;
@@ -46,6 +48,7 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
         of_node.extend(set::clock(facts, node));
         findings.extend(of_node.into_iter().map(|finding| finding.on(&node.name)));
     }
+    findings.extend(marks::judge(facts));
     findings.sort_by_key(|finding| {
         let position = facts
             .nodes

@@ -54,6 +54,7 @@ fn set() -> SetFacts {
         has_restart_guard: true,
         prefix: "p:".into(),
         lists: ListsInUse::default(),
+        missing_marks: Vec::new(),
         without_expiry: LocksWithoutExpiry::default(),
     }
 }
@@ -339,6 +340,7 @@ fn init_is_advised_only_if_new() {
 fn every_code_is_documented() {
     let sources = [
         include_str!("deployment.rs"),
+        include_str!("marks.rs"),
         include_str!("node.rs"),
         include_str!("rights.rs"),
         include_str!("set.rs"),

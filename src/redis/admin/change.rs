@@ -1,9 +1,9 @@
 //! One node's side of a change of the node set: runs `change.lua`, and decodes its replies.
 //!
-//! The script has four operations. `state` reads the node's Paxos state, and optionally replaces it by compare-and-set. `export`
-//! scans the fencing counters and the completion marks, `table` reads a table of counters that the scan has found, and `import`
-//! stores marks. Each one fails if the node may have lost its keys meanwhile, which shows in a new incarnation. The algorithm is
-//! in `src/change/`.
+//! The script's header describes its operations. Each one fails if the node may have lost its keys meanwhile, which shows in a new
+//! incarnation. The algorithm is in `src/change/`.
+//!
+//! On a cluster, each node's keys have another hash tag. So marks are exported without the tag, and get it on import.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -114,12 +114,18 @@ impl NodeHandle {
             Value::List(marks),
             seconds,
             Value::List(tables),
+            Value::List(unread_backups),
         ] = &answer[..]
         else {
             return Err(malformed_reply());
         };
-        let now = parse_number(seconds).and_then(|seconds| period::moment(seconds.checked_mul(1_000)?));
-        let now = now.ok_or_else(malformed_reply)?;
+        let mut marks = self.parse_marks(marks, seconds)?;
+        for backup in unread_backups.iter().filter_map(Value::as_str) {
+            marks.extend(
+                self.run_for_marks(incarnation, "backup", vec![backup.to_owned()])
+                    .await?,
+            );
+        }
         let mut counters: Vec<u64> = counter_keys.iter().filter_map(parse_number).collect();
         // A key that is not UTF-8 belongs to no client's prefix.
         for table in tables.iter().filter_map(Value::as_str) {
@@ -127,10 +133,7 @@ impl NodeHandle {
         }
         Ok(Export {
             counters,
-            marks: marks
-                .chunks_exact(3)
-                .filter_map(|entries| self.parse_exported_mark(entries, now))
-                .collect(),
+            marks,
             next: Some(parse_number(next).ok_or_else(malformed_reply)?).filter(|next| *next != 0),
         })
     }
@@ -146,15 +149,53 @@ impl NodeHandle {
         Ok(counters::used_cells(cells))
     }
 
+    /// Reads the completion marks that exist under these keys, or in their backups.
+    pub(crate) async fn read_marks(
+        self,
+        incarnation: IncarnationId,
+        keys: Vec<Arc<str>>,
+    ) -> Result<Vec<StoredMark>, Fault> {
+        let keys = keys.iter().flat_map(|key| self.key_and_backup(key)).collect();
+        self.run_for_marks(incarnation, "read", keys).await
+    }
+
+    /// Returns the two keys under which this node may store a completion mark.
+    fn key_and_backup(&self, key: &Arc<str>) -> [String; 2] {
+        let key = self.endpoint.key(key);
+        [key.to_string(), backup_key(&self.endpoint.prefix, &key)]
+    }
+
+    /// Runs an operation that returns completion marks and the node's time.
+    async fn run_for_marks(
+        &self,
+        incarnation: IncarnationId,
+        operation: &str,
+        keys: Vec<String>,
+    ) -> Result<Vec<StoredMark>, Fault> {
+        let answer = self.run(incarnation, operation, keys, Vec::new()).await?;
+        let [Value::List(marks), seconds] = &answer[..] else {
+            return Err(malformed_reply());
+        };
+        self.parse_marks(marks, seconds)
+    }
+
+    fn parse_marks(&self, marks: &[Value], seconds: &Value) -> Result<Vec<StoredMark>, Fault> {
+        let now = parse_number(seconds).and_then(|seconds| period::moment(seconds.checked_mul(1_000)?));
+        let now = now.ok_or_else(malformed_reply)?;
+        let parsed = marks
+            .chunks_exact(3)
+            .filter_map(|entries| self.parse_exported_mark(entries, now));
+        Ok(parsed.collect())
+    }
+
     /// Parses the name, value and `PTTL` of a completion mark. `None` if the mark is malformed, expired, or dated implausibly far
     /// ahead.
     fn parse_exported_mark(&self, entries: &[Value], now: SystemTime) -> Option<StoredMark> {
         let mark = parse_mark(entries[1].as_str()?).filter(|mark| mark.is_plausible(now))?;
+        let key = entries[0].as_str().filter(|key| key.ends_with(DONE_SUFFIX))?;
+        let name = key.strip_prefix(&*self.endpoint.prefix)?;
         Some(StoredMark {
-            key: entries[0]
-                .as_str()
-                .filter(|key| key.starts_with(&*self.endpoint.prefix) && key.ends_with(DONE_SUFFIX))?
-                .into(),
+            key: format!("{}{name}", self.endpoint.common_prefix).into(),
             mark,
             ttl: match entries[2].as_i64()? {
                 NO_EXPIRY => mark.ttl(now),
@@ -177,7 +218,7 @@ impl NodeHandle {
         let mut keys = Vec::new();
         let mut arguments = vec![u8::from(may_evict).to_string()];
         for StoredMark { key, mark, ttl } in marks {
-            keys.extend([key.to_string(), backup_key(&self.endpoint.prefix, &key)]);
+            keys.extend(self.key_and_backup(&key));
             arguments.extend([
                 format!("{}:{}", mark.end_ms, mark.length_ms),
                 ttl.as_millis().to_string(),

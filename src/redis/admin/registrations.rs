@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, join_all};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::inspection::parse_page;
 use crate::node::Fault;
@@ -32,9 +32,6 @@ use crate::redis::wire::stage::Progress;
 /// The name of the connections, as `CLIENT LIST` shows it.
 const CLIENT_NAME: &str = "quorlock/members";
 const SCAN_COUNT: &str = "1000";
-/// The scan for clients may take this multiple of the request timeout in total. `SCAN` visits all keys, including those
-/// of other programs.
-const SCAN_TIMEOUT_FACTOR: u32 = 12;
 /// A client whose last heartbeat is older has ended. Its description stays for a guard window.
 const MAX_HEARTBEAT_AGE: Duration = MAX_HEARTBEAT_PERIOD.saturating_mul(2);
 
@@ -258,7 +255,8 @@ pub(super) fn parse_lists(key: &str, entries: &[Value]) -> Result<Vec<(View, Dur
     lists.ok_or_else(|| fault::unknown_format(key))
 }
 
-/// Scans the node for the keys in which clients describe themselves, and returns the clients.
+/// Scans the node for the keys in which clients describe themselves, and returns the clients. `SCAN` also visits the keys of other
+/// programs, so only each request has a timeout.
 async fn clients(
     connection: &mut Connection,
     prefix: &str,
@@ -269,9 +267,8 @@ async fn clients(
     let time = with_timeout(request_timeout, connection.ask(resp::command(&["TIME"]))).await;
     let now_millis = time.ok().and_then(|time| time.as_micros()).unwrap_or(0) / 1_000;
     let mut cursor = "0".to_owned();
-    let started = Instant::now();
-    let scan_timeout = request_timeout.saturating_mul(SCAN_TIMEOUT_FACTOR);
-    while started.elapsed() < scan_timeout {
+    let mut visited = BTreeSet::new();
+    loop {
         let scan = resp::command(&["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT]);
         let answer = with_timeout(request_timeout, connection.ask(scan))
             .await
@@ -287,13 +284,11 @@ async fn clients(
             );
         }
         let Some(next) = next else { return Ok(found) };
+        if !visited.insert(next) {
+            return Err(Fault::protocol("a scan that does not advance"));
+        }
         cursor = next.to_string();
     }
-    let scan_timeout = humantime::format_duration(scan_timeout);
-    let message = format!("too many keys to scan within {scan_timeout}: allow a longer connect timeout");
-    Err(Fault::Server {
-        message: message.into(),
-    })
 }
 
 /// Parses the value of a client's key: a timestamp, the client's description, and its node list. `None` if it is

@@ -325,6 +325,14 @@ impl Admin for RedisNode {
         self.handle.clone().export(incarnation, from).boxed()
     }
 
+    fn read_marks(
+        &self,
+        incarnation: IncarnationId,
+        keys: Vec<Arc<str>>,
+    ) -> BoxFuture<'static, Result<Vec<StoredMark>, Fault>> {
+        self.handle.clone().read_marks(incarnation, keys).boxed()
+    }
+
     fn import(
         &self,
         incarnation: IncarnationId,

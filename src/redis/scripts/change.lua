@@ -6,7 +6,9 @@
 --   state    Takes nothing, or the state that was read and a new one. The state is the record after its first line. Returns the
 --            state as it is now, the time in microseconds, and the ms until all registrations have ended.
 --   export   Takes a cursor and a pattern. Returns the next cursor, the counter keys' values, the marks as key, value, ms to live
---            (-1: no expiry), the time in seconds, and the keys of tables of counters.
+--            (-1: no expiry), the time in seconds, the keys of tables of counters, and the keys of the backups that it has not read.
+--   backup   Takes the key of a backup. Returns its evicted marks, and the time in seconds.
+--   read     Takes the key and the backup of each mark. Returns the marks that exist, and the time in seconds.
 --   table    Takes the key of a table of counters, and returns its value. Several tables could exceed the size limit of one reply.
 --   import   Takes the key and the backup of each mark. Its arguments are 1 if the node may evict, and each mark's value and ms to live.
 --            A stored mark that ends no earlier stays.
@@ -30,8 +32,15 @@ local function any_key() return true end
 
 if operation == 'export' then
   local page, counters, found, tables = redis.call('SCAN', ARGV[3], 'MATCH', ARGV[4], 'COUNT', 200), {}, {}, {}
+  -- The evicted marks of all backups on a page could exceed the size limit of one reply.
+  local max_entries, unread = 3000, {}
   for _, key in ipairs(page[2]) do
-    local failure = marks.collect(key, any_key, found)
+    local failure
+    if #found >= max_entries and key:find('#marks:%d+#views$') then
+      unread[#unread + 1] = key
+    else
+      failure = marks.collect(key, any_key, found)
+    end
     if key:find('#fence$') then
       -- A counter that the user may not read is an error, too: skipping it could make fencing tokens go backwards.
       local counter
@@ -43,7 +52,26 @@ if operation == 'export' then
     end
     if failure then return { err = failure } end
   end
-  return { page[1], counters, found, redis.call('TIME')[1], tables }
+  return { page[1], counters, found, redis.call('TIME')[1], tables, unread }
+end
+
+if operation == 'backup' then
+  local found = {}
+  local failure = marks.collect(KEYS[3], any_key, found)
+  return failure and { err = failure } or { found, redis.call('TIME')[1] }
+end
+
+if operation == 'read' then
+  local found = {}
+  for i = 3, #KEYS, 2 do
+    local value, left = marks.read(KEYS[i], KEYS[i + 1])
+    if value == nil then return { err = left } end
+    if value then
+      local n = #found
+      found[n + 1], found[n + 2], found[n + 3] = KEYS[i], value, left
+    end
+  end
+  return { found, redis.call('TIME')[1] }
 end
 
 if operation == 'table' then

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::nodes::Nodes;
 use super::voter::{Inspect, NodeHealth, Voter};
-use crate::node::{Admin, KeyPage, KeyState};
+use crate::node::{Admin, Agreement, KeyPage, KeyState, Swap};
 use crate::protocol::node::fault::{Fault, ListConflict};
 use crate::protocol::node::machine::NodeState;
 use crate::protocol::set::agreed_view::AgreedView;
@@ -167,6 +167,10 @@ impl Inspect for UnknownNode {
 }
 
 impl Admin for UnknownNode {
+    fn agreement(&self, _: Option<Swap>) -> BoxFuture<'static, Result<Agreement, Fault>> {
+        ready(Err(self.fault.clone())).boxed()
+    }
+
     fn scan(&self, _: &str, _: u64) -> BoxFuture<'static, Result<KeyPage, Fault>> {
         ready(Err(self.fault.clone())).boxed()
     }

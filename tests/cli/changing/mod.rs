@@ -1,6 +1,7 @@
 //! `quorlock members change`, while clients hold locks. `recipes.rs` carries out the recipes of `docs/reference/changing.md`,
-//! `plans.rs` checks what a plan says, and `ways_out.rs` leads stuck sets back to locks.
+//! `plans.rs` checks what a plan says, and `ways_out.rs` leads stuck sets back to locks. `marks.rs` replaces servers without a change.
 
+mod marks;
 mod plans;
 mod recipes;
 mod ways_out;

@@ -85,10 +85,12 @@ impl Printed {
         let document = own
             .iter()
             .find(|word| SCHEMAS.contains_key(**word) && !runs_command);
-        let is_change = own
-            .windows(2)
-            .any(|words| matches!(words, ["members", "change" | "finish" | "undo"]));
-        let document = if is_change { Some(&"change") } else { document };
+        let of_action = own.windows(2).find_map(|words| match words {
+            ["members", "change" | "finish" | "undo"] => Some(&"change"),
+            ["members", "copy-marks"] => Some(&"copy-marks"),
+            _ => None,
+        });
+        let document = of_action.or(document);
         own.contains(&"--json").then(|| Printed {
             document: document.map(|name| (*name).to_owned()),
         })

@@ -16,6 +16,8 @@ use crate::exit;
 ///
 /// `change` shows a plan, asks, and carries it out. It needs a quorum of the old nodes and of the new ones. Locks keep working if a
 /// change is interrupted: run it again, or `finish`, or `undo`. Listing clients and changing the set need the right +scan.
+///
+/// Run `copy-marks` after a node has lost its data or has got a new server, so that done jobs stay done. It needs +scan, too.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::MEMBERS)]
 #[command(group = ArgGroup::new("changing").multiple(true).requires("action"))]
@@ -67,6 +69,8 @@ pub(crate) enum MembersAction {
     Finish,
     /// Return to the old nodes, if a change is under way
     Undo,
+    /// Copy the completion marks to the nodes that lack them
+    CopyMarks,
 }
 
 /// Show the set's guard window, or store it on all nodes

@@ -108,7 +108,7 @@ pub(crate) const DOCTOR: &str = "\
 Exit codes:
     0  nothing was found, or only warnings and checks that could not be made
     1  the nodes are unfit: findings of severity \"error\"; with --strict, any finding
-       except a missing +bitfield, counter_ahead and long_ttl
+       except a missing +bitfield, counter_ahead, long_ttl and marks_missing
     2  usage error: options, URLs, durations
    69  no quorum of nodes is reachable
    71  the result could not be printed";
@@ -145,7 +145,7 @@ pub(crate) const MEMBERS: &str = "\
 Exit codes:
     0  all clients use the same list of nodes; the action is done, or the answer was no
     2  usage error: options, URLs, durations; no terminal to ask on, and no --yes
-   69  no node could be queried; too few nodes take part in the change
+   69  no node could be queried; too few nodes take part in the change; copy-marks failed on a node
    71  the result could not be printed
    75  another change came first, or is under way
    78  more than one list of nodes is in use; a new node may not vote, is of another set, or its

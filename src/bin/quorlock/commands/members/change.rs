@@ -13,24 +13,32 @@ use serde_json::json;
 
 use super::format;
 use super::stranded::Stranded;
-use crate::args::{Members, MembersAction};
+use crate::args::Members;
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::output::{out, question};
 
+/// The actions of `members` that change the node set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Change,
+    Finish,
+    Undo,
+}
+
 /// Runs one of the actions `change`, `finish` and `undo`, and prints the resulting state of the node set.
-pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Report) -> Result<u8, Failure> {
+pub(super) async fn act(action: Action, arguments: &Members, report: &Report) -> Result<u8, Failure> {
     let edit = NodeListEdit::from_arguments(arguments)?;
     let has_change_options =
         !edit.added.is_empty() || !edit.removed.is_empty() || arguments.pin || arguments.no_pin;
-    if action == MembersAction::Change && !has_change_options {
+    if action == Action::Change && !has_change_options {
         return Err(Failure::usage(
             "specify the change: --to, --add, --remove, --replace, --pin or --no-pin",
         ));
     }
-    if action != MembersAction::Change && (has_change_options || arguments.dry_run || arguments.no_finish) {
+    if action != Action::Change && (has_change_options || arguments.dry_run || arguments.no_finish) {
         return Err(Failure::usage(
             "only `members change` accepts --to, --add, --remove, --replace, --pin, --no-pin, --dry-run and --no-finish",
         ));
@@ -44,19 +52,19 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
     let mut proposer = proposer(arguments, edit.added.clone(), report)?;
     let before = proposer.survey().await.view().clone();
     let plan = match action {
-        MembersAction::Change => {
+        Action::Change => {
             let target = edit.apply(before.members(), arguments)?;
             match proposer.plan(target).await {
                 Ok(plan) => Some(plan),
                 Err(error) => return Err(failure(error, &mut proposer).await),
             }
         }
-        MembersAction::Finish | MembersAction::Undo => None,
+        Action::Finish | Action::Undo => None,
     };
     let target = match action {
-        MembersAction::Change => plan.as_ref().map(|plan| plan.target.clone()),
-        MembersAction::Finish => before.target(),
-        MembersAction::Undo => None,
+        Action::Change => plan.as_ref().map(|plan| plan.target.clone()),
+        Action::Finish => before.target(),
+        Action::Undo => None,
     };
     let stranded = Stranded::find(&before.members(), target, arguments).await?;
     if arguments.dry_run
@@ -73,7 +81,7 @@ pub(super) async fn act(action: MembersAction, arguments: &Members, report: &Rep
     let (outcome, after) = match &plan {
         Some(plan) if arguments.no_finish => ("begun", proposer.begin(plan).await),
         Some(plan) => ("finished", proposer.carry_out(plan).await),
-        None if action == MembersAction::Undo => ("undone", proposer.undo().await),
+        None if action == Action::Undo => ("undone", proposer.undo().await),
         None => ("finished", proposer.finish().await),
     };
     report.progress(None);

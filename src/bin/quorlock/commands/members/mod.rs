@@ -4,10 +4,12 @@
 //! quorum for the same lock.
 //!
 //! * `change.rs`: the actions `change`, `finish` and `undo`, which change the node set.
+//! * `copy_marks.rs`: the action `copy-marks`.
 //! * `format.rs`: formats the node set and the plan of a change as text and JSON.
 //! * `stranded.rs`: the clients that a change leaves without locks.
 
 mod change;
+mod copy_marks;
 mod format;
 mod stranded;
 
@@ -19,17 +21,25 @@ use quorlock::node::{Fault, Unfit};
 use quorlock::{NodeConfig, NodeList, Registrations};
 use serde_json::{Value, json};
 
-use crate::args::Members;
+use crate::args::{Members, MembersAction};
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
 use crate::output::format::{counted, millis, short};
 use crate::output::out;
 use crate::output::report::{Report, escape_control_characters};
+use change::Action;
 
 pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, Failure> {
-    if let Some(action) = arguments.action {
-        return change::act(action, &arguments, report).await;
+    match arguments.action {
+        Some(MembersAction::Change) => change::act(Action::Change, &arguments, report).await,
+        Some(MembersAction::Finish) => change::act(Action::Finish, &arguments, report).await,
+        Some(MembersAction::Undo) => change::act(Action::Undo, &arguments, report).await,
+        Some(MembersAction::CopyMarks) => copy_marks::copy_marks(&arguments, report).await,
+        None => show(arguments, report).await,
     }
+}
+
+async fn show(arguments: Members, report: &Report) -> Result<u8, Failure> {
     let existing = &arguments.existing;
     let configs = nodes::each(&existing.nodes, &nodes::urls(&existing.nodes)?)?;
     let node_count = configs.len();

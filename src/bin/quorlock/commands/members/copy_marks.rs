@@ -1,0 +1,89 @@
+//! `quorlock members copy-marks`: gives each node the completion marks that it lacks.
+
+use std::fmt::Write as _;
+
+use quorlock::change::CopiedMarks;
+use quorlock::node::Fault;
+use serde_json::{Value, json};
+
+use crate::args::Members;
+use crate::connect::nodes;
+use crate::exit::{self, Failure};
+use crate::output::format::counted;
+use crate::output::out;
+use crate::output::report::{Report, escape_control_characters};
+
+pub(super) async fn copy_marks(arguments: &Members, report: &Report) -> Result<u8, Failure> {
+    if has_options_of_a_change(arguments) {
+        return Err(Failure::usage(
+            "`members copy-marks` does not accept --to, --add, --remove, --replace, --pin, --no-pin, --dry-run, --no-finish or --force",
+        ));
+    }
+    let existing = &arguments.existing;
+    let redlock = nodes::connect_to_all(existing, None, existing.nodes.connect_timeout).await?;
+    report.progress(Some((0, 1, "completion marks")));
+    let outcomes = redlock.copy_marks().await;
+    report.progress(None);
+    report.flush();
+    out::print(report, || document(&outcomes), || text(&outcomes))?;
+    if !is_complete(&outcomes) {
+        return Err(Failure::new(
+            exit::NO_QUORUM,
+            "completion marks may still be missing: fix the nodes that failed, and run this command again before you replace another node",
+        ));
+    }
+    Ok(exit::OK)
+}
+
+fn has_options_of_a_change(arguments: &Members) -> bool {
+    let lists = [
+        &arguments.to,
+        &arguments.add,
+        &arguments.remove,
+        &arguments.replace,
+    ];
+    let flags = [
+        arguments.pin,
+        arguments.no_pin,
+        arguments.dry_run,
+        arguments.no_finish,
+        arguments.force,
+    ];
+    lists.iter().any(|list| !list.is_empty()) || flags.contains(&true)
+}
+
+fn is_complete(outcomes: &[CopiedMarks]) -> bool {
+    outcomes.iter().all(|outcome| outcome.fault.is_none())
+}
+
+fn document(outcomes: &[CopiedMarks]) -> Value {
+    let nodes: Vec<_> = outcomes.iter().map(node_document).collect();
+    json!({"complete": is_complete(outcomes), "nodes": nodes})
+}
+
+fn node_document(outcome: &CopiedMarks) -> Value {
+    let fault = outcome.fault.as_ref();
+    json!({"node": &*outcome.node, "copied": outcome.copied, "reason": fault.map(Fault::kind), "trouble": fault.map(Fault::to_string)})
+}
+
+fn text(outcomes: &[CopiedMarks]) -> String {
+    let mut text = String::new();
+    for outcome in outcomes {
+        if outcome.copied > 0 {
+            let marks = counted(outcome.copied, "completion mark");
+            let _ = writeln!(
+                text,
+                "copied {marks} to {}",
+                escape_control_characters(&outcome.node)
+            );
+        }
+        if let Some(fault) = &outcome.fault {
+            let line = format!("{} failed: {fault}", outcome.node);
+            let _ = writeln!(text, "{}", escape_control_characters(&line));
+        }
+    }
+    if is_complete(outcomes) {
+        text += "every node has all completion marks\n";
+    }
+    text
+}
