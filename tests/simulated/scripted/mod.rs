@@ -8,6 +8,7 @@ mod deprecated_node;
 pub(crate) mod holding;
 mod lock_script;
 mod nodes;
+mod note_script;
 pub(crate) mod observing;
 pub(crate) mod runs;
 pub(crate) mod waiting;

@@ -147,8 +147,8 @@ impl<R> LockRequest<R> {
     /// Others read it in [`Inspection::note`](crate::Inspection::note), for as long as this lease holds the lock. An empty text is no note.
     ///
     /// The acquire takes one more round trip, to store the note. If that fails, the lock is held all the same, a warning is logged, and
-    /// each renewal tries again. The notes of a lock's readers or permits may have 64 KB in all. A lease that a
-    /// [`Scope`](crate::Scope) reuses keeps its first note.
+    /// each renewal tries again. The notes of a lock's readers or permits may have 64 KB in all, and each acquire or release
+    /// with a note rewrites them all. A lease that a [`Scope`](crate::Scope) reuses keeps its first note.
     pub fn note(mut self, text: impl AsRef<str>) -> Self {
         self.options.note = Some(text.as_ref()).filter(|text| !text.is_empty()).map(Arc::from);
         self
