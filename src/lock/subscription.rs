@@ -65,6 +65,11 @@ impl Subscription {
         let sink = lock(&self.current).upgrade();
         sink.is_some_and(|sink| has_quorum(&lock(&sink.is_subscribed)))
     }
+
+    pub(crate) fn has_all_nodes(&self) -> bool {
+        let sink = lock(&self.current).upgrade();
+        sink.is_some_and(|sink| !lock(&sink.is_subscribed).contains(&false))
+    }
 }
 
 fn has_quorum(nodes: &[bool]) -> bool {

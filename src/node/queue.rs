@@ -43,6 +43,8 @@ pub(crate) enum QueueChange {
         entry: Entry,
         /// Whether a refusal stores the entry.
         enqueues: bool,
+        /// Whether a refusal also drops the entries of dead clients (W12). Only for an attempt that `enqueues`.
+        sweeps: bool,
         /// Whether plain commands may be tried first, which ignore the queue (A10): the client has its turn, or knows of no other waiter.
         may_bypass: bool,
         /// For how long a node may park the refused request (P1). Plain commands are not tried then.

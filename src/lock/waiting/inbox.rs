@@ -51,6 +51,12 @@ impl Inbox {
             .map_or(InboxState::Closed, |open| open.state)
     }
 
+    pub(super) fn has_all_nodes(&self) -> bool {
+        lock(&self.open)
+            .as_ref()
+            .is_some_and(|open| open.subscription.has_all_nodes())
+    }
+
     /// Opens the inbox, or keeps it open, for a waiter that has these places in the nodes' queues.
     pub(super) fn keep_open(self: &Arc<Self>, places: &[Option<QueuePlace>]) {
         let until = Instant::now() + LINGER;

@@ -179,8 +179,13 @@ impl Registry {
                     .iter()
                     .filter_map(|(_, shared)| shared.upgrade())
                     .collect();
+                let inbox = &self.client.inbox;
                 for shared in all {
-                    shared.update(|state, now| state.queue.inbox_changed(self.client.inbox.state(), now));
+                    shared.update(|state, now| {
+                        state
+                            .queue
+                            .inbox_changed(inbox.state(), inbox.has_all_nodes(), now);
+                    });
                 }
             }
             Event::Announced(..) => {}

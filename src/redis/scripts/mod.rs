@@ -44,6 +44,7 @@ pub(crate) const LOCK: &str = with_modules!(
     "permits",
     "share",
     "group",
+    "sweep",
     "marks"
 );
 /// Creates or replaces a node's incarnation record (M1).

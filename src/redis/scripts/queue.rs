@@ -22,15 +22,19 @@ pub(super) fn write(change: QueueChange, may_park: bool, to: &mut BytesMut) {
         QueueChange::Wait {
             entry,
             parks_for: Some(limit),
+            sweeps,
             ..
         } if may_park => {
-            to.put_u8(b'p');
+            to.put_u8(if sweeps { b'P' } else { b'p' });
             write_entry(entry, to);
             // Drawn here, so that each copy of the request has its own (P8).
             let (high, low) = host::random_uuid().as_u64_pair();
             let _ = write!(to, "{:016x}{}", high ^ low, limit.as_millis().max(1));
             return;
         }
+        QueueChange::Wait {
+            entry, sweeps: true, ..
+        } => (b'E', Some(entry)),
         QueueChange::Wait { entry, enqueues, .. } => (if enqueues { b'e' } else { b'o' }, Some(entry)),
         QueueChange::GiveBack(entry) => (b'b', Some(entry)),
         QueueChange::StoreNextHead(entry) => (b'h', Some(entry)),

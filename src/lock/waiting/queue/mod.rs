@@ -8,6 +8,7 @@
 //! | `outsiders.rs` | shares the lock with clients that do not use the nodes' queue |
 //! | `schedule.rs` | when the head asks next |
 //! | `parking.rs` | what the nodes tell a parked attempt |
+//! | `sweeps.rs` | which attempts drop the entries of dead clients |
 //! | `crowd.rs` | how many clients wait, if the nodes keep no queue |
 //! | `refusal.rs` | what a failed attempt shows |
 //! | `waiters.rs`, `grants.rs` | the tasks that wait, and those that hold |
@@ -18,6 +19,7 @@ mod outsiders;
 mod parking;
 mod refusal;
 mod schedule;
+mod sweeps;
 mod waiters;
 
 use std::mem::take;
@@ -43,6 +45,7 @@ use refusal::Cause;
 pub(crate) use refusal::Refusal;
 pub(crate) use schedule::TICK;
 use schedule::{SHORTEST_TURN, Schedule, Signal};
+use sweeps::Sweeps;
 pub(super) use waiters::Position;
 use waiters::{Role, Waiters};
 
@@ -88,6 +91,7 @@ pub(super) struct LocalQueue {
     schedule: Schedule,
     outsiders: Outsiders,
     crowd: Crowd,
+    sweeps: Sweeps,
     pub(super) parking: Parking,
     head: HeadState,
     /// This client's entry, if the nodes may have one.
@@ -122,6 +126,7 @@ impl LocalQueue {
             schedule: Schedule::default(),
             outsiders: Outsiders::default(),
             crowd: Crowd::default(),
+            sweeps: Sweeps::default(),
             parking: Parking::default(),
             head: HeadState::Asleep,
             stored: None,
@@ -190,13 +195,14 @@ impl LocalQueue {
         let may_bypass = has_turn || !(self.has_met_others || self.was_contended || expects_others);
         let may_park = self.id.kind == Kind::Exclusive && self.inbox != InboxState::Closed && !may_bypass;
         let limit = (self.turn() + PARKED_BEYOND_TURN).min(self.id.request_timeout.min(self.id.ttl / 10));
-        self.parking.attempt_began();
+        let is_worth_parking = self.parking.attempt_began();
         Some(Attempt {
             queue: Some(QueueChange::Wait {
                 entry,
                 enqueues,
+                sweeps: self.sweeps.attempt_began(enqueues, now),
                 may_bypass,
-                parks_for: (may_park && !self.parking.is_hold_long).then_some(limit),
+                parks_for: (may_park && is_worth_parking).then_some(limit),
             }),
             permit: self.schedule.asked(),
         })
@@ -229,6 +235,7 @@ impl LocalQueue {
         let change = QueueChange::Wait {
             entry: self.entry(arrival),
             enqueues: false,
+            sweeps: false,
             may_bypass: false,
             parks_for: None,
         };
@@ -330,6 +337,7 @@ impl LocalQueue {
         now: Instant,
     ) -> u64 {
         self.set_round_trip(round_trip);
+        self.sweeps.saw_hand_over();
         self.stored.take_if(|stored| Some(*stored) == entry);
         if self.schedule.is_in_crowd() {
             // The rivals count this client until it signs a release.
@@ -422,6 +430,7 @@ impl LocalQueue {
             WakeUp::Backup { after } if after.is_zero() => self.schedule.ask_by(now),
             WakeUp::Backup { after } => self.schedule.ask_by(now + after + TICK),
         }
+        self.sweeps.saw_hand_over();
         if self.parking.woken(node, wake_up, now)
             && let HeadState::Asking(head, _) = self.head
         {
@@ -433,7 +442,8 @@ impl LocalQueue {
         self.inbox = inbox;
     }
 
-    pub(super) fn inbox_changed(&mut self, inbox: InboxState, now: Instant) {
+    pub(super) fn inbox_changed(&mut self, inbox: InboxState, has_all_nodes: bool, now: Instant) {
+        self.parking.expects_subscriptions = !has_all_nodes;
         self.inbox = inbox;
         if inbox != InboxState::Closed {
             // A wake-up may have been missed.

@@ -1,5 +1,6 @@
 //! What the nodes tell the head while its attempt is in flight or parked (P8 to P11).
 
+use std::mem::take;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -29,13 +30,18 @@ pub(crate) struct Parking {
     /// When the oldest message arrived that the head has not seen.
     pub(super) unseen_since: Option<Instant>,
     /// Whether the holder has outlasted a parked request, and no node has spoken since.
-    pub(super) is_hold_long: bool,
+    is_hold_long: bool,
+    /// Whether the inbox has changed since the last attempt, and lacks a node. That node will need another attempt to learn
+    /// that it counts this client (W5), and a parked request would delay that attempt (P7).
+    pub(super) expects_subscriptions: bool,
 }
 
 impl Parking {
-    pub(super) fn attempt_began(&mut self) {
+    /// Records the start of an attempt. Returns whether it is worth parking.
+    pub(super) fn attempt_began(&mut self) -> bool {
         self.messages.clear();
         self.unseen_since = None;
+        !take(&mut self.expects_subscriptions) && !self.is_hold_long
     }
 
     pub(super) fn end(&mut self, was_parked: bool) {

@@ -66,11 +66,11 @@ local function end_turn(queue, id)
   if place then queue.turns, queue.is_changed = queue.turns:sub(1, place - 1) .. queue.turns:sub(place + TURN_WIDTH), true end
 end
 
--- Removes the entry that has this index and ID, and its turn.
-local function remove(queue, index, id)
+-- Removes the entry that has this index and ID, and its turn. With a `count`, removes that many entries, but no further turns.
+local function remove(queue, index, id, count)
   end_turn(queue, id)
-  queue.entries = queue.entries:sub(1, index * ENTRY_WIDTH) .. queue.entries:sub((index + 1) * ENTRY_WIDTH + 1)
-  queue.length, queue.is_changed = queue.length - 1, true
+  queue.entries = queue.entries:sub(1, index * ENTRY_WIDTH) .. queue.entries:sub((index + (count or 1)) * ENTRY_WIDTH + 1)
+  queue.length, queue.is_changed = #queue.entries / ENTRY_WIDTH, true
 end
 
 -- Puts the entry in the place of its earlier version, and ends its turn. Returns its index, and whether the queue had room.

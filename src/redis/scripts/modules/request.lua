@@ -28,6 +28,7 @@
 --   b  restore the entry, and wake only the oldest               h  store the entry, if others wait
 --   c  (no entry) wake only if a turn was missed                 y  remove the entry, if given, and tell only the backups
 --   p  as e, and park the request; the entry is followed by a nonce of 16 characters, and the ms for which the request stays
+--   E, P  as e and p, and drop the entries of dead clients if the lock is held
 
 -- Returns a request as a table. lock.lua has decoded `bytes` up to the numbers, which begin at `start`. guards.lua explains
 -- `latest` and `earliest`, counter.lua the numbers of a, m and f, and owner.lua the others.
@@ -59,6 +60,7 @@ local function decode(key, channel_suffix, bytes, letter, token, text, start)
   if not rest or rest > #bytes then return r end
   local change = bytes:sub(rest, rest)
   if change == '1' or change == '2' then r.parking, rest, change = change, rest + 1, bytes:sub(rest + 1, rest + 1) end
+  if change == 'E' or change == 'P' then r.sweeps, change = true, change:lower() end
   if change ~= '' then r.change = change end
   if rest < #bytes then r.entry = require('queue').decode_entry(bytes, rest + 1) end
   if change == 'p' then

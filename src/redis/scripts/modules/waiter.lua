@@ -27,7 +27,13 @@ return function(request)
     if not was_empty then queues.write(queue) end
     return answer
   end
-  local is_free, is_written = answer == queue_refusal, queues.write(queue, has_entry)
+  local is_free = answer == queue_refusal
+  -- A free lock is left to the turns, which also wake the waiters behind a dead one.
+  if request.sweeps and not is_free then
+    require('sweep')(request, queue, index)
+    index, has_entry = queues.put(queue, entry)
+  end
+  local is_written = queues.write(queue, has_entry)
   -- No turn would ever end on a node that cannot write the queue. If the node refuses all writes, the client must see that error.
   if is_free and not is_written then return acquire(request) end
   if is_free then

@@ -9,8 +9,6 @@ use crate::cold::SharedLedger;
 const LIMIT: u64 = 300;
 /// Enough for the last requests to arrive, and too short for a queue to expire.
 const MOMENT: u64 = 200;
-/// A turn and 200 ms (P1).
-const LONGEST_PARKING: u64 = 300;
 
 #[test]
 fn after_all_were_served() {
@@ -54,10 +52,8 @@ fn after_tasks_of_one_client_were_cancelled_at_any_moment() {
 
 #[test]
 fn after_a_release_to_killed_waiters() {
-    run((1, 3), |seed, ledger| {
+    run((12, 60), |seed, ledger| {
         let (mut room, clients) = with_queue(seed, ledger, Waiter::Once);
-        // A node learns that it counts a new waiter's subscription from the next attempt, which follows a parked request (W5, P9).
-        room.world.pass(LONGEST_PARKING);
         clients.iter().for_each(|client| room.kill(*client));
         room.world.pass(MOMENT);
         room.release();

@@ -14,6 +14,7 @@
 //! | `watchers.rs` | clients that only wait for a release |
 //! | `parked.rs` | hand-overs by parked requests: their round trips, and their faults |
 //! | `leftovers.rs` | the queue's key goes with its last waiter |
+//! | `sweeps.rs` | killed waiters leave the queue during a long hold |
 //! | `missing.rs` | waiters on nodes that cannot keep a queue |
 
 mod cost;
@@ -24,6 +25,7 @@ mod missing;
 mod order;
 mod parked;
 mod room;
+mod sweeps;
 mod watchers;
 
 use super::{Scenario, Simulation};

@@ -8,6 +8,7 @@ mod keys;
 mod parked;
 mod plain;
 mod queues;
+mod sweeps;
 mod table;
 
 use std::time::Duration;

@@ -31,7 +31,7 @@ impl Script {
         self.send_as(owner(HOLDER), 'h', "", &[1], &format!("2{change}"));
     }
 
-    fn messages_for(&self, client: u64) -> Vec<String> {
+    pub(super) fn messages_for(&self, client: u64) -> Vec<String> {
         let published = self.keyspace.effects.published.iter();
         let own = published.filter(|(channel, _)| **channel == *inbox(client).as_bytes());
         own.map(|(_, text)| String::from_utf8_lossy(text).into())
