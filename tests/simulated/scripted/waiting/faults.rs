@@ -165,14 +165,30 @@ async fn damaged_entries_fail_no_request() {
     }
 }
 
+/// Stores a queue whose clients have descriptions, so that no sweep drops them before [`kill_waiters`] (W12).
+fn add_silent_waiters(servers: &[Arc<Server>], queue: &str) {
+    for entry in queue.split(' ').skip(1) {
+        let description = format!("quorlock:{}#client", &entry[..10]);
+        on_all(servers, &["SET", &description, "1 who list"]);
+    }
+    on_all(servers, &["SET", QUEUE, queue]);
+}
+
+/// Marks all entries as counted, so that those without a subscription are dead.
+fn kill_waiters(servers: &[Arc<Server>]) {
+    let queue = queue_of(&servers[0]).unwrap().replace('?', "+");
+    on_all(servers, &["SET", QUEUE, &queue]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn waiter_polls_beside_a_full_queue() {
-    let (servers, full) = (servers(1), dead_waiters(1_024, '+'));
+    let (servers, full) = (servers(1), dead_waiters(1_024, '?'));
     let lease = manager(&servers).lock("job").acquire().await.unwrap();
-    on_all(&servers, &["SET", QUEUE, &full]);
+    add_silent_waiters(&servers, &full);
     let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
     sleep(ms(2_000)).await;
     assert_eq!(queue_of(&servers[0]), Some(full));
+    kill_waiters(&servers);
     let _ = lease.release().await;
     let _lease = timeout(ms(600), waiting).await.unwrap().unwrap().unwrap();
     assert_eq!(queue_of(&servers[0]), None);
@@ -185,9 +201,10 @@ async fn dead_waiters_hide_no_release_of_an_outsider() {
         &servers,
         &["SET", KEY, &OwnerToken::from(1).value(), "PX", "30000"],
     );
-    on_all(&servers, &["SET", QUEUE, &dead_waiters(2, '+')]);
+    add_silent_waiters(&servers, &dead_waiters(2, '?'));
     let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
     sleep(ms(2_000)).await;
+    kill_waiters(&servers);
     on_all(&servers, &["DEL", KEY]);
     drop(timeout(ms(700), waiting).await.unwrap().unwrap().unwrap());
 }
@@ -197,7 +214,7 @@ async fn writer_behind_a_dead_one_keeps_the_readers_of_outsiders_out() {
     let servers = servers(3);
     let readers = format!("v2 group {}:r:9999999999999", OwnerToken::from(1).value());
     on_all(&servers, &["SET", KEY, &readers]);
-    on_all(&servers, &["SET", QUEUE, &dead_waiters(1, '+')]);
+    add_silent_waiters(&servers, &dead_waiters(1, '?'));
     let _waiting = tokio::spawn(manager(&servers).lock("job").acquire());
     sleep(ms(5_000)).await;
     assert!(
