@@ -44,6 +44,7 @@ pub(crate) const LOCK: &str = with_modules!(
     "permits",
     "share",
     "group",
+    "sweep",
     "marks",
     "backup",
     "stored"
@@ -52,7 +53,7 @@ pub(crate) const LOCK: &str = with_modules!(
 pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());
 /// Registers a client's view on a node, and returns the views of other clients (M4).
 pub(crate) static VIEWS: Script =
-    Script::new(|| with_modules!("views.lua", "registrations", "stored", "sweep", "backup").into());
+    Script::new(|| with_modules!("views.lua", "registrations", "stored", "backup_sweep", "backup").into());
 /// Shortens the expiry of registrations (M4).
 pub(crate) const SHORTEN: &str = with_modules!("shorten.lua", "registrations", "stored");
 /// Withdraws or shares the registrations of a client that shuts down (M4).

@@ -53,5 +53,5 @@ if registers then
   redis.call('SET', KEYS[3], ('%.0f %s %s'):format(now, who, own_list), 'PX', ('%.0f'):format(lifetime))
 end
 -- The sweep comes last, because it lifts the memory limit for the rest of the script.
-if sweep ~= 'none' then require('sweep').step(KEYS[1]:match('^(.*)#views$'), now, sweep == 'urgent') end
+if sweep ~= 'none' then require('backup_sweep').step(KEYS[1]:match('^(.*)#views$'), now, sweep == 'urgent') end
 return { registers and 1 or 0, tonumber(last_registered), time[1] * 1000000 + time[2], others, record, set_record }

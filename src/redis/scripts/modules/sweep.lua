@@ -1,40 +1,42 @@
--- Removes stale lines from the backups that no new mark is written to (L7).
---
--- The sweep's position is on the node, as "1 NEXT_BACKUP LAST_STEP_MS REWRITTEN". So short-lived clients continue each other's work,
--- and the node's load does not depend on the number of clients. Errors are ignored: a read of the mark reports them.
+-- Drops the entries of dead clients from the queue of a held lock (W12). Wake-ups drop them too, but a long hold has no wake-ups.
 
-local stored = require('stored')
+local call, queues = require('call'), require('queue')
 
--- As in marks.rs.
-local BACKUPS = 1024
--- A step blocks the server for a few milliseconds at most.
-local BACKUPS_PER_STEP, BYTES_PER_STEP = 64, 128 * 1024
--- The pause after a step that had work, and after one that had none.
-local SHORT_PAUSE_MS, LONG_PAUSE_MS = 250, 5000
+-- Returns the client's description, false if it has expired, or an error. No request can declare this key, so a server may refuse it.
+local function description(client) return redis.pcall('GET', call.prefix .. client .. '#client') end
 
--- Sweeps the next backups, unless the last step was too recent. On a full node, a single stale line is worth a rewrite.
-local function step(prefix, now, is_full)
-  local key = prefix .. '#sweep#views'
-  local position, failure = stored.read_string(key)
-  local number, last_step, last_rewritten = (position or '1 0 0 0'):match('^1 (%d%d?%d?%d?) (%d+) (%d+)$')
-  if failure or not number then return end
-  local pause = (is_full or last_rewritten ~= '0') and SHORT_PAUSE_MS or LONG_PAUSE_MS
-  if math.abs(now - last_step) < pause then return end
-  -- A full server refuses a script's SET only before the script's first write, and always allows DEL.
-  if is_full and stored.failure_of('DEL', key) then return end
-
-  local backups, bytes, rewritten = require('backup'), 0, 0
-  for _ = 1, BACKUPS_PER_STEP do
-    local backup = backups.read(prefix .. '#marks:' .. number .. '#views')
-    number = (number + 1) % BACKUPS
-    if backup then
-      local is_due = backups.needs_rewrite(backup) or is_full and backup.lines > backup.copies
-      if is_due and not backups.rewrite(backup) then rewritten = rewritten + 1 end
-      bytes = bytes + backup.bytes_read
-    end
-    if bytes >= BYTES_PER_STEP then break end
-  end
-  redis.pcall('SET', key, ('1 %d %.0f %d'):format(number, now, rewritten))
+local function is_dead(request, entry)
+  local client = queues.head_at(entry.text, 0)
+  local listeners = entry.inbox ~= '-' and call.tell(client, request.channel_suffix, '')
+  if entry.inbox == '+' then return listeners == 0 end
+  if type(listeners) == 'number' and listeners > 0 then return false end
+  -- A node that lacks even the sender's description may have lost all descriptions.
+  local sender = queues.head_at(request.entry.text, 0)
+  return not description(client) and type(description(sender)) == 'string'
 end
 
-return { step = step }
+-- Drops the entries from the index `first` towards `last`, up to the first living client. Returns how many it has dropped.
+local function drop_dead(request, queue, first, last, step)
+  local count = 0
+  for index = first, last, step do
+    local entry = queues.entry_at(queue, index)
+    if not is_dead(request, entry) then break end
+    -- A client that was wrongly taken for dead asks again, which restores its entry.
+    local client, number = queues.head_at(entry.text, 0)
+    call.tell(client, request.channel_suffix, 'b' .. number .. '000')
+    queues.end_turn(queue, entry.id)
+    count = count + 1
+  end
+  -- All at once, because each removal copies the queue.
+  local oldest = step > 0 and first or first - count + 1
+  if count > 0 then queues.remove(queue, oldest, queues.entry_at(queue, oldest).id, count) end
+  return count
+end
+
+-- Sweeps on both sides of the sender's `index`, which is behind the last entry if the queue had no room.
+return function(request, queue, index)
+  drop_dead(request, queue, index + 1, queue.length - 1, 1)
+  local living_neighbour = index - 1 - drop_dead(request, queue, index - 1, 0, -1)
+  -- In a crash loop, each waiter may find its neighbour alive, and die before its next sweep.
+  drop_dead(request, queue, 0, living_neighbour - 1, 1)
+end

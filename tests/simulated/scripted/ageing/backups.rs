@@ -8,7 +8,7 @@ use super::{START, Script, advance, new_node};
 use crate::node_model::{Keyspace, Resp, Trouble};
 
 const BACKUP: &str = "#marks:0#views";
-const SWEEP: &str = "require('sweep').step('', require('stored').node_millis(), ARGV[1] == 'full')";
+const SWEEP: &str = "require('backup_sweep').step('', require('stored').node_millis(), ARGV[1] == 'full')";
 
 fn lines(node: &Keyspace, backup: &str) -> usize {
     node.string(backup).unwrap_or_default().matches('\n').count()

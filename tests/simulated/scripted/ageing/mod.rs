@@ -26,8 +26,8 @@ const MODULES: [(&str, &str); 5] = [
         include_str!("../../../../src/redis/scripts/modules/backup.lua"),
     ),
     (
-        "sweep",
-        include_str!("../../../../src/redis/scripts/modules/sweep.lua"),
+        "backup_sweep",
+        include_str!("../../../../src/redis/scripts/modules/backup_sweep.lua"),
     ),
 ];
 
