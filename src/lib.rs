@@ -73,6 +73,7 @@ pub use {connecting::*, errors::*, holding::*, inspecting::*, limits::*, schedul
 #[doc(hidden)]
 pub use {
     client::manager::builder::{typed, url_list::split_urls},
+    node::scan::ScanProgress,
     node::votes::causes,
     protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip},
     redis::connection::probe::finding::{Finding, Severity},

@@ -152,6 +152,16 @@ groups:
         annotations:
           summary: "{{ $labels.code }}{{ if $labels.node }} on {{ $labels.node }}{{ end }}"
           runbook: "`quorlock doctor` says what was seen, and what to do about it."
+      # A server without maxmemory has no limit to compare with: watch its machine's memory instead.
+      - alert: QuorlockNodeNearlyFull
+        expr: quorlock_exporter_node_memory_used_bytes / (quorlock_exporter_node_memory_max_bytes > 0) > 0.8
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "node {{ $labels.node }} uses {{ $value | humanizePercentage }} of its maxmemory"
+          runbook: >-
+            A full node grants no locks. Raise its maxmemory, or keep completion marks for less time.
+            docs/reference/nodes.md#memory gives the sizing.
       - alert: QuorlockSlotsShareShard
         expr: quorlock_exporter_findings{code="shared_shard"} > 0
         for: 5m

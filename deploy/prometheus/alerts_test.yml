@@ -384,3 +384,30 @@ tests:
               runbook: >-
                 QuorlockSlowNodes, QuorlockLongWaits and the dashboard's four panels of durations get no data from these processes.
                 Set buckets for all of quorlock's metrics in the program's recorder, as docs/reference/metrics.md shows.
+  - interval: 1m
+    name: a nearly full node is told, but no node with room or without a limit
+    input_series:
+      - series: 'quorlock_exporter_node_memory_used_bytes{node="a:1"}'
+        values: '85x10'
+      - series: 'quorlock_exporter_node_memory_max_bytes{node="a:1"}'
+        values: '100x10'
+      - series: 'quorlock_exporter_node_memory_used_bytes{node="b:1"}'
+        values: '80x10'
+      - series: 'quorlock_exporter_node_memory_max_bytes{node="b:1"}'
+        values: '100x10'
+      - series: 'quorlock_exporter_node_memory_used_bytes{node="c:1"}'
+        values: '85x10'
+      - series: 'quorlock_exporter_node_memory_max_bytes{node="c:1"}'
+        values: '0x10'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorlockNodeNearlyFull
+      - eval_time: 6m
+        alertname: QuorlockNodeNearlyFull
+        exp_alerts:
+          - exp_labels: {node: "a:1", severity: ticket}
+            exp_annotations:
+              summary: "node a:1 uses 85% of its maxmemory"
+              runbook: >-
+                A full node grants no locks. Raise its maxmemory, or keep completion marks for less time.
+                docs/reference/nodes.md#memory gives the sizing.

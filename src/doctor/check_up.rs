@@ -52,6 +52,10 @@ pub struct CheckedNode {
     pub master: Option<String>,
     /// Whether the server is reachable.
     pub is_in_reach: bool,
+    /// The server's `used_memory` in bytes. `None` if it could not be read.
+    pub used_memory: Option<u64>,
+    /// The server's `maxmemory` in bytes, which is 0 without a limit. `None` if it could not be read.
+    pub max_memory: Option<u64>,
 }
 
 impl CheckUp {
@@ -229,6 +233,8 @@ fn checked_node(node: &NodeFacts) -> CheckedNode {
         version: node.info().and_then(|info| info.version()).map(str::to_owned),
         master: discovery.map(|discovery| discovery.count.master.to_string()),
         is_in_reach: node.is_reachable(),
+        used_memory: node.info().and_then(|info| info.number("used_memory")),
+        max_memory: node.info().and_then(|info| info.number("maxmemory")),
     }
 }
 

@@ -11,6 +11,7 @@ use fred::types::config::{Config, ServerConfig};
 use futures_util::future::{FutureExt, join_all};
 use tokio::time::Instant;
 
+use super::foreign_keys;
 use super::judge::{ClockOffset, DiscoveryFacts, MissingRight, Purpose, SELECT, ServerFacts};
 use super::permissions::missing_rights;
 use super::wake_up::try_wake_up;
@@ -167,7 +168,9 @@ async fn examine_one(
         return Ok((facts, None));
     }
     let is_sharded = route.is_slot && info.as_ref().is_some_and(has_sharded_channels);
+    let database = route.config.database.unwrap_or(0);
     let facts = ServerFacts {
+        foreign_keys: foreign_keys::estimate(&mut connection, info.as_ref(), database, common_prefix).await,
         host: Some(host(&route.config, route.peer.map(|peer| peer.ip()))),
         info,
         fsync: identify::fsync_settings(&mut connection).await,

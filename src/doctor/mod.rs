@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `check_up.rs` | the entry point: collects the facts, partly through an ordinary client, and returns the findings |
 //! | `examination.rs` | queries each server directly, over a separate connection |
+//! | `foreign_keys.rs` | estimates how many keys belong to other programs |
 //! | `peers.rs` | asks sentinels and cluster masters for their timeouts, and for the shards |
 //! | `permissions.rs` | finds the ACL permissions that the user lacks, by trying each command |
 //! | `trial_lock.rs` | acquires, renews and releases a lock on each node |
@@ -14,6 +15,7 @@
 
 pub(crate) mod check_up;
 mod examination;
+mod foreign_keys;
 mod judge;
 mod peers;
 mod permissions;

@@ -4,6 +4,7 @@
 // |---|---|
 // | `votes.rs`, `reply.rs` | all nodes' answers to one request, as errors show them |
 // | `admin.rs` | the trait for operators' commands |
+// | `scan.rs` | the cursor and the progress of a scan |
 // | `inspection.rs`, `client.rs`, `agreement.rs` | what inspections and changes of the node set read |
 // | `announcement.rs`, `queue.rs` | pub/sub messages about releases; the entries and wake-ups of a lock's waiters |
 // | `owner.rs` | the value of a lock's key |
@@ -17,6 +18,7 @@ pub(crate) mod inspection;
 pub(crate) mod owner;
 mod queue;
 mod reply;
+pub(crate) mod scan;
 pub(crate) mod votes;
 
 #[doc(hidden)]

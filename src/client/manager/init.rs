@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::Redlock;
+use super::operate::ADMIN_TIMEOUT;
+use crate::node::scan::Cursor;
 use crate::node::{Agreement, ClientId, Fault, Unfit};
 use crate::options::{
     CLIENT_SUFFIX, MAX_TTL, PROBE_SUFFIX, RECORD_SUFFIX, TABLE_SUFFIX, VIEWS_SUFFIX, literal,
@@ -13,7 +16,8 @@ use crate::options::{
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::request::Voter;
-use crate::sys::timer::sleep_until;
+use crate::sys::runtime::Runtime;
+use crate::sys::timer::{sleep_until, timeout};
 
 /// Why the nodes were not declared new.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,8 +59,9 @@ impl Redlock {
     /// **For operators only: never call it at start-up.** Emptied nodes look like new ones, and a lock that they have forgotten would
     /// get a second holder. The Redis user needs the right `+scan`.
     ///
-    /// Takes up to five seconds, counted from the first connection of any client to the nodes. Running clients announce themselves
-    /// on the nodes within that time. Detached leases and paused holders do not, and so go unnoticed.
+    /// Waits up to five seconds, counted from the first connection of any client to the nodes. Running clients announce themselves
+    /// on the nodes within that time. Detached leases and paused holders do not, and so go unnoticed. Then scans all keys of each
+    /// node, which takes longer the more keys its database has.
     ///
     /// # Errors
     /// [`InitError`] unless all nodes answer, each address leads to one server, and no node shows a sign of use.
@@ -79,16 +84,21 @@ impl Redlock {
     /// Cancel safe.
     pub async fn check_new(&self) -> Result<(), InitError> {
         self.check_addresses().await?;
-        let first = self.unused_nodes().await?;
+        let first = self.check_records().await?;
         // Emptied nodes look new until the running clients have registered there again. Each client does so with its heartbeat,
-        // at least every `MAX_HEARTBEAT_PERIOD`, so wait that long and check again.
+        // at least every `MAX_HEARTBEAT_PERIOD`, so the deciding scan begins only after that time.
         let youngest = first.iter().map(|node| node.age).min().unwrap_or_default();
-        if youngest >= MAX_HEARTBEAT_PERIOD {
-            return Ok(());
+        if youngest < MAX_HEARTBEAT_PERIOD {
+            let runtime = &self.inner.context.runtime;
+            let wait = MAX_HEARTBEAT_PERIOD - youngest;
+            let end = Instant::now() + wait;
+            // A scan during the wait refuses early, and sees keys that are about to expire.
+            timeout(runtime, wait, self.check_keys()).await.transpose()?;
+            sleep_until(runtime, end).await;
         }
-        let end = Instant::now() + (MAX_HEARTBEAT_PERIOD - youngest);
-        sleep_until(&self.inner.context.runtime, end).await;
-        for node in self.unused_nodes().await? {
+        self.check_keys().await?;
+        // A scan can take minutes, in which a node may be used or emptied.
+        for node in self.check_records().await? {
             if !first.iter().any(|before| before.incarnation == node.incarnation) {
                 return Err(InitError::InUse {
                     node: node.name,
@@ -113,15 +123,34 @@ impl Redlock {
         }
     }
 
-    /// Examines each node once. Fails if a node shows evidence that clients have used it.
-    async fn unused_nodes(&self) -> Result<Vec<NodeUse>, InitError> {
+    /// Scans all nodes at once. Fails if a key shows that clients have used a node.
+    async fn check_keys(&self) -> Result<(), InitError> {
         let pattern = format!("{}*", literal(&self.inner.prefix));
+        // Each page has its own timeout.
+        let asked = self.ask_all_nodes_within(MAX_TTL, |node| {
+            let node = node.clone();
+            let pattern = pattern.clone();
+            let runtime = self.inner.context.runtime.clone();
+            Box::pin(async move {
+                let sign = sign_in_keys(&*node, &pattern, &runtime).await?;
+                Ok(sign.map(|sign| InitError::InUse {
+                    node: node.name().clone(),
+                    sign,
+                }))
+            })
+        });
+        let refusals = asked.await.map_err(unavailable)?;
+        refusals.into_iter().flatten().next().map_or(Ok(()), Err)
+    }
+
+    /// Reads each node's records. Fails if they show that clients have used the node.
+    async fn check_records(&self) -> Result<Vec<NodeUse>, InitError> {
         let guard = self
             .inner
             .defaults()
             .under(self.inner.context.set.connector.window())
             .guard();
-        let asked = self.ask_all_nodes(|node| Box::pin(read_use(node.clone(), pattern.clone(), guard)));
+        let asked = self.ask_all_nodes(|node| Box::pin(read_use(node.clone(), guard)));
         let nodes = asked.await.map_err(unavailable)?;
         for node in &nodes {
             if let Some(sign) = &node.sign {
@@ -135,7 +164,7 @@ impl Redlock {
     }
 }
 
-/// The result of examining one node.
+/// The result of reading one node's records.
 struct NodeUse {
     name: Arc<str>,
     incarnation: IncarnationId,
@@ -149,12 +178,9 @@ fn unavailable((node, fault): (Arc<str>, Fault)) -> InitError {
     InitError::Unavailable { node, fault }
 }
 
-async fn read_use(node: Arc<dyn Voter>, pattern: String, guard: Option<Duration>) -> Result<NodeUse, Fault> {
+async fn read_use(node: Arc<dyn Voter>, guard: Option<Duration>) -> Result<NodeUse, Fault> {
     let state = node.admin().agreement(None).await?;
-    let sign = match sign_in_records(&*node, &state, guard).await? {
-        Some(sign) => Some(sign.to_owned()),
-        None => sign_in_keys(&*node, &pattern).await?,
-    };
+    let sign = sign_in_records(&*node, &state, guard).await?.map(str::to_owned);
     Ok(NodeUse {
         name: node.name().clone(),
         incarnation: state.memory,
@@ -185,24 +211,40 @@ async fn sign_in_records(
 }
 
 /// Scans the keys that match `pattern`, and describes the first one which shows that a client has taken locks on this node.
-async fn sign_in_keys(node: &dyn Voter, pattern: &str) -> Result<Option<String>, Fault> {
-    let mut next = Some(0);
-    while let Some(from) = next {
-        let page = node.admin().scan(pattern, from).await?;
-        for key in &page.keys {
-            if let Some(client) = key.strip_suffix(CLIENT_SUFFIX).and_then(ClientId::at_end_of) {
-                if node.admin().has_held_lock(client).await? {
-                    return Ok(Some("is used by a client that has held a lock".into()));
-                }
-            } else if key.ends_with(TABLE_SUFFIX)
-                || ![RECORD_SUFFIX, VIEWS_SUFFIX, PROBE_SUFFIX]
-                    .iter()
-                    .any(|end| key.ends_with(end))
-            {
-                return Ok(Some(format!("has the key {key:?}")));
-            }
+async fn sign_in_keys(node: &dyn Voter, pattern: &str, runtime: &Runtime) -> Result<Option<String>, Fault> {
+    let timed_out = || Fault::Timeout { after: ADMIN_TIMEOUT };
+    let connection = node.delivery().connection;
+    let mut cursor = Cursor::start();
+    while let Some(from) = cursor.position() {
+        let page = timeout(runtime, ADMIN_TIMEOUT, node.admin().scan(pattern, from)).await;
+        let page = page.ok_or_else(timed_out)??;
+        // The server may have restarted, which invalidates the cursor.
+        if from != 0 && node.delivery().connection != connection {
+            return Err(Fault::connection_lost("while its keys were scanned"));
         }
-        next = page.next;
+        let sign = timeout(runtime, ADMIN_TIMEOUT, sign_in_page(node, &page.keys)).await;
+        if let Some(sign) = sign.ok_or_else(timed_out)?? {
+            return Ok(Some(sign));
+        }
+        cursor.advance(page.next)?;
     }
     Ok(None)
+}
+
+/// Describes a sign of use among these keys. The clients' descriptions are requested together, so they take one round trip.
+async fn sign_in_page(node: &dyn Voter, keys: &[Arc<str>]) -> Result<Option<String>, Fault> {
+    let mut clients = Vec::new();
+    for key in keys {
+        if let Some(client) = key.strip_suffix(CLIENT_SUFFIX).and_then(ClientId::at_end_of) {
+            clients.push(node.admin().has_held_lock(client));
+        } else if key.ends_with(TABLE_SUFFIX)
+            || ![RECORD_SUFFIX, VIEWS_SUFFIX, PROBE_SUFFIX]
+                .iter()
+                .any(|end| key.ends_with(end))
+        {
+            return Ok(Some(format!("has the key {key:?}")));
+        }
+    }
+    let has_held_lock = try_join_all(clients).await?.contains(&true);
+    Ok(has_held_lock.then(|| "is used by a client that has held a lock".into()))
 }

@@ -22,7 +22,7 @@ use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
 
 /// How long a node may take to answer an administrative request, such as storing the guard window.
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Redlock {
     /// Sends a request to every node of every partition. Returns all answers, or the name and fault of the first node in the list

@@ -116,6 +116,8 @@ pub(crate) struct ServerFacts {
     pub(crate) clock: Option<ClockOffset>,
     /// How far the largest cell of the table of counters is ahead of the server's clock.
     pub(crate) counter_lead: Duration,
+    /// An estimate of the keys outside the key prefix. `None` if the database is small, or may not be scanned.
+    pub(crate) foreign_keys: Option<u64>,
     pub(crate) missing_rights: Vec<MissingRight>,
     /// The longest delay of each event in `LATENCY LATEST`, in milliseconds. `None` if the server rejected that
     /// command.

@@ -6,6 +6,7 @@
 //! | `facts.rs` | the input |
 //! | `node.rs` | checks one node: persistence, memory, connections, latency |
 //! | `faults.rs` | the finding and the advice for each reason why a node grants no locks |
+//! | `foreign_keys.rs` | checks whether other programs' keys slow down scans |
 //! | `rights.rs` | the ACL permissions that the library needs, and the effect of lacking each |
 //! | `deployment.rs` | classifies the deployment, and checks replicas, sentinels and clusters |
 //! | `set.rs` | checks the node set as a whole: size, shared hosts, clocks, conflicting node lists |
@@ -18,6 +19,7 @@ mod deployment;
 mod facts;
 mod fail_over_time;
 mod faults;
+mod foreign_keys;
 mod node;
 mod rights;
 mod set;
@@ -30,6 +32,7 @@ pub(crate) use facts::{
     ClockOffset, DiscoveryFacts, ListsInUse, LocksWithoutExpiry, NodeFacts, PeerFacts, ServerFacts, SetFacts,
     Shard,
 };
+pub(crate) use foreign_keys::MANY_FOREIGN_KEYS;
 pub(crate) use rights::{
     CHANNEL, EXISTING_KEY, MISSING_KEY, MissingRight, Purpose, RIGHTS, SELECT, TABLE_KEY,
 };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::deployment;
 use super::facts::{NodeFacts, ServerFacts};
 use super::faults::{self, DISK_ADVICE, MEMORY_ADVICE};
+use super::foreign_keys;
 use super::rights::{self, Purpose, SELECT};
 use crate::node::Fault;
 use crate::protocol::ttl::ttl_for_round_trip;
@@ -141,6 +142,7 @@ fn judge_server(
             "correct the rights of the user, and run the check again",
         )),
     }
+    findings.extend(foreign_keys::judge(node));
     findings.extend(counter_ahead(server));
     findings.extend(speed(server, node, request_timeout));
     findings.extend(disk(server, request_timeout));

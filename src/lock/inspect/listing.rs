@@ -1,19 +1,20 @@
 //! Lists the locks of one partition's nodes, a page of keys at a time.
 //!
 //! `SCAN` returns keys in a different order on each node, so the nodes' results cannot be merged as they arrive.
-//! Instead, the nodes are scanned one after the other, and a lock is returned during the scan of the first node that
-//! has its key. Only one page of keys is in memory at a time.
+//! All nodes are scanned at once, but their keys are read node after node, and a lock is returned in the turn of the first node that
+//! has its key. Only a bounded number of keys waits in memory.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
+use super::node_scan::NodeScan;
 use crate::lock::reads;
 use crate::node::{Fault, KeyState, KeyValue};
-use crate::options::{COUNTER_SUFFIX, is_reserved, literal};
+use crate::options::literal;
 use crate::protocol::quorum::quorum;
 
 /// How many locks one request reads. A server needs about a millisecond for them, if they are plain locks.
@@ -22,41 +23,32 @@ const MAX_LOCKS_PER_REQUEST: usize = 256;
 /// The progress of listing the locks on one node set.
 pub(super) struct Listing {
     inspector: Inspector,
-    /// The pattern for locks, then optionally one for counter keys, to find locks that have only such a key. A cell of the table
-    /// of counters names no lock.
-    patterns: Vec<String>,
-    /// The index of the node that is being scanned.
-    node: usize,
-    /// The index of the current pattern in `patterns`.
-    pattern: usize,
-    /// The `SCAN` cursor of the next page.
-    cursor: u64,
-    /// The ID of the connection on which this node's scan began. After a reconnect the server may have restarted, which
-    /// would make the cursor invalid.
-    connection: Option<u64>,
+    /// The scans whose keys have not all been read, in the order of the nodes. The first one has its turn.
+    scans: VecDeque<NodeScan>,
+    includes_counters: bool,
     /// The first fault of each node. A node that has failed is not read again.
     faults: Vec<Option<Fault>>,
     /// Locks that have been read, but not returned yet.
     ready: VecDeque<Inspection>,
-    /// The keys of the current page that have not been read yet, and the cursor of the next page.
-    page: Option<(VecDeque<Arc<str>>, Option<u64>)>,
 }
 
 impl Listing {
     pub(super) fn new(inspector: Inspector, pattern: &str, counters: bool) -> Listing {
         let faults = vec![None; inspector.nodes.members().len()];
         let pattern = format!("{}{pattern}", literal(&inspector.prefix));
-        let counter_pattern = counters.then(|| format!("{pattern}{COUNTER_SUFFIX}"));
+        let mut scans = VecDeque::new();
+        for node in 0..faults.len() {
+            scans.push_back(NodeScan::for_locks(node, &pattern));
+            if counters {
+                scans.push_back(NodeScan::for_counters(node, &pattern));
+            }
+        }
         Listing {
             inspector,
-            patterns: [pattern].into_iter().chain(counter_pattern).collect(),
-            node: 0,
-            pattern: 0,
-            cursor: 0,
-            connection: None,
+            scans,
+            includes_counters: counters,
             faults,
             ready: VecDeque::new(),
-            page: None,
         }
     }
 
@@ -69,17 +61,19 @@ impl Listing {
                 self.ready.pop_front();
                 return Some(lock);
             }
-            if self.node == self.inspector.nodes.members().len() {
-                return None;
+            let scan = self.scans.front()?;
+            let fault = &mut self.faults[scan.node];
+            if fault.is_some() || scan.has_ended() && scan.keys.is_empty() {
+                *fault = fault.take().or_else(|| scan.fault.clone());
+                self.scans.pop_front();
+                continue;
             }
             reads::await_admission(&self.inspector.context).await;
-            match &self.page {
-                None => self.read_page().await,
-                Some((keys, next)) if keys.is_empty() => self.next_page(*next),
-                Some((keys, _)) => {
-                    let keys = keys.iter().take(MAX_LOCKS_PER_REQUEST).cloned().collect();
-                    self.read_locks(keys).await;
-                }
+            if scan.keys.is_empty() {
+                self.read_pages().await;
+            } else {
+                let keys = scan.keys.iter().take(MAX_LOCKS_PER_REQUEST).cloned().collect();
+                self.read_locks(keys).await;
             }
         }
     }
@@ -93,91 +87,52 @@ impl Listing {
 
     pub(super) fn listed(&self) -> impl Iterator<Item = &Arc<str>> {
         let names = self.inspector.nodes.iter().map(|node| node.name());
-        let listed = names.zip(&self.faults).take(self.node);
+        let listed = names.zip(&self.faults).take(self.current_node());
         listed.filter_map(|(name, fault)| fault.is_none().then_some(name))
     }
 
-    /// Reads one page of keys.
-    async fn read_page(&mut self) {
-        let node = &self.inspector.nodes[self.node];
-        let scan = || node.admin().scan(&self.patterns[self.pattern], self.cursor);
-        let page = self
-            .inspector
-            .read_page(self.node, self.cursor, &mut self.connection, scan)
-            .await;
-        match page {
-            Ok(page) => self.page = Some((self.keys_of_locks(&page.keys).into(), page.next)),
-            Err(fault) => {
-                self.faults[self.node] = Some(fault);
-                self.next_node();
+    /// Returns the index of the node that has its turn, or the number of nodes at the end.
+    fn current_node(&self) -> usize {
+        self.scans.front().map_or(self.faults.len(), |scan| scan.node)
+    }
+
+    /// Reads the next page of each scan.
+    async fn read_pages(&mut self) {
+        let mut pages = Vec::new();
+        for scan in &mut self.scans {
+            if self.faults[scan.node].is_none() {
+                pages.push(scan.advance(&self.inspector));
+            }
+        }
+        join_all(pages).await;
+        // A node that only refuses to scan can still be read until its turn. A node that hangs would cost another timeout.
+        for scan in &self.scans {
+            if let Some(fault @ Fault::Timeout { .. }) = &scan.fault {
+                self.faults[scan.node].get_or_insert_with(|| fault.clone());
             }
         }
     }
 
-    /// Reads the locks for the next keys of the page.
+    /// Reads the locks for the next keys of the scan that has its turn.
     async fn read_locks(&mut self, keys: Vec<Arc<str>>) {
         let count = keys.len();
         let new = self.without_listed(keys).await;
         let found = self.inspect(new).await;
         // Advance only after the last await, so that a dropped call can be repeated.
         self.ready.extend(found);
-        if let Some((keys, _)) = &mut self.page {
-            keys.drain(..count);
+        if let Some(scan) = self.scans.front_mut() {
+            scan.keys.drain(..count);
         }
-    }
-
-    /// Moves to the next page, pattern or node.
-    fn next_page(&mut self, next: Option<u64>) {
-        self.page = None;
-        match next {
-            Some(next) => self.cursor = next,
-            None if self.pattern + 1 < self.patterns.len() => {
-                self.pattern += 1;
-                self.cursor = 0;
-            }
-            None => self.next_node(),
-        }
-    }
-
-    fn next_node(&mut self) {
-        self.node += 1;
-        self.pattern = 0;
-        self.cursor = 0;
-    }
-
-    fn includes_counters(&self) -> bool {
-        self.patterns.len() > 1
-    }
-
-    /// Returns the lock keys for a page of scanned keys, without duplicates. A fencing counter's key is mapped to its
-    /// lock's key.
-    fn keys_of_locks(&self, keys: &[Arc<str>]) -> Vec<Arc<str>> {
-        let mut locks = BTreeSet::new();
-        for key in keys {
-            match key.strip_suffix(COUNTER_SUFFIX) {
-                Some(lock) if self.pattern == 1 => {
-                    locks.insert(lock.into());
-                }
-                None if self.pattern == 0 && !is_reserved(key) => {
-                    locks.insert(key.clone());
-                }
-                _ => {}
-            }
-        }
-        // A lock key is the prefix plus a non-empty name. A faulty server may return keys that do not match the
-        // pattern.
-        locks.retain(|lock: &Arc<str>| self.resource(lock).is_some_and(|name| !name.is_empty()));
-        locks.into_iter().collect()
     }
 
     fn resource<'a>(&self, key: &'a str) -> Option<&'a str> {
         key.strip_prefix(&*self.inspector.prefix)
     }
 
-    /// Removes the keys of locks that were already returned, during the scan of an earlier node or of this node's first
-    /// pattern.
+    /// Removes the keys of locks that were already returned, in the turn of an earlier scan.
     async fn without_listed(&mut self, mut keys: Vec<Arc<str>>) -> Vec<Arc<str>> {
-        for earlier in 0..self.node + self.pattern {
+        let is_for_counters = self.scans.front().is_some_and(|scan| scan.is_for_counters);
+        for earlier in 0..self.current_node() + usize::from(is_for_counters) {
             if keys.is_empty() {
                 break;
             }
@@ -211,7 +166,7 @@ impl Listing {
 
     /// Returns whether a finished scan of `node` has returned a lock that has this state on that node.
     fn was_returned(&self, node: usize, state: &KeyState) -> bool {
-        if node < self.node {
+        if node < self.current_node() {
             self.is_listed(state)
         } else {
             // On the current node, only the scan for lock keys has finished, not the scan for counters.
@@ -221,7 +176,7 @@ impl Listing {
 
     /// Returns whether scanning a node finds a lock that has this state on that node.
     fn is_listed(&self, state: &KeyState) -> bool {
-        state.value != KeyValue::Free || self.includes_counters() && state.counter_with_key().is_some()
+        state.value != KeyValue::Free || self.includes_counters && state.counter_with_key().is_some()
     }
 
     async fn inspect(&mut self, keys: Vec<Arc<str>>) -> Vec<Inspection> {

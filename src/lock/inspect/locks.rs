@@ -14,8 +14,8 @@ use crate::node::Fault;
 /// A lock whose keys stay on the same nodes during the listing is returned. A lock may be missed if it is acquired, released or
 /// restored on a node meanwhile. It is returned twice if a node fails meanwhile, or resizes its table of keys.
 ///
-/// The listing reads only a minority of the nodes at a time, so that acquires do not wait for it. It is several times faster if the
-/// Redis user has the rights `+exists` and `+getrange`.
+/// The listing scans all nodes at once, in short steps. It reads the locks from only a minority at a time, so that acquires do not wait
+/// for it. It is several times faster if the Redis user has the rights `+exists` and `+getrange`.
 ///
 /// A node that fails does not end the listing, but locks that only this node has are missing. Check
 /// [`faults`](Self::faults) after the last lock.

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 
 use super::inspector::Inspector;
 use crate::lock::reads;
+use crate::node::scan::Cursor;
 use crate::node::votes::Votes;
 use crate::node::{Fault, MarkState};
 use crate::protocol::quorum::quorum;
@@ -62,13 +63,13 @@ impl Inspector {
     async fn marks_on(&self, node: usize, key: &Arc<str>) -> Result<Vec<MarkState>, Fault> {
         // `SCAN` may return a key twice, so deduplicate by name.
         let mut by_name = BTreeMap::new();
-        let mut next = Some(0);
+        let mut cursor = Cursor::start();
         let mut connection = None;
-        while let Some(from) = next {
+        while let Some(from) = cursor.position() {
             let scan = || self.nodes[node].admin().marks(key.clone(), from);
             let page = self.read_page(node, from, &mut connection, scan).await?;
             by_name.extend(page.marks.into_iter().map(|mark| (mark.name.clone(), mark)));
-            next = page.next;
+            cursor.advance(page.next)?;
         }
         Ok(by_name.into_values().collect())
     }

@@ -5,7 +5,7 @@
 //! * `inspector.rs`: [`Inspector`] reads one lock from all nodes, and deletes its keys.
 //! * `inspection.rs`: the result of that read, and whether it means that the lock is held.
 //! * `waiters.rs`: merges the nodes' queues into a list of [`Waiter`]s.
-//! * `locks.rs`: [`Locks`] lists all locks. `listing.rs` does the work for one partition.
+//! * `locks.rs`: [`Locks`] lists all locks. `listing.rs` does the work for one partition, and `node_scan.rs` finds one node's keys.
 //! * `observer.rs`: [`Observer`] reads and watches the leader of an election.
 //! * `watcher.rs`: waits until a lock's holders are gone. `watch.rs` reads the lock for all watchers of a client.
 //! * `breaking.rs`: asks a holder to stop before its lock is broken.
@@ -17,6 +17,7 @@ mod inspector;
 mod listing;
 mod locks;
 mod marks;
+mod node_scan;
 mod observer;
 mod waiters;
 mod watch;

@@ -93,7 +93,7 @@ pub(crate) async fn scan(pipeline: &Pipeline, pattern: &str, from: u64) -> Resul
 }
 
 /// Splits a reply in the form of `SCAN` into its entries, and the cursor of the next page if there is one.
-pub(super) fn parse_page(answer: &Value) -> Option<(&[Value], Option<u64>)> {
+pub(crate) fn parse_page(answer: &Value) -> Option<(&[Value], Option<u64>)> {
     let Value::List(parts) = answer else { return None };
     let [cursor, Value::List(entries)] = &parts[..] else {
         return None;

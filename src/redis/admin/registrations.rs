@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, join_all};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::inspection::parse_page;
 use crate::node::Fault;
+use crate::node::scan::Cursor;
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::protocol::set::view::{Difference, View};
@@ -32,9 +33,6 @@ use crate::redis::wire::stage::Progress;
 /// The name of the connections, as `CLIENT LIST` shows it.
 const CLIENT_NAME: &str = "quorlock/members";
 const SCAN_COUNT: &str = "1000";
-/// The scan for clients may take this multiple of the request timeout in total. `SCAN` visits all keys, including those
-/// of other programs.
-const SCAN_TIMEOUT_FACTOR: u32 = 12;
 /// A client whose last heartbeat is older has ended. Its description stays for a guard window.
 const MAX_HEARTBEAT_AGE: Duration = MAX_HEARTBEAT_PERIOD.saturating_mul(2);
 
@@ -268,11 +266,9 @@ async fn clients(
     let mut found = Vec::new();
     let time = with_timeout(request_timeout, connection.ask(resp::command(&["TIME"]))).await;
     let now_millis = time.ok().and_then(|time| time.as_micros()).unwrap_or(0) / 1_000;
-    let mut cursor = "0".to_owned();
-    let started = Instant::now();
-    let scan_timeout = request_timeout.saturating_mul(SCAN_TIMEOUT_FACTOR);
-    while started.elapsed() < scan_timeout {
-        let scan = resp::command(&["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT]);
+    let mut cursor = Cursor::start();
+    while let Some(from) = cursor.position() {
+        let scan = resp::command(&["SCAN", &from.to_string(), "MATCH", &pattern, "COUNT", SCAN_COUNT]);
         let answer = with_timeout(request_timeout, connection.ask(scan))
             .await
             .map_err(fault::of_scan)?;
@@ -286,14 +282,9 @@ async fn clients(
                     .and_then(|text| parse_client(text, now_millis)),
             );
         }
-        let Some(next) = next else { return Ok(found) };
-        cursor = next.to_string();
+        cursor.advance(next)?;
     }
-    let scan_timeout = humantime::format_duration(scan_timeout);
-    let message = format!("too many keys to scan within {scan_timeout}: allow a longer connect timeout");
-    Err(Fault::Server {
-        message: message.into(),
-    })
+    Ok(found)
 }
 
 /// Parses the value of a client's key: a timestamp, the client's description, and its node list. `None` if it is

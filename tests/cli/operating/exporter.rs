@@ -135,14 +135,52 @@ async fn readers_and_permits_are_counted() {
     assert!(get(&url, "/").await.1.contains("held by 2 readers"));
 }
 
+#[tokio::test]
+async fn memory_is_exported_where_it_is_known() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let [limited, unlimited, dead] = testbed.nodes() else {
+        unreachable!()
+    };
+    common::tell(limited, &["CONFIG", "SET", "maxmemory", "100000000"]).await;
+    dead.kill().await.unwrap();
+    let (_exporter, url) = exporter(&testbed.urls(), "127.0.0.1:0").await;
+    eventually("the doctor has looked", async || {
+        get(&url, "/metrics").await.1.contains("doctor_ok 1\n")
+    })
+    .await;
+    let (_, metrics) = get(&url, "/metrics").await;
+    for (node, limit) in [(limited, Some(1e8)), (unlimited, Some(0.0)), (dead, None)] {
+        let bytes = |kind| {
+            sample(
+                &metrics,
+                &format!("node_memory_{kind}_bytes{{node=\"{}\"}}", node.addr()),
+            )
+        };
+        assert_eq!(bytes("max"), limit, "{metrics}");
+        assert_eq!(
+            bytes("used").map(|used| used > 0.0),
+            limit.map(|_| true),
+            "{metrics}"
+        );
+    }
+}
+
+pub(super) fn sample(metrics: &str, series: &str) -> Option<f64> {
+    let start = format!("quorlock_exporter_{series} ");
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(&start)?.parse().ok())
+}
+
 /// Zero would be a claim.
-fn assert_locks_are_unknown(metrics: &str) {
+pub(super) fn assert_locks_are_unknown(metrics: &str) {
     for unknown in [
         "locks_held",
         "locks_uncertain",
         "oldest_hold",
         "leaked_locks",
         "shares",
+        "list_age",
     ] {
         assert!(!metrics.contains(unknown), "{metrics}");
     }

@@ -1,6 +1,7 @@
 //! The operators' commands.
 
 pub(crate) mod exporter;
+mod foreign_keys;
 pub(crate) mod holders;
 mod partitions;
 mod resharding;

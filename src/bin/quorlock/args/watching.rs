@@ -14,7 +14,8 @@ use crate::exit;
 /// /metrics has the metrics (docs/reference/metrics.md), /healthz answers 200 if a quorum of nodes gives locks and 503 if not, / is a page
 /// with nodes, findings and locks. They show no password and no owner token.
 ///
-/// Reads the nodes on request, at most once every five seconds, and for about five seconds at most. Once a minute, runs the checks of
+/// Reads the nodes on request, at most once every five seconds. During a long listing of locks, serves the previous one.
+/// Once a minute, runs the checks of
 /// `quorlock doctor`. Takes only its trial lock; writes keys that expire within ten seconds. Ends with Ctrl-C or TERM; with TERM only, if a script
 /// started it with `&`.
 ///
@@ -35,7 +36,7 @@ pub(crate) struct Exporter {
 /// Show the nodes and their locks continuously
 ///
 /// Keys: q quits, s sorts, / filters, arrows select a lock, b asks and then breaks it. Bars show how long a write to each node took,
-/// and ! marks a failed write. Shows the first 200 locks that it finds within five seconds.
+/// and ! marks a failed write. Shows the first 200 locks that it finds.
 ///
 /// Without a terminal, or with --json, prints the nodes and locks once. The JSON has owner tokens, with which anybody who can reach the
 /// nodes can release the locks. Takes only the trial lock of `doctor`; writes keys that expire within ten seconds.

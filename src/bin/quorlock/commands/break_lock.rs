@@ -14,7 +14,7 @@ use crate::args::Break;
 use crate::connect::nodes::{REPORT_CONNECT_GRACE, connect_to_all};
 use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
-use crate::output::{holder, out, question};
+use crate::output::{holder, out, question, scanning};
 use crate::survey::breaking::{Outcome, STOP_ACK_TIMEOUT, sole_owner, stop_and_break};
 use crate::survey::lock_text::text;
 use crate::survey::marks;
@@ -71,7 +71,9 @@ async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Repo
     let mut votes = redlock.break_mark(resource, mark).await.map_err(Failure::usage)?;
     // The name is tried first, because listing the marks needs the right to scan.
     if votes.yes() == 0 && have_all_replied(&votes) {
-        let listed = redlock.marks(resource).await.map_err(Failure::usage)?;
+        let listed = scanning::show(report, redlock.marks(resource))
+            .await
+            .map_err(Failure::usage)?;
         marks::require_all_listed(&listed)?;
         for name in marks::names_for(&listed, mark) {
             votes = redlock.break_mark(resource, name).await.map_err(Failure::usage)?;

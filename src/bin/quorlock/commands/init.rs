@@ -4,14 +4,14 @@
 //! until any lost locks have expired. This command skips that wait after checking for signs of earlier use and asking
 //! for confirmation.
 
-use quorlock::{InitError, NodeStatus};
+use quorlock::{InitError, NodeStatus, Redlock};
 use serde_json::json;
 
 use crate::args::Init;
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
-use crate::output::{out, question};
+use crate::output::{out, question, scanning};
 
 const QUESTION: &str = "Restarted or emptied nodes can look like new ones, and a lock that they have lost could be granted to a second client.\n\
     Are these nodes new, so that no lock was ever taken on them? [y/N] ";
@@ -30,27 +30,37 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
                 "not changed: with the restart guard off, the nodes already grant locks",
             )
         }
+    } else if arguments.yes || is_confirmed(&redlock, report).await? {
+        with_progress(report, redlock.declare_new()).await?;
+        ("declared", "the nodes now grant locks")
     } else {
-        report.progress(Some((0, 1, "watching for running clients")));
-        let checked = redlock.check_new().await;
-        report.progress(None);
-        // Wait until the progress bar is cleared, so that it does not overwrite the confirmation prompt.
-        report.flush();
-        checked.map_err(failure)?;
-        if !arguments.yes && !question::is_possible() {
-            return Err(Failure::usage(
-                "cannot ask for confirmation without a terminal: give --yes if no lock was ever taken on these nodes",
-            ));
-        }
-        if arguments.yes || question::ask(QUESTION.to_owned()).await {
-            redlock.declare_new().await.map_err(failure)?;
-            ("declared", "the nodes now grant locks")
-        } else {
-            ("declined", "not changed")
-        }
+        ("declined", "not changed")
     };
     out::print(report, || json!({"outcome": outcome}), || format!("{text}\n"))?;
     Ok(exit::OK)
+}
+
+/// Asks the operator, unless the nodes would be refused anyway.
+async fn is_confirmed(redlock: &Redlock, report: &Report) -> Result<bool, Failure> {
+    with_progress(report, redlock.check_new()).await?;
+    if !question::is_possible() {
+        return Err(Failure::usage(
+            "cannot ask for confirmation without a terminal: give --yes if no lock was ever taken on these nodes",
+        ));
+    }
+    Ok(question::ask(QUESTION.to_owned()).await)
+}
+
+async fn with_progress(
+    report: &Report,
+    check: impl Future<Output = Result<(), InitError>>,
+) -> Result<(), Failure> {
+    report.progress(Some((0, 1, "watching for running clients")));
+    let checked = scanning::show(report, check).await;
+    report.progress(None);
+    // Wait until the progress bar is cleared, so that it does not overwrite the prompt or the result.
+    report.flush();
+    checked.map_err(failure)
 }
 
 /// Returns whether the node is connected and its votes count.

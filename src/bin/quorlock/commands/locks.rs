@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quorlock::{ClientId, Holder, Inspection, Leak, LockStatus};
+use quorlock::{ClientId, Holder, Inspection, Leak, LockStatus, ScanProgress};
 use serde_json::{Value, json};
 
 use crate::args::Locks;
@@ -13,7 +13,7 @@ use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
 use crate::output::format::counted;
 use crate::output::report::{Report, escape_control_characters};
-use crate::output::{holder, out};
+use crate::output::{holder, out, scanning};
 use crate::survey::lock_text::{leak_name, line};
 
 /// The label for holders that cannot be identified, because their owner tokens contain no client ID.
@@ -28,7 +28,8 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
     };
     let mut holders = HolderCounts::default();
     let mut found = 0_u64;
-    while let Some(lock) = locks.next().await {
+    let progress = ScanProgress::default();
+    while let Some(lock) = scanning::show_part(report, &progress, locks.next()).await {
         if arguments.leaked {
             let leaks = lock.leaks(!arguments.endless_counters);
             if leaks.is_empty() {

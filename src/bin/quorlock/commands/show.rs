@@ -10,7 +10,7 @@ use crate::args::Show;
 use crate::connect::nodes::{self, observe_nodes, quorum};
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
-use crate::output::{holder, out};
+use crate::output::{holder, out, scanning};
 use crate::survey::lock_text::{require_known_format, text_with_periods};
 use crate::survey::{marks, periods};
 
@@ -37,7 +37,9 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
     let mut text = text_with_periods(&lock, &periods::done(&current_periods));
     let mut node_marks = Vec::new();
     if arguments.marks {
-        node_marks = redlock.marks(&arguments.resource).await.map_err(Failure::usage)?;
+        node_marks = scanning::show(report, redlock.marks(&arguments.resource))
+            .await
+            .map_err(Failure::usage)?;
         document["marks"] = marks::document(&node_marks);
         text += &marks::text(&node_marks);
     }

@@ -17,8 +17,8 @@ use crate::connect::locking::LIBRARY_DEFAULT_GUARD_WINDOW;
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
 use crate::output::format::millis;
-use crate::output::out;
 use crate::output::report::{Report, escape_control_characters};
+use crate::output::{out, scanning};
 
 /// A restarted node grants no locks for about the length of the guard window. A window longer than this is probably a typo, such
 /// as `5M` (months) for `5m` (minutes), so it needs `--force`.
@@ -51,7 +51,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         Some(window) => redlock.set_guard_window(window).await,
         None => Ok(()),
     };
-    let found = nodes::builder_for(existing)?.registrations().await;
+    let found = scanning::show(report, nodes::builder_for(existing)?.registrations()).await;
     let found = found.map_err(Failure::usage)?;
     if let Some((node, fault)) = found.unlisted.first() {
         tracing::warn!("cannot list the clients to compare their guard windows: {node}: {fault}");

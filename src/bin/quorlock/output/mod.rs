@@ -7,6 +7,7 @@
 //! | `report.rs` | writes events to stderr without blocking the caller |
 //! | `log.rs` | turns `tracing` log records into events |
 //! | `progress.rs` | a progress bar on stderr |
+//! | `scanning.rs` | shows that bar during a long scan |
 //! | `question.rs` | a yes/no confirmation prompt |
 //! | `stream.rs` | blocking I/O on standard streams that may be in non-blocking mode |
 //! | `format.rs` | formats times, durations, counts and JSON lines |
@@ -22,4 +23,5 @@ pub(crate) mod out;
 pub(crate) mod progress;
 pub(crate) mod question;
 pub(crate) mod report;
+pub(crate) mod scanning;
 pub(crate) mod stream;

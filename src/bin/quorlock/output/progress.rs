@@ -21,6 +21,7 @@ impl Progress {
             return;
         };
         let bar = self.0.get_or_insert_with(|| new_bar(total));
+        bar.set_length(total as u64);
         bar.set_position(position as u64);
         bar.set_message(label);
         bar.enable_steady_tick(REDRAW_INTERVAL);

@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `surveyor.rs` | cached snapshots of nodes and locks, for `top` and `exporter` |
+//! | `listing.rs` | lists and counts all locks for a snapshot |
 //! | `node_states.rs` | each node's health, and whether a quorum is available |
 //! | `lock_text.rs` | an inspected lock as text |
 //! | `marks.rs` | the completion marks of a lock's scheduled jobs |
@@ -12,6 +13,7 @@
 
 pub(crate) mod breaking;
 pub(crate) mod election;
+pub(crate) mod listing;
 pub(crate) mod lock_text;
 pub(crate) mod marks;
 pub(crate) mod node_states;

@@ -2,26 +2,23 @@
 //!
 //! Results are cached for a short time, so that concurrent or frequent requests do not each query all nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use quorlock::{CheckUp, Inspection, LockStatus, Redlock, RedlockBuilder, Share};
-use tokio::time::{Instant, sleep, timeout_at};
+use quorlock::{CheckUp, Inspection, Redlock, RedlockBuilder, ScanProgress};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::lock_text::leak_name;
+use super::listing::{Listing, Locks, subtract_elapsed};
 use super::node_states::{self, Line};
 use crate::args::{Existing, LockTimes};
 use crate::connect::{locking, nodes};
 use crate::exit::Failure;
 use crate::output::format::{counted, short};
-use crate::output::holder;
 
-/// How long one snapshot of the nodes may spend listing locks. The list is cut short after this time.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of locks whose details a snapshot keeps for display. Further locks are only counted.
-pub(crate) const MAX_SHOWN_LOCKS: usize = 200;
+/// How long a snapshot waits for a listing of the locks. Prometheus gives up a scrape after ten seconds.
+const LISTING_PATIENCE: Duration = Duration::from_secs(5);
 /// The pause between two runs of the `doctor` checks.
 const DOCTOR_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -31,6 +28,8 @@ pub(crate) struct Survey {
     pub(crate) at: Instant,
     pub(crate) nodes: Arc<Vec<Line>>,
     pub(crate) locks: Arc<Locks>,
+    /// How many pages a listing has scanned that goes on in the background. `None` if there is no such listing.
+    scanned_pages: Option<u64>,
     /// The latest result of the `doctor` checks. `None` until they have run once.
     pub(crate) findings: Option<Arc<Findings>>,
 }
@@ -40,6 +39,11 @@ impl Survey {
     /// lock is on a quorum of nodes, and any two quorums overlap.
     pub(crate) fn has_seen_all_locks(&self) -> bool {
         self.locks.has_read_quorum
+    }
+
+    /// Returns the time since the listing of these locks began.
+    pub(crate) fn age_of_locks(&self) -> Duration {
+        self.at.elapsed() + self.locks.took
     }
 
     /// Describes how many locks are held, noting any uncertainty from nodes that could not be read.
@@ -56,6 +60,14 @@ impl Survey {
         }
         if read < nodes {
             let _ = write!(text, ", {read} of {nodes} nodes read");
+        }
+        if let Some(pages) = self.scanned_pages {
+            let _ = write!(
+                text,
+                " ({} ago; scanning, page {})",
+                short(self.age_of_locks()),
+                pages + 1
+            );
         }
         text
     }
@@ -83,37 +95,6 @@ pub(crate) struct Findings {
     pub(crate) found: Result<CheckUp, String>,
 }
 
-/// Statistics and details from one listing of all locks.
-#[derive(Default)]
-pub(crate) struct Locks {
-    pub(crate) held: u64,
-    /// The total number of readers over all listed locks. The next two fields count semaphore permits and
-    /// waiting writers likewise.
-    pub(crate) readers: u64,
-    pub(crate) permits: u64,
-    pub(crate) waiting_writers: u64,
-    /// The number of locks that have a key on some node, but for which too few nodes replied to determine
-    /// whether they are held.
-    pub(crate) uncertain: u64,
-    /// How long the longest-held lock has been held. `None` if no lock is held, or no holder is identified.
-    pub(crate) oldest: Option<Duration>,
-    /// The number of locks for each kind of leak, such as a key without an expiry. Keyed by [`leak_name`].
-    pub(crate) leaks: BTreeMap<&'static str, u64>,
-    /// The number of nodes whose locks were listed completely. Counted here, because the node set may have
-    /// changed since the nodes' health was read.
-    read: usize,
-    /// Whether the completely listed nodes form a quorum in every partition.
-    has_read_quorum: bool,
-    /// The nodes whose listing is incomplete or may lack lost keys, each with the reason.
-    pub(crate) unread: BTreeMap<Arc<str>, String>,
-    /// Whether the listing was cut short by [`LISTING_TIMEOUT`].
-    pub(crate) is_cut: bool,
-    /// The first [`MAX_SHOWN_LOCKS`] locks that have a key on at least one node.
-    pub(crate) shown: Vec<Inspection>,
-    /// Whether more locks have keys than fit into `shown`.
-    pub(crate) has_more: bool,
-}
-
 /// A client that takes [`Survey`] snapshots on demand, and caches them.
 pub(crate) struct Surveyor {
     redlock: Redlock,
@@ -122,12 +103,37 @@ pub(crate) struct Surveyor {
     /// How long a cached result is reused.
     max_age: Duration,
     nodes: Cached<Vec<Line>>,
-    locks: Cached<Locks>,
+    locks: watch::Sender<Latest>,
     findings: Mutex<Option<Arc<Findings>>>,
 }
 
 /// A cached result, and the time when reading it finished.
 type Cached<T> = tokio::sync::Mutex<Option<(Instant, Arc<T>)>>;
+
+/// The locks that snapshots show, and the state of the newest listing.
+struct Latest {
+    at: Instant,
+    locks: Arc<Locks>,
+    phase: Phase,
+}
+
+enum Phase {
+    NotStarted,
+    Running,
+    /// The listing still runs, but snapshots do not wait for it.
+    Overdue(ScanProgress),
+    Ended,
+}
+
+impl Latest {
+    fn new(locks: Locks, phase: Phase) -> Latest {
+        Latest {
+            at: Instant::now(),
+            locks: Arc::new(locks),
+            phase,
+        }
+    }
+}
 
 impl Surveyor {
     /// Connects to the nodes as an observer. Results are cached for `max_age`.
@@ -148,7 +154,7 @@ impl Surveyor {
             times: times.clone(),
             max_age,
             nodes: Cached::default(),
-            locks: Cached::default(),
+            locks: watch::Sender::new(Latest::new(Locks::default(), Phase::NotStarted)),
             findings: Mutex::default(),
         }))
     }
@@ -157,15 +163,32 @@ impl Surveyor {
         &self.redlock
     }
 
-    /// Returns a snapshot of the nodes and their locks, using cached results that are recent enough.
+    /// Returns a snapshot of the nodes and their locks, using cached results that are recent enough. A listing that outlasts
+    /// [`LISTING_PATIENCE`] goes on in the background, and the snapshot has the previous listing's locks.
     pub(crate) async fn survey(self: &Arc<Self>) -> Survey {
-        let this = self.clone();
-        let locks = run_detached(async move { this.cached_or_read(&this.locks, this.read_locks()).await });
-        let (nodes, (at, locks)) = tokio::join!(self.nodes(), locks);
+        let (nodes, ()) = tokio::join!(self.nodes(), self.refresh_locks());
+        let latest = self.locks.borrow();
         Survey {
-            at,
+            at: latest.at,
             nodes,
-            locks,
+            locks: latest.locks.clone(),
+            scanned_pages: match &latest.phase {
+                Phase::Overdue(progress) => Some(progress.pages()),
+                _ => None,
+            },
+            findings: self.findings().clone(),
+        }
+    }
+
+    /// Returns a snapshot with a new listing, however long that takes.
+    pub(crate) async fn whole_survey(self: &Arc<Self>) -> Survey {
+        let mut listing = Listing::start(&self.redlock);
+        let (nodes, ()) = tokio::join!(self.nodes(), listing.finish());
+        Survey {
+            at: Instant::now(),
+            nodes,
+            locks: Arc::new(listing.locks()),
+            scanned_pages: None,
             findings: self.findings().clone(),
         }
     }
@@ -174,68 +197,61 @@ impl Surveyor {
     pub(crate) async fn nodes(self: &Arc<Self>) -> Arc<Vec<Line>> {
         let this = self.clone();
         run_detached(async move {
-            this.cached_or_read(&this.nodes, node_states::lines(&this.redlock))
-                .await
+            // The cache stays locked, so that concurrent callers share one read.
+            let mut latest = this.nodes.lock().await;
+            if let Some((_, lines)) = latest.as_ref().filter(|(at, _)| at.elapsed() < this.max_age) {
+                return lines.clone();
+            }
+            let lines = Arc::new(node_states::lines(&this.redlock).await);
+            *latest = Some((Instant::now(), lines.clone()));
+            lines
         })
         .await
-        .1
     }
 
-    /// Returns the cached result, or awaits `reading` if the cache is too old. The cache stays locked
-    /// meanwhile, so concurrent callers share one read.
-    async fn cached_or_read<T>(
-        &self,
-        latest: &Cached<T>,
-        reading: impl Future<Output = T>,
-    ) -> (Instant, Arc<T>) {
-        let mut latest = latest.lock().await;
-        if let Some(reading) = latest.as_ref().filter(|(at, _)| at.elapsed() < self.max_age) {
-            return reading.clone();
-        }
-        let new = Arc::new(reading.await);
-        latest.insert((Instant::now(), new)).clone()
-    }
-
-    async fn read_locks(&self) -> Locks {
-        let mut found = Locks::default();
-        let end = Instant::now() + LISTING_TIMEOUT;
-        let mut list = self.redlock.locks("*");
-        let mut seen_at = Vec::new();
-        loop {
-            match timeout_at(end, list.next()).await {
-                Ok(Some(lock)) => {
-                    found.add(lock);
-                    seen_at.resize(found.shown.len(), Instant::now());
-                }
-                Ok(None) => break,
-                Err(_) => {
-                    found.is_cut = true;
-                    break;
-                }
+    /// Starts a listing if one is due, and waits until the listing has ended or is overdue.
+    async fn refresh_locks(self: &Arc<Self>) {
+        let is_due = self.locks.send_if_modified(|latest| {
+            let is_due = match latest.phase {
+                Phase::NotStarted => true,
+                Phase::Running | Phase::Overdue(_) => false,
+                Phase::Ended => latest.at.elapsed() >= self.max_age,
+            };
+            if is_due {
+                latest.phase = Phase::Running;
             }
+            is_due
+        });
+        if is_due {
+            tokio::spawn(self.clone().list_locks());
         }
-        for (lock, seen_at) in found.shown.iter_mut().zip(&seen_at) {
-            subtract_elapsed(lock, seen_at.elapsed());
+        let mut changes = self.locks.subscribe();
+        // This cannot fail, because `self` has the sender.
+        let _ = changes
+            .wait_for(|latest| !matches!(latest.phase, Phase::Running))
+            .await;
+    }
+
+    async fn list_locks(self: Arc<Self>) {
+        let progress = ScanProgress::default();
+        let mut listing = Listing::start(&self.redlock);
+        if timeout(LISTING_PATIENCE, progress.track(listing.finish()))
+            .await
+            .is_err()
+        {
+            let so_far = listing.locks();
+            let phase = Phase::Overdue(progress.clone());
+            self.locks.send_modify(|latest| {
+                if latest.locks.has_read_quorum {
+                    latest.phase = phase;
+                } else {
+                    *latest = Latest::new(so_far, phase);
+                }
+            });
+            progress.track(listing.finish()).await;
         }
-        let faults = list.faults();
-        found.unread = faults
-            .map(|(node, fault)| (node.clone(), format!("not read: {fault}")))
-            .collect();
-        for (node, fault) in nodes::forgetful(&self.redlock) {
-            found
-                .unread
-                .entry(node)
-                .or_insert_with(|| format!("may have forgotten locks: {fault}"));
-        }
-        let listed: BTreeSet<&Arc<str>> = list.listed().collect();
-        let partitions: Vec<Vec<Arc<str>>> = self
-            .redlock
-            .partitions()
-            .into_iter()
-            .map(|nodes| nodes.into_iter().map(|node| node.name).collect())
-            .collect();
-        found.count_nodes(&partitions, &listed);
-        found
+        self.locks
+            .send_replace(Latest::new(listing.locks(), Phase::Ended));
     }
 
     /// Runs the `doctor` checks every [`DOCTOR_INTERVAL`], and stores the findings for later surveys. Never
@@ -269,75 +285,6 @@ fn builder(existing: &Existing, times: &LockTimes) -> Result<RedlockBuilder, Fai
     Ok(locking::with_times(nodes::builder_for(existing)?, times))
 }
 
-impl Locks {
-    fn nodes(&self) -> usize {
-        self.read + self.unread.len()
-    }
-
-    /// Classifies each node of `partitions` as read or unread. `listed` has the nodes whose listing finished.
-    /// Nodes that left the node set during the listing are not counted.
-    fn count_nodes(&mut self, partitions: &[Vec<Arc<str>>], listed: &BTreeSet<&Arc<str>>) {
-        let members = partitions.concat();
-        self.unread.retain(|node, _| members.contains(node));
-        for node in members.iter().filter(|node| !listed.contains(node)) {
-            self.unread.entry(node.clone()).or_insert_with(|| {
-                format!(
-                    "not read: the listing did not finish within {}",
-                    short(LISTING_TIMEOUT)
-                )
-            });
-        }
-        self.read = members.len() - self.unread.len();
-        self.has_read_quorum = partitions.iter().all(|members| {
-            let read = members
-                .iter()
-                .filter(|node| !self.unread.contains_key(*node))
-                .count();
-            read >= nodes::quorum(members.len())
-        });
-    }
-
-    fn add(&mut self, lock: Inspection) {
-        if lock.status == LockStatus::Held {
-            self.held += 1;
-            // If the holder's clock is ahead, its start time may be in the future. That counts as an age of
-            // zero.
-            let age = holder::oldest(&lock).map(|holder| holder::age(holder).unwrap_or_default());
-            self.oldest = self.oldest.max(age);
-        }
-        for sharer in &lock.sharers {
-            match sharer.share {
-                Share::Reader => self.readers += 1,
-                Share::Permit { .. } => self.permits += 1,
-                _ => self.waiting_writers += 1,
-            }
-        }
-        if lock.status == LockStatus::Unknown && lock.keys() > 0 {
-            self.uncertain += 1;
-        }
-        // Fencing counters without an expiry may be intentional, so they are not counted as leaks.
-        for leak in lock.leaks(false) {
-            *self.leaks.entry(leak_name(&leak)).or_default() += 1;
-        }
-        if lock.keys() > 0 && self.shown.len() < MAX_SHOWN_LOCKS {
-            self.shown.push(lock);
-        } else if lock.keys() > 0 {
-            self.has_more = true;
-        }
-    }
-}
-
-/// Reduces the remaining times of the lock's keys by `time`, the time elapsed since the lock was read.
-fn subtract_elapsed(lock: &mut Inspection, time: Duration) {
-    let states = lock.nodes.iter_mut().filter_map(|node| node.key.as_mut().ok());
-    for remaining in states.filter_map(|state| state.remaining.as_mut()) {
-        *remaining = remaining.saturating_sub(time);
-    }
-    for sharer in &mut lock.sharers {
-        sharer.remaining = sharer.remaining.saturating_sub(time);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -354,6 +301,7 @@ mod tests {
             at: Instant::now(),
             nodes: Arc::default(),
             locks: Arc::new(locks),
+            scanned_pages: None,
             findings: None,
         };
         assert_eq!(survey.describe_locks(), "locks unknown, 1 of 3 nodes read");

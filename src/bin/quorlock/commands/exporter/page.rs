@@ -9,8 +9,9 @@ use quorlock::{Finding, Inspection};
 use crate::output::format::{counted, tenths, utc};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
+use crate::survey::listing::MAX_SHOWN_LOCKS;
 use crate::survey::node_states::{Line, Verdict};
-use crate::survey::surveyor::{Findings, MAX_SHOWN_LOCKS, Survey};
+use crate::survey::surveyor::{Findings, Survey};
 
 const HEAD: &str = "<!doctype html>
 <html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">

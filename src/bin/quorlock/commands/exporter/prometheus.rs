@@ -6,6 +6,8 @@ use std::fmt::Write as _;
 use std::iter;
 use std::time::{Duration, UNIX_EPOCH};
 
+use quorlock::CheckedNode;
+
 use crate::survey::node_states::{Line, Verdict};
 use crate::survey::surveyor::{Findings, Survey};
 
@@ -63,6 +65,20 @@ fn write_doctor_metrics(text: &mut MetricsText, findings: &Findings) {
         unlabelled(at.as_secs_f64().floor()),
     );
     let Ok(check_up) = &findings.found else { return };
+    let bytes = |value: fn(&CheckedNode) -> Option<u64>| {
+        let nodes = check_up.nodes.iter();
+        nodes.filter_map(move |node| Some((vec![("node", &*node.name)], value(node)? as f64)))
+    };
+    text.gauge(
+        "node_memory_used_bytes",
+        "The server's used_memory.",
+        bytes(|node| node.used_memory),
+    );
+    text.gauge(
+        "node_memory_max_bytes",
+        "The server's maxmemory; 0 if it has no limit.",
+        bytes(|node| node.max_memory),
+    );
     let mut counts: BTreeMap<_, u32> = BTreeMap::new();
     for finding in &check_up.findings {
         let node = finding.node.as_deref().unwrap_or_default();
@@ -86,13 +102,18 @@ fn write_lock_metrics(text: &mut MetricsText, survey: &Survey) {
     );
     text.gauge(
         "list_is_cut",
-        "1 if the locks were not read to the end within five seconds.",
+        "1 if the listing of locks has not finished, and there is no earlier one to serve.",
         unlabelled(flag(locks.is_cut)),
     );
     // If too few nodes were read, omit the lock metrics: a count of 0 would falsely claim that no lock is held.
     if !survey.has_seen_all_locks() {
         return;
     }
+    text.gauge(
+        "list_age_seconds",
+        "How long ago the served listing of locks began.",
+        unlabelled(survey.age_of_locks().as_secs_f64()),
+    );
     text.gauge(
         "locks_held",
         "Locks that are held.",

@@ -23,8 +23,8 @@ use crate::args::Members;
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
 use crate::output::format::{counted, millis, short};
-use crate::output::out;
 use crate::output::report::{Report, escape_control_characters};
+use crate::output::{out, scanning};
 
 pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, Failure> {
     if let Some(action) = arguments.action {
@@ -35,8 +35,8 @@ pub(crate) async fn members(arguments: Members, report: &Report) -> Result<u8, F
     let node_count = configs.len();
     let partitions = configs.first().map_or(1, NodeConfig::partitions);
     let mut proposer = change::proposer(&arguments, Vec::new(), report)?;
-    let (registrations, survey) =
-        tokio::join!(nodes::builder_for(existing)?.registrations(), proposer.survey());
+    let registrations = scanning::show(report, nodes::builder_for(existing)?.registrations());
+    let (registrations, survey) = tokio::join!(registrations, proposer.survey());
     let mut registrations = registrations.map_err(Failure::usage)?;
     // Also report nodes whose metadata has an unknown format or belongs to another configuration. The registrations on such a
     // node may have been read incompletely.

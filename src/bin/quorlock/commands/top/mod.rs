@@ -33,12 +33,13 @@ use crate::connect::locking;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
-use crate::output::{holder, out};
+use crate::output::{holder, out, scanning};
 use crate::process::signals::{self, Signals};
 use crate::survey::breaking::{STOP_ACK_TIMEOUT, stop_and_break};
+use crate::survey::listing::MAX_SHOWN_LOCKS;
 use crate::survey::lock_text;
 use crate::survey::node_states::{self, Verdict};
-use crate::survey::surveyor::{MAX_SHOWN_LOCKS, Survey, Surveyor};
+use crate::survey::surveyor::{Survey, Surveyor};
 use state::{KeyAction, State};
 
 /// How often the screen is redrawn without a key press or new data from the nodes, so that the displayed times keep advancing.
@@ -48,8 +49,8 @@ pub(crate) async fn top(arguments: Top, report: &Report) -> Result<End, Failure>
     let mut signals = Signals::listen(&signals::END)?;
     locking::check_window(None, &arguments.times, true, report);
     if !is_interactive(report) {
-        let surveying = async { Ok(start(&arguments).await?.survey().await) };
-        let survey = match signals.or(surveying).await {
+        let surveying = async { Ok(start(&arguments).await?.whole_survey().await) };
+        let survey = match signals.or(scanning::show(report, surveying)).await {
             Ok(survey) => survey?,
             Err(_) => return Ok(End::Code(exit::OK)),
         };

@@ -17,8 +17,9 @@ use super::state::{LATENCY_HISTORY_LEN, Mode, State, break_prompt};
 use crate::output::format::{counted, tenths};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
+use crate::survey::listing::MAX_SHOWN_LOCKS;
 use crate::survey::node_states::{self, Verdict};
-use crate::survey::surveyor::{MAX_SHOWN_LOCKS, Survey};
+use crate::survey::surveyor::Survey;
 
 const GOOD: Style = Style::new().fg(Color::Green);
 const BAD: Style = Style::new().fg(Color::Red);
