@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use super::node_data::{MARKS_PER_REQUEST, NodeData, RequestTimeout};
 use crate::node::{Fault, StoredMark};
 use crate::options::DONE_SUFFIX;
+use crate::redis::scripts::marks::backup_number;
 use crate::request::{Nodes, Voter};
 use crate::schedule::notes::is_note;
 
@@ -28,7 +29,9 @@ pub struct CopiedMarks {
 
 /// Gives each member the marks that it lacks. A node that fails does not stop the others.
 pub(crate) async fn copy(nodes: Nodes, timeout: RequestTimeout) -> Vec<CopiedMarks> {
-    let (mut comparison, keys) = Comparison::scan(&nodes, &timeout, None).await;
+    let (mut comparison, mut keys) = Comparison::scan(&nodes, &timeout, None).await;
+    // A node parses a backup once for a run of its marks.
+    keys.sort_by_cached_key(|key| backup_number(key));
     for page in keys.chunks(MARKS_PER_REQUEST) {
         let missing = comparison.missing(page).await;
         let members = comparison.members.iter_mut().zip(&missing);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use crate::node::scan::Cursor;
 use crate::node::{Agreement, Fault, StoredMark};
 use crate::protocol::fencing::TEN_YEARS;
 use crate::request::Voter;
@@ -47,11 +48,11 @@ impl NodeData {
         let connection = self.node.delivery().connection;
         let mut floor = self.state.min_fencing_counter;
         let mut marks = Vec::new();
-        let mut next = Some(0);
-        while let Some(cursor) = next
+        let mut cursor = Cursor::start();
+        while let Some(from) = cursor.position()
             && enough_marks.is_none_or(|enough| marks.len() < enough)
         {
-            let request = self.node.admin().export(self.state.memory, cursor);
+            let request = self.node.admin().export(self.state.memory, from);
             let page = self.timeout.apply(request).await?;
             // Skip a counter that is ten years or more ahead of the node's clock. Clients reject such counters, so no token
             // came from it (F5).
@@ -61,7 +62,7 @@ impl NodeData {
                 .filter(|counter| counter.saturating_sub(self.state.clock) < TEN_YEARS);
             floor = plausible.fold(floor, u64::max);
             marks.extend(page.marks);
-            next = page.next;
+            cursor.advance(page.next)?;
         }
         // A reconnect may mean that the server has restarted. A `SCAN` cursor is not valid across a restart, so keys may
         // have been skipped.

@@ -21,6 +21,7 @@ use crate::node::{Fault, StoredMark};
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::List;
 use crate::protocol::set::restart_guard::Window;
+use crate::redis::scripts::marks::backup_number;
 
 /// Copies the completion marks to a quorum of `list`, and returns a lower bound for future fencing tokens. `survey` must show a
 /// change that is under way.
@@ -54,7 +55,9 @@ pub(super) async fn transfer(
             Err(_) => {}
         }
     }
-    let marks = latest_per_key(marks);
+    let mut marks = latest_per_key(marks);
+    // A node parses a backup once for a run of its marks.
+    marks.sort_by_cached_key(|stored| backup_number(&stored.key));
 
     let imports = list.nodes.iter().map(|member| {
         import(

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::inspection::parse_page;
 use crate::node::Fault;
+use crate::node::scan::Cursor;
 use crate::options::{CLIENT_SUFFIX, VIEWS_SUFFIX, literal};
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::protocol::set::view::{Difference, View};
@@ -255,8 +256,7 @@ pub(super) fn parse_lists(key: &str, entries: &[Value]) -> Result<Vec<(View, Dur
     lists.ok_or_else(|| fault::unknown_format(key))
 }
 
-/// Scans the node for the keys in which clients describe themselves, and returns the clients. `SCAN` also visits the keys of other
-/// programs, so only each request has a timeout.
+/// Scans the node for the keys in which clients describe themselves, and returns the clients.
 async fn clients(
     connection: &mut Connection,
     prefix: &str,
@@ -266,10 +266,9 @@ async fn clients(
     let mut found = Vec::new();
     let time = with_timeout(request_timeout, connection.ask(resp::command(&["TIME"]))).await;
     let now_millis = time.ok().and_then(|time| time.as_micros()).unwrap_or(0) / 1_000;
-    let mut cursor = "0".to_owned();
-    let mut visited = BTreeSet::new();
-    loop {
-        let scan = resp::command(&["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT]);
+    let mut cursor = Cursor::start();
+    while let Some(from) = cursor.position() {
+        let scan = resp::command(&["SCAN", &from.to_string(), "MATCH", &pattern, "COUNT", SCAN_COUNT]);
         let answer = with_timeout(request_timeout, connection.ask(scan))
             .await
             .map_err(fault::of_scan)?;
@@ -283,12 +282,9 @@ async fn clients(
                     .and_then(|text| parse_client(text, now_millis)),
             );
         }
-        let Some(next) = next else { return Ok(found) };
-        if !visited.insert(next) {
-            return Err(Fault::protocol("a scan that does not advance"));
-        }
-        cursor = next.to_string();
+        cursor.advance(next)?;
     }
+    Ok(found)
 }
 
 /// Parses the value of a client's key: a timestamp, the client's description, and its node list. `None` if it is
