@@ -15,9 +15,8 @@ use crate::exit;
 /// with nodes, findings and locks. They show no password and no owner token.
 ///
 /// Reads the nodes on request, at most once every five seconds. During a long listing of locks, serves the previous one.
-/// Once a minute, runs the checks of
-/// `quorlock doctor`. Takes only its trial lock; writes keys that expire within ten seconds. Ends with Ctrl-C or TERM; with TERM only, if a script
-/// started it with `&`.
+/// Once a minute, runs the checks of `quorlock doctor`. Takes only its trial lock; writes keys that expire within ten seconds. Ends with
+/// Ctrl-C or TERM; with TERM only, if a script started it with `&`.
 ///
 /// On a loopback address, it answers only requests to localhost or to an IP address. This keeps web pages of other sites from reading
 /// it (DNS rebinding).
