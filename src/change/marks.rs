@@ -62,7 +62,14 @@ impl Comparison {
             .iter()
             .map(|node| Member::scan(node.clone(), timeout.clone(), enough_marks))
             .collect();
-        let (members, found): (Vec<_>, Vec<_>) = join_all(scans).await.into_iter().unzip();
+        let (mut members, found): (Vec<_>, Vec<_>) = join_all(scans).await.into_iter().unzip();
+        if let Err(fault) = require_one_set(&members) {
+            for member in &mut members {
+                member.data = None;
+                member.outcome.fault = Some(fault.clone());
+            }
+            return (Comparison { members }, Vec::new());
+        }
         (Comparison { members }, keys_of(&missing_by_node(&found)))
     }
 
@@ -71,6 +78,35 @@ impl Comparison {
         let reads: Vec<_> = self.members.iter_mut().map(|member| member.read(keys)).collect();
         missing_by_node(&join_all(reads).await)
     }
+}
+
+/// Fails if clients have used two of the nodes only in lists without a common address. A mark from another set would make this set
+/// skip work that it has never done. A new server has no list yet, and fits any set.
+fn require_one_set(members: &[Member]) -> Result<(), Fault> {
+    let reached = members.iter().filter_map(|member| member.data.as_ref());
+    let used: Vec<_> = reached.filter(|data| !data.state.used_lists.is_empty()).collect();
+    for one in &used {
+        let addresses = one.state.used_lists.concat();
+        for other in &used {
+            if !other
+                .state
+                .used_lists
+                .iter()
+                .flatten()
+                .any(|address| addresses.contains(address))
+            {
+                let message = format!(
+                    "{} and {} serve different sets of nodes, so nothing was copied: check the list of nodes",
+                    one.node.name(),
+                    other.node.name()
+                );
+                return Err(Fault::Server {
+                    message: message.into(),
+                });
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns the keys of several nodes' marks, each once.

@@ -17,6 +17,8 @@ use crate::sys::timer::timeout;
 
 /// How many completion marks one request reads by their keys, or writes.
 pub(super) const MARKS_PER_REQUEST: usize = 200;
+/// A sample visits about 100,000 keys at most, because the exporter takes one every minute.
+const MAX_SAMPLE_PAGES: usize = 500;
 
 /// A node's largest fencing counter, and its completion marks.
 pub(super) type Exported = Result<(u64, Vec<StoredMark>), Fault>;
@@ -43,14 +45,15 @@ pub(super) struct NodeData {
 }
 
 impl NodeData {
-    /// Scans the node: all of it, or until `enough_marks` are found.
+    /// Scans the node: all of it, or a sample that ends once `enough_marks` are found.
     pub(super) async fn export(&self, enough_marks: Option<usize>) -> Exported {
         let connection = self.node.delivery().connection;
         let mut floor = self.state.min_fencing_counter;
         let mut marks = Vec::new();
+        let mut pages = 0;
         let mut cursor = Cursor::start();
         while let Some(from) = cursor.position()
-            && enough_marks.is_none_or(|enough| marks.len() < enough)
+            && enough_marks.is_none_or(|enough| marks.len() < enough && pages < MAX_SAMPLE_PAGES)
         {
             let request = self.node.admin().export(self.state.memory, from);
             let page = self.timeout.apply(request).await?;
@@ -62,6 +65,7 @@ impl NodeData {
                 .filter(|counter| counter.saturating_sub(self.state.clock) < TEN_YEARS);
             floor = plausible.fold(floor, u64::max);
             marks.extend(page.marks);
+            pages += 1;
             cursor.advance(page.next)?;
         }
         // A reconnect may mean that the server has restarted. A `SCAN` cursor is not valid across a restart, so keys may

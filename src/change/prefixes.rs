@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use super::acceptors::Acceptors;
 use super::survey::Survey;
 use crate::node::Fault;
+use crate::node::scan::Cursor;
 use crate::options::RECORD_SUFFIX;
 
 /// Returns the other key prefixes that clients have used on a reachable node, and the nodes whose search failed. Each
@@ -44,14 +45,12 @@ async fn prefixes_on(acceptors: &Acceptors, address: &str) -> Result<Vec<Arc<str
     let node = acceptors.node(address)?;
     let pattern = format!("*{RECORD_SUFFIX}");
     let mut prefixes = Vec::new();
-    let mut next = Some(0);
-    while let Some(cursor) = next {
-        let page = acceptors
-            .with_timeout(node.admin().scan(&pattern, cursor))
-            .await?;
+    let mut cursor = Cursor::start();
+    while let Some(from) = cursor.position() {
+        let page = acceptors.with_timeout(node.admin().scan(&pattern, from)).await?;
         let found = page.keys.iter().filter_map(|key| key.strip_suffix(RECORD_SUFFIX));
         prefixes.extend(found.map(Arc::from));
-        next = page.next;
+        cursor.advance(page.next)?;
     }
     Ok(prefixes)
 }

@@ -220,3 +220,15 @@ async fn doctor_reads_a_sample_and_ignores_expiring_marks() {
     let reads = calls(&nodes[0], "get").await;
     assert!(reads < 5_000, "{reads}");
 }
+
+#[tokio::test]
+async fn marks_are_not_copied_between_sets() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let urls = testbed.urls();
+    assert!(runs(&urls[..1], "--once-for 1 job").await);
+    assert!(runs(&urls[1..2], "job").await);
+    let said = ends(&urls, "members copy-marks", 69).await;
+    assert!(said.contains("serve different sets"), "{said}");
+    assert_eq!(lacking(&urls).await, [""; 0]);
+    assert!(runs(&urls[1..2], "--once-for 1 job").await);
+}

@@ -10,8 +10,8 @@ use crate::args::Members;
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
 use crate::output::format::counted;
-use crate::output::out;
 use crate::output::report::{Report, escape_control_characters};
+use crate::output::{out, scanning};
 
 pub(super) async fn copy_marks(arguments: &Members, report: &Report) -> Result<u8, Failure> {
     if has_options_of_a_change(arguments) {
@@ -21,10 +21,7 @@ pub(super) async fn copy_marks(arguments: &Members, report: &Report) -> Result<u
     }
     let existing = &arguments.existing;
     let redlock = nodes::connect_to_all(existing, None, existing.nodes.connect_timeout).await?;
-    report.progress(Some((0, 1, "completion marks")));
-    let outcomes = redlock.copy_marks().await;
-    report.progress(None);
-    report.flush();
+    let outcomes = scanning::show(report, redlock.copy_marks()).await;
     out::print(report, || document(&outcomes), || text(&outcomes))?;
     if !is_complete(&outcomes) {
         return Err(Failure::new(
