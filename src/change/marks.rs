@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use super::node_data::{MARKS_PER_REQUEST, NodeData, RequestTimeout};
 use crate::node::{Fault, StoredMark};
 use crate::options::DONE_SUFFIX;
+use crate::protocol::set::restart_guard::Window;
 use crate::redis::scripts::marks::backup_number;
 use crate::request::{Nodes, Voter};
 use crate::schedule::notes::is_note;
@@ -21,6 +22,8 @@ use crate::schedule::notes::is_note;
 pub struct CopiedMarks {
     /// The node's name: an address without credentials.
     pub node: Arc<str>,
+    /// How many marks the node had before.
+    pub found: usize,
     /// How many [completion marks](crate::docs::glossary) were copied to the node.
     pub copied: usize,
     /// Why the node could not be read or written. It may then still lack marks, or have marks that the other nodes lack.
@@ -30,6 +33,7 @@ pub struct CopiedMarks {
 /// Gives each member the marks that it lacks. A node that fails does not stop the others.
 pub(crate) async fn copy(nodes: Nodes, timeout: RequestTimeout) -> Vec<CopiedMarks> {
     let (mut comparison, mut keys) = Comparison::scan(&nodes, &timeout, None).await;
+    comparison.copy_window().await;
     // A node parses a backup once for a run of its marks.
     keys.sort_by_cached_key(|key| backup_number(key));
     for page in keys.chunks(MARKS_PER_REQUEST) {
@@ -71,6 +75,28 @@ impl Comparison {
             return (Comparison { members }, Vec::new());
         }
         (Comparison { members }, keys_of(&missing_by_node(&found)))
+    }
+
+    /// Gives the guard window to the members that lack it, as the heartbeat of a client that takes locks would (M8).
+    async fn copy_window(&mut self) {
+        let stored = self
+            .members
+            .iter()
+            .filter_map(|member| member.data.as_ref()?.state.window);
+        let Some(window) = stored.reduce(Window::strictest) else {
+            return;
+        };
+        for member in &mut self.members {
+            if let Some(data) = &member.data
+                && data.state.window.is_none()
+            {
+                member.outcome.fault = data
+                    .timeout
+                    .apply(data.node.admin().store_window(window))
+                    .await
+                    .err();
+            }
+        }
     }
 
     /// Reads these keys on all members. Returns for each member the marks that it lacks; none if it cannot be read.
@@ -140,6 +166,7 @@ impl Member {
         let scanned = Member::export(node, timeout, enough_marks).await;
         let outcome = CopiedMarks {
             node: name,
+            found: scanned.as_ref().map_or(0, |(_, marks)| marks.len()),
             copied: 0,
             fault: scanned.as_ref().err().cloned(),
         };

@@ -239,6 +239,7 @@ impl Redlock {
 
     /// Copies the [completion marks](crate::docs::glossary) under the key prefix to each node that lacks them. Call it after a node has
     /// lost its data or has got a new server: scheduled work runs again once no node has its mark. The copies expire with the originals.
+    /// A node that lacks the stored guard window gets that, too.
     ///
     /// Needs the ACL permission `+scan`, and scans all keys of each node. Locks keep working meanwhile. Returns the outcome for each
     /// node. A node that fails, or is silent for five seconds, does not stop the others: repeat the call until none has a fault.

@@ -104,6 +104,18 @@ struct ClientEntry {
     further_nodes: FurtherNodes,
 }
 
+impl ClientEntry {
+    /// Returns whether the client has ended, and an operator has shortened its registration. A shared registration does not name
+    /// its clients, so their descriptions keep the old expiry.
+    fn was_cut_short(&self, registered: &[(View, Duration)]) -> bool {
+        let needed = self.window.unwrap_or_default().saturating_sub(self.age);
+        let is_covered = registered
+            .iter()
+            .any(|(view, remaining)| *view == self.view && *remaining >= needed);
+        self.age > MAX_HEARTBEAT_AGE && !is_covered
+    }
+}
+
 /// The registrations on one node, and the descriptions of their clients.
 struct NodeRegistrations {
     /// Each registered view, and the time until its registration expires.
@@ -231,10 +243,12 @@ async fn query_node(
     let Value::List(entries) = with_timeout(request_timeout, read).await? else {
         return Err(malformed_reply());
     };
-    Ok(NodeRegistrations {
-        lists: parse_lists(&key, &entries)?,
-        clients: clients(&mut connection, prefix, request_timeout).await,
-    })
+    let lists = parse_lists(&key, &entries)?;
+    let mut clients = clients(&mut connection, prefix, request_timeout).await;
+    if let Ok(clients) = &mut clients {
+        clients.retain(|client| !client.was_cut_short(&lists));
+    }
+    Ok(NodeRegistrations { lists, clients })
 }
 
 async fn with_timeout<T>(

@@ -17,8 +17,6 @@ use crate::support::{ends, json};
 async fn logging(nodes: usize, policy: &str) -> Testbed {
     let testbed = Testbed::builder()
         .nodes(nodes)
-        .arg("appendonly", "yes")
-        .arg("appendfsync", "no")
         .arg("auto-aof-rewrite-percentage", "0")
         .arg("maxmemory-policy", policy);
     testbed.start().await.unwrap()

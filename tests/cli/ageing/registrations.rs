@@ -48,3 +48,16 @@ async fn bloated_nodes_recover_with_one_node_down() {
     holder.close_input();
     assert_eq!(holder.end().await.0, Some(0));
 }
+
+#[tokio::test]
+async fn a_forced_window_forgets_ended_clients() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    ends(&urls, "run job -- true", 0).await;
+    remains::ended_clients(&testbed.nodes()[0], 3).await;
+    ends(&urls, "run job -- true", 0).await;
+    assert!(ends(&urls, "members", 0).await.contains("step on ci"));
+    ends(&urls, "window --force 30s", 0).await;
+    let said = ends(&urls, "members", 0).await;
+    assert!(!said.contains("step on ci"), "{said}");
+}

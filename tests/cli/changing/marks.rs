@@ -232,3 +232,16 @@ async fn marks_are_not_copied_between_sets() {
     assert_eq!(lacking(&urls).await, [""; 0]);
     assert!(runs(&urls[1..2], "--once-for 1 job").await);
 }
+
+#[tokio::test]
+async fn a_new_server_gets_the_guard_window() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let urls = testbed.urls();
+    ends(&urls, "window 10m", 0).await;
+    let node = &testbed.nodes()[0];
+    node.restart(Data::Wipe).await.unwrap();
+    let said = ends(&urls, "members copy-marks", 0).await;
+    assert!(said.contains("found no completion marks on 3 nodes"), "{said}");
+    let record = get(node, "quorlock:#set#views").await.unwrap();
+    assert!(record.contains(" 600000 600000 "), "{record}");
+}

@@ -79,8 +79,17 @@ fn text(outcomes: &[CopiedMarks]) -> String {
             let _ = writeln!(text, "{}", escape_control_characters(&line));
         }
     }
-    if is_complete(outcomes) {
-        text += "every node has all completion marks\n";
+    if !is_complete(outcomes) {
+        return text;
+    }
+    let nodes = counted(outcomes.len(), "node");
+    if outcomes.iter().all(|outcome| outcome.found == 0) {
+        let _ = writeln!(
+            text,
+            "found no completion marks on {nodes}: if you expect some, check the nodes and the key prefix"
+        );
+    } else {
+        let _ = writeln!(text, "compared {nodes}: each has all completion marks");
     }
     text
 }
