@@ -54,6 +54,9 @@ pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").int
 /// Registers a client's view on a node, and returns the views of other clients (M4).
 pub(crate) static VIEWS: Script =
     Script::new(|| with_modules!("views.lua", "registrations", "stored", "backup_sweep", "backup").into());
+/// Sweeps the backups of a full node that refuses a new incarnation record (L7).
+pub(crate) static MAKE_ROOM: Script =
+    Script::new(|| with_modules!("make_room.lua", "backup_sweep", "backup", "stored").into());
 /// Shortens the expiry of registrations (M4).
 pub(crate) const SHORTEN: &str = with_modules!("shorten.lua", "registrations", "stored");
 /// Withdraws or shares the registrations of a client that shuts down (M4).

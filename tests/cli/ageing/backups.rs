@@ -50,14 +50,14 @@ async fn a_change_writes_each_mark_once() {
 
 #[tokio::test]
 async fn a_new_client_sweeps_a_full_server() {
-    let check = async |policy: &str| {
+    let check = async |policy: &str, appendonly: &str| {
         let testbed = logging(1, "volatile-lru").await;
         let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
         ends(&urls, "window --force 3s", 0).await;
         remains::events(node, "kept", 5_000, WEEK_MS).await;
         remains::evict_marks(node).await;
         remains::events(node, "expired", 40_000, -1).await;
-        tell(node, &["CONFIG", "SET", "appendonly", "no"]).await;
+        tell(node, &["CONFIG", "SET", "appendonly", appendonly]).await;
         let limit = (number(node, "used_memory").await - 1_000_000).to_string();
         tell(node, &["CONFIG", "SET", "maxmemory-policy", policy]).await;
         tell(node, &["CONFIG", "SET", "maxmemory", &limit]).await;
@@ -72,6 +72,10 @@ async fn a_new_client_sweeps_a_full_server() {
         eventually("no expired copy is left", async || copies(":expired#").await == 0).await;
         assert_eq!(copies(":kept#").await, 5_000);
     };
-    // An operator may have followed the doctor's advice in the meantime.
-    tokio::join!(check("volatile-lru"), check("noeviction"));
+    // An operator may have followed the doctor's advice in the meantime. A new durability, like a restart, needs a new record.
+    tokio::join!(
+        check("volatile-lru", "yes"),
+        check("noeviction", "yes"),
+        check("volatile-lru", "no")
+    );
 }

@@ -150,7 +150,6 @@ async fn run_each_command(urls: &[String], running: &[TestNode], scale: usize) {
         (&format!("release {handle}"), 0),
         ("run job -- true", 0),
         ("run --once-for=event-7 webhooks -- false", 0),
-        ("hold job", 0),
         ("wait --no-wait service", 75),
         ("leader service", 0),
         ("show service", 0),
@@ -167,6 +166,10 @@ async fn run_each_command(urls: &[String], running: &[TestNode], scale: usize) {
     assert!(code != 0 && !said.contains("in time"), "{said}");
     let (_, said) = tool(urls, "doctor").await;
     assert!(said.contains(" on 3 nodes"), "{said}");
+    let mut hold = Running::start(with(urls, &["hold", "job"]));
+    hold.line().await;
+    hold.close_input();
+    assert_eq!(hold.end().await.0, Some(0));
     watch(urls).await;
     leader.close_input();
     assert_eq!(leader.end().await.0, Some(0));

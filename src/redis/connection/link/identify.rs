@@ -14,7 +14,7 @@ use crate::options::RECORD_SUFFIX;
 use crate::protocol::set::incarnation::{Continuity, Durability, IncarnationId, Process, Record};
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::{commands, finding::Finding, settings};
-use crate::redis::scripts::RECORD;
+use crate::redis::scripts::{MAKE_ROOM, RECORD};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
@@ -289,6 +289,10 @@ async fn read_or_swap(
         if matches!(refusal, Fault::NoPermission { .. }) && !rules.is_empty() {
             return Err(fault::lacking(&rules.join(" ")));
         }
+    }
+    if matches!(reply, Err(Fault::OutOfMemory)) {
+        // This connection fails either way, but a later one may find room.
+        let _ = connection.ask(MAKE_ROOM.by_text(&keys, &[])).await;
     }
     let Value::List(parts) = reply.map_err(fault::of_first_script)? else {
         return Err(malformed_reply());
