@@ -163,7 +163,8 @@ async fn run_each_command(urls: &[String], running: &[TestNode], scale: usize) {
         ends(urls, line, code).await;
     }
     let (code, said) = tool(urls, "init --yes").await;
-    assert!(code != 0 && !said.contains("in time"), "{said}");
+    // `init` needs all nodes.
+    assert_eq!(code, if running.len() == urls.len() { 0 } else { 69 }, "{said}");
     let (_, said) = tool(urls, "doctor").await;
     assert!(said.contains(" on 3 nodes"), "{said}");
     let mut hold = Running::start(with(urls, &["hold", "job"]));
