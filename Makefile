@@ -78,6 +78,7 @@ lint: ## formats, linters, licences, and that released programs compile
 	ruff check --no-cache --target-version py311 scripts
 	mypy --strict --cache-dir /dev/null scripts/*.py scripts/kubernetes/*.py
 	$(CARGO) deny check licenses bans sources
+	python3 scripts/notices.py >/dev/null
 
 docs: ## the documentation, without warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --features blocking,cli,metrics,mock,postgres,serde,sqlx,tls

@@ -54,6 +54,7 @@ jobs:
           name=quorlock-$GITHUB_REF_NAME-$(rustc --print host-tuple)
           mkdir "$name"
           cp target/release/quorlock README.md CHANGELOG.md LICENSE-* "$name"
+          python3 scripts/notices.py >"$name/THIRD-PARTY-NOTICES"
           tar -czf "$name.tar.gz" "$name"
       - uses: actions/upload-artifact@v6
         with:

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quorlock::mock::Mock;
-use quorlock::{Calendar, CalendarUnit, LossReason, Period, RunError};
+use quorlock::mock::server::Resp;
+use quorlock::simulation::lock_script::record_key;
+use quorlock::{AttachError, Calendar, CalendarUnit, LossReason, Period, RunError};
 use tokio::time::{Instant, sleep};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -187,4 +189,30 @@ fn owner_token_shows_its_value_only_in_display() {
     let owner = quorlock::node::OwnerToken::from(7);
     assert_eq!(owner.to_string(), owner.value());
     assert_eq!(format!("{owner:?}"), "OwnerToken(..)");
+}
+
+/// A cell bounds a token exactly only for a few seconds, which the paused clock does not use up.
+#[tokio::test(start_paused = true)]
+async fn the_table_rejects_an_unissued_token_and_stays_unchanged() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    let detached = redlock.lock("job").acquire().await.unwrap().detach().unwrap();
+    let issued = detached.fencing_token().unwrap().get();
+    // A repair would raise this node's counter to the token.
+    assert_eq!(mock.nodes()[0].command(&[b"DEL", b"quorlock:job"]), Resp::Integer(1));
+    let read = |key: &str| mock.nodes().map(|node| node.command(&[b"GET", key.as_bytes()]));
+    let table = record_key().replace("#node", "#counters:1#views");
+    let tables = read(&table);
+    assert!(!tables.contains(&Resp::Nil));
+
+    let other = mock.connect().await.unwrap();
+    for token in [issued + 1, issued + 1_000_000_000_000_000] {
+        let mistyped = detached.to_string().replace(&issued.to_string(), &token.to_string());
+        let error = other.attach(&mistyped.parse().unwrap()).await.unwrap_err();
+        assert!(matches!(error, AttachError::NotIssued { .. }), "{error}");
+        assert_eq!(read(&table), tables);
+        assert_eq!(read("quorlock:job#fence"), [Resp::Nil, Resp::Nil, Resp::Nil]);
+        assert_eq!(read("quorlock:job")[0], Resp::Nil);
+    }
+    assert!(other.attach(&detached).await.is_ok());
 }

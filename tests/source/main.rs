@@ -1,6 +1,7 @@
 //! Tests that read the source, and run none of it.
 
 mod documents;
+mod filters;
 mod log_targets;
 mod mutants;
 mod purity;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use common::log::Log;
 use common::{PATIENCE, eventually};
 use quorlock::Redlock;
+use quorlock::node::Fault;
 use quorlock::testbed::{Data, Testbed};
 
 #[tokio::test]
@@ -54,4 +55,40 @@ async fn outage_is_one_warning_and_its_end_one_info() {
     ] {
         assert_eq!(log.lines(level, words), count, "{words}: {all}");
     }
+}
+
+#[tokio::test]
+async fn restart_guard_is_explained_briefly() {
+    let testbed = Testbed::start(3).await.unwrap();
+    for node in testbed.nodes() {
+        node.restart(Data::Wipe).await.unwrap();
+    }
+    let (log, _guard) = Log::start();
+    let builder = Redlock::builder().urls(testbed.urls()).connect_timeout(PATIENCE);
+    let redlock = builder
+        .guard_window(Duration::from_secs(300))
+        .connect()
+        .await
+        .unwrap();
+    let has_warned = async || log.lines("WARN", "(restart guard)") > 0;
+    eventually("the guard is logged", has_warned).await;
+    let is_guarded = async || {
+        redlock
+            .nodes()
+            .iter()
+            .all(|node| matches!(node.left_out, Some(Fault::Restarted { .. })))
+    };
+    eventually("all nodes are in their guard", is_guarded).await;
+    let error = redlock.lock("job").try_acquire().await.unwrap_err();
+    let text = error.to_string();
+    assert_eq!(error.kind(), "no_quorum");
+    assert!(
+        text.starts_with("\"job\" was not locked") && text.len() < 300,
+        "{text}"
+    );
+    assert!(
+        log.lines("WARN", "guard: a node was started") > 0,
+        "{}",
+        log.text()
+    );
 }

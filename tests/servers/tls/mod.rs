@@ -483,3 +483,11 @@ async fn provider_that_the_application_has_installed_is_used() {
     .await;
     assert!(RANDOM.0.load(SeqCst));
 }
+
+#[tokio::test]
+async fn a_server_may_offer_only_tls_1_2() {
+    let builder = Testbed::builder().nodes(1).arg("tls-protocols", "TLSv1.2");
+    let servers = Encrypted::start_on(builder, &server("127.0.0.1"), false).await;
+    let tls = TlsOptions::new().ca_pem(servers.authority.pem());
+    works(&servers.connect(&tls).await.unwrap()).await;
+}

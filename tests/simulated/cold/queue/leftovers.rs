@@ -41,7 +41,7 @@ fn after_all_were_cancelled() {
 
 #[test]
 fn after_tasks_of_one_client_were_cancelled_at_any_moment() {
-    run((3, 60), |seed, ledger| {
+    run((6, 60), |seed, ledger| {
         let mut room = Room::new(seed, ledger, Kind::of(seed), DEFAULT_TTL);
         for client in 0..12 {
             room.add_cancelled_tasks(Rng::with_seed(seed * 12 + client));

@@ -1,5 +1,7 @@
 //! A busy lock passes on in one round trip, and a fault during a parked request leaves no key behind (P).
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::future::pending;
 use std::pin::pin;
 
@@ -307,7 +309,7 @@ fn a_node_that_may_evict_parks_nothing() {
 
 #[test]
 fn a_fault_during_a_parked_request_leaves_no_key() {
-    run((7, 140), |seed, ledger| {
+    run((14, 140), |seed, ledger| {
         let (mut room, parked, last) = with_parked_waiter(seed, ledger);
         let world = &mut room.world;
         world.take_images();
@@ -342,5 +344,36 @@ fn a_fault_during_a_parked_request_leaves_no_key() {
             room.world.pass(DEFAULT_TTL);
         }
         assert_eq!((keys(&mut room), parked_requests(&mut room)), (0, 0));
+    });
+}
+
+#[test]
+fn a_minimum_hold_counts_from_the_parked_grant() {
+    const WORK: u64 = 150;
+    const MIN_HOLD: u64 = 1_000;
+    run((1, 3), |seed, ledger| {
+        let mut room = room(seed, ledger);
+        let arrival = room.world.now + 1_000;
+        room.add_waiter_at(arrival);
+        let granted = Rc::new(Cell::new(0));
+        for (later, min_hold) in [(20, 0), (40, MIN_HOLD)] {
+            let granted = granted.clone();
+            room.start(async move |host, redlock| {
+                assert!(redlock.lock(NAME).within(ms(100)).acquire().await.is_err());
+                sleep(ms(arrival + later - host.now())).await;
+                let lease = redlock.lock(NAME).forever().acquire().await.unwrap();
+                granted.set(host.now());
+                lease.min_hold(ms(min_hold)).unwrap();
+                sleep(ms(WORK)).await;
+            });
+        }
+        let last = room.add_waiter_at(arrival + 60);
+        room.world.pass(1_500);
+        room.release();
+        room.world.pass(WORK);
+        assert_eq!(parked_requests(&mut room), NODES);
+        room.serve(&[last]);
+        let held = room.grants().last().unwrap().from - granted.get();
+        assert!((MIN_HOLD - ROUND_TRIP..MIN_HOLD + WORK).contains(&held), "{held}");
     });
 }

@@ -89,7 +89,7 @@ fn expiry_wakes_watcher() {
 
 #[test]
 fn watchers_do_not_slow_waiters() {
-    run((1, 4), |seed, ledger| {
+    run((2, 4), |seed, ledger| {
         let [alone, watched] = [0, 3].map(|clients| grants_of_busy_lock(seed, ledger.clone(), clients));
         assert!(
             watched * 100 >= alone * 97,
@@ -101,7 +101,6 @@ fn watchers_do_not_slow_waiters() {
 /// Returns the grants of a busy lock in three seconds, while the watchers of these clients come back after each holder.
 fn grants_of_busy_lock(seed: u64, ledger: SharedLedger, clients: usize) -> usize {
     let mut room = Room::new(seed, ledger, Kind::Lock, DEFAULT_TTL);
-    // The first seed is part of `make test`. With its distant nodes, there are fewer grants to simulate.
     room.latencies = match seed {
         0 => vec![Latency::Constant(6); NODES],
         _ => Vec::new(),
