@@ -4,6 +4,7 @@
 use std::net;
 use std::ops::Deref;
 use std::panic::catch_unwind;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, JoinHandle};
@@ -12,8 +13,10 @@ use std::time::Duration;
 use futures_util::future::FutureExt;
 use tokio::net::UdpSocket;
 use tokio::runtime::{Builder, Handle, RuntimeFlavor};
+use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::mutex::lock;
 use super::supervisor::{Supervision, Supervisor};
 
 /// Why a client cannot use the current runtime.
@@ -133,7 +136,7 @@ impl Runtime {
     #[cfg(feature = "blocking")]
     pub(crate) fn join(&self) {
         let own = self.0.own_thread.as_ref();
-        if let Some(thread) = own.and_then(|own| super::mutex::lock(&own.thread).take()) {
+        if let Some(thread) = own.and_then(|own| lock(&own.thread).take()) {
             // If the thread panicked, the panic hook has already reported it.
             let _ = thread.join();
         }
@@ -187,6 +190,26 @@ impl<F: Fn()> Drop for ShutdownGuard<F> {
     fn drop(&mut self) {
         self.has_ended.store(true, SeqCst);
         (self.on_end)();
+    }
+}
+
+/// Tells whether a runtime that ends has dropped its last task. tokio has no query for this, but fires all timers right afterwards.
+#[derive(Clone)]
+pub(crate) struct EndOfTasks(Arc<Mutex<Pin<Box<Sleep>>>>);
+
+impl EndOfTasks {
+    pub(crate) fn of(runtime: &Runtime) -> EndOfTasks {
+        const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
+        let _entered = runtime.enter();
+        let mut timer = Box::pin(tokio::time::sleep(YEAR));
+        // A reset registers the timer. A poll would do so too, but panics if the runtime has ended.
+        let deadline = timer.deadline();
+        timer.as_mut().reset(deadline);
+        EndOfTasks(Arc::new(Mutex::new(timer)))
+    }
+
+    pub(crate) fn has_passed(&self) -> bool {
+        lock(&self.0).is_elapsed()
     }
 }
 

@@ -12,6 +12,7 @@ use crate::change::{self, CopiedMarks, RequestTimeout};
 use crate::error::{AttachError, ReleaseOutcome};
 use crate::lock::acquire::attach::Attach;
 use crate::lock::inspect::{Inspection, Inspector, Locks, NodeMarks};
+use crate::lock::lease::shared::SharedLease;
 use crate::lock::lease::{DetachedLease, Lease};
 use crate::node::votes::Votes;
 use crate::node::{Fault, Holder, OwnerToken};
@@ -305,6 +306,15 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe, but the nodes may already have extended the lock.
     pub async fn attach(&self, detached: &DetachedLease) -> Result<Lease, AttachError> {
+        self.attach_after(detached, None).await
+    }
+
+    /// Attaches a handle. `predecessor` is the handle's lease, if this process still holds that lease (L10).
+    pub(super) async fn attach_after(
+        &self,
+        detached: &DetachedLease,
+        predecessor: Option<&SharedLease>,
+    ) -> Result<Lease, AttachError> {
         if self.inner.defaults().only_observes {
             return Err(AttachError::Observer);
         }
@@ -313,7 +323,9 @@ impl Redlock {
             fencing: detached.token.is_some(),
             ..self.inner.defaults()
         };
-        self.prepare_attach(detached, &options).await?.attach().await
+        let mut attach = self.prepare_attach(detached, &options).await?;
+        attach.predecessor = predecessor;
+        attach.attach().await
     }
 
     /// Releases a lease that was [detached](Lease::detach), here or in another process. The handle's TTL and fencing token are ignored.
@@ -357,6 +369,7 @@ impl Redlock {
             key,
             settings,
             detached,
+            predecessor: None,
         })
     }
 

@@ -29,7 +29,8 @@ pub struct NotDrained {
 
 fn describe(resources: &[Arc<str>]) -> String {
     if resources.is_empty() {
-        return "all holders have stopped, but a node has not confirmed that their keys are deleted"
+        return "all holders have stopped, but a node has not confirmed that their keys are deleted; a lock is free \
+                once a quorum has deleted its key, or else within its TTL"
             .to_owned();
     }
     let mut names: Vec<_> = resources
@@ -55,13 +56,17 @@ impl Redlock {
     ///
     /// That also holds for blocking work that outlasts `limit` and the runtime: a thread of the client then renews its lease, and
     /// releases the lock when the lease is dropped. Move the [`Lease`](crate::Lease) into that work. A task that owns the lease ends with
-    /// the runtime, and its lock then expires.
+    /// the runtime, and its lock then expires. So does the lock of work that ends just while the runtime drops its tasks.
+    ///
+    /// That thread connects anew. If the nodes admit no new client in time, the lease is lost at its deadline. A client with its
+    /// [`own_thread`](crate::RedlockBuilder::own_thread) keeps its connections instead.
     ///
     /// The lock is held throughout, so `run` returns what the work returns. Work that stops early must say so with an error: `Ok`
     /// marks a period as done.
     ///
     /// # Errors
-    /// [`NotDrained`] names the leases that remain at the limit.
+    /// [`NotDrained`] names the leases that remain at the limit. It names none if only a deletion is unconfirmed, as when one node
+    /// hangs. That needs no action.
     ///
     /// # Cancel safety
     /// Cancel safe; the request to stop stays.

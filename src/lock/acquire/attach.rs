@@ -49,6 +49,8 @@ pub(crate) struct Attach<'a> {
     pub(crate) key: Arc<str>,
     pub(crate) settings: LockSettings,
     pub(crate) detached: &'a DetachedLease,
+    /// The handle's lease, if it was never detached (L10). While it is held, the attach is one of its renewals, so G6 does not apply.
+    pub(crate) predecessor: Option<&'a SharedLease>,
 }
 
 /// An extension's replies, and the keys that it was sent for.
@@ -71,7 +73,7 @@ impl Attach<'_> {
         self.check_max_hold(max_until)?;
         // Keeps the key tracked, so that a release during the attach is noticed.
         let own = self.requester();
-        self.check_not_released(&own)?;
+        self.check_not_ended(&own)?;
         let mut note = None;
         let Extended {
             mut requester,
@@ -101,7 +103,7 @@ impl Attach<'_> {
                 &self.detached.resource,
                 &mut round,
                 |_, node| {
-                    (clock.now() < valid_until && !own.tracked().is_given_up())
+                    (clock.now() < valid_until && self.check_not_ended(&own).is_ok())
                         .then(|| requester.repair(node, &settings))
                 },
                 |_, _| (),
@@ -114,7 +116,7 @@ impl Attach<'_> {
                 Extended { requester, round } = self.extend().await;
             }
         }
-        self.check_not_released(&own)?;
+        self.check_not_ended(&own)?;
         let mut votes = round.votes();
         match round.tally().standing() {
             HoldVerdict::Confirmed => {}
@@ -201,11 +203,15 @@ impl Attach<'_> {
     }
 
     /// Fails if this client has begun to delete the keys. Such a deletion may arrive at any time, however many nodes still have the key.
-    fn check_not_released(&self, requester: &Requester) -> Result<(), Lost> {
+    /// Also fails if the predecessor has ended, because a late confirmation or a repair must not revive a lease (E4).
+    fn check_not_ended(&self, requester: &Requester) -> Result<(), Lost> {
         if requester.tracked().is_given_up() {
             return Err(self.lost(LossReason::Released));
         }
-        Ok(())
+        match self.predecessor {
+            Some(lease) if !lease.is_held() => Err(lease.loss()),
+            _ => Ok(()),
+        }
     }
 
     fn check_max_hold(&self, max_until: Option<Moment>) -> Result<(), Lost> {
@@ -219,7 +225,8 @@ impl Attach<'_> {
     async fn extend(&self) -> Extended {
         let mut requester = self.requester();
         requester.set_fencing_token(self.detached.token);
-        let mut round = requester.extend_detached(&self.settings);
+        let may_be_released = !self.predecessor.is_some_and(SharedLease::is_held);
+        let mut round = requester.extend_detached(&self.settings, may_be_released);
         round
             .settle(|tally| tally.standing() != HoldVerdict::Pending)
             .await;
@@ -232,7 +239,8 @@ impl Attach<'_> {
     ///
     /// Every quorum includes a node whose counter reached the real token, during the acquire (F3) or by a repair (E4).
     async fn check_token(&self, nodes: Nodes, votes: Votes) -> Result<(), AttachError> {
-        let Some(token) = self.detached.token else {
+        // A predecessor's token is genuine, even if a promoted server lacks the counter.
+        let Some(token) = self.detached.token.filter(|_| self.predecessor.is_none()) else {
             return Ok(());
         };
         let time = nodes.time();

@@ -8,7 +8,6 @@
 //! pass, no renewal can move it.
 
 use std::sync::atomic::AtomicBool;
-use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, SystemTime};
 
@@ -16,6 +15,7 @@ use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
 use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
+use super::successor::Successor;
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::lock::hold::Hold;
 use crate::node::OwnerToken;
@@ -41,9 +41,6 @@ use crate::sys::spans::Span;
 use crate::sys::timer::sleep_until;
 
 pub(super) const LOG_TARGET: &str = "quorlock::lease::state::ending";
-
-/// How long an owner waits for the release by another client. The process may exit right afterwards (L10).
-const SUCCESSORS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type State = LeaseState<Hold, Nodes>;
 
@@ -76,7 +73,7 @@ pub(crate) struct SharedLease {
     /// The time just before the acquire was sent (A5).
     pub(crate) started: Moment,
     /// `started`, plus the time for which the acquire was parked.
-    held_since: Moment,
+    pub(super) held_since: Moment,
     pub(super) attempts: u32,
     pub(super) waited: Duration,
     pub(super) acquired_at: SystemTime,
@@ -96,8 +93,8 @@ pub(crate) struct SharedLease {
     pub(super) is_detached: AtomicBool,
     /// Whether a task keeps a note for this lease (H7).
     pub(super) has_note: AtomicBool,
-    /// Set once another client renews this lease (L10). The channel closes when that client has released the lock.
-    pub(super) successor: OnceLock<Mutex<Receiver<()>>>,
+    /// Set when the runtime ends, if another client is to renew and release this lease (L10).
+    pub(super) successor: OnceLock<Box<Successor>>,
 }
 
 /// A watchdog that has not started yet. Dropping it cancels the start.
@@ -344,9 +341,11 @@ impl SharedLease {
         let mut state = self.lock();
         let given_up = state.give_up();
         if matches!(given_up, GivenUp::Held(_)) {
+            // Recorded under the mutex, so before the other client can see that the lease has ended.
+            let successor = self.successor.get().filter(|successor| successor.record_end());
             self.announce_end(state);
-            if let Some(released) = self.successor.get() {
-                let _ = lock(released).recv_timeout(SUCCESSORS_RELEASE_TIMEOUT);
+            if let Some(successor) = successor {
+                successor.wait_until_done();
             }
         }
         given_up

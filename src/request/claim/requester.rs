@@ -107,10 +107,11 @@ impl Requester {
 
     /// Sends the extension that attaches a detached lease.
     ///
-    /// The lease may have been released, and a promoted replica may have missed that release. The request carries the guard
+    /// If the lease may have been released, a promoted replica may have missed that release. The request then carries the guard
     /// window: a newly promoted server confirms no attach for that long, by when a stale key has expired (G6).
-    pub(crate) fn extend_detached(&mut self, settings: &LockSettings) -> Round {
-        let round = self.extend(settings, settings.node_budget, settings.guard);
+    pub(crate) fn extend_detached(&mut self, settings: &LockSettings, may_be_released: bool) -> Round {
+        let guard = settings.guard.filter(|_| may_be_released);
+        let round = self.extend(settings, settings.node_budget, guard);
         // The lease's minimum hold counts from this request, so the keys must use the same origin.
         self.started = round.started;
         round

@@ -1,7 +1,7 @@
 //! The node set of one client. It holds the current view and follows operators' changes to it (N2, N13).
 
 use std::future::ready;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
@@ -82,10 +82,21 @@ impl NodeSet {
 
     /// Switches to the newest view that the nodes store, if it is newer than the current one.
     pub(crate) fn learn_from(&self, stored: &[Arc<AgreedView>]) {
-        let mut current = lock(&self.current);
-        let Some(view) = current.view().view_to_follow(stored) else {
-            return;
-        };
+        let current = lock(&self.current);
+        if let Some(view) = current.view().view_to_follow(stored) {
+            self.switch(current, view);
+        }
+    }
+
+    /// Switches to the view that another client with the same configuration has followed, if it is newer than the current one (L10).
+    pub(crate) fn inherit(&self, view: &Arc<AgreedView>) {
+        let current = lock(&self.current);
+        if view.version() > current.version() {
+            self.switch(current, view);
+        }
+    }
+
+    fn switch(&self, mut current: MutexGuard<'_, Nodes>, view: &Arc<AgreedView>) {
         let addresses = view.addresses();
         let connected = self.connector.connect(&addresses, view);
         let conflict = ListConflict::with_agreed(&self.own_list, view);

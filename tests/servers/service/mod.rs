@@ -5,4 +5,5 @@ mod calls;
 mod logs;
 mod restarts;
 mod shutdown;
+mod successor;
 mod thread_locals;

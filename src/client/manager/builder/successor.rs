@@ -10,15 +10,17 @@ use tokio::runtime::Builder;
 
 use super::RedlockBuilder;
 use crate::client::manager::inner::KeepLeases;
-use crate::lock::lease::LeaseHandle;
-use crate::lock::lease::successor::renewed_leases;
+use crate::lock::lease::successor::{Predecessor, predecessors};
 use crate::options::LockOptions;
+use crate::protocol::timeouts::FIRST_HEARTBEAT_DELAY;
 use crate::request::context::Context;
+use crate::sys::runtime::EndOfTasks;
 
 /// Starts the second client when it is dropped, unless no lease is left.
 struct AtRuntimeEnd {
     context: Context,
     builder: Option<RedlockBuilder>,
+    end_of_tasks: EndOfTasks,
 }
 
 impl RedlockBuilder {
@@ -44,13 +46,20 @@ impl RedlockBuilder {
             },
             slept: self.slept.clone(),
             name: self.name.clone(),
+            // A node that hangs must not use up the leases' time.
+            connect_grace: self.connect_grace.min(FIRST_HEARTBEAT_DELAY),
             owners: None,
             in_memory: None,
             ..*self
         });
         Some(Box::new(move |context| {
             let runtime = context.runtime.clone();
-            runtime.spawn(AtRuntimeEnd { context, builder }.wait_for_leases());
+            let at_end = AtRuntimeEnd {
+                context,
+                builder,
+                end_of_tasks: EndOfTasks::of(&runtime),
+            };
+            runtime.spawn(at_end.wait_for_leases());
         }))
     }
 }
@@ -64,28 +73,36 @@ impl AtRuntimeEnd {
 impl Drop for AtRuntimeEnd {
     fn drop(&mut self) {
         let context = self.context.clone();
-        let Some(builder) = self.builder.take().filter(|_| !context.leases.is_empty()) else {
+        let leases = predecessors(&context, &self.end_of_tasks);
+        let Some(builder) = self.builder.take().filter(|_| !leases.is_empty()) else {
             return;
         };
         // If a step fails, the leases end at their deadlines.
         let _ = thread::Builder::new().name("quorlock".into()).spawn(move || {
             if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
-                runtime.block_on(take_over(builder, &context));
+                runtime.block_on(take_over(builder, &context, leases));
             }
         });
     }
 }
 
-async fn take_over(builder: RedlockBuilder, context: &Context) {
-    let leases = renewed_leases(context);
+async fn take_over(builder: RedlockBuilder, context: &Context, leases: Vec<Predecessor>) {
     // The default budget may be too long for a lease with its own TTL.
-    let Some(budget) = leases.iter().map(LeaseHandle::own_node_budget).min() else {
+    let Some(budget) = leases.iter().map(Predecessor::node_budget).min() else {
         return;
     };
     let Ok(client) = builder.node_budget(budget).watchdog(true).connect_lazy() else {
         return;
     };
-    let attach = async |handle: &_| client.attach(handle).await;
-    join_all(leases.iter().map(|lease| lease.continue_with(&attach))).await;
+    // The configured nodes may have left the set. Only a cluster has further partitions, and its set never changes.
+    client.inner.context.set.inherit(context.nodes().view());
+    let attach = async |handle: &_, lease: &_| client.attach_after(handle, Some(lease)).await;
+    let release = async |handle: &_| drop(client.release_detached(handle).await);
+    join_all(
+        leases
+            .into_iter()
+            .map(|lease| lease.continue_with(&attach, &release)),
+    )
+    .await;
     client.shutdown().await;
 }

@@ -213,6 +213,10 @@ impl LockRequest<One> {
     /// call ignores any [`Scope`](crate::Scope), because two tasks of one scope would both do the work. The work names its error type, as
     /// under [`try_run`](Self::try_run).
     ///
+    /// Finished work also runs again if `quorlock break` has fired its [`cancellation_token`](LeaseHandle::cancellation_token): `Ok` may
+    /// then mean that the work stopped early, so the call sets no mark, and fails with [`RunError::Lost`]. Work that awaits
+    /// [`asked_to_stop`](LeaseHandle::asked_to_stop) decides by its own result.
+    ///
     /// ```no_run
     /// # async fn rebuild() -> std::io::Result<u32> { Ok(0) }
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
