@@ -148,7 +148,8 @@ impl Lease {
             ..lease.settings()
         };
         confirmed.check_min_hold(least)?;
-        lease.keep_for(least);
+        // The time for which the request was parked is no part of the hold.
+        lease.keep_for(least + lease.held_since.since(lease.started));
         Ok(())
     }
 
