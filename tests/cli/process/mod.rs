@@ -1,5 +1,6 @@
 //! The command's processes: signals, the terminal, and their end.
 
+mod container;
 pub(crate) mod interrupts;
 pub(crate) mod losing;
 pub(crate) mod overlapping;

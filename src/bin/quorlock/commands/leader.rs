@@ -16,19 +16,14 @@ use crate::survey::election::{follow, words};
 use crate::survey::lock_text::require_known_format;
 
 pub(crate) async fn leader(arguments: Leader, report: &Report) -> Result<u8, Failure> {
-    let name = &arguments.election;
-    let redlock = nodes::observe_nodes(&arguments.inspected, Some(name)).await?;
-    let election = redlock.election(name);
-
     if arguments.watch {
-        let watched = Signals::listen(&END)?
-            .or(follow(&election, |state: &ElectionState| {
-                print(name, state, report)
-            }))
-            .await;
+        let watched = Signals::listen(&END)?.or(watch(&arguments, report)).await;
         // A signal is the normal way to end `--watch`, so it is not an error.
         return watched.unwrap_or(Ok(())).map(|()| exit::OK);
     }
+    let name = &arguments.election;
+    let redlock = nodes::observe_nodes(&arguments.inspected, Some(name)).await?;
+    let election = redlock.election(name);
     let state = election.state().await.map_err(Failure::usage)?;
     print(name, &state, report)?;
     if state == ElectionState::Unknown {
@@ -39,6 +34,13 @@ pub(crate) async fn leader(arguments: Leader, report: &Report) -> Result<u8, Fai
         ElectionState::Vacant => exit::NO_LEADER,
         _ => exit::NO_QUORUM,
     })
+}
+
+async fn watch(arguments: &Leader, report: &Report) -> Result<(), Failure> {
+    let name = &arguments.election;
+    let redlock = nodes::observe_nodes(&arguments.inspected, Some(name)).await?;
+    let election = redlock.election(name);
+    follow(&election, |state: &ElectionState| print(name, state, report)).await
 }
 
 /// Prints the election's state. Returns `false` if standard output is a closed pipe.

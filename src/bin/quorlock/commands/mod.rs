@@ -28,11 +28,15 @@ mod window;
 
 use crate::args::Command;
 use crate::exit::Failure;
-use crate::exit::end::End;
+use crate::exit::end::{End, exit_as_pid_1_on};
 use crate::output::report::Report;
+use crate::process::signals::{END, is_ignored};
 
 /// Runs a subcommand, and returns how the process should terminate.
 pub(crate) async fn execute(command: Command, report: &Report) -> Result<End, Failure> {
+    if !handles_signals(&command) {
+        exit_as_pid_1_on(END.into_iter().filter(|signal| !is_ignored(*signal)))?;
+    }
     match command {
         Command::Run(run) => run::run(run, report).await,
         Command::Lead(lead) => lead::lead(lead, report).await,
@@ -56,5 +60,21 @@ pub(crate) async fn execute(command: Command, report: &Report) -> Result<End, Fa
         Command::Testbed(testbed) => testbed::testbed(testbed, report).await,
         Command::Completions(completions) => manual::completions(&completions).map(End::Code),
         Command::Man(man) => manual::man(&man).map(End::Code),
+    }
+}
+
+/// Returns whether the subcommand listens for the termination signals before its first wait.
+fn handles_signals(command: &Command) -> bool {
+    match command {
+        Command::Run(_)
+        | Command::Lead(_)
+        | Command::Hold(_)
+        | Command::Acquire(_)
+        | Command::Exporter(_)
+        | Command::Top(_)
+        | Command::Bench(_)
+        | Command::Testbed(_) => true,
+        Command::Leader(leader) => leader.watch,
+        _ => false,
     }
 }

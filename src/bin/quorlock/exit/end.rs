@@ -4,10 +4,12 @@
 //! even with code 130, the script continues. So the CLI re-raises the signal after it has cleaned up.
 
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use rustix::process::{Resource, Rlimit, Signal, getpid, kill_current_process_group, setrlimit};
 
-use crate::exit;
+use crate::exit::{self, Failure};
 
 /// The way in which this process will terminate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +61,20 @@ impl End {
         };
         ExitCode::from(code)
     }
+}
+
+/// Makes each of `signals` end this process with 128+n if it is PID 1, to which the kernel applies no default action. Like that
+/// action, the handler skips all clean-up, so it also works during a blocking call.
+pub(crate) fn exit_as_pid_1_on(signals: impl Iterator<Item = Signal>) -> Result<(), Failure> {
+    if !getpid().is_init() {
+        return Ok(());
+    }
+    for number in signals.map(Signal::as_raw) {
+        let always = Arc::new(AtomicBool::new(true));
+        signal_hook::flag::register_conditional_shutdown(number, exit::by_signal(number).into(), always)
+            .map_err(|error| Failure::system("listen to signals", &error))?;
+    }
+    Ok(())
 }
 
 /// Kills this process with `signal`. Returns only if this process is PID 1, as in a container, because the kernel does

@@ -1,0 +1,74 @@
+//! The tool as a container's first process, to which the kernel delivers only signals that have a handler.
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+
+use crate::one_node;
+use crate::support::{PATIENCE, Running, ends, unshare};
+
+fn start_as_pid_1(urls: &[String], line: &str) -> Running {
+    let mut command = unshare(urls);
+    command.args(["--pid", "--fork", "--mount-proc", "--kill-child"]);
+    command.arg(env!("CARGO_BIN_EXE_quorlock")).args(line.split(' '));
+    command.env("QUORLOCK_CONNECT_TIMEOUT", "2m");
+    Running::start(command)
+}
+
+/// Sends TERM to the child of `unshare`, and checks its exit code.
+async fn ends_on_term(container: Running, line: &str, expected: i32) {
+    let parent = format!("PPid:\t{}\n", container.child.id().unwrap());
+    let child = std::fs::read_dir("/proc").unwrap().flatten().find(|process| {
+        std::fs::read_to_string(process.path().join("status")).is_ok_and(|status| status.contains(&parent))
+    });
+    let pid = child.unwrap().file_name().to_str().unwrap().parse().unwrap();
+    kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
+    let (code, said) = container.end().await;
+    assert_eq!(code, Some(expected), "{line}: {said}");
+}
+
+#[tokio::test]
+async fn term_ends_each_command_that_waits_for_a_node_needs_namespaces() {
+    let testbed = one_node().await;
+    let handle = ends(&testbed.urls(), "acquire -q job", 0).await;
+    for (line, code) in [
+        ("run job -- true", 143),
+        ("lead job -- true", 143),
+        ("hold job", 143),
+        ("acquire job", 143),
+        ("extend HANDLE", 143),
+        ("release HANDLE", 143),
+        ("wait job", 143),
+        ("leader job", 143),
+        ("status", 143),
+        ("doctor", 143),
+        ("init --yes", 143),
+        ("window", 143),
+        ("members", 143),
+        ("members change --to URL", 143),
+        ("members copy-marks", 143),
+        ("show job", 143),
+        ("locks", 143),
+        ("break job", 143),
+        ("bench", 143),
+        ("leader --watch job", 0),
+        ("exporter --listen 127.0.0.1:0", 0),
+        ("top", 0),
+    ] {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("redis://{}", silent.local_addr().unwrap());
+        let line = line
+            .replace("URL", &testbed.urls()[0])
+            .replace("HANDLE", handle.trim());
+        let container = start_as_pid_1(&[url], &line);
+        let _connection = timeout(PATIENCE, silent.accept()).await.expect(&line).unwrap();
+        ends_on_term(container, &line, code).await;
+    }
+}
+
+#[tokio::test]
+async fn term_ends_a_testbed_needs_namespaces() {
+    let mut container = start_as_pid_1(&[], "testbed -n 1");
+    container.line().await;
+    ends_on_term(container, "testbed", 0).await;
+}
