@@ -26,6 +26,14 @@ async fn says(candidate: &mut Running, words: &str) {
     while !candidate.said().await.contains(words) {}
 }
 
+async fn probe_url(candidate: &mut Running) -> String {
+    loop {
+        if let Some((_, url)) = candidate.said().await.split_once("answering probes at ") {
+            return url.trim_end_matches("healthz").to_owned();
+        }
+    }
+}
+
 async fn next_leader(watch: &mut Running) -> Value {
     loop {
         let state: Value = serde_json::from_str(&watch.line().await).unwrap();
@@ -119,11 +127,7 @@ async fn leader_and_standby_are_healthy_with_quorum() {
     for state in ["leading cron", "standing by: cron is led"] {
         let lead = ["lead", "-v", "--listen", "127.0.0.1:0", "cron", "--", "cat"];
         let mut candidate = Running::start(with(&testbed.urls(), &lead));
-        let url = loop {
-            if let Some((_, url)) = candidate.said().await.split_once("answering probes at ") {
-                break url.trim_end_matches("healthz").to_owned();
-            }
-        };
+        let url = probe_url(&mut candidate).await;
         says(&mut candidate, state).await;
         assert_eq!(get(&url, "/healthz").await.0, 200);
         candidates.push((candidate, url));
@@ -148,4 +152,41 @@ async fn leader_and_standby_are_healthy_with_quorum() {
         let names_cause = |line: &str| line.contains(&node.addr().to_string()) && line.contains("refused");
         assert!(status.lines().any(names_cause), "{status}");
     }
+}
+
+#[tokio::test]
+async fn leader_route_follows_the_lease() {
+    let testbed = crate::one_node().await;
+    let urls = testbed.urls();
+    let start = || {
+        let mut lead = with(&urls, &["lead", "-v", "--listen=127.0.0.1:0", "--kill-after=14s"]);
+        lead.args(["cron", "--", "sh", "-c", "trap '' TERM; echo started; cat"]);
+        Running::start(lead)
+    };
+    let status = async |url: &str| get(url, "/leader").await.0;
+    let mut first = start();
+    let first_url = probe_url(&mut first).await;
+    eventually("the first leads", async || status(&first_url).await == 200).await;
+    let mut second = start();
+    let second_url = probe_url(&mut second).await;
+    says(&mut second, "standing by").await;
+    assert_eq!(status(&second_url).await, 503);
+
+    first.close_input();
+    assert_eq!(first.end().await.0, Some(0));
+    eventually("the second leads", async || status(&second_url).await == 200).await;
+
+    // The command ignores TERM, so it outlives this loss.
+    assert_eq!(second.line().await, "started");
+    let shown = json(&urls, &["show", "cron"]).await;
+    let owner = shown["owner"].as_str().unwrap();
+    let (_rival, _) = tokio::join!(crate::support::holder(&urls, "cron"), async {
+        eventually("the rival waits", async || {
+            json(&urls, &["show", "cron"]).await["waiters"][0].is_object()
+        })
+        .await;
+        json(&urls, &["break", "--now", "--owner", owner, "cron"]).await
+    });
+    says(&mut second, "lost").await;
+    assert_eq!(status(&second_url).await, 503);
 }

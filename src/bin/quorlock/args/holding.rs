@@ -99,8 +99,8 @@ pub(crate) struct Lead {
     pub(crate) name: Option<String>,
     #[command(flatten)]
     pub(crate) contender: Contender,
-    /// Answer HTTP probes at /healthz on this address. The status is 200 while a quorum of nodes is in reach, whether this process
-    /// leads or stands by, and otherwise 503
+    /// Answer HTTP probes on this address. /healthz has the status 200 while a quorum of nodes is in reach, and /leader while this
+    /// process leads. Otherwise the status is 503
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_listen_address)]
     pub(crate) listen: Option<SocketAddr>,
     #[command(flatten)]

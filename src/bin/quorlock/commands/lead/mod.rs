@@ -8,7 +8,8 @@ mod health;
 use std::future::pending;
 use std::time::Duration;
 
-use quorlock::{Election, ElectionState, Leadership, Redlock};
+use quorlock::{Election, ElectionState, Leadership, LeaseHandle, Redlock};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -69,6 +70,7 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
             .election(name)
             .note(&arguments.contender.note)
             .head_start(arguments.contender.head_start),
+        lease: watch::Sender::new(None),
         name,
         job,
         times,
@@ -80,7 +82,11 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
             EventLevel::Detail,
             &format!("answering probes at http://{address}/healthz"),
         );
-        AbortOnDropHandle::new(tokio::spawn(http::serve(listener, Health(redlock.clone()))))
+        let health = Health {
+            redlock: redlock.clone(),
+            lease: candidate.lease.subscribe(),
+        };
+        AbortOnDropHandle::new(tokio::spawn(http::serve(listener, health)))
     });
     let mut releaser = Releaser::new(&redlock, report);
     let end = candidate.serve(&mut releaser, &mut signals).await;
@@ -95,6 +101,8 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
 struct Candidate<'a> {
     redlock: &'a Redlock,
     election: Election,
+    /// The lease under which the command runs, for `/leader`.
+    lease: watch::Sender<Option<LeaseHandle>>,
     name: &'a str,
     job: &'a Supervised,
     times: Times,
@@ -138,9 +146,11 @@ impl Candidate<'_> {
                 }
                 job => job?,
             };
+            self.lease.send_replace(Some(lease.clone()));
             self.report.event(&Event::Started { pid: job.pid() });
             let outcome = supervise(&mut job, lease, times, signals, self.report).await;
             self.systemd.enter(Phase::Busy);
+            self.lease.send_replace(None);
             match outcome {
                 Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {
                     let was_asked_to_stop = lease.is_held();
