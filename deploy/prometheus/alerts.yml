@@ -115,8 +115,12 @@ groups:
           runbook: >-
             QuorlockSlowNodes, QuorlockLongWaits and the dashboard's four panels of durations get no data from these processes. Set
             buckets for all of quorlock's metrics in the program's recorder, as docs/reference/metrics.md shows.
+      # A target is recognised by its recent metrics, whatever its job is called. In a longer outage, the alert itself remembers it.
       - alert: QuorlockProgramNotSeen
-        expr: up{job="workers"} == 0
+        expr: >-
+          up == 0 and on (job, instance) (
+            last_over_time(quorlock_node_up[1h]) or last_over_time(ALERTS{alertname="QuorlockProgramNotSeen"}[1h])
+          )
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -138,8 +142,13 @@ groups:
         annotations:
           summary: "no quorum of nodes gives locks, for all names or for those of a partition"
           runbook: "Run `quorlock status`: it says which nodes are down, or in the restart guard, and why."
+      # Recognises its targets as QuorlockProgramNotSeen does. Without any known target, the alert has no job and no instance.
       - alert: QuorlockExporterDown
-        expr: up{job="quorlock-exporter"} == 0 or absent(up{job="quorlock-exporter"})
+        expr: >-
+          up == 0 and on (job, instance) (
+            last_over_time(quorlock_exporter_node_up[1h]) or last_over_time(ALERTS{alertname="QuorlockExporterDown"}[1h])
+          )
+          or on () absent(quorlock_exporter_node_up)
         for: 5m
         labels: {severity: ticket}
         annotations:

@@ -156,7 +156,7 @@ tests:
       - eval_time: 10m
         alertname: QuorlockExporterDown
         exp_alerts:
-          - exp_labels: {job: quorlock-exporter, severity: ticket}
+          - exp_labels: {severity: ticket}
             exp_annotations:
               summary: "`quorlock exporter` is down: alerts about nodes and leaked locks are off"
               runbook: "Start it again. `quorlock status` and `quorlock locks --leaked` say what it would have said."
@@ -411,3 +411,38 @@ tests:
               runbook: >-
                 A full node grants no locks. Raise its maxmemory, or keep completion marks for less time.
                 docs/reference/nodes.md#memory gives the sizing.
+
+  - interval: 1m
+    name: targets that are down are missed under any job's name, for as long as they are down
+    input_series:
+      - series: 'up{job="pods",instance="program:1"}'
+        values: 1x10 0x180 1x10
+      - series: 'quorlock_node_up{job="pods",instance="program:1",node="n1"}'
+        values: 1x10 stale _x180 1x10
+      - series: 'up{job="pods",instance="exporter:1"}'
+        values: 1x10 0x180 1x10
+      - series: 'quorlock_exporter_node_up{job="pods",instance="exporter:1",node="n1"}'
+        values: 1x10 stale _x180 1x10
+      - series: 'up{job="pods",instance="unrelated:1"}'
+        values: 0x200
+      - series: 'up{job="workers",instance="unrelated:2"}'
+        values: 0x200
+    alert_rule_test:
+      - {eval_time: 10m, alertname: QuorlockProgramNotSeen}
+      - {eval_time: 10m, alertname: QuorlockExporterDown}
+      - eval_time: 3h
+        alertname: QuorlockProgramNotSeen
+        exp_alerts:
+          - exp_labels: {job: pods, instance: "program:1", severity: ticket}
+            exp_annotations:
+              summary: "program:1 cannot be scraped"
+              runbook: "The alerts about this program's locks are silent until it can."
+      - eval_time: 3h
+        alertname: QuorlockExporterDown
+        exp_alerts:
+          - exp_labels: {job: pods, instance: "exporter:1", severity: ticket}
+            exp_annotations:
+              summary: "`quorlock exporter` is down: alerts about nodes and leaked locks are off"
+              runbook: "Start it again. `quorlock status` and `quorlock locks --leaked` say what it would have said."
+      - {eval_time: 195m, alertname: QuorlockProgramNotSeen}
+      - {eval_time: 195m, alertname: QuorlockExporterDown}
