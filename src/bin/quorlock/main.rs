@@ -30,6 +30,7 @@ use std::io::{IsTerminal, stderr};
 use std::process::ExitCode;
 
 use args::{Arguments, Command};
+use connect::password_files::LateFiles;
 use exit::Failure;
 use exit::end::End;
 use output::log;
@@ -84,7 +85,7 @@ fn run_subcommand(arguments: Arguments, report: &Report) -> Result<End, Failure>
     if !is_stderr_on_screen {
         log::start(report, &arguments.output, arguments.command.shows_settings())?;
     }
-    connect::credentials::check_files(&arguments.command)?;
+    let late_files = LateFiles::find(&arguments.command, report);
     connect::guard::warn_if_off(&arguments.command, report);
     // A single-threaded runtime starts faster. Also, when this process stops itself with a signal, no other runtime
     // thread keeps running in the meantime.
@@ -95,5 +96,5 @@ fn run_subcommand(arguments: Arguments, report: &Report) -> Result<End, Failure>
     let end = runtime.block_on(commands::execute(arguments.command, report));
     // Dropping the runtime would wait for blocking tasks, so a pending DNS lookup would delay the exit.
     runtime.shutdown_background();
-    end
+    late_files.explain(end)
 }

@@ -295,9 +295,11 @@ async fn missing_or_empty_password_file_is_a_usage_error() {
             (testbed.urls(), "--password-file"),
             (vec![group.clone()], "--sentinel-password-file"),
         ] {
-            for command in ["run job -- true", "lead job -- true", "status", "bench"] {
+            for command in ["run job -- true", "doctor", "status", "bench"] {
                 let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
-                let said = crate::support::ends(&urls, &format!("{name} {option} {file} {rest}"), 2).await;
+                let line = format!("{name} --connect-timeout 100ms {option} {file} {rest}");
+                let said = crate::support::ends(&urls, &line, 2).await;
+                let said = said.lines().last().unwrap();
                 assert!(
                     [option, &file, reason].iter().all(|part| said.contains(part)),
                     "{said}"
@@ -307,5 +309,30 @@ async fn missing_or_empty_password_file_is_a_usage_error() {
         // Without sentinels, their password is never read.
         let unused = format!("run --sentinel-password-file {file} job -- true");
         crate::support::ends(&testbed.urls(), &unused, 0).await;
+    }
+}
+
+#[tokio::test]
+async fn late_password_file_is_named_and_waited_for() {
+    let testbed = crate::secured(1, "right").await;
+    let urls = [testbed.urls()[0].replace(":right@", "")];
+    let file = testbed.folder().join("late");
+    for line in [
+        "run --connect-timeout 1m",
+        "run --connect-timeout 1s --wait 1m",
+        "lead --connect-timeout 1s",
+    ] {
+        let mut command = crate::support::quorlock(&urls);
+        command.args(line.split(' ')).arg("--password-file").arg(&file);
+        command.args(["job", "--", "true"]);
+        let mut running = Running::start(command);
+        let said = running.said().await;
+        assert!(said.contains(file.to_str().unwrap()), "{line}: {said}");
+        // Beyond the short connect timeout.
+        tokio::time::sleep(std::time::Duration::from_millis(1_200)).await;
+        std::fs::write(&file, "right").unwrap();
+        let (code, said) = running.end().await;
+        assert_eq!(code, Some(0), "{line}: {said}");
+        std::fs::remove_file(&file).unwrap();
     }
 }

@@ -7,8 +7,7 @@ use quorlock::{Credentials, CredentialsProvider};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
-use crate::args::{self, Nodes};
-use crate::exit::Failure;
+use crate::args::Nodes;
 use crate::process::orphans;
 
 /// The most bytes that the credentials command may write to stdout, and likewise to stderr.
@@ -21,34 +20,6 @@ pub(crate) fn provider(nodes: &Nodes) -> Option<CredentialsProvider> {
         return Some(CredentialsProvider::file(file.clone()));
     }
     nodes.credentials_command.clone().map(command_provider)
-}
-
-/// Fails if a password file that the subcommand needs is missing or empty. Called only at the start, because a running client must
-/// survive a rotation of the file.
-pub(crate) fn check_files(command: &args::Command) -> Result<(), Failure> {
-    let nodes = match command {
-        args::Command::Bench(bench) if bench.testbed.is_none() => Some(&bench.nodes),
-        other => other.guarded_nodes(),
-    };
-    let Some(nodes) = nodes else {
-        return Ok(());
-    };
-    let has_sentinels = nodes
-        .node
-        .iter()
-        .any(|list| list.to_lowercase().contains("-sentinel://"));
-    for (option, file) in [
-        ("--password-file", nodes.password_file.as_ref()),
-        (
-            "--sentinel-password-file",
-            nodes.sentinel_password_file.as_ref().filter(|_| has_sentinels),
-        ),
-    ] {
-        if let Some(Err(reason)) = file.map(|file| CredentialsProvider::check_file(file)) {
-            return Err(Failure::usage(format!("{option} cannot be used: {reason}")));
-        }
-    }
-    Ok(())
 }
 
 /// Returns a provider that runs `script` with `sh -c` whenever the client needs credentials.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `nodes.rs` | parses node URLs, applies TLS options, and connects |
 //! | `credentials.rs` | reads Redis passwords from a file or a shell command |
+//! | `password_files.rs` | reports password files that are missing at the start |
 //! | `locking.rs` | applies the options for acquiring a lock |
 //! | `guard.rs` | warnings and advice about the restart guard |
 
@@ -11,3 +12,4 @@ pub(crate) mod credentials;
 pub(crate) mod guard;
 pub(crate) mod locking;
 pub(crate) mod nodes;
+pub(crate) mod password_files;

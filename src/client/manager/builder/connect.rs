@@ -87,9 +87,14 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Dropping the future closes the connections.
     pub async fn connect(self) -> Result<Redlock, ConnectError> {
-        self.check_password_files()?;
+        let check_password_files = self.password_file_check();
         match self.connect_without_quorum().await? {
             (redlock, None) => Ok(redlock),
+            (_, Some(error @ ConnectError::NoQuorum { .. })) => {
+                // Only now, because an agent may write the file just after this process has started.
+                check_password_files()?;
+                Err(error)
+            }
             (_, Some(error)) => Err(error),
         }
     }

@@ -50,7 +50,8 @@ impl RedlockBuilder {
     /// its variable, too.** `QUORLOCK_CREDENTIALS_COMMAND` is refused, because the library starts no programs.
     ///
     /// [`connect`](Self::connect) reports a missing or invalid variable, as [`ConfigError::Variable`]. So it does for a
-    /// password file that is missing or empty, unless [`connect_within`](Self::connect_within) lets it wait for the file.
+    /// password file that is still missing or empty after the [`connect_timeout`](Self::connect_timeout). With
+    /// [`connect_within`](Self::connect_within), such a file counts as an outage.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), quorlock::ConnectError> {
@@ -61,14 +62,20 @@ impl RedlockBuilder {
         Environment(&|name| std::env::var_os(name)).builder()
     }
 
-    /// Fails if a password file from the environment cannot be used, unless the caller has chosen to wait for an outage to end.
-    pub(super) fn check_password_files(&self) -> Result<(), ConfigError> {
-        if self.connect_within.is_zero() {
-            for (name, path) in &self.password_files {
-                CredentialsProvider::check_file(path).map_err(|reason| unusable(name, reason))?;
+    /// Returns a check for a failed `connect`: it fails if a password file from the environment cannot be used. For a caller that has
+    /// chosen to wait for outages, a missing file is only another outage.
+    pub(super) fn password_file_check(&self) -> impl FnOnce() -> Result<(), ConfigError> + use<> {
+        let files = if self.connect_within.is_zero() {
+            self.password_files.clone()
+        } else {
+            Vec::new()
+        };
+        move || {
+            for (name, path) in files {
+                CredentialsProvider::check_file(&path).map_err(|reason| unusable(name, reason))?;
             }
+            Ok(())
         }
-        Ok(())
     }
 }
 
@@ -337,24 +344,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn missing_password_file_fails_only_a_connect_that_does_not_wait() {
+    async fn missing_password_file_is_a_wrong_setting_after_the_connect_timeout() {
         let (master, group) = (
             "redis://127.0.0.1:1",
             "redis-sentinel://127.0.0.1:1?sentinelServiceName=m",
         );
         for (variable, url) in [(PASSWORD_FILE, master), (SENTINEL_PASSWORD_FILE, group)] {
             let builder = || builder(&[(NODES, url), (variable, "/no/such/file")]);
-            let error = builder().connect().await.unwrap_err();
+            let timeout = Duration::from_millis(200);
+            let started = std::time::Instant::now();
+            let error = builder().connect_timeout(timeout).connect().await.unwrap_err();
+            assert!(started.elapsed() >= timeout, "{error}");
             assert!(
                 matches!(&error, crate::ConnectError::Config(ConfigError::Variable { name, .. }) if *name == variable),
                 "{error}"
             );
             let patient = builder().connect_within(Duration::from_secs(60));
-            assert_eq!(patient.check_password_files(), Ok(()));
+            assert_eq!(patient.password_file_check()(), Ok(()));
             assert!(builder().connect_lazy().is_ok());
         }
         let unused = builder(&[(NODES, master), (SENTINEL_PASSWORD_FILE, "/no/such/file")]);
-        assert_eq!(unused.check_password_files(), Ok(()));
+        assert_eq!(unused.password_file_check()(), Ok(()));
     }
 
     #[tokio::test]
