@@ -271,3 +271,15 @@ async fn break_with_yes_names_owner() {
         );
     }
 }
+
+#[tokio::test]
+async fn missing_mark_exits_with_1_without_the_right_to_scan() {
+    let testbed = crate::one_node().await;
+    let urls = testbed.urls();
+    tell(&testbed.nodes()[0], &["ACL", "SETUSER", "default", "-scan"]).await;
+    ends(&urls, "run --once-for monday job -- true", 0).await;
+    let said = ends(&urls, "break --mark monday job", 1).await;
+    assert!(said.contains("needs +scan"), "{said}");
+    ends(&urls, "break --mark for:monday job", 0).await;
+    ends(&urls, "break --mark for:monday job", 1).await;
+}
