@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use quorlock::testbed::Value;
+use quorlock::testbed::{Testbed, Value};
 
-use super::{ON_ONE_HOST, finds, recommended, set, tell};
+use super::{ON_ONE_HOST, examine, finds, recommended, set, tell};
 use crate::support::eventually;
 use common::open;
 use common::server::shift;
@@ -199,5 +199,22 @@ async fn bad_server_states_are_reported() {
         )
         .await;
         assert_eq!(keys, "quorlock:#node quorlock:#set#views");
+    }
+}
+
+#[tokio::test]
+async fn io_threads_are_reported_from_redis_8_on() {
+    for threads in ["1", "2"] {
+        let builder = Testbed::builder().nodes(1).arg("io-threads", threads);
+        let testbed = builder.start().await.unwrap();
+        let info = tell(&testbed.nodes()[0], &["INFO", "server"]).await;
+        let is_older = info.contains("redis_version:6.") || info.contains("redis_version:7.");
+        let (code, found, told) = examine(&testbed.urls(), &[]).await;
+        assert_eq!(code, Some(0), "{told:#}");
+        assert_eq!(
+            found.contains("0 io_threads"),
+            threads == "2" && !is_older,
+            "{told:#}"
+        );
     }
 }

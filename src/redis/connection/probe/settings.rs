@@ -29,7 +29,8 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
             "no-appendfsync-on-rewrite is yes: a crash may lose the latest completion marks of scheduled jobs".to_owned(),
             "use no-appendfsync-on-rewrite no",
         ),
-        (Some("always"), _) => (Durability::Full, None),
+        // M1 tolerates the loss that I/O threads risk, whereas a new ID at each restart would cost leases, and nodes of a pinned set.
+        (Some("always"), _) => (Durability::Full, io_threads(info)),
         (Some(policy), _) => partial(
             "appendfsync_not_always",
             format!("appendfsync is {policy}: a crash may lose the latest completion marks of scheduled jobs"),
@@ -42,10 +43,28 @@ pub(crate) fn durability(info: &Info, fsync: &[(String, String)]) -> (Durability
 impl Finding {
     /// Returns whether a node's warning is about persistence, which locks do not need. The public warnings are only text.
     pub fn is_about_persistence(warning: &str) -> bool {
-        ["appendonly ", "appendfsync ", "no-appendfsync-on-rewrite "]
-            .iter()
-            .any(|setting| warning.starts_with(setting))
+        [
+            "appendonly ",
+            "appendfsync ",
+            "no-appendfsync-on-rewrite ",
+            "io-threads ",
+        ]
+        .iter()
+        .any(|setting| warning.starts_with(setting))
     }
+}
+
+/// Returns a finding if the server's I/O threads can send a reply before the write is on disk. Redis has such threads since 8.0.
+/// Valkey, whose threads wait for the disk, reports a `redis_version` of 7.
+fn io_threads(info: &Info) -> Option<Finding> {
+    let major: u32 = info.text("redis_version")?.split('.').next()?.parse().ok()?;
+    (major >= 8 && info.number("io_threads_active") == Some(1)).then(|| {
+        Finding::warning(
+            "io_threads",
+            "io-threads is above 1: despite appendfsync always, a crash may lose the latest locks and completion marks",
+            "put io-threads 1 into the server's configuration, and restart it",
+        )
+    })
 }
 
 /// Returns partial durability, with a warning that explains it.
@@ -179,6 +198,24 @@ mod tests {
                 &[("no-appendfsync-on-rewrite", "yes"), ("appendfsync", "always")],
                 Durability::Partial,
                 Some("no_appendfsync_on_rewrite"),
+            ),
+            (
+                "redis_version:8.8.0\nio_threads_active:1",
+                &[("appendfsync", "always")],
+                Durability::Full,
+                Some("io_threads"),
+            ),
+            (
+                "redis_version:8.8.0\nio_threads_active:0",
+                &[("appendfsync", "always")],
+                Durability::Full,
+                None,
+            ),
+            (
+                "redis_version:7.2.4\nvalkey_version:9.1.0\nio_threads_active:1",
+                &[("appendfsync", "always")],
+                Durability::Full,
+                None,
             ),
             ("", &[], Durability::Unknown, Some("appendfsync_unreadable")),
         ] {
