@@ -41,6 +41,12 @@ async fn lock_is_held_after_signal_until_workers_exit() {
         (&["lead"], "", Some(Signal::TERM), 143),
         (&["run", "--signal", "command"], "", Some(Signal::TERM), 143),
         (&["run"], "setsid", Some(Signal::TERM), 143),
+        (
+            &["lead", "--signal", "command"],
+            "ulimit -c 0;",
+            Some(Signal::ABORT),
+            134,
+        ),
         (&["run"], "", None, 137),
     ] {
         let options = [tool, &["--kill-after", "10ms"]].concat();
@@ -51,6 +57,30 @@ async fn lock_is_held_after_signal_until_workers_exit() {
             None => kill(command),
         }
         assert_eq!(running.line().await, "stopping", "{tool:?} {before}");
+        while !running.said().await.contains("stays locked") {}
+        owner(&testbed).await;
+        running.close_input();
+        assert_eq!(running.event("released").await["outcome"], "released");
+        assert!(!alive(worker));
+        assert_eq!(running.end().await.0, Some(code));
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn lock_is_held_after_timeout_until_workers_exit() {
+    let testbed = one_node().await;
+    for (flags, code) in [
+        ("", 124),
+        ("--preserve-status", 143),
+        ("--foreground -s KILL", 137),
+    ] {
+        let script = format!(r#"exec timeout {flags} 1h sh -c '"$@"; true' sh {SLOW}"#);
+        let (mut running, worker) = start(&testbed, &["run", "--kill-after", "10ms"], &script).await;
+        let command = running.event("started").await["pid"].as_u64().unwrap();
+        // This signal tells `timeout` that the time is over.
+        kill_process(Pid::from_raw(command.try_into().unwrap()).unwrap(), Signal::ALARM).unwrap();
+        assert_eq!(running.line().await, "stopping", "{flags}");
         while !running.said().await.contains("stays locked") {}
         owner(&testbed).await;
         running.close_input();

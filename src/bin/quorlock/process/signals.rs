@@ -20,6 +20,8 @@ const FORWARDED: &[Signal] = &[
     Signal::INT,
     Signal::HUP,
     Signal::QUIT,
+    // From systemd's watchdog. This process's own `abort` still ends it, because that call outlasts a handler.
+    Signal::ABORT,
     Signal::USR1,
     Signal::USR2,
     Signal::ALARM,
@@ -66,8 +68,8 @@ pub(crate) struct Signals {
 /// The signals that users and service managers send to terminate a command.
 pub(crate) const END: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 
-/// [`END`] without SIGHUP, which many services treat as a request to reload their configuration.
-pub(crate) const STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
+/// The signals after which a service must stop. Many services treat SIGHUP as a request to reload their configuration.
+pub(crate) const STOP: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::QUIT, Signal::ABORT];
 
 impl Signals {
     /// Listens for `signals`, except those that this process inherited as ignored (under `nohup`, or after
@@ -115,9 +117,9 @@ impl Signals {
         .await
     }
 
-    /// Returns whether a termination signal ([`END`]) has been received.
+    /// Returns whether a termination signal ([`END`] or [`STOP`]) has been received.
     pub(crate) fn has_termination_signal(&mut self) -> bool {
-        self.has_received(&END)
+        self.has_received(&END) || self.has_received(&STOP)
     }
 
     /// Returns whether any of `signals` has been received since this listener was created.
