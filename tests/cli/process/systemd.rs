@@ -1,18 +1,20 @@
 //! The protocols of systemd under `lead` and `run`. The tests play the service manager.
 
+use std::fs::{File, TryLockError};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorlock::testbed::Testbed;
+use rustix::process::Signal;
+use tempfile::TempDir;
 use tokio::net::UnixDatagram;
 use tokio::time::timeout;
 
 use crate::one_node;
-use crate::support::{PATIENCE, Running, holder, on_all, program};
+use crate::support::{PATIENCE, Running, free, holder, on_all, program};
 
 /// Sets the variables that systemd sets for a unit's main process, and opens file descriptor 3 in place of a socket.
-const AS_MAIN_PROCESS: &str =
-    r#"export WATCHDOG_USEC=200000 WATCHDOG_PID=$$ LISTEN_PID=$$ LISTEN_FDS=1; exec "$@" 3</dev/null"#;
+const AS_MAIN_PROCESS: &str = r#"export WATCHDOG_USEC=200000 WATCHDOG_PID=$$ LISTEN_PID=$$ LISTEN_FDS=1 SYSTEMD_EXEC_PID=$$; exec "$@" 3</dev/null"#;
 
 /// Prints the socket for its notifications, and whether the watchdog and the file descriptor are meant for it.
 const SERVICE: &str =
@@ -21,18 +23,50 @@ const SERVICE: &str =
 struct Unit {
     manager: UnixDatagram,
     main: Running,
+    _folder: TempDir,
 }
 
 impl Unit {
     fn start(testbed: &Testbed, subcommand: &str) -> Unit {
-        let path = testbed.folder().join(subcommand);
+        Unit::with(testbed, &[], subcommand, SERVICE)
+    }
+
+    /// Starts `script` under the tool's subcommand and options in `words`. `variables` are arguments of `env`.
+    fn with(testbed: &Testbed, variables: &[&str], words: &str, script: &str) -> Unit {
+        let folder = tempfile::tempdir_in(testbed.folder()).unwrap();
+        let path = folder.path().join("manager");
         let manager = UnixDatagram::bind(&path).unwrap();
         let mut sh = program("sh", &testbed.urls());
         sh.env("NOTIFY_SOCKET", path)
-            .args(["-c", AS_MAIN_PROCESS, "sh", env!("CARGO_BIN_EXE_quorlock")])
-            .args([subcommand, "--ttl=6s", "job", "--", "sh", "-c", SERVICE]);
+            .args(["-c", AS_MAIN_PROCESS, "sh", "env"])
+            .args(variables)
+            .arg(env!("CARGO_BIN_EXE_quorlock"))
+            .args(words.split(' '))
+            .args(["--ttl=6s", "job", "--", "sh", "-c", script]);
         let main = Running::start(sh);
-        Unit { manager, main }
+        Unit {
+            manager,
+            main,
+            _folder: folder,
+        }
+    }
+
+    /// Waits for the tool's end. Returns its exit code, and the messages that have not been read yet.
+    async fn end(self) -> (Option<i32>, String) {
+        let mut bytes = [0; 256];
+        let mut messages = Vec::new();
+        let mut end = std::pin::pin!(self.main.end());
+        let code = loop {
+            tokio::select! {
+                (code, _) = &mut end => break code,
+                length = self.manager.recv(&mut bytes) => messages.extend_from_slice(&bytes[..length.unwrap()]),
+            }
+        };
+        let manager = self.manager.into_std().unwrap();
+        while let Ok(length) = manager.recv(&mut bytes) {
+            messages.extend_from_slice(&bytes[..length]);
+        }
+        (code, String::from_utf8(messages).unwrap())
     }
 
     /// Waits until the service runs, and returns a socket that sends notifications as the service does.
@@ -49,6 +83,9 @@ impl Unit {
             (rights_of_others(path), rights_of_others(path.parent().unwrap())),
             (0o6, 0o1)
         );
+        // systemd-tmpfiles cleans only the folders that it can lock.
+        let folder = File::open(path.parent().unwrap()).unwrap();
+        assert!(matches!(folder.try_lock(), Err(TryLockError::WouldBlock)));
         let socket = UnixDatagram::unbound().unwrap();
         socket.connect(path).unwrap();
         socket
@@ -73,7 +110,7 @@ impl Unit {
 #[tokio::test]
 async fn service_speaks_through_the_main_process() {
     let testbed = one_node().await;
-    for (subcommand, passed_on) in [("lead", "ERRNO=2\n"), ("run", "STOPPING=1\nERRNO=2\n")] {
+    for subcommand in ["lead", "run"] {
         let mut unit = Unit::start(&testbed, subcommand);
         let service = unit.service().await;
         service.send(b"READY=1\nSTATUS=serving").await.unwrap();
@@ -81,11 +118,15 @@ async fn service_speaks_through_the_main_process() {
         // A service that hangs must starve the watchdog.
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         service.send(b"STOPPING=1\nMAINPID=1\nERRNO=2").await.unwrap();
-        assert_eq!(unit.next().await, passed_on);
+        assert_eq!(
+            unit.next().await,
+            "ERRNO=2\n",
+            "the sender is not the command itself"
+        );
         service.send(b"WATCHDOG=1").await.unwrap();
         assert_eq!(unit.next().await, "WATCHDOG=1\n");
         unit.main.close_input();
-        assert_eq!(unit.main.end().await.0, Some(0));
+        assert_eq!(unit.end().await.0, Some(0));
     }
 }
 
@@ -103,4 +144,92 @@ async fn standby_is_ready_and_feeds_the_watchdog_also_after_a_term() {
     on_all(&testbed, &["SET", "quorlock:job", "another library's"]).await;
     unit.until("STATUS=standing by").await;
     unit.until("WATCHDOG=1").await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn only_the_command_of_run_may_stop_the_unit() {
+    let testbed = one_node().await;
+    let notify = r#"perl -MSocket -e 'socket S, AF_UNIX, SOCK_DGRAM, 0;
+        send S, "STOPPING=1", 0, pack_sockaddr_un $ENV{NOTIFY_SOCKET} or die'"#;
+    for (subcommand, before, is_passed_on) in
+        [("run", "exec", true), ("run", "", false), ("lead", "exec", false)]
+    {
+        let script = format!("{before} {notify} && true");
+        let (code, messages) = Unit::with(&testbed, &[], subcommand, &script).end().await;
+        assert_eq!(code, Some(0));
+        assert_eq!(
+            messages.contains("STOPPING=1"),
+            is_passed_on,
+            "{subcommand} {before}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn waiting_run_extends_the_start_and_feeds_the_watchdog_of_a_slow_service() {
+    let testbed = one_node().await;
+    let mut other = holder(&testbed.urls(), "job").await;
+    let mut unit = Unit::start(&testbed, "run --wait forever");
+    for _ in 0..2 {
+        assert_eq!(unit.until("EXTEND").await, "EXTEND_TIMEOUT_USEC=90000000\n");
+    }
+    other.close_input();
+    let service = unit.service().await;
+    service.send(b"STATUS=loading").await.unwrap();
+    unit.until("loading").await;
+    for _ in 0..8 {
+        assert_eq!(unit.next().await, "WATCHDOG=1\n");
+    }
+    unit.main.close_input();
+    assert_eq!(unit.end().await.0, Some(0));
+}
+
+#[tokio::test]
+async fn run_is_ready_only_if_it_skips() {
+    let testbed = one_node().await;
+    let is_ready = async |variables: &[&str], words: &str, expected: i32| {
+        let (code, messages) = Unit::with(&testbed, variables, words, "true").end().await;
+        assert_eq!(code, Some(expected), "{words}");
+        messages.contains("READY=1")
+    };
+    assert!(!is_ready(&[], "run --once-for monday", 0).await);
+    assert!(is_ready(&[], "run --once-for monday", 0).await);
+    assert!(!is_ready(&["SYSTEMD_EXEC_PID=1"], "run --once-for monday", 0).await);
+    let _other = holder(&testbed.urls(), "job").await;
+    assert!(is_ready(&[], "run --no-wait -E 0", 0).await);
+    assert!(!is_ready(&[], "run --wait 1500ms", 75).await);
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn relay_needs_no_temporary_folder() {
+    let testbed = one_node().await;
+    let of_unit = testbed.folder().to_str().unwrap();
+    for (runtime, parent) in [(of_unit, of_unit), ("", "/dev/shm")] {
+        let variables = ["TMPDIR=/proc", &format!("RUNTIME_DIRECTORY={runtime}")];
+        let mut unit = Unit::with(&testbed, &variables, "run", SERVICE);
+        let service = unit.service().await;
+        let address = service.peer_addr().unwrap();
+        let folder = address.as_pathname().unwrap().parent().unwrap();
+        assert_eq!(folder.parent().unwrap(), Path::new(parent));
+        service.send(b"READY=1").await.unwrap();
+        unit.until("READY=1").await;
+        unit.main.close_input();
+        assert_eq!(unit.end().await.0, Some(0));
+        assert!(!folder.exists());
+    }
+}
+
+#[tokio::test]
+async fn abort_of_the_watchdog_reaches_the_service_and_frees_the_lock() {
+    let testbed = one_node().await;
+    let script = r#"trap "exit 7" ABRT; echo up; while :; do sleep 0.02; done"#;
+    for words in ["lead --signal command", "run --signal command"] {
+        let mut unit = Unit::with(&testbed, &[], words, script);
+        unit.main.line().await;
+        unit.main.signal(Signal::ABORT);
+        assert_eq!(unit.end().await.0, Some(7));
+        free(&testbed).await;
+    }
 }

@@ -167,7 +167,7 @@ pub(crate) async fn start(
     orphans::adopt();
     let command = systemd::with_sockets(&job.command);
     let job = Job::start(&command, &environment, job.signal, reaper).await?;
-    systemd.enter(Phase::Running);
+    systemd.enter(Phase::Running { pid: job.pid() });
     // Send the times for SIGTERM and SIGKILL to the reaper immediately. Until it has them, it would not stop the command if this
     // process were suspended.
     schedule_reaper(&job, times, Instant::from_std(lease.deadline()));
@@ -193,7 +193,7 @@ pub(crate) async fn still_held(lease: &LeaseHandle, times: Times) -> Result<(), 
     ))
 }
 
-/// Supervises `job` until the command exits, or is stopped because the lease was lost. If a signal
+/// Supervises `job` until the command exits, or is stopped because the lease was lost. If a signal or a timeout
 /// interrupted the command, also waits for the processes that the command left behind.
 pub(crate) async fn supervise(
     job: &mut Job,

@@ -10,7 +10,7 @@
 //! | `signals.rs` | receives the signals sent to this process |
 //! | `suspension.rs` | suspends this process on Ctrl-Z |
 //! | `ctrl_c.rs` | a helper process that detects Ctrl-C while the command has the terminal |
-//! | `systemd.rs` | passes systemd's notifications, watchdog and sockets between systemd and the command |
+//! | `systemd/` | passes systemd's notifications, watchdog and sockets between systemd and the command |
 //! | `terminal.rs` | makes the command the terminal's foreground process group |
 
 pub(crate) mod command;

@@ -86,6 +86,7 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
     let end = candidate.serve(&mut releaser, &mut signals).await;
     drop(health_server);
     releaser.clean_up().await;
+    candidate.systemd.finish(false).await;
     // SIGINT or SIGQUIT may have arrived after the child command exited. The signal then takes precedence over the exit
     // code.
     Ok(signals.interrupt().map_or(end?, End::by))

@@ -53,16 +53,20 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
         ));
     }
     let mut signals = Signals::for_command()?;
+    let on_nodes = async |urls: &[String], signals: &mut Signals| {
+        let systemd = Systemd::start(false);
+        let end = with_nodes(&arguments, urls, times, scheduled, &systemd, signals, report).await;
+        let is_success = matches!(end, Ok(End::Code(exit::OK)) | Err(Failure { code: exit::OK, .. }));
+        systemd.finish(is_success).await;
+        end
+    };
     if !arguments.testbed {
-        let urls = nodes::urls(&arguments.nodes)?;
-        return with_nodes(&arguments, &urls, times, scheduled, &mut signals, report).await;
+        return on_nodes(&nodes::urls(&arguments.nodes)?, &mut signals).await;
     }
     nodes::with_testbed(
         Testbed::builder(),
         &mut signals,
-        async |testbed: &Testbed, signals: &mut Signals| {
-            with_nodes(&arguments, &testbed.urls(), times, scheduled, signals, report).await
-        },
+        async |testbed: &Testbed, signals: &mut Signals| on_nodes(&testbed.urls(), signals).await,
     )
     .await
 }
@@ -73,10 +77,10 @@ async fn with_nodes(
     urls: &[String],
     times: Times,
     scheduled: Option<&ScheduledRun>,
+    systemd: &Systemd,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<End, Failure> {
-    let systemd = &Systemd::start(false);
     let redlock = match signals.or(connect(arguments, urls, scheduled.is_some())).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
