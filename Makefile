@@ -61,8 +61,8 @@ stress: ## `make test`, ROUNDS=5 times beside four busy loops
 trial: ## one long trial, such as NAME=chaos; without a name, their list
 	@scripts/trial $(if $(filter command line,$(origin NAME)),"$$NAME" $(ARGS))
 
-SCRIPTS := .ci/run tests/released/script.sh $(wildcard deploy/kubernetes/*.sh deploy/kubernetes/hooks/* scripts/kubernetes/*.sh) \
-	$(filter-out %.py scripts/kubernetes,$(wildcard scripts/*))
+SCRIPTS := .ci/run tests/released/script.sh $(wildcard deploy/kubernetes/*.sh deploy/kubernetes/hooks/* scripts/*/*.sh) \
+	$(filter-out %.py scripts/kubernetes scripts/systemd,$(wildcard scripts/*))
 
 # The program of the releases compiles without features in the first clippy line, and with all in the second.
 lint: ## formats, linters, licences, and that released programs compile
@@ -76,7 +76,7 @@ lint: ## formats, linters, licences, and that released programs compile
 	actionlint .github/workflows/*
 	kubernetes-validate --strict $(filter-out %/kustomization.yaml,$(wildcard deploy/kubernetes/*.yaml))
 	ruff check --no-cache --target-version py311 scripts
-	mypy --strict --cache-dir /dev/null scripts/*.py scripts/kubernetes/*.py
+	mypy --strict --cache-dir /dev/null scripts/*.py scripts/*/*.py
 	$(CARGO) deny check licenses bans sources
 
 docs: ## the documentation, without warnings

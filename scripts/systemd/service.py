@@ -1,0 +1,40 @@
+"""The service in the trial's units. It needs START_SECONDS to start, prints what it does, and hangs after USR1."""
+
+import os
+import signal
+import socket
+import time
+
+
+def say(event: str) -> None:
+    print(f"service {event}", flush=True)
+
+
+def notify(message: str) -> None:
+    if path := os.environ.get("NOTIFY_SOCKET"):
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+            manager.sendto(message.encode(), path)
+
+
+def end(number: int, _frame: object) -> None:
+    say(signal.Signals(number).name)
+    # A lock that is released too early lets the next service start in this time.
+    time.sleep(0.5)
+    say("ended")
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
+
+
+signal.signal(signal.SIGTERM, end)
+signal.signal(signal.SIGABRT, end)
+signal.signal(signal.SIGUSR1, lambda *_: time.sleep(3600))
+say("started")
+time.sleep(float(os.environ.get("START_SECONDS", "0")))
+say("ready")
+notify("READY=1")
+if "HAS_CHILD" in os.environ and os.fork() == 0:
+    notify("STOPPING=1")
+    os._exit(0)
+while True:
+    notify("WATCHDOG=1")
+    time.sleep(0.2)
