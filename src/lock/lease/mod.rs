@@ -16,7 +16,7 @@
 //! | `multi.rs`, `provisional.rs` | the leases of a multi-lock, once it is complete and before |
 //! | `nested.rs` | several owners of one lock in a scope |
 //! | `detached.rs` | the handle with which another process can resume a lease |
-//! | `successor.rs` | lets another client renew a lease after its own runtime has ended |
+//! | `predecessor.rs`, `successor.rs` | let another client renew a lease after its own runtime has ended |
 //! | `note.rs` | keeps the holder's note on the nodes |
 //! | `leadership.rs` | the lease of an elected leader |
 
@@ -27,13 +27,14 @@ pub(crate) mod multi;
 mod nested;
 pub(crate) mod note;
 pub(crate) mod once;
+pub(crate) mod predecessor;
 mod provisional;
 pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod scoped;
 pub(crate) mod shared;
 mod state;
-pub(crate) mod successor;
+mod successor;
 mod watchdog;
 
 use std::fmt;

@@ -1,18 +1,12 @@
-//! Keeps a lease alive whose client's runtime has ended, through a lease that another client has attached (L10).
+//! Lets a lease's owner wait for the client that has taken over the lease's renewal (L10).
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex};
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use super::shared::SharedLease;
-use super::watchdog::retry_delay;
-use super::{DetachedLease, Lease, LeaseHandle};
-use crate::error::{AttachError, LossReason};
-use crate::request::context::Context;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::EndOfTasks;
-use crate::sys::timer::sleep_until;
 
 /// How long an owner waits for the release by the other client. The process may exit right afterwards.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,6 +20,18 @@ pub(super) struct Successor {
 }
 
 impl Successor {
+    pub(super) fn new(end_of_tasks: EndOfTasks, done: Receiver<()>) -> Successor {
+        Successor {
+            end_of_tasks,
+            has_work_ended: AtomicBool::new(false),
+            done: Mutex::new(done),
+        }
+    }
+
+    pub(super) fn has_work_ended(&self) -> bool {
+        self.has_work_ended.load(SeqCst)
+    }
+
     /// Records that the owner has given the lease up, and returns whether that means the end of the work. It does not while the
     /// runtime drops its tasks, because a task's blocking thread works on.
     pub(super) fn record_end(&self) -> bool {
@@ -36,113 +42,5 @@ impl Successor {
 
     pub(super) fn wait_until_done(&self) {
         let _ = lock(&self.done).recv_timeout(RELEASE_TIMEOUT);
-    }
-}
-
-/// A lease that has outlasted its runtime, as the other client sees it.
-pub(crate) struct Predecessor {
-    lease: Arc<SharedLease>,
-    _done: Sender<()>,
-}
-
-/// Returns the client's leases that a watchdog should renew. From now on, their owners wait for the other client's release.
-pub(crate) fn predecessors(context: &Context, end_of_tasks: &EndOfTasks) -> Vec<Predecessor> {
-    let leases = context.leases.all().into_iter();
-    let leases = leases.filter_map(|lease| lease.downcast::<SharedLease>().ok());
-    leases
-        .filter(|lease| lease.is_held() && lease.settings().watchdog)
-        .map(|lease| Predecessor::new(lease, end_of_tasks.clone()))
-        .collect()
-}
-
-impl Predecessor {
-    fn new(lease: Arc<SharedLease>, end_of_tasks: EndOfTasks) -> Predecessor {
-        let (sender, receiver) = mpsc::channel();
-        let _ = lease.successor.set(Box::new(Successor {
-            end_of_tasks,
-            has_work_ended: AtomicBool::new(false),
-            done: Mutex::new(receiver),
-        }));
-        Predecessor { lease, _done: sender }
-    }
-
-    pub(crate) fn node_budget(&self) -> Duration {
-        self.lease.settings().node_budget
-    }
-
-    /// Attaches this lease with another client, and follows that lease's deadline until one of the two ends. `release` is for work
-    /// that ends before the attach.
-    pub(crate) async fn continue_with(
-        self,
-        attach: impl AsyncFn(&DetachedLease, &SharedLease) -> Result<Lease, AttachError>,
-        release: impl AsyncFn(&DetachedLease),
-    ) {
-        let lease = &self.lease;
-        let attached = tokio::select! {
-            biased;
-            () = lease.ended() => None,
-            attached = self.attach_while_held(attach) => attached,
-        };
-        let Some(successor) = attached else {
-            if self.is_release_due() {
-                release(&DetachedLease::of(lease)).await;
-            }
-            return;
-        };
-        tokio::select! {
-            biased;
-            () = lease.ended() => {}
-            reason = lease.follow(&successor) => lease.lose(reason),
-        }
-        if self.is_release_due() {
-            let _ = successor.release().await;
-        } else {
-            successor.leave_keys();
-        }
-    }
-
-    async fn attach_while_held(
-        &self,
-        attach: impl AsyncFn(&DetachedLease, &SharedLease) -> Result<Lease, AttachError>,
-    ) -> Option<Lease> {
-        let lease = &self.lease;
-        while lease.is_held() {
-            match attach(&DetachedLease::of(lease), lease).await {
-                Ok(successor) => return Some(successor),
-                Err(AttachError::Lost(lost)) => lease.lose(lost.reason),
-                // Even a TTL that is refused may be allowed once the client has read the nodes' guard window.
-                Err(_) => {
-                    let retry_at = lease.instant(lease.now() + retry_delay(lease.ttl()));
-                    sleep_until(lease.runtime(), retry_at).await;
-                }
-            }
-        }
-        None
-    }
-
-    /// The keys of a lost lease stay, because its work may still run (E6). So do those of a detached lease.
-    fn is_release_due(&self) -> bool {
-        let successor = self.lease.successor.get();
-        successor.is_some_and(|successor| successor.has_work_ended.load(SeqCst))
-            && !self.lease.is_detached.load(SeqCst)
-    }
-}
-
-impl SharedLease {
-    /// Copies each deadline of `other`, until that lease is lost.
-    async fn follow(&self, other: &LeaseHandle) -> LossReason {
-        loop {
-            let changes = other.shared.changes.count();
-            // The two clients have their own clocks. Read in this order, the copy is not later than the original.
-            let now = self.now();
-            let deadline = now + other.remaining();
-            self.lock().set_deadline(deadline, self.now());
-            self.changes.add();
-            tokio::select! {
-                biased;
-                lost = other.lost() => return lost.reason,
-                _ = other.shared.changes.after(changes) => {}
-            }
-        }
     }
 }

@@ -278,8 +278,8 @@ async fn missing_mark_exits_with_1_without_the_right_to_scan() {
     let urls = testbed.urls();
     tell(&testbed.nodes()[0], &["ACL", "SETUSER", "default", "-scan"]).await;
     ends(&urls, "run --once-for monday job -- true", 0).await;
-    let said = ends(&urls, "break --mark monday job", 1).await;
-    assert!(said.contains("needs +scan"), "{said}");
+    let said = ends(&urls, "break --mark monday job", 69).await;
+    assert!(said.contains("+scan"), "{said}");
     ends(&urls, "break --mark for:monday job", 0).await;
     ends(&urls, "break --mark for:monday job", 1).await;
 }

@@ -280,3 +280,13 @@ async fn hold_reports_an_outage_and_ends_with_its_lease() {
     assert_eq!(told(&mut hold).await["reason"], "not_renewed");
     assert_eq!(hold.end().await.0, Some(79));
 }
+
+#[tokio::test]
+async fn a_crash_behind_a_wrapper_frees_the_election_at_once() {
+    let testbed = one_node().await;
+    let script = "trap '' TERM; sleep 100 >/dev/null 2>&1 & echo $!; exit 137";
+    let (code, said) =
+        crate::support::outcome(&testbed.urls(), &["lead", "-q", "r", "--", "sh", "-c", script]).await;
+    kill_process(Pid::from_raw(said.trim().parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    assert_eq!(code, 137);
+}

@@ -69,16 +69,15 @@ async fn break_counter(redlock: &Redlock, resource: &str, report: &Report) -> Re
 /// Deletes a completion mark, so that the job can run again.
 async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Report) -> Result<u8, Failure> {
     let mut votes = redlock.break_mark(resource, mark).await.map_err(Failure::usage)?;
-    let mut may_list = true;
     // The name is tried first, because listing the marks needs the right to scan.
     if votes.yes() == 0 && have_all_replied(&votes) {
-        let listed = scanning::show(report, redlock.marks(resource))
+        let mut listed = scanning::show(report, redlock.marks(resource))
             .await
             .map_err(Failure::usage)?;
-        let (refused, listed): (Vec<_>, Vec<_>) = listed
-            .into_iter()
-            .partition(|node| matches!(node.marks, Err(Fault::NoPermission { .. })));
-        may_list = refused.is_empty();
+        if marks::is_name(mark) {
+            // The nodes' answers to a name are final.
+            listed.retain(|node| !matches!(node.marks, Err(Fault::NoPermission { .. })));
+        }
         marks::require_all_listed(&listed)?;
         for name in marks::names_for(&listed, mark) {
             votes = redlock.break_mark(resource, name).await.map_err(Failure::usage)?;
@@ -95,11 +94,8 @@ async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Repo
         );
         (Outcome::Unclear, summary)
     } else if deleted == 0 {
-        let summary = if may_list {
-            "there was nothing to break: no node has this mark; `quorlock show --marks NAME` lists the marks"
-        } else {
-            "there was nothing to break: no node has a mark of this name; to find a mark by its period or key, the user needs +scan"
-        };
+        let summary =
+            "there was nothing to break: no node has this mark; `quorlock show --marks NAME` lists the marks";
         (Outcome::Nothing, summary.to_owned())
     } else {
         (

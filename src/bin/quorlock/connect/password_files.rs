@@ -17,8 +17,8 @@ use crate::output::report::Report;
 pub(crate) struct LateFiles {
     /// Each file, with the option that names it.
     files: Vec<(&'static str, PathBuf)>,
-    /// Whether the subcommand passes on a child process's exit code, which says nothing about the nodes.
-    has_child: bool,
+    /// How the subcommand ends without a quorum, unless it fails. `None` if it passes on a child process's exit code.
+    end_in_outage: Option<End>,
 }
 
 impl LateFiles {
@@ -34,14 +34,18 @@ impl LateFiles {
                 files.push((option, file.to_owned()));
             }
         }
-        let has_child = matches!(command, Command::Run(_) | Command::Lead(_));
-        LateFiles { files, has_child }
+        let end_in_outage = match command {
+            Command::Run(_) | Command::Lead(_) => None,
+            Command::Top(_) => Some(End::Code(exit::OK)),
+            _ => Some(End::Code(exit::NO_QUORUM)),
+        };
+        LateFiles { files, end_in_outage }
     }
 
     /// Turns a subcommand's lack of a quorum into a usage error, if one of the files still cannot be used.
     pub(crate) fn explain(&self, result: Result<End, Failure>) -> Result<End, Failure> {
         let is_outage = match &result {
-            Ok(end) => !self.has_child && *end == End::Code(exit::NO_QUORUM),
+            Ok(end) => self.end_in_outage.as_ref() == Some(end),
             Err(failure) => failure.code == exit::NO_QUORUM,
         };
         if is_outage {

@@ -194,9 +194,12 @@ pub(crate) async fn still_held(lease: &LeaseHandle, times: Times) -> Result<(), 
 }
 
 /// Supervises `job` until the command exits, or is stopped because the lease was lost. If a signal or a timeout
-/// interrupted the command, also waits for the processes that the command left behind.
+/// interrupted the command, also waits for the processes that the command left behind. The exit codes `timeout_codes` mean a
+/// timeout. `on_exit` is called before that wait.
 pub(crate) async fn supervise(
     job: &mut Job,
+    timeout_codes: &[i32],
+    on_exit: impl Fn(),
     lease: &LeaseHandle,
     times: Times,
     signals: &mut Signals,
@@ -243,15 +246,15 @@ pub(crate) async fn supervise(
             }
             () = sleep_until(report_leftovers_at.unwrap_or(next_check)), if report_leftovers_at.is_some() => {
                 report_leftovers_at = None;
+                let leftovers = job.processes().running();
                 // The leftover processes have had time to react to the signal that interrupted the command.
                 // They may have ignored or missed that signal, so send them SIGTERM.
                 if !job.was_terminated() {
                     job.terminate_rest();
                 }
                 let text = format!(
-                    "the command has ended, but {} stays locked until its other processes have exited: pids {:?}",
-                    lease.resource(),
-                    job.processes().running()
+                    "the command has ended, but {} stays locked until its other processes have exited: pids {leftovers:?}",
+                    lease.resource()
                 );
                 // Also with `--quiet`, because these processes may block the lock for ever.
                 report.print(&Event::Log { weight: EventLevel::Notice, text: &text });
@@ -294,7 +297,8 @@ pub(crate) async fn supervise(
             }
             (Some(ended), _) => {
                 job.reap();
-                if is_gone || !(job.was_cut_short(ended) || signals.has_received(&STOP)) {
+                on_exit();
+                if is_gone || !(job.was_cut_short(ended, timeout_codes) || signals.has_received(&STOP)) {
                     return Outcome::Ended(job.finish(ended));
                 }
                 if job.was_terminated() {

@@ -29,8 +29,6 @@ const SUSPEND_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often to check whether all of the command's processes have exited. This is a fallback: the last
 /// process is an adopted orphan, so its exit normally raises SIGCHLD.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The exit codes of `timeout` when the time is over: by default, after KILL, and with `--preserve-status`.
-const TIMED_OUT: [i32; 3] = [124, 137, 143];
 
 /// A command that has been started. The command's pid cannot be reused until [`Job::reap`] is called.
 #[derive(Debug)]
@@ -169,10 +167,10 @@ impl Job {
 
     /// Returns whether the reaped command was killed by a signal, timed out or got Ctrl-C. Such a command may not have
     /// waited for its child processes.
-    pub(crate) fn was_cut_short(&self, ended: Ended) -> bool {
+    pub(crate) fn was_cut_short(&self, ended: Ended, timeout_codes: &[i32]) -> bool {
         match ended {
             Ended::Signal(_) => true,
-            Ended::Code(code) => TIMED_OUT.contains(&code) || self.has_seen_ctrl_c,
+            Ended::Code(code) => timeout_codes.contains(&code) || self.has_seen_ctrl_c,
         }
     }
 

@@ -111,3 +111,14 @@ pub(crate) fn document(listed: &[NodeMarks]) -> Value {
         })
         .collect()
 }
+
+/// Returns whether the text has the form of a mark's name, rather than that of a period or a key, which only a listing can find.
+pub(crate) fn is_name(text: &str) -> bool {
+    match text.split_once(':') {
+        Some(("for" | "day" | "week" | "month" | "year", _)) => true,
+        Some((length, _)) => length
+            .strip_suffix('s')
+            .is_some_and(|seconds| seconds.parse::<u64>().is_ok()),
+        None => text == "period",
+    }
+}

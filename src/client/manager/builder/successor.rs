@@ -10,7 +10,7 @@ use tokio::runtime::Builder;
 
 use super::RedlockBuilder;
 use crate::client::manager::inner::KeepLeases;
-use crate::lock::lease::successor::{Predecessor, predecessors};
+use crate::lock::lease::predecessor::{Predecessor, predecessors};
 use crate::options::LockOptions;
 use crate::protocol::timeouts::FIRST_HEARTBEAT_DELAY;
 use crate::request::context::Context;

@@ -149,9 +149,23 @@ impl Candidate<'_> {
             };
             self.lease.send_replace(Some(lease.clone()));
             self.report.event(&Event::Started { pid: job.pid() });
-            let outcome = supervise(&mut job, lease, times, signals, self.report).await;
-            self.systemd.enter(Phase::Busy);
-            self.lease.send_replace(None);
+            // Only the code of `timeout` itself. A service's wrapper exits with 137 after a crash, and the take-over must not wait then.
+            let timeout_codes = [124];
+            let on_exit = || {
+                self.systemd.enter(Phase::Busy);
+                self.lease.send_replace(None);
+            };
+            let outcome = supervise(
+                &mut job,
+                &timeout_codes,
+                on_exit,
+                lease,
+                times,
+                signals,
+                self.report,
+            )
+            .await;
+            on_exit();
             match outcome {
                 Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {
                     let was_asked_to_stop = lease.is_held();

@@ -235,6 +235,18 @@ impl HeldLock<'_> {
         let min_hold = arguments.min_hold.min(lease.ttl());
         lease.min_hold(min_hold).map_err(Failure::usage)?;
         self.report.event(&Event::Started { pid: job.pid() });
-        Ok(supervise(&mut job, lease, self.times, signals, self.report).await)
+        // The codes of `timeout`: its own, and those that report INT, KILL and TERM.
+        let timeout_codes = [124, 130, 137, 143];
+        let on_exit = || self.systemd.enter(Phase::Busy);
+        Ok(supervise(
+            &mut job,
+            &timeout_codes,
+            on_exit,
+            lease,
+            self.times,
+            signals,
+            self.report,
+        )
+        .await)
     }
 }

@@ -52,7 +52,8 @@ impl Systemd {
             None
         });
         let socket = bound.map(Arc::new);
-        let relay = Relay::new(outlives_command, sd_notify::watchdog_enabled(), Instant::now());
+        let mut relay = Relay::new(outlives_command, sd_notify::watchdog_enabled(), Instant::now());
+        relay.is_main_process = is_main_process();
         let task = is_managed.then(|| tokio::spawn(serve(relay, socket.clone(), phases)));
         Systemd {
             phase,
@@ -64,8 +65,7 @@ impl Systemd {
     /// Sends the last notifications before this process exits. If `may_be_skip` and no command has run, the unit becomes ready.
     pub(crate) async fn finish(self, may_be_skip: bool) {
         // A skipped step of a service's start script does not make the service ready.
-        let is_main_process = env::var_os(EXEC_PID).is_none() || names_this_process(EXEC_PID);
-        if may_be_skip && is_main_process && *self.phase.borrow() == Phase::Acquiring {
+        if may_be_skip && is_main_process() && *self.phase.borrow() == Phase::Acquiring {
             self.enter(Phase::Skipped);
         }
         drop(self.phase);
@@ -103,6 +103,10 @@ pub(crate) fn with_sockets(command: &[OsString]) -> Vec<OsString> {
     }
     let shell = ["/bin/sh", "-c", "export LISTEN_PID=$$; exec \"$0\" \"$@\""].map(OsString::from);
     [&shell, command].concat()
+}
+
+fn is_main_process() -> bool {
+    env::var_os(EXEC_PID).is_none() || names_this_process(EXEC_PID)
 }
 
 fn names_this_process(variable: &str) -> bool {

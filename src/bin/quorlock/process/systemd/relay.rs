@@ -35,13 +35,15 @@ pub(crate) enum Phase {
 /// The state between the command and systemd. Each event returns the messages for systemd.
 pub(super) struct Relay {
     outlives_command: bool,
+    /// A step of a service's script must not extend the limits of the whole unit.
+    pub(super) is_main_process: bool,
     phase: Phase,
     /// The pid of the latest command. Its last message may be read after its end.
     command: Option<u32>,
     watchdog_period: Option<Duration>,
     has_started_watchdog: bool,
-    /// While the command starts: when this process stops feeding the watchdog for it.
-    start_deadline: Option<Instant>,
+    /// While the command starts or stops: when this process stops feeding the watchdog for it.
+    feeds_until: Option<Instant>,
     last_feed: Instant,
     last_extension: Instant,
 }
@@ -50,11 +52,12 @@ impl Relay {
     pub(super) fn new(outlives_command: bool, watchdog_period: Option<Duration>, now: Instant) -> Relay {
         Relay {
             outlives_command,
+            is_main_process: true,
             phase: Phase::Acquiring,
             command: None,
             watchdog_period,
             has_started_watchdog: false,
-            start_deadline: None,
+            feeds_until: None,
             last_feed: now,
             last_extension: now,
         }
@@ -71,7 +74,7 @@ impl Relay {
                 // An earlier term's command may have started the watchdog, too.
                 self.has_started_watchdog |= self.command.is_some();
                 self.command = Some(pid);
-                self.start_deadline = self.has_started_watchdog.then_some(now + START_TIMEOUT);
+                self.feeds_until = self.has_started_watchdog.then_some(now + START_TIMEOUT);
                 Vec::from_iter(self.outlives_command.then(|| "STATUS=leading".to_owned()))
             }
             Phase::Skipped => vec![format!("{READY}\nSTATUS=skipped")],
@@ -107,6 +110,10 @@ impl Relay {
                 messages.push(FEED.to_owned());
             }
             self.follow(line, now);
+            // This message would have stopped the watchdog, so the service may not feed it while it shuts down.
+            if line == "STOPPING=1" && !self.is_passed_on(line, sender) {
+                self.feeds_until = Some(now + START_TIMEOUT);
+            }
         }
         let lines = Vec::from_iter(text.lines().filter(|line| self.is_passed_on(line, sender)));
         if !lines.is_empty() {
@@ -118,13 +125,13 @@ impl Relay {
     /// Applies what the command says about its start and its watchdog.
     fn follow(&mut self, line: &str, now: Instant) {
         if line == READY || line == FEED {
-            self.start_deadline = None;
+            self.feeds_until = None;
         } else if let Some(period) = microseconds(line, "WATCHDOG_USEC=") {
             self.watchdog_period = (!period.is_zero()).then_some(period);
         } else if let Some(extension) = microseconds(line, "EXTEND_TIMEOUT_USEC=")
-            && self.start_deadline.is_some()
+            && self.feeds_until.is_some()
         {
-            self.start_deadline = self.start_deadline.max(now.checked_add(extension));
+            self.feeds_until = self.feeds_until.max(now.checked_add(extension));
         }
     }
 
@@ -144,13 +151,13 @@ impl Relay {
             .last_feed
             .checked_add(self.watchdog_period? / FEEDS_PER_PERIOD)?;
         match self.phase {
-            Phase::Running { .. } => (due <= self.start_deadline?).then_some(due),
+            Phase::Running { .. } => (due <= self.feeds_until?).then_some(due),
             _ => Some(due),
         }
     }
 
     fn next_extension(&self) -> Option<Instant> {
-        let is_waiting_run = self.phase == Phase::Acquiring && !self.outlives_command;
+        let is_waiting_run = self.phase == Phase::Acquiring && !self.outlives_command && self.is_main_process;
         is_waiting_run.then_some(self.last_extension + EXTEND_INTERVAL)
     }
 }
@@ -186,6 +193,8 @@ mod tests {
             ("WATCHDOG_USEC=2000000", 180),
             ("WATCHDOG_USEC=0", 0),
             ("WATCHDOG=1", 0),
+            ("READY=1\nSTOPPING=1", 90),
+            ("STOPPING=1\nWATCHDOG=1", 0),
             ("READY=1\nEXTEND_TIMEOUT_USEC=200000000", 0),
         ] {
             for before in [Phase::StandingBy, RUNNING] {
