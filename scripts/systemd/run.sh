@@ -36,7 +36,7 @@ group=$(mktemp -d "$parent/quorlock-systemd.XXXXXX")
 clean_up() {
     trap '' INT TERM HUP
     # All processes and files of the trial end with its namespaces.
-    jobs -pr | xargs -r kill -KILL
+    { jobs -pr | xargs -r kill -KILL && wait; } 2>/dev/null || true
     while grep -q 'populated 1' "$group/cgroup.events"; do sleep 0.1; done
     find "$group" -depth -type d -delete
 }

@@ -155,7 +155,7 @@ async fn service_releases_lock_on_sigterm() {
         "scheduler",
         "trap 'exit 143' TERM; echo up; while :; do sleep 0.1; done",
     );
-    let unit = block("ini", "ExecStart");
+    let unit = block("ini", "scheduler.service");
     let start = unit
         .lines()
         .find_map(|line| line.strip_prefix("ExecStart="))
