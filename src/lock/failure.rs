@@ -35,6 +35,8 @@ pub(crate) struct AttemptFailure {
     pub(crate) began: Instant,
     /// How long the latest answer took.
     pub(crate) round_trip: Duration,
+    /// The part of the attempt in which it has waited for a release.
+    pub(crate) parked_for: Duration,
     /// The waiter's place in each member's queue, by the node's number.
     pub(crate) places: Vec<Option<QueuePlace>>,
 }
@@ -99,6 +101,7 @@ impl AttemptFailure {
             votes,
             began: round.started,
             round_trip: round.round_trip(),
+            parked_for: round.parked_for.unwrap_or_default(),
             places: round
                 .nodes()
                 .lists()
@@ -115,6 +118,7 @@ impl AttemptFailure {
             votes: votes.clone(),
             began: Instant::now(),
             round_trip: Duration::ZERO,
+            parked_for: Duration::ZERO,
             places: Vec::new(),
         }
     }

@@ -199,7 +199,10 @@ async fn the_table_rejects_an_unissued_token_and_stays_unchanged() {
     let detached = redlock.lock("job").acquire().await.unwrap().detach().unwrap();
     let issued = detached.fencing_token().unwrap().get();
     // A repair would raise this node's counter to the token.
-    assert_eq!(mock.nodes()[0].command(&[b"DEL", b"quorlock:job"]), Resp::Integer(1));
+    assert_eq!(
+        mock.nodes()[0].command(&[b"DEL", b"quorlock:job"]),
+        Resp::Integer(1)
+    );
     let read = |key: &str| mock.nodes().map(|node| node.command(&[b"GET", key.as_bytes()]));
     let table = record_key().replace("#node", "#counters:1#views");
     let tables = read(&table);
@@ -207,7 +210,9 @@ async fn the_table_rejects_an_unissued_token_and_stays_unchanged() {
 
     let other = mock.connect().await.unwrap();
     for token in [issued + 1, issued + 1_000_000_000_000_000] {
-        let mistyped = detached.to_string().replace(&issued.to_string(), &token.to_string());
+        let mistyped = detached
+            .to_string()
+            .replace(&issued.to_string(), &token.to_string());
         let error = other.attach(&mistyped.parse().unwrap()).await.unwrap_err();
         assert!(matches!(error, AttachError::NotIssued { .. }), "{error}");
         assert_eq!(read(&table), tables);

@@ -13,10 +13,14 @@ fn paths() -> Vec<String> {
     for file in files(&folder, "rs") {
         let within_suites = file.strip_prefix(&folder).unwrap().with_extension("");
         let modules = within_suites.iter().skip(1).map(|part| part.to_str().unwrap());
-        let module = modules.filter(|name| !["mod", "main"].contains(name)).fold("^".to_owned(), |path, name| path + name + "::");
+        let module = modules
+            .filter(|name| !["mod", "main"].contains(name))
+            .fold("^".to_owned(), |path, name| path + name + "::");
         let text = fs::read_to_string(&file).unwrap();
         // The long trials have a harness that takes their names as strings.
-        let quoted = text.split('"').filter(|part| within_suites.starts_with("long") && part.contains("::") && !part.contains(char::is_whitespace));
+        let quoted = text.split('"').filter(|part| {
+            within_suites.starts_with("long") && part.contains("::") && !part.contains(char::is_whitespace)
+        });
         paths.extend(quoted.map(|name| format!("^{name}")));
         let words = Vec::from_iter(text.split(|c: char| !c.is_alphanumeric() && c != '_'));
         for pair in words.windows(2) {
@@ -36,16 +40,27 @@ fn alternatives(pattern: &str) -> Vec<String> {
         return pattern.split('|').map(str::to_owned).collect();
     };
     let (before, group) = head.rsplit_once('(').unwrap();
-    group.split('|').flat_map(|choice| alternatives(&format!("{before}{choice}{after}"))).collect()
+    group
+        .split('|')
+        .flat_map(|choice| alternatives(&format!("{before}{choice}{after}")))
+        .collect()
 }
 
 /// Returns the alternatives of each `test(/.../)`, and the names that a trial passes to the runner.
 fn filters(text: &str) -> Vec<String> {
-    let patterns = text.split("test(/").skip(1).map(|rest| rest.split_once("/)").unwrap().0);
+    let patterns = text
+        .split("test(/")
+        .skip(1)
+        .map(|rest| rest.split_once("/)").unwrap().0);
     let mut filters = Vec::from_iter(patterns.flat_map(alternatives));
-    let is_name = |word: &&str| word.contains(['_', ':']) && word.chars().all(|c| c.is_ascii_lowercase() || "_:".contains(c));
+    let is_name = |word: &&str| {
+        word.contains(['_', ':']) && word.chars().all(|c| c.is_ascii_lowercase() || "_:".contains(c))
+    };
     for line in text.lines() {
-        if [" run --", " simulate ", "  chaos "].iter().any(|call| line.contains(call)) {
+        if [" run --", " simulate ", "  chaos "]
+            .iter()
+            .any(|call| line.contains(call))
+        {
             filters.extend(line.split(' ').filter(is_name).map(str::to_owned));
         }
     }

@@ -19,6 +19,7 @@ use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
 use crate::protocol::group::{Barrier, distance};
 use crate::protocol::quorum::{Verdict, Vote};
+use crate::protocol::token::FencingToken;
 use crate::request::claim::PendingClaim;
 use crate::request::round::{Round, may_retry, wait_for_emptied};
 use crate::sys::clock::Moment;
@@ -114,23 +115,26 @@ impl Acquire {
         owner: OwnerToken,
         queue: Option<QueueChange>,
     ) -> Result<Lease, AttemptFailure> {
-        let (span, began, mut parked_for) = (spans::attempt(), Instant::now(), None);
+        let span = spans::attempt();
+        let began = Instant::now();
         // Boxed, so that a waiter's future is small between attempts.
-        let outcome = Box::pin(self.run_attempt(owner, queue, &mut parked_for))
+        let outcome = Box::pin(self.run_attempt(owner, queue))
             .instrument(span.clone())
             .await;
-        let took = began.elapsed().saturating_sub(parked_for.unwrap_or_default());
+        let parked_for = match &outcome {
+            Ok(lease) => lease.shared().parked_for(),
+            Err(failure) => failure.parked_for,
+        };
+        let took = began.elapsed().saturating_sub(parked_for);
         self.context.history().record_attempt(took);
         log_attempt(&span, &outcome, self.settings.label, took);
         outcome
     }
 
-    /// Sets `parked_for` if the attempt has waited for a release.
     async fn run_attempt(
         &self,
         owner: OwnerToken,
         queue: Option<QueueChange>,
-        parked_for: &mut Option<Duration>,
     ) -> Result<Lease, AttemptFailure> {
         let (settings, clock) = (&self.settings, &self.context.clock);
         // Every early return drops `claim`, which deletes the keys (A6).
@@ -143,25 +147,10 @@ impl Acquire {
             settings,
         );
         if let Some(limit) = claim.round.outstanding.request().parking_limit() {
-            (claim, *parked_for) = Box::pin(self.await_release(claim, limit)).await?;
+            claim = Box::pin(self.await_release(claim, limit)).await?;
         }
         if self.verdict(&mut claim).await != Verdict::Won {
-            if parked_for.is_none()
-                && claim.entry().is_some()
-                && claim.round.tally().responsive() == Some(true)
-            {
-                // Otherwise the slower nodes might not get the entry, and would each need a deletion.
-                let limit = SLOW_REPLIES.max(claim.round.round_trip());
-                Box::pin(timeout(
-                    &self.context.runtime,
-                    limit,
-                    claim.round.settle(|_| false),
-                ))
-                .await;
-            }
-            let mut failure = self.explain_refusal(&claim);
-            failure.votes = failure.votes.aged(parked_for.unwrap_or_default());
-            return Err(failure);
+            return Err(Box::pin(self.accept_refusal(&mut claim)).await);
         }
         let (token, votes) = if settings.fencing {
             certify::certify(&mut claim, settings).await
@@ -198,14 +187,27 @@ impl Acquire {
             Box::pin(claim.release()).await;
             return Err(failure);
         }
+        Ok(self.start_lease(claim, token, votes, expiries))
+    }
 
+    /// Turns a claim that has passed all checks into a lease.
+    fn start_lease(
+        &self,
+        claim: PendingClaim,
+        token: Option<FencingToken>,
+        votes: Votes,
+        expiries: Expiries,
+    ) -> Lease {
+        let settings = &self.settings;
+        let started = claim.round.t0;
+        let parked_for = claim.round.parked_for;
         if parked_for.is_some() && !self.retry.is_contended() {
             metrics::contended(settings.label);
         }
         let round_trip = claim.round.round_trip();
         let waiters = self.queues.granted(
             &self.queue_id,
-            owner,
+            claim.owner(),
             claim.entry(),
             settings.location,
             round_trip,
@@ -233,14 +235,27 @@ impl Acquire {
             attempts: self.retry.attempts() + 1 + u32::from(parked_for.is_some()),
             waited: self.retry.waited(),
         };
-        Ok(Lease::start(SharedLease::new(
+        Lease::start(SharedLease::new(
             self.resource.clone(),
             LockSettings {
                 held_from: parked_for.or(settings.held_from),
                 ..*settings
             },
             grant,
-        )))
+        ))
+    }
+
+    /// Ends an attempt that got no quorum of grants.
+    async fn accept_refusal(&self, claim: &mut PendingClaim) -> AttemptFailure {
+        let was_just_queued = claim.entry().is_some() && claim.round.parked_for.is_none();
+        if was_just_queued && claim.round.tally().responsive() == Some(true) {
+            // Otherwise the slower nodes might not get the entry, and would each need a deletion.
+            let limit = SLOW_REPLIES.max(claim.round.round_trip());
+            timeout(&self.context.runtime, limit, claim.round.settle(|_| false)).await;
+        }
+        let mut failure = self.explain_refusal(claim);
+        failure.votes = failure.votes.aged(failure.parked_for);
+        failure
     }
 
     /// Classifies an attempt that got no quorum of grants. If this client's own keys from an earlier attempt or lease were in the

@@ -17,13 +17,13 @@ use crate::request::round::Round;
 use crate::sys::metrics::GaugeGuard;
 
 impl Acquire {
-    /// Waits until a quorum has granted the lock, or no release can bring that about. Also returns for how long the attempt was
-    /// parked, if it was. Fails only if the queue has given the claim back.
+    /// Waits until a quorum has granted the lock, or no release can bring that about. Fails only if the queue has given the
+    /// claim back.
     pub(super) async fn await_release(
         &self,
         pending: PendingClaim,
         limit: Duration,
-    ) -> Result<(PendingClaim, Option<Duration>), AttemptFailure> {
+    ) -> Result<PendingClaim, AttemptFailure> {
         let (entry, PendingClaim { mut round, claim }) = (pending.entry(), pending);
         let end = (round.started + limit).min(self.retry.deadline.limit().unwrap_or(round.ends));
         // Before the first await, because the nodes may park the request while this future is not polled.
@@ -49,11 +49,9 @@ impl Acquire {
             timer.as_mut().poll(cx)
         })
         .await;
+        round.parked_for = wait.as_ref().map(|wait| wait.began.elapsed());
         match parked.finish(wait.as_ref().map(|_| &round)) {
-            Some(claim) => Ok((
-                PendingClaim { round, claim },
-                wait.map(|wait| wait.began.elapsed()),
-            )),
+            Some(claim) => Ok(PendingClaim { round, claim }),
             None => Err(AttemptFailure::new(FailureKind::Split, round.votes(), &round)),
         }
     }

@@ -224,6 +224,11 @@ impl SharedLease {
         result
     }
 
+    /// Returns for how long the nodes had parked the acquire.
+    pub(crate) fn parked_for(&self) -> Duration {
+        self.held_since.since(self.started)
+    }
+
     /// Sets a minimum hold, counted from `started` (L4). The keys of a lease that has ended are not affected.
     pub(crate) fn keep_for(&self, min_hold: Duration) {
         self.change_settings(|settings| settings.min_hold = settings.min_hold.max(min_hold));

@@ -15,6 +15,7 @@ use super::queue::{LocalQueue, Message};
 use crate::lock::failure::SharedFailure;
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Announcement, QueuePlace};
+use crate::protocol::quorum::quorum;
 use crate::request::claim::Claim;
 use crate::request::cleanup::{Cleanup, can_enter_runtime};
 use crate::request::context::Context;
@@ -32,14 +33,28 @@ pub(super) struct Client {
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
     pub(super) inbox: Arc<Inbox>,
-    pub(super) contention: Contention,
+    pub(super) contention: Mutex<Contention>,
 }
 
 impl Client {
     /// Records that a waiter has these places in the nodes' queues.
-    pub(super) fn met_others(&self, places: &[Option<QueuePlace>]) {
+    pub(super) fn was_queued(&self, places: &[Option<QueuePlace>]) {
         self.inbox.keep_open(places);
-        self.contention.met_others();
+        let round_trip = self.distance_to_quorum();
+        let mut contention = lock(&self.contention);
+        contention.met_others();
+        contention.round_trip = round_trip;
+    }
+
+    pub(super) fn expects_others(&self) -> bool {
+        lock(&self.contention).expects_others()
+    }
+
+    fn distance_to_quorum(&self) -> Option<Duration> {
+        let nodes = self.context.nodes();
+        let mut distances = Vec::from_iter(nodes.members().iter().filter_map(|node| node.distance()));
+        distances.sort_unstable();
+        distances.get(quorum(nodes.members().len()) - 1).copied()
     }
 }
 

@@ -12,6 +12,7 @@ use crate::protocol::group::Kind;
 use crate::request::claim::ReleaseEffects;
 use crate::request::cleanup::DeletionListener;
 use crate::request::{Outcome, WaitersLeft};
+use crate::sys::mutex::lock;
 
 impl LocalQueues {
     /// Records that a task of this process has acquired the lock, a share of it or a permit, by an attempt with this `entry`.
@@ -51,7 +52,7 @@ struct LocalHolder {
 
 impl LocalWaiters for LocalHolder {
     fn releasing(&self) -> ReleaseEffects {
-        let expects_others = self.shared.client.contention.count_release();
+        let expects_others = lock(&self.shared.client.contention).count_release();
         self.shared
             .update(|state, now| state.queue.releasing(self.number, expects_others, now))
     }
@@ -79,7 +80,7 @@ impl DeletionListener for LocalHolder {
                 .update(|state, now| state.queue.release_was_heard(now));
         }
         if let Some(WaitersLeft { check_after }) = waiters {
-            self.shared.client.contention.met_others();
+            lock(&self.shared.client.contention).met_others();
             self.shared
                 .update(|state, now| state.queue.found_waiters(check_after, now));
         }

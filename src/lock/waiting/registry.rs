@@ -9,7 +9,6 @@ use std::time::Duration;
 use slab::Slab;
 use tokio::time::Instant;
 
-use super::contention::Contention;
 use super::driver::{Client, SharedQueue};
 use super::inbox::Inbox;
 use super::queue::{Identity, LocalQueue};
@@ -106,7 +105,7 @@ impl LocalQueues {
                 context: context.clone(),
                 cleanup: cleanup.clone(),
                 inbox,
-                contention: Contention::default(),
+                contention: Mutex::default(),
             };
             Registry {
                 client: Arc::new(client),

@@ -152,6 +152,10 @@ impl Voter for RedisNode {
         self.handle.pipeline.round_trip()
     }
 
+    fn distance(&self) -> Option<Duration> {
+        self.handle.pipeline.distance()
+    }
+
     fn load(&self, waker: Option<&Waker>) -> Option<Load> {
         self.handle.pipeline.load(waker)
     }

@@ -58,6 +58,8 @@ pub(crate) struct Round {
     later_requests: Vec<(Range<usize>, Instant)>,
     /// How long the latest reply took.
     round_trip: Duration,
+    /// For how long the request has waited for a release, if the nodes have parked it (P9).
+    pub(crate) parked_for: Option<Duration>,
     pub(crate) outstanding: Outstanding,
 }
 
@@ -105,6 +107,7 @@ impl Round {
             sent_at: started,
             later_requests: Vec::new(),
             round_trip: Duration::ZERO,
+            parked_for: None,
             outstanding: Outstanding::new(nodes, request, tracked),
         }
     }

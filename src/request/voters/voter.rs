@@ -40,6 +40,11 @@ pub(crate) trait Voter: Inspect + fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Returns the shortest recent round trip, if the node is connected. Unlike a single reply's, it leaves out the wait for a busy host.
+    fn distance(&self) -> Option<Duration> {
+        None
+    }
+
     /// Returns `None` unless the node is connected, and knows its capacity. `waker` is woken by the node's next reply.
     fn load(&self, _waker: Option<&Waker>) -> Option<Load> {
         None

@@ -96,14 +96,21 @@ pub(super) struct LocalQueue {
     head: HeadState,
     /// This client's entry, if the nodes may have one.
     stored: Option<Entry>,
-    /// Whether the nodes' queue has shown others since the last release.
-    has_met_others: bool,
-    /// Whether others may have been waiting at the last release.
-    was_contended: bool,
+    others: OtherWaiters,
     /// When to check the turn that this client has started (W6).
     check_at: Option<Instant>,
     lingers_until: Option<Instant>,
     messages: Vec<Message>,
+}
+
+/// What this client knows of other clients that wait for the lock. It keeps the client from overtaking them (W2).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OtherWaiters {
+    Unlikely,
+    /// They may have been waiting at the last release.
+    Possible,
+    /// The nodes' queue has shown them since the last release.
+    Seen,
 }
 
 #[derive(Clone, Copy)]
@@ -130,8 +137,7 @@ impl LocalQueue {
             parking: Parking::default(),
             head: HeadState::Asleep,
             stored: None,
-            has_met_others: false,
-            was_contended: false,
+            others: OtherWaiters::Unlikely,
             check_at: None,
             lingers_until: None,
             messages: Vec::new(),
@@ -183,7 +189,7 @@ impl LocalQueue {
         }
         self.head = HeadState::Asking(position, now);
         let entry = self.entry(position.arrival);
-        let is_starving = self.has_met_others && now >= position.since + POLLS_WITHOUT_ENTRY;
+        let is_starving = self.others == OtherWaiters::Seen && now >= position.since + POLLS_WITHOUT_ENTRY;
         let enqueues = self.inbox != InboxState::Closed || self.stored.is_some() || is_starving;
         if self.is_entry_outdated() {
             // A cancelled attempt may never be sent, and a node removes an entry only if its arrival matches.
@@ -192,7 +198,7 @@ impl LocalQueue {
         self.stored = enqueues.then_some(entry);
         // On the lock's channel, a release wakes more than one waiter.
         let has_turn = self.schedule.has_turn() && !self.is_listening();
-        let may_bypass = has_turn || !(self.has_met_others || self.was_contended || expects_others);
+        let may_bypass = has_turn || (self.others == OtherWaiters::Unlikely && !expects_others);
         let may_park = self.id.kind == Kind::Exclusive && self.inbox != InboxState::Closed && !may_bypass;
         let limit = (self.turn() + PARKED_BEYOND_TURN).min(self.id.request_timeout.min(self.id.ttl / 10));
         let is_worth_parking = self.parking.attempt_began();
@@ -218,7 +224,9 @@ impl LocalQueue {
 
     pub(super) fn end_parking(&mut self, was_parked: bool, inbox: InboxState) {
         self.inbox = inbox;
-        self.has_met_others |= was_parked;
+        if was_parked {
+            self.others = OtherWaiters::Seen;
+        }
         self.parking.end(was_parked);
     }
 
@@ -252,7 +260,9 @@ impl LocalQueue {
             return self.schedule.ask_after_backoff(now);
         }
         self.set_round_trip(refusal.round_trip);
-        self.has_met_others |= refusal.ahead.is_some();
+        if refusal.ahead.is_some() {
+            self.others = OtherWaiters::Seen;
+        }
         // A poller's first attempts store no entry, so they do not show whether the nodes would keep one (W7).
         if refusal.is_stored || refusal.ahead.is_some() && self.stored.is_none() {
             self.crowd = Crowd::default();
@@ -349,7 +359,7 @@ impl LocalQueue {
             until: now + self.id.ttl,
             location: location.filter(|_| self.id.kind == Kind::Exclusive),
             entry,
-            leaves_at: (entry.is_some() && self.has_met_others).then(|| now + self.turn()),
+            leaves_at: (entry.is_some() && self.others == OtherWaiters::Seen).then(|| now + self.turn()),
         })
     }
 
@@ -360,7 +370,12 @@ impl LocalQueue {
             .get_mut(holder)
             .map_or((now, None), |holder| (holder.since, holder.entry.take()));
         let entry = entry.filter(|entry| !self.stands_for_head(entry));
-        self.was_contended = take(&mut self.has_met_others) || now >= since + LONG_HOLD;
+        let has_seen_others = self.others == OtherWaiters::Seen;
+        self.others = if has_seen_others || now >= since + LONG_HOLD {
+            OtherWaiters::Possible
+        } else {
+            OtherWaiters::Unlikely
+        };
         let (notice, mut leaves_gap) = self.outsiders.releasing(now);
         leaves_gap |= self.parking.draws_gap(now - since + self.round_trip);
         let mut gap_end = now + self.turn();
@@ -383,7 +398,7 @@ impl LocalQueue {
         };
         ReleaseEffects {
             queue: change,
-            hands_over: self.id.kind == Kind::Exclusive && expects_others,
+            hands_over: self.id.kind == Kind::Exclusive && (expects_others || has_seen_others),
             ..ReleaseEffects::announcing(notice)
         }
     }
@@ -411,7 +426,7 @@ impl LocalQueue {
 
     /// Records that a release or a message of this queue has left waiters on a node.
     pub(super) fn found_waiters(&mut self, check_after: Option<Duration>, now: Instant) {
-        self.has_met_others = true;
+        self.others = OtherWaiters::Seen;
         self.check_at = self.check_at.max(check_after.map(|after| now + after + TICK));
         self.lingers_until = self.lingers_until.max(Some(now + LINGER));
     }

@@ -240,6 +240,12 @@ impl Pipeline {
         state.link().and(state.window.latest())
     }
 
+    /// Returns the shortest recent round trip, if the node is connected.
+    pub(crate) fn distance(&self) -> Option<Duration> {
+        let state = self.state();
+        state.link().and(state.window.shortest())
+    }
+
     pub(crate) fn time(&self) -> &Arc<ServerTime> {
         &self.time
     }

@@ -39,9 +39,12 @@ impl Window {
         self.shortest = [self.shortest[1], None];
     }
 
+    pub(super) fn shortest(&self) -> Option<Duration> {
+        self.shortest.into_iter().flatten().min()
+    }
+
     pub(super) fn batches(&self) -> usize {
-        let round_trip = self.shortest.into_iter().flatten().min().unwrap_or_default();
-        batches_for(round_trip)
+        batches_for(self.shortest().unwrap_or_default())
     }
 }
 

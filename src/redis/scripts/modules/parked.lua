@@ -1,5 +1,5 @@
 -- Executes a parked request for a release (P2 to P4). waiter.lua has stored the `value`: "1", the waiter's entry, the incarnation record,
--- a zero byte, the nonce, and the request without its change of the queue. Returns whether the first entry has got the lock.
+-- a zero byte, the nonce, and the request without its change of the queue. Returns the TTL (ms) if the first entry has got the lock.
 
 return function(release, parked_key, value, queue)
   local ENTRY_WIDTH = 39
@@ -21,5 +21,5 @@ return function(release, parked_key, value, queue)
   redis.pcall('DEL', parked_key)
   call.tell(client, release.channel_suffix, 'h' .. number .. nonce .. call.digits(counter))
   queues.remove(queue, 0, ' ' .. client .. number)
-  return true
+  return tonumber(text)
 end

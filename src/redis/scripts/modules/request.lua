@@ -37,7 +37,7 @@ local function decode(key, channel_suffix, bytes, letter, token, text, start)
   local operation = is_shared and letter:lower() or letter
   -- The nils reserve room for 16 fields, which is cheaper than letting the table grow.
   local r = { key = key, channel_suffix = channel_suffix, operation = operation, token = token, text = text,
-    latest = nil, earliest = nil, change = nil, entry = nil }
+    latest = nil, earliest = nil, change = nil, entry_start = nil }
   if is_shared then r.is_shared = true end
   local fields, rest, _ = struct.unpack, nil, nil
   if operation == 'a' or operation == 'm' then
@@ -58,14 +58,17 @@ local function decode(key, channel_suffix, bytes, letter, token, text, start)
     _, r.term = fields('<dd', bytes, start)
   end
   if not rest or rest > #bytes then return r end
+  local REMOVES_PARKED, EXECUTES_PARKED = '1', '2'
   local change = bytes:sub(rest, rest)
-  if change == '1' or change == '2' then r.parking, rest, change = change, rest + 1, bytes:sub(rest + 1, rest + 1) end
+  if change == REMOVES_PARKED or change == EXECUTES_PARKED then
+    r.removes_parked, r.executes_parked = true, change == EXECUTES_PARKED
+    rest = rest + 1
+    change = bytes:sub(rest, rest)
+  end
   if change == 'E' or change == 'P' then r.sweeps, change = true, change:lower() end
   if change ~= '' then r.change = change end
-  if rest < #bytes then r.entry = require('queue').decode_entry(bytes, rest + 1) end
-  if change == 'p' then
-    r.parking = { bytes = bytes:sub(1, rest - 1), nonce = bytes:sub(rest + 40, rest + 55), ms = bytes:sub(rest + 56) }
-  end
+  -- Only a request that meets a queue needs what follows the change.
+  if rest < #bytes then r.bytes, r.entry_start = bytes, rest + 1 end
   return r
 end
 
@@ -86,7 +89,7 @@ local function execute(request)
   if operation == 'f' then return require('owner').fence(request) end
   if operation == 'd' then return require('owner').mark(request) end
   if operation == 't' then return require('owner').proclaim(request) end
-  if request.entry then return require('waiter')(request) end
+  if request.entry_start then return require('waiter')(request) end
   return require('acquire')(request)
 end
 

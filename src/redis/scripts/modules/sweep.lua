@@ -11,7 +11,7 @@ local function is_dead(request, entry)
   if entry.inbox == '+' then return listeners == 0 end
   if type(listeners) == 'number' and listeners > 0 then return false end
   -- A node that lacks even the sender's description may have lost all descriptions.
-  local sender = queues.head_at(request.entry.text, 0)
+  local sender = queues.head_at(request.bytes:sub(request.entry_start), 0)
   return not description(client) and type(description(sender)) == 'string'
 end
 

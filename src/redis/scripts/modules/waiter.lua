@@ -1,13 +1,17 @@
 -- A waiter's attempt: the lock is granted in the queue's order, or the waiter's entry is stored (W2).
 
-local call, queues, acquire = require('call'), require('queue'), require('acquire')
-
 -- Returns the answer of `acquire`. A refusal gets the waiter's place in front.
 return function(request)
   local queue_key = request.key .. '#queue#views'
-  local queue = queues.decode(queue_key, redis.pcall('GET', queue_key))
+  local acquire, stored = require('acquire'), redis.pcall('GET', queue_key)
+  -- Without a queue, nobody is older, and a grant has no entry to remove. Only a refusal names a holder.
+  local answer = not stored and acquire(request)
+  if answer and (type(answer) ~= 'table' or type(answer[2]) ~= 'string') then return answer end
+
+  local call, queues = require('call'), require('queue')
+  local queue = queues.decode(queue_key, stored)
   if not queue then return acquire(request) end
-  local entry, enqueues, was_empty = request.entry, request.change ~= 'o', queue.length == 0
+  local entry, enqueues = queues.decode_entry(request.bytes, request.entry_start), request.change ~= 'o'
 
   -- If the entry does not know ("?") whether PUBLISH counts its client on this node ("+"), find that out (W5).
   local subscribers = enqueues and entry.inbox == '?' and call.tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
@@ -19,12 +23,11 @@ return function(request)
   local queue_refusal = queues.must_yield(queue, index, entry, group) and { 0, '' }
   -- A younger writer waits for this reader, so its reservation must not keep this reader out (B7).
   local passes_reservations = not queue_refusal and entry.kind == 'r' and queues.find(queue, 'w')
-  local answer = acquire(request, queue_refusal, passes_reservations)
+  if stored or queue_refusal then answer = acquire(request, queue_refusal, passes_reservations) end
 
-  -- Only a refusal names a holder.
   if type(answer) ~= 'table' or type(answer[2]) ~= 'string' then
     if has_entry then queues.remove(queue, index, entry.id) end
-    if not was_empty then queues.write(queue) end
+    queues.write(queue)
     return answer
   end
   local is_free = answer == queue_refusal
@@ -46,13 +49,19 @@ return function(request)
   local STORED, LAST, FREE, COUNTED = 1, 2, 4, 8
   local flags = (is_stored and STORED or 0) + (index + 1 >= queue.length and LAST or 0)
   flags = flags + (is_free and FREE or 0) + (is_counted and COUNTED or 0)
-  local parking = is_stored and entry.inbox == '+' and request.parking
-  local is_next = parking and (index == 0 or index == 1 and queue.turns:find(queues.entry_at(queue, 0).id, 1, true))
-  -- P1: park only if a release will follow that knows the queue. The version and the client ID of such a token begin with "7a7".
-  if is_next and (is_free or #answer == 2 and answer[2]:sub(15, 17) == '7a7') then
-    local value = '1' .. entry.text .. require('guards').record .. '\0' .. parking.nonce .. parking.bytes
-    local is_parked = not redis.pcall('SET', request.key .. '#parked#views', value, 'PX', parking.ms).err
-    if is_parked then return { 'p', index, flags, parking.nonce, unpack(answer) } end
+  local may_park = is_stored and entry.inbox == '+' and request.change == 'p'
+  local is_next = may_park and (index == 0 or index == 1 and queue.turns:find(queues.entry_at(queue, 0).id, 1, true))
+  -- P1: park only if a release will follow that knows the queue. Such a holder's token is a UUID of version 7, whose client ID
+  -- begins with "a7".
+  local TOKEN_OF_QUEUE_USER = '^%x+%-%x+%-7a7'
+  if is_next and (is_free or #answer == 2 and answer[2]:find(TOKEN_OF_QUEUE_USER)) then
+    local change_start, entry_end = request.entry_start - 1, request.entry_start + #entry.text
+    local without_change = request.bytes:sub(1, change_start - 1)
+    local nonce, nonce_end = struct.unpack('<c16', request.bytes, entry_end)
+    local life_ms = request.bytes:sub(nonce_end)
+    local value = '1' .. entry.text .. require('guards').record .. '\0' .. nonce .. without_change
+    local is_parked = not redis.pcall('SET', request.key .. '#parked#views', value, 'PX', life_ms).err
+    if is_parked then return { 'p', index, flags, nonce, unpack(answer) } end
   end
   return { 'q', index, flags, unpack(answer) }
 end

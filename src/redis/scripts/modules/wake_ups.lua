@@ -13,9 +13,10 @@ end
 
 -- W5: tells the entry at `index` and the youngest one to ask after `delay`, or the shortest turn. If one is dropped, its neighbour takes
 -- its place. The entry at `index` asks at once if it `can_park` (P5).
-local function tell_backups(request, queue, index, delay, can_park)
+local function tell_backups(request, queue, index, delay, can_park, spares_youngest)
   local digits = ('%03d'):format(delay or SHORTEST_TURN_MS)
   repeat until index >= queue.length or wake(request, queue, index, 'b', can_park and '000' or digits)
+  if spares_youngest then return end
   repeat until index + 1 >= queue.length or wake(request, queue, queue.length - 1, 'b', digits)
 end
 

@@ -1,9 +1,9 @@
 //! A busy lock passes on in one round trip, and a fault during a parked request leaves no key behind (P).
 
 use std::cell::Cell;
-use std::rc::Rc;
 use std::future::pending;
 use std::pin::pin;
+use std::rc::Rc;
 
 use futures_util::future::select;
 use metrics_exporter_prometheus::PrometheusBuilder;
