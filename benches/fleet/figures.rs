@@ -24,6 +24,9 @@ pub(crate) struct Figures {
     pub(crate) server_us: f64,
     /// By one server, for a grant.
     pub(crate) replicated_bytes: f64,
+    pub(crate) scripts: f64,
+    /// With those within scripts.
+    pub(crate) commands: f64,
 }
 
 pub(crate) type Figure = fn(&Figures) -> f64;

@@ -4,16 +4,22 @@ use std::fmt;
 
 use crate::network::Network::{self, Loopback, Regions, Zones};
 
-pub(crate) const CONTENDED: [Load; 6] = [
+pub(crate) const CONTENDED: [Load; 7] = [
     Load::shared(Zones, 16, 2, 16),
     Load::shared(Zones, 6, 1, 1),
     Load::shared(Regions, 16, 2, 16),
     Load::shared(Regions, 6, 1, 1),
     Load::shared(Loopback, 16, 2, 16),
     Load::shared(Loopback, 16, 2, 64),
+    Load::shared(Loopback, 16, 2, 512),
+];
+pub(crate) const ONE_SERVER: [Load; 3] = [
+    Load::on_one_server(16),
+    Load::on_one_server(64),
+    Load::on_one_server(512),
 ];
 pub(crate) const DURABLE: Load = Load {
-    durable: true,
+    masters: Masters::Durable,
     ..CONTENDED[0]
 };
 pub(crate) const UNCONTENDED: [Load; 3] = [
@@ -33,8 +39,15 @@ pub(crate) struct Load {
     pub(crate) tasks: usize,
     /// The number of names from which tasks draw; `None` if each acquire has a new name.
     pub(crate) names: Option<usize>,
-    /// The masters sync each write to disk.
-    pub(crate) durable: bool,
+    pub(crate) masters: Masters,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Masters {
+    Five,
+    /// Five that sync each write to disk.
+    Durable,
+    One,
 }
 
 impl Load {
@@ -44,7 +57,14 @@ impl Load {
             clients,
             tasks,
             names: Some(names),
-            durable: false,
+            masters: Masters::Five,
+        }
+    }
+
+    const fn on_one_server(names: usize) -> Load {
+        Load {
+            masters: Masters::One,
+            ..Load::shared(Loopback, 16, 2, names)
         }
     }
 
@@ -63,10 +83,14 @@ impl Load {
 
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let durable = if self.durable { ", fsync" } else { "" };
+        let masters = match self.masters {
+            Masters::Five => "",
+            Masters::Durable => ", fsync",
+            Masters::One => ", one server",
+        };
         write!(
             f,
-            "{}{durable}: {}x{}, ",
+            "{}{masters}: {}x{}, ",
             self.network.name(),
             self.clients,
             self.tasks

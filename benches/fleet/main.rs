@@ -13,7 +13,7 @@
 //!
 //! | argument | meaning |
 //! |---|---|
-//! | `--rows ROWS` | `contended`, `durable`, `uncontended`, `one-name`, or one row such as `zones:16,2,64`; may be repeated |
+//! | `--rows ROWS` | `contended`, `one-server`, `durable`, `uncontended`, `one-name`, or one row such as `zones:16,2,64`; may be repeated |
 //! | `--only NAME` | `quorlock`, `rslock` or `postgres`; may be repeated |
 //! | `--seconds N`, `--warm-up N` | the seconds of a turn's measurement, and of its warm-up |
 //! | `--rounds N` | the rounds of every row |

@@ -12,16 +12,19 @@ use tokio_postgres::Client;
 
 use crate::common::{Outcome, info, wire};
 use crate::contender::ContenderKind;
+use crate::load::Masters;
 use crate::servers::Servers;
 
 const READING_TIMEOUT: Duration = Duration::from_secs(2);
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One server's totals so far, as the mean of all servers. NaN stands for a figure that could not be read.
+/// One server's totals so far. NaN stands for a figure that could not be read.
 #[derive(Clone, Copy)]
 pub(crate) struct Spent {
     pub(crate) cpu_us: f64,
     pub(crate) replicated_bytes: f64,
+    pub(crate) scripts: f64,
+    pub(crate) commands: f64,
 }
 
 pub(crate) struct Meter<'a> {
@@ -31,16 +34,16 @@ pub(crate) struct Meter<'a> {
 }
 
 impl Meter<'_> {
-    pub(crate) async fn attach(servers: &Servers, durable: bool) -> Outcome<Meter<'_>> {
-        let nodes = servers.masters(durable);
+    pub(crate) async fn attach(servers: &Servers, masters: Masters) -> Outcome<Meter<'_>> {
+        let nodes = servers.masters(masters);
         try_join_all(nodes.iter().map(start_backlog)).await?;
         let mut meter = Meter {
             nodes,
             database: None,
             max_sessions: 0,
         };
-        // PostgreSQL has no durable row, and a second meter's session would count as a client.
-        if let Some(database) = servers.database.as_ref().filter(|_| !durable) {
+        // PostgreSQL has no further rows, and a second meter's session would count as a client.
+        if let Some(database) = servers.database.as_ref().filter(|_| masters == Masters::Five) {
             let database = database.connect().await;
             let row = database.query_one("SHOW max_connections", &[]).await?;
             meter.max_sessions = row.get::<_, &str>(0).parse()?;
@@ -58,9 +61,17 @@ impl Meter<'_> {
     pub(crate) async fn read(&self, who: ContenderKind) -> Spent {
         if who.is_redis() {
             let pids = self.nodes.iter().filter_map(TestNode::pid);
+            let cpu_us = pids.map(cpu_us).sum::<f64>() / self.nodes.len() as f64;
+            let (replicated_bytes, scripts, commands) = tokio::join!(
+                or_unknown(self.mean("replication", "master_repl_offset")),
+                or_unknown(script_calls(&self.nodes[0])),
+                or_unknown(info::number(&self.nodes[0], "stats", "total_commands_processed"))
+            );
             Spent {
-                cpu_us: pids.map(cpu_us).sum::<f64>() / self.nodes.len() as f64,
-                replicated_bytes: or_unknown(self.mean("replication", "master_repl_offset")).await,
+                cpu_us,
+                replicated_bytes,
+                scripts,
+                commands,
             }
         } else {
             let sum = async {
@@ -76,6 +87,8 @@ impl Meter<'_> {
                 cpu_us: or_unknown(sum).await,
                 // Advisory locks are not replicated.
                 replicated_bytes: f64::NAN,
+                scripts: f64::NAN,
+                commands: f64::NAN,
             }
         }
     }
@@ -106,6 +119,21 @@ impl Meter<'_> {
             .map(|row| row.get::<_, i32>(0).cast_unsigned())
             .collect())
     }
+}
+
+async fn script_calls(node: &TestNode) -> Outcome<f64> {
+    let stats = info::info(node, "commandstats").await?;
+    let calls = |name| {
+        info::field(&stats, name)?
+            .split(['=', ','])
+            .nth(1)?
+            .parse::<f64>()
+            .ok()
+    };
+    Ok(["cmdstat_eval", "cmdstat_evalsha"]
+        .into_iter()
+        .filter_map(calls)
+        .sum())
 }
 
 /// Poses as a replica for a moment. From then on, the master writes and counts its replication stream, and no replica needs a core.

@@ -1,9 +1,10 @@
 //! What a run measures, and for how long.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::contender::ContenderKind;
-use crate::load::Load;
+use crate::load::{Load, Masters};
 use crate::network::Network;
 
 pub(crate) const HOLD: Duration = Duration::from_millis(5);
@@ -28,10 +29,19 @@ impl Plan {
         Duration::from_secs(if self.quick { 0 } else { 4 })
     }
 
-    /// PostgreSQL has no durable row, because it never writes an advisory lock to disk.
+    /// The five masters always run, because the networks' round trips are measured on them.
+    pub(crate) fn masters(&self) -> BTreeSet<Masters> {
+        self.loads
+            .iter()
+            .map(|load| load.masters)
+            .chain([Masters::Five])
+            .collect()
+    }
+
+    /// PostgreSQL needs no further rows, because it is one server anyway, and never writes an advisory lock to disk.
     pub(crate) fn contenders(&self, load: Load) -> impl Iterator<Item = ContenderKind> {
         let all = self.contenders.iter().copied();
-        all.filter(move |who| who.is_redis() || !load.durable)
+        all.filter(move |who| who.is_redis() || load.masters == Masters::Five)
     }
 
     /// On loopback, CPU time decides, which varies: so there are several short rounds. Over a network, delays decide, and grants

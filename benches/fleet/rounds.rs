@@ -1,9 +1,11 @@
 //! Lets the contenders take turns under all loads.
 
+use std::collections::BTreeMap;
+
 use crate::common::Outcome;
 use crate::common::report::Report;
 use crate::figures::Series;
-use crate::load::Load;
+use crate::load::{Load, Masters};
 use crate::meter::Meter;
 use crate::network::Network;
 use crate::plan::Plan;
@@ -18,12 +20,11 @@ struct Contest {
 }
 
 pub(crate) async fn measure(plan: &Plan, servers: &Servers, report: &mut Report) -> Outcome<Vec<Series>> {
-    let in_memory = Meter::attach(servers, false).await?;
-    let durable = match plan.loads.iter().any(|load| load.durable) {
-        true => Some(Meter::attach(servers, true).await?),
-        false => None,
-    };
-    let mut contests = prepare(plan, servers, &in_memory, report).await?;
+    let mut meters = BTreeMap::new();
+    for masters in plan.masters() {
+        meters.insert(masters, Meter::attach(servers, masters).await?);
+    }
+    let mut contests = prepare(plan, servers, &meters[&Masters::Five], report).await?;
     // A round covers all loads, because the tables compare loads as well as contenders.
     for round in 0..plan
         .loads
@@ -37,11 +38,11 @@ pub(crate) async fn measure(plan: &Plan, servers: &Servers, report: &mut Report)
             .filter(|contest| round < plan.rounds(contest.load))
         {
             let (load, count) = (contest.load, contest.series.len());
-            let meter = durable.as_ref().filter(|_| load.durable).unwrap_or(&in_memory);
+            let meter = &meters[&load.masters];
             for number in 0..count {
                 let series = &mut contest.series[(round + number) % count];
                 let label = format!("{}, round {}", series.label(), round + 1);
-                let addresses = servers.addresses(load.durable)?;
+                let addresses = servers.addresses(load.masters)?;
                 let turn = turn::run(series.who, load, plan, addresses, meter, contest.round_trip_ms).await;
                 let Some((figures, faults)) = turn.map_err(|error| format!("{label}: {error}"))? else {
                     report.failed(format!("{label}: not connected within {:?}", clients::TIMEOUT));
@@ -76,7 +77,7 @@ async fn prepare(
     let mut notes = Vec::new();
     let is_used = |network: &Network| plan.loads.iter().any(|load| load.network == *network);
     for network in Network::ALL.into_iter().filter(is_used) {
-        let round_trip_ms = network.round_trip_ms(&servers.addresses(false)?).await?;
+        let round_trip_ms = network.round_trip_ms(&servers.addresses(Masters::Five)?).await?;
         notes.push(format!("{} {round_trip_ms:.2} ms", network.name()));
         for contest in contests
             .iter_mut()

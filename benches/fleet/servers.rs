@@ -1,57 +1,55 @@
 //! Starts the servers that a plan needs.
 
+use std::collections::BTreeMap;
+
 use quorlock::testbed::{TestNode, Testbed};
 use tokio_postgres::Config;
 use tokio_postgres::config::Host;
 
 use crate::common::{Outcome, info};
 use crate::contender::ContenderKind;
+use crate::load::Masters;
 use crate::network::{Addresses, Endpoint};
 use crate::plan::Plan;
 use crate::postgres::Database;
 
 pub(crate) struct Servers {
-    in_memory: Testbed,
-    durable: Option<Testbed>,
+    testbeds: BTreeMap<Masters, Testbed>,
     pub(crate) database: Option<Database>,
 }
 
 impl Servers {
     pub(crate) async fn start(plan: &Plan) -> Outcome<Servers> {
-        let masters = Testbed::builder().nodes(5);
-        let in_memory = masters.clone().arg("appendonly", "no").start().await?;
-        let durable = match plan.loads.iter().any(|load| load.durable) {
-            // The testbed's defaults are `appendonly yes` and `appendfsync always`.
-            true => Some(masters.start().await?),
-            false => None,
-        };
+        let mut testbeds = BTreeMap::new();
+        for masters in plan.masters() {
+            let builder = match masters {
+                Masters::Five => Testbed::builder().nodes(5).arg("appendonly", "no"),
+                // The testbed's defaults are `appendonly yes` and `appendfsync always`.
+                Masters::Durable => Testbed::builder().nodes(5),
+                Masters::One => Testbed::builder().nodes(1).arg("appendonly", "no"),
+            };
+            testbeds.insert(masters, builder.start().await?);
+        }
         let database = match plan.contenders.contains(&ContenderKind::Postgres) {
             true => Some(Database::create().await),
             false => None,
         };
-        Ok(Servers {
-            in_memory,
-            durable,
-            database,
-        })
+        Ok(Servers { testbeds, database })
     }
 
-    pub(crate) fn masters(&self, durable: bool) -> &[TestNode] {
-        match &self.durable {
-            Some(testbed) if durable => testbed.nodes(),
-            _ => self.in_memory.nodes(),
-        }
+    pub(crate) fn masters(&self, masters: Masters) -> &[TestNode] {
+        self.testbeds[&masters].nodes()
     }
 
-    pub(crate) fn addresses(&self, durable: bool) -> Outcome<Addresses> {
+    pub(crate) fn addresses(&self, masters: Masters) -> Outcome<Addresses> {
         Ok(Addresses {
-            masters: self.masters(durable).iter().map(TestNode::direct_addr).collect(),
+            masters: self.masters(masters).iter().map(TestNode::direct_addr).collect(),
             postgres: self.database.as_ref().map(socket).transpose()?,
         })
     }
 
     pub(crate) async fn describe(&self) -> Outcome<String> {
-        let info = info::info(&self.masters(false)[0], "server").await?;
+        let info = info::info(&self.masters(Masters::Five)[0], "server").await?;
         let redis = info::field(&info, "redis_version").ok_or("no version in INFO")?;
         let mut text = format!("5 masters (Redis {redis})");
         if let Some(database) = &self.database {
@@ -67,8 +65,7 @@ impl Servers {
     }
 
     pub(crate) async fn shutdown(self) {
-        self.in_memory.shutdown().await;
-        if let Some(testbed) = self.durable {
+        for testbed in self.testbeds.into_values() {
             testbed.shutdown().await;
         }
     }

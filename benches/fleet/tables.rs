@@ -20,7 +20,8 @@ use serde_json::json;
 use crate::common::report::{Report, Row};
 use crate::contender::ContenderKind;
 use crate::figures::{FREE, Figure, P99, RATE, Series};
-use crate::load::{FEW_WAITERS, Load, MANY_WAITERS};
+use crate::load::{CONTENDED, FEW_WAITERS, Load, MANY_WAITERS};
+use crate::network::Network;
 use crate::plan::Plan;
 
 pub(crate) fn add(plan: &Plan, all: &[Series], report: &mut Report) {
@@ -29,6 +30,15 @@ pub(crate) fn add(plan: &Plan, all: &[Series], report: &mut Report) {
         .iter()
         .map(|&load| overview(load, &plan.contenders, all));
     report.table("loads", "network: clients x tasks", loads.collect());
+    let on_loopback = all.iter().filter(|series| {
+        CONTENDED.contains(&series.load) && series.load.network == Network::Loopback && series.who.is_redis()
+    });
+    let costs = on_loopback.map(|series| with_costs(Row::new(series.label()), series));
+    report.table(
+        "a server's work for a grant",
+        "network: clients x tasks",
+        costs.collect(),
+    );
     let crowds = all.iter().filter(|series| series.load == MANY_WAITERS);
     let crowds = crowds.map(|series| crowd(series, all));
     report.table(
@@ -103,6 +113,8 @@ fn with_costs(mut row: Row, series: &Series) -> Row {
         series.median(|turn| turn.server_us),
         0,
     );
+    row.show("scripts", "scripts", series.median(|turn| turn.scripts), 2);
+    row.show("commands", "commands", series.median(|turn| turn.commands), 1);
     let bytes = series.median(|turn| turn.replicated_bytes);
     row.show("replicated bytes", "replicated_bytes", bytes, 0);
     row

@@ -71,6 +71,8 @@ pub(crate) async fn run(
         failed_acquires: faults.acquires,
         server_us: (after.cpu_us - before.cpu_us) / grants,
         replicated_bytes: (after.replicated_bytes - before.replicated_bytes) / grants,
+        scripts: (after.scripts - before.scripts) / grants,
+        commands: (after.commands - before.commands) / grants,
     };
     Ok(Some((figures, faults)))
 }

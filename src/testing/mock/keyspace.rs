@@ -69,6 +69,8 @@ pub struct Keyspace {
     /// The number of subscribers of each Pub/Sub channel.
     pub subscribers: BTreeMap<String, u32>,
     pub effects: Effects,
+    /// How many commands have run.
+    pub commands: u64,
     /// The sections of `INFO`, by their names in lower case.
     pub info: BTreeMap<&'static str, String>,
 }
@@ -135,6 +137,7 @@ impl Keyspace {
         let Some((name, args)) = call.split_first() else {
             return Resp::Error("ERR Please specify at least one argument for this redis.call() call".into());
         };
+        self.commands += 1;
         let name = name.as_ref().to_ascii_uppercase();
         self.refusal(&name, args)
             .map_or_else(|| self.run(&name, args), Err)

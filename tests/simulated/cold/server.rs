@@ -64,6 +64,7 @@ pub(super) struct Server {
     pub(super) counted_lock: Option<&'static str>,
     pub(super) counted_calls: u64,
     pub(super) infos: u64,
+    pub(super) script_calls: u64,
 }
 
 impl Server {
@@ -82,6 +83,7 @@ impl Server {
             counted_lock: None,
             counted_calls: 0,
             infos: 0,
+            script_calls: 0,
         };
         server.write_info();
         server
@@ -196,6 +198,7 @@ impl Server {
 
     fn execute(&mut self, from: ConnectionId, command: &[&[u8]]) -> Resp {
         self.count_call(command);
+        self.script_calls += u64::from(command[0].starts_with(b"EVAL"));
         self.infos += u64::from(command[0] == b"INFO");
         match command {
             [b"UNSUBSCRIBE", channel] => self.unsubscribe(from, str::from_utf8(channel).unwrap()),

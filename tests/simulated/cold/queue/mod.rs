@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `room.rs` | the holders and waiters of one run, and the check of exclusion with which each run ends |
 //! | `cost.rs` | messages for a grant |
+//! | `loads.rs` | scripts and commands for a grant, with many names |
 //! | `idle.rs` | how long a free lock idles under faults |
 //! | `order.rs` | the order of grants |
 //! | `head_start.rs` | the order with head starts |
@@ -21,6 +22,7 @@ mod cost;
 mod head_start;
 mod idle;
 mod leftovers;
+mod loads;
 mod missing;
 mod order;
 mod parked;
