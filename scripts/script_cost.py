@@ -156,6 +156,15 @@ def uncontended(node: Node, size: int) -> Iterator[tuple[str, float]]:
         yield operation.__name__ + (f", in a batch of {size}" if size > 1 else ", alone"), node.instructions() / REQUESTS
 
 
+def free_lock(node: Node) -> tuple[str, float]:
+    """A client that expects other waiters finds none (W10)."""
+    node.instructions()
+    grants = REQUESTS // 4
+    for owner in range(grants):
+        node.succeed([(f"quorlock:free-{owner}", acquire(owner) + b"e" + entry(owner))], "#fence", "#queue#views")
+    return "acquire of a free lock, in order", node.instructions() / grants
+
+
 def entry(owner: int) -> bytes:
     # The longest turn, so that none ends under valgrind.
     return f" {owner % (WAITERS + 1):010x}{owner:06x}{owner:016}w0099+".encode()
@@ -219,7 +228,7 @@ def parked(node: Node) -> Iterator[tuple[str, float]]:
 def measure(script: str) -> dict[str, float]:
     with running(script) as node:
         node.connection.ask("SET", RECORD, STAMP + " " + "0" * 64)
-        costs = dict([*uncontended(node, 1), *uncontended(node, BATCH), contended(node, False), contended(node, True)])
+        costs = dict([*uncontended(node, 1), *uncontended(node, BATCH), free_lock(node), contended(node, False), contended(node, True)])
         return costs | dict(parked(node) if "#parked#views" in script else [])
 
 

@@ -150,7 +150,7 @@ impl Lease {
         };
         confirmed.check_min_hold(least)?;
         // The time for which the request was parked is no part of the hold.
-        lease.keep_for(least + lease.held_since.since(lease.started));
+        lease.keep_for(least + lease.parked_for());
         Ok(())
     }
 

@@ -73,7 +73,7 @@ pub(crate) struct SharedLease {
     /// The time just before the acquire was sent (A5).
     pub(crate) started: Moment,
     /// `started`, plus the time for which the acquire was parked.
-    pub(super) held_since: Moment,
+    held_since: Moment,
     pub(super) attempts: u32,
     pub(super) waited: Duration,
     pub(super) acquired_at: SystemTime,

@@ -46,7 +46,7 @@ end
 local last_registered = (redis.call('GET', KEYS[3]) or '0 '):match('^(%d+) ')
 local registers = act == 'keep' or act == 'add' and not has_unknown_list
 if registers then
-  local description, owner = who:match('^(.*)&own=(%x+)$')
+  local description, owner = registrations.split_owner(who)
   registered[#registered + 1] = { added = now, confirmed = now, fresh_until = now + fresh, ends = now + lifetime,
     who = description or who, owner = owner, list = own_list }
   registrations.write(KEYS[1], registered, now)

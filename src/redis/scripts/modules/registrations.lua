@@ -7,24 +7,42 @@
 -- An owner that has sent no heartbeat for this long counts as ended.
 local SILENCE_MS = 60000
 
+-- Returns a description without its owner, and the owner, if any.
+local function split_owner(who)
+  local start = who:find('&own=', 1, true)
+  local owner = start and who:match('^&own=(%x+)$', start)
+  if not owner then return who end
+  return who:sub(1, start - 1), owner
+end
+
+-- Returns a line's registration, or nothing. The long fields are found by plain searches, which cost far less than patterns.
+local function parse(line, now)
+  local added, confirmed, fresh, ends, who_start = line:match('^(%d+) (%d+) (%d+) (%d+) ()%S')
+  local blank = added and line:find(' ', who_start, true)
+  if not blank or blank == #line then return end
+  added, confirmed, ends = tonumber(added), tonumber(confirmed), tonumber(ends)
+  if confirmed > now then
+    -- The clock has jumped backward. Count the line from now, or it would last until the clock catches up.
+    added, confirmed, ends = math.min(added, now), now, now + ends - confirmed
+  end
+  local who, owner = split_owner(line:sub(who_start, blank - 1))
+  return { added = added, confirmed = confirmed, fresh_until = confirmed + fresh, ends = ends, who = who, owner = owner,
+    list = line:sub(blank + 1) }
+end
+
 -- Returns the registrations that have not ended, or nil and the error.
 local function read(key, now)
   local text, failure = require('stored').read_string(key)
   if failure then return nil, failure end
-  local found = {}
-  for line in (text or ''):gmatch('[^\n]+') do
-    local added, confirmed, fresh, ends, who, list = line:match('^(%d+) (%d+) (%d+) (%d+) (%S+) (.+)$')
-    if not list then return nil, 'FORMAT ' .. key end
-    added, confirmed, ends = tonumber(added), tonumber(confirmed), tonumber(ends)
-    if confirmed > now then
-      -- The clock has jumped backward. Count the line from now, or it would last until the clock catches up.
-      added, confirmed, ends = math.min(added, now), now, now + ends - confirmed
+  local found, start = {}, 1
+  while text and start <= #text do
+    local line_end = text:find('\n', start, true) or #text + 1
+    if line_end > start then
+      local registration = parse(text:sub(start, line_end - 1), now)
+      if not registration then return nil, 'FORMAT ' .. key end
+      if registration.ends > now then found[#found + 1] = registration end
     end
-    if ends > now then
-      local description, owner = who:match('^(.*)&own=(%x+)$')
-      found[#found + 1] = { added = added, confirmed = confirmed, fresh_until = confirmed + fresh, ends = ends,
-        who = description or who, owner = owner, list = list }
-    end
+    start = line_end + 1
   end
   return found
 end
@@ -38,6 +56,7 @@ end
 
 -- Returns one registration for each list, or with `by_owner`, for each list and owner.
 local function merged(registrations, by_owner)
+  if #registrations < 2 then return registrations end
   local result, places = {}, {}
   for _, registration in ipairs(registrations) do
     local name = (by_owner and registration.owner or '') .. ' ' .. registration.list
@@ -76,4 +95,4 @@ local function write(key, registrations, now)
   end
 end
 
-return { read = read, by_list = merged, write = write }
+return { split_owner = split_owner, read = read, by_list = merged, write = write }

@@ -22,21 +22,21 @@ const COUNTED_GRANTS: u64 = 800;
 #[test]
 fn rare_collisions_nearby() {
     run((1, 3), |seed, ledger| {
-        assert_costs(seed, ledger, 256, Latency::Local, [0, 0])
+        assert_costs(seed, ledger, 256, Latency::Local, [108, 1_020])
     });
 }
 
 #[test]
 fn frequent_collisions_nearby() {
     run((1, 3), |seed, ledger| {
-        assert_costs(seed, ledger, 32, Latency::Local, [0, 0])
+        assert_costs(seed, ledger, 32, Latency::Local, [164, 1_630])
     });
 }
 
 #[test]
 fn busy_locks_across_zones() {
     run((1, 3), |seed, ledger| {
-        assert_costs(seed, ledger, 8, Latency::Constant(3), [0, 0])
+        assert_costs(seed, ledger, 8, Latency::Constant(3), [237, 2_450])
     });
 }
 

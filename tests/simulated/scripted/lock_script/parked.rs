@@ -167,3 +167,28 @@ fn each_deletion_withdraws_only_its_owners_request() {
         }
     }
 }
+
+#[test]
+fn the_youngest_is_told_only_of_a_ttl_that_it_could_sleep_through() {
+    for (ttl, messages) in [("16000", 1), ("16001", 0)] {
+        let mut script = held_by(HOLDER, with_queue("", &entries(1..4, WRITER)));
+        let change = format!("p{}{NONCE}250", entry(1, WRITER));
+        script.send_as(owner(WAITER), 's', ttl, &[1, NOW + SECOND, 0], &change);
+        script.hand_over("");
+        assert_eq!(script.keyspace.string(KEY), Some(&*owner(WAITER).value()));
+        assert_eq!(script.messages_for(2), ["b000007000"]);
+        assert_eq!(script.messages_for(3).len(), messages, "{ttl}");
+    }
+}
+
+#[test]
+fn a_free_lock_without_a_queue_costs_its_waiter_one_read() {
+    let untested_inbox = format!("p{}{NONCE}250", entry(1, "w0005?"));
+    let [alone, as_waiter] = ["", &untested_inbox].map(|change| {
+        let mut script = Script::new();
+        let answer = script.send_as(owner(WAITER), 's', "10000", &[1, NOW + SECOND, 0], change);
+        assert_eq!(answer, Resp::Integer(0));
+        script.keyspace.commands
+    });
+    assert_eq!(as_waiter, alone + 1);
+}
