@@ -66,6 +66,7 @@ async fn keep(lease: Arc<SharedLease>, text: Arc<str>, settled: CancellationToke
             settled.cancel();
             pending::<()>().await;
         };
+        // This drops an unfinished store, which must not be repeated behind the removal (T13).
         tokio::select! {
             biased;
             () = lease.ended() => break,

@@ -92,8 +92,8 @@ impl NodeHandle {
     /// only lists from a client's own configuration remain.
     async fn own_lists(&self) -> Result<Vec<Vec<Arc<str>>>, Fault> {
         let key = self.key(VIEWS_SUFFIX);
-        let command = resp::command(&["EVAL", LISTS, "1", &key]);
-        let Value::List(entries) = self.pipeline.ask_one(command).await? else {
+        let read = self.pipeline.run_script(&LISTS, std::slice::from_ref(&key), &[]);
+        let Value::List(entries) = read.await? else {
             return Err(malformed_reply());
         };
         let lists = parse_lists(&key, &entries)?;
@@ -237,11 +237,13 @@ impl NodeHandle {
     ) -> Result<Vec<Value>, Fault> {
         let keys = [vec![self.key(RECORD_SUFFIX), self.key(VIEWS_SUFFIX)], keys].concat();
         let arguments = [vec![Record::stamp(incarnation), operation.to_owned()], arguments].concat();
-        match self
-            .pipeline
-            .ask_one(resp::eval(CHANGE, &keys, &arguments))
-            .await?
-        {
+        let reply = if operation == "state" {
+            // By text, so that the reads that `agreement` sends along cannot overtake its swap (T13).
+            self.pipeline.ask_one(CHANGE.by_text(&keys, &arguments)).await
+        } else {
+            self.pipeline.run_script(&CHANGE, &keys, &arguments).await
+        };
+        match reply? {
             Value::List(answer) => Ok(answer),
             Value::Integer(OTHER_INCARNATION) => Err(Fault::OtherMemory),
             _ => Err(malformed_reply()),

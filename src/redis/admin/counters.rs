@@ -4,6 +4,7 @@ use super::declaring;
 use crate::node::Fault;
 use crate::options::COUNTER_SUFFIX;
 use crate::redis::connection::pipeline::Pipeline;
+use crate::redis::scripts::Script;
 use crate::redis::scripts::table::{CELLS, Cell, table_key};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::Value;
@@ -16,7 +17,8 @@ const CELL_MASK: u64 = (1 << 53) - 1;
 /// least `ARGV[1]`. Other data is kept. Returns how many of the two it reset, or the text of `BITFIELD`'s error.
 ///
 /// The table is optional in `KEYS`, and is read with `GET`, so that a user without rights to it can still delete the counter key.
-const RESET_COUNTER: &str = "\
+static RESET_COUNTER: Script = Script::new(|| {
+    "\
     local least, start = tonumber(ARGV[1]), 8 * ARGV[3] \
     local count = tonumber((redis.call('GET', KEYS[1]) or ''):match('^%d+$') or '0') \
     local deleted = count >= least and redis.call('DEL', KEYS[1]) or 0 \
@@ -25,7 +27,9 @@ const RESET_COUNTER: &str = "\
     local cell = (cells:byte(start + 2) or 0) % 32 \
     for place = start + 3, start + 8 do cell = cell * 256 + (cells:byte(place) or 0) end \
     if cell < least then return deleted end \
-    return redis.pcall('BITFIELD', ARGV[2], 'SET', 'u53', 8 * start + 11, 0).err or deleted + 1";
+    return redis.pcall('BITFIELD', ARGV[2], 'SET', 'u53', 8 * start + 11, 0).err or deleted + 1"
+        .into()
+});
 
 /// Deletes a lock's counter key, and clears its cell, each only if its value is at least `threshold`. Returns whether either was.
 pub(crate) async fn reset(
@@ -40,7 +44,7 @@ pub(crate) async fn reset(
         Cell::of(prefix, key).number().to_string(),
     ];
     let keys = [format!("{key}{COUNTER_SUFFIX}")];
-    match declaring::eval(pipeline, RESET_COUNTER, &keys, &[], &arguments).await? {
+    match declaring::eval(pipeline, &RESET_COUNTER, &keys, &[], &arguments).await? {
         Value::Integer(count) => Ok(count > 0),
         Value::Text(error) => Err(match fault::from_message(&String::from_utf8_lossy(&error)) {
             Fault::NoPermission { .. } => Fault::NoPermission { needs: "+bitfield" },

@@ -5,14 +5,15 @@
 
 use crate::node::Fault;
 use crate::redis::connection::pipeline::Pipeline;
+use crate::redis::scripts::Script;
 use crate::redis::scripts::table::TableAccess;
-use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::resp::Value;
 
 /// Runs `script` with `keys`, followed by the `optional` keys and the table of counters as far as the user may declare them.
 /// Keys that a script finds itself, such as a lock's marks, cannot be declared.
 pub(super) async fn eval(
     pipeline: &Pipeline,
-    script: &str,
+    script: &'static Script,
     keys: &[String],
     optional: &[String],
     arguments: &[String],
@@ -22,8 +23,8 @@ pub(super) async fn eval(
     if link.target().table != TableAccess::Forbidden {
         all_keys.push(link.target().table_key.to_string());
     }
-    match pipeline.ask_one(resp::eval(script, &all_keys, arguments)).await {
-        Err(Fault::NoPermission { .. }) => pipeline.ask_one(resp::eval(script, keys, arguments)).await,
+    match pipeline.run_script(script, &all_keys, arguments).await {
+        Err(Fault::NoPermission { .. }) => pipeline.run_script(script, keys, arguments).await,
         answer => answer,
     }
 }

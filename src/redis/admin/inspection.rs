@@ -32,7 +32,7 @@ pub(super) async fn inspect(
 ) -> Result<Vec<KeyState>, Fault> {
     let names: Vec<String> = keys.iter().map(|key| key.to_string()).collect();
     let others: Vec<String> = keys.iter().flat_map(|key| other_keys(prefix, key)).collect();
-    let answer = declaring::eval(pipeline, INSPECT, &names, &others, &arguments(prefix, keys)).await?;
+    let answer = declaring::eval(pipeline, &INSPECT, &names, &others, &arguments(prefix, keys)).await?;
     states(prefix, keys, answer, crate::sys::host::wall_time())
 }
 

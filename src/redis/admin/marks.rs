@@ -12,15 +12,17 @@ use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::marks::backup_key;
 use crate::redis::scripts::{DELETE_MARK, LIST_MARKS};
 use crate::redis::wire::fault;
-use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::resp::Value;
 use crate::schedule::mark_name;
 use crate::schedule::occurrence::Progress;
 
 /// Returns one page of the completion marks under the lock with this `key`, starting at the `SCAN` cursor `from`.
 pub(crate) async fn list(pipeline: &Pipeline, prefix: &str, key: &str, from: u64) -> Result<MarkPage, Fault> {
     pipeline.check_readable()?;
-    let command = resp::eval(LIST_MARKS, &[key.to_owned()], &list_arguments(prefix, from));
-    page(key, pipeline.ask_one(command).await.map_err(fault::of_scan)?)
+    let reply = pipeline
+        .run_script(&LIST_MARKS, &[key.to_owned()], &list_arguments(prefix, from))
+        .await;
+    page(key, reply.map_err(fault::of_scan)?)
 }
 
 /// Returns the arguments of `list_marks.lua`.
@@ -61,8 +63,10 @@ fn parse_state(lock_key: &str, entries: &[Value]) -> Option<MarkState> {
 
 /// Deletes a completion mark, so that the job may run again. Returns whether the lock with this `key` had a mark called `name`.
 pub(crate) async fn delete(pipeline: &Pipeline, prefix: &str, key: &str, name: &str) -> Result<bool, Fault> {
-    let command = resp::eval(DELETE_MARK, &delete_keys(prefix, key, name), &[]);
-    was_deleted(&pipeline.ask_one(command).await?)
+    let reply = pipeline
+        .run_script(&DELETE_MARK, &delete_keys(prefix, key, name), &[])
+        .await;
+    was_deleted(&reply?)
 }
 
 /// Returns the keys for `delete_mark.lua`: the completion mark and its backup.

@@ -2,13 +2,15 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures_util::future::try_join_all;
+
 use super::bulk::{CHUNK, count_existing};
 use crate::node::inspection::{StoredQueue, StoredWaiter, WaiterKind};
 use crate::node::{ClientId, Entry, Fault};
 use crate::options::QUEUE_SUFFIX;
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::READ_QUEUES;
-use crate::redis::wire::resp::{self, Value};
+use crate::redis::wire::resp::Value;
 
 /// The length of an entry without its leading blank.
 const ENTRY_BYTES: usize = 38;
@@ -24,8 +26,11 @@ pub(crate) async fn read(pipeline: &Pipeline, keys: &[String]) -> Result<Vec<Sto
     if keys.len() > CHUNK && count_existing(pipeline, keys).await == Some(0) {
         return Ok(vec![StoredQueue::default(); keys.len()]);
     }
-    let calls = Vec::from_iter(keys.chunks(CHUNK).map(|keys| resp::eval(READ_QUEUES, keys, &[])));
-    let replies = pipeline.ask(&pipeline.connected()?, &calls).await?;
+    let calls = Vec::from_iter(
+        keys.chunks(CHUNK)
+            .map(|keys| pipeline.run_script(&READ_QUEUES, keys, &[])),
+    );
+    let replies = try_join_all(calls).await?;
     Ok(replies.into_iter().flat_map(decode).collect())
 }
 

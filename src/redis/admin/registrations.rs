@@ -239,7 +239,7 @@ async fn query_node(
     };
     let mut connection = Progress::default().within(request_timeout, open).await?;
     let key = format!("{prefix}{VIEWS_SUFFIX}");
-    let read = connection.ask(resp::command(&["EVAL", LISTS, "1", &key]));
+    let read = connection.ask(LISTS.by_text(std::slice::from_ref(&key), &[]));
     let Value::List(entries) = with_timeout(request_timeout, read).await? else {
         return Err(malformed_reply());
     };

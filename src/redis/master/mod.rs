@@ -242,8 +242,7 @@ impl Admin for RedisNode {
     fn store_note(&self, key: &Arc<str>, note: &Note) -> BoxFuture<'static, Result<(), Fault>> {
         let NodeHandle { endpoint, pipeline } = self.handle.clone();
         let (keys, arguments) = notes::call(&endpoint.key(key), note);
-        let command = resp::eval(NOTE, &keys, &arguments);
-        async move { pipeline.ask_one(command).await.map(drop) }.boxed()
+        async move { pipeline.run_script(&NOTE, &keys, &arguments).await.map(drop) }.boxed()
     }
 
     fn marks(&self, key: Arc<str>, from: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {

@@ -65,16 +65,21 @@ pub(crate) static LEAVE: Script =
 /// Compare-and-set of a node's membership record (M8).
 pub(crate) const SWAP: &str = include_str!("swap.lua");
 /// Reads the registered views.
-pub(crate) const LISTS: &str = with_modules!("lists.lua", "registrations", "stored");
+pub(crate) static LISTS: Script =
+    Script::new(|| with_modules!("lists.lua", "registrations", "stored").into());
 /// Reads locks without taking them (H4).
-pub(crate) const INSPECT: &str = with_modules!("inspect.lua", "marks", "backup", "stored");
+pub(crate) static INSPECT: Script =
+    Script::new(|| with_modules!("inspect.lua", "marks", "backup", "stored").into());
 /// Stores or removes a holder's note (H7).
-pub(crate) const NOTE: &str = include_str!("note.lua");
+pub(crate) static NOTE: Script = Script::new(|| include_str!("note.lua").into());
 /// Reads who waits for locks.
-pub(crate) const READ_QUEUES: &str = with_modules!("read_queues.lua", "queue");
+pub(crate) static READ_QUEUES: Script = Script::new(|| with_modules!("read_queues.lua", "queue").into());
 /// Lists a lock's completion marks (L7).
-pub(crate) const LIST_MARKS: &str = with_modules!("list_marks.lua", "marks", "backup", "stored");
+pub(crate) static LIST_MARKS: Script =
+    Script::new(|| with_modules!("list_marks.lua", "marks", "backup", "stored").into());
 /// Deletes a completion mark, so that the job may run again (L7).
-pub(crate) const DELETE_MARK: &str = with_modules!("delete_mark.lua", "marks", "backup", "stored");
+pub(crate) static DELETE_MARK: Script =
+    Script::new(|| with_modules!("delete_mark.lua", "marks", "backup", "stored").into());
 /// One node's side of a change of the node set (N).
-pub(crate) const CHANGE: &str = with_modules!("change.lua", "marks", "backup", "stored");
+pub(crate) static CHANGE: Script =
+    Script::new(|| with_modules!("change.lua", "marks", "backup", "stored").into());

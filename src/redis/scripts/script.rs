@@ -34,7 +34,7 @@ pub(crate) struct Script {
 }
 
 impl Script {
-    pub(super) const fn new(source: fn() -> String) -> Script {
+    pub(crate) const fn new(source: fn() -> String) -> Script {
         Script {
             source,
             sent: OnceLock::new(),

@@ -17,11 +17,11 @@ use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK, NOTE, READ_Q
 thread_local! {
     // A Lua state is not `Send`. The scripts keep no state between calls, so each thread can have its own copy.
     static LOCKING: mlua::Result<Runner> = Runner::new(LOCK);
-    static INSPECTING: mlua::Result<Runner> = Runner::new(INSPECT);
-    static READING_QUEUES: mlua::Result<Runner> = Runner::new(READ_QUEUES);
-    static NOTING: mlua::Result<Runner> = Runner::new(NOTE);
-    static LISTING_MARKS: mlua::Result<Runner> = Runner::new(LIST_MARKS);
-    static DELETING_MARK: mlua::Result<Runner> = Runner::new(DELETE_MARK);
+    static INSPECTING: mlua::Result<Runner> = Runner::new(INSPECT.text());
+    static READING_QUEUES: mlua::Result<Runner> = Runner::new(READ_QUEUES.text());
+    static NOTING: mlua::Result<Runner> = Runner::new(NOTE.text());
+    static LISTING_MARKS: mlua::Result<Runner> = Runner::new(LIST_MARKS.text());
+    static DELETING_MARK: mlua::Result<Runner> = Runner::new(DELETE_MARK.text());
 }
 
 /// Runs the lock script once for a batch of requests. If the server's [incarnation](crate::docs::glossary) is not `incarnation`,

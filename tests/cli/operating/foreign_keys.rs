@@ -31,7 +31,7 @@ fn empty_page(next: u64) -> Vec<String> {
 fn cursor_index(words: &[String]) -> Option<usize> {
     match &*words[0] {
         "SCAN" => Some(1),
-        "EVAL" if words[1].contains("'SCAN', ARGV[1]") => Some(4),
+        "EVAL" | "EVALSHA" if words.len() == 6 && words[5].ends_with("*#*") => Some(4),
         _ => None,
     }
 }

@@ -3,6 +3,7 @@
 mod announcing;
 mod connections;
 mod credentials;
+mod digests;
 mod faults;
 mod late;
 mod lazy;

@@ -20,9 +20,10 @@ pub(crate) mod succession;
 pub(crate) mod time;
 pub(crate) mod window;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio_util::bytes::BytesMut;
@@ -37,13 +38,14 @@ use crate::protocol::set::poll::Master;
 use crate::protocol::set::restart_guard::Guard;
 use crate::redis::discovery::advice;
 use crate::redis::discovery::route::Route;
-use crate::redis::scripts::announcement;
 use crate::redis::scripts::lock::{self, Dialect, Target};
 use crate::redis::scripts::table::{CELL_TYPE, TableAccess};
+use crate::redis::scripts::{Script, announcement};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp;
 use crate::redis::wire::socket::Connection;
+use crate::sys::mutex;
 use endpoint::Endpoint;
 use time::{ClockSample, ServerTime};
 
@@ -60,6 +62,8 @@ pub(crate) struct Link {
     discovered: Option<Arc<(Master, Arc<Addresses>)>>,
     /// Whether the server accepts `EVALSHA` for the lock script.
     has_script: bool,
+    /// The digests of the other scripts whose text the server has been sent.
+    sent_scripts: Arc<Mutex<BTreeSet<&'static str>>>,
     /// Whether heartbeats ask only for their sections of `INFO`.
     pub(crate) has_info_sections: Arc<AtomicBool>,
     /// Whether heartbeats sweep the server's backups: a heartbeat has found that the server may evict, or is full (L7).
@@ -235,6 +239,7 @@ impl Link {
             peer: route.peer,
             discovered: discovered(route),
             has_script: permissions.has_script,
+            sent_scripts: Arc::default(),
             // Both came with Redis 7.
             has_info_sections: Arc::new(probe::has_sharded_channels(info).into()),
             needs_sweep: Arc::default(),
@@ -286,6 +291,12 @@ impl Link {
     /// Returns the lock script's digest, or `None` if each call must carry the script's text.
     pub(crate) fn digest(&self) -> Option<&str> {
         self.has_script.then(|| self.target.dialect.script().digest())
+    }
+
+    /// Records a call of `script`. Returns whether an earlier call has put the script into the server's cache, and the user may run
+    /// scripts by digest.
+    pub(crate) fn record_call(&self, script: &'static Script) -> bool {
+        self.has_script && !mutex::lock(&self.sent_scripts).insert(script.digest())
     }
 
     /// Returns whether `INFO` shows the same process as during the probe, and that this process has been a master ever since (R1).

@@ -42,6 +42,7 @@ use super::link::time::ServerTime;
 use crate::node::Fault;
 use crate::protocol::node::admission::VoteKind;
 use crate::protocol::node::machine::NodeMachine;
+use crate::redis::scripts::Script;
 use crate::redis::scripts::lock::Parking;
 use crate::redis::scripts::table::TableAccess;
 use crate::redis::wire::resp::Value;
@@ -198,7 +199,32 @@ impl Pipeline {
 
     /// Sends one plain command over the current connection, and waits for its reply.
     pub(crate) async fn ask_one(&self, command: BytesMut) -> Result<Value, Fault> {
-        let mut replies = self.ask(&self.connected()?, &[command]).await?;
+        self.ask_over(&self.connected()?, command).await
+    }
+
+    /// Runs a script over the current connection, by its digest from the second call on (T13).
+    ///
+    /// If the server has lost the script, the call is repeated behind later commands. A caller that needs an order must await or drop
+    /// this future before its next command.
+    pub(crate) async fn run_script(
+        &self,
+        script: &'static Script,
+        keys: &[String],
+        arguments: &[String],
+    ) -> Result<Value, Fault> {
+        let link = self.connected()?;
+        let is_cached = link.record_call(script);
+        if is_cached {
+            match self.ask_over(&link, script.by_digest(keys, arguments)).await {
+                Err(Fault::NoScript) => {}
+                reply => return reply,
+            }
+        }
+        self.ask_over(&link, script.by_text(keys, arguments)).await
+    }
+
+    async fn ask_over(&self, link: &Arc<Link>, command: BytesMut) -> Result<Value, Fault> {
+        let mut replies = self.ask(link, &[command]).await?;
         replies.pop().ok_or_else(Fault::connection_ended)
     }
 
