@@ -1,7 +1,6 @@
 //! The holder's side of `quorlock break`: subscribes to the lock's announcements, to learn that an operator asks the holder to stop or
 //! has deleted its keys (H5).
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,6 +12,7 @@ use super::shared::SharedLease;
 use crate::lock::inspect::breaking::listen;
 use crate::node::{Announcement, ControlMessage, Listening, OwnerToken, ReleaseSink};
 use crate::protocol::quorum::quorum;
+use crate::request::key::PerNode;
 use crate::request::{Operation, Request, listen_to_all};
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
@@ -98,12 +98,13 @@ pub(super) struct DeletionWatch {
 struct DeletionSink {
     owner: OwnerToken,
     deletion: Notify,
-    /// The nodes on which the subscription is active.
-    subscribed: Mutex<BTreeSet<usize>>,
-    /// The nodes that have announced a deletion.
-    deleted_on: Mutex<BTreeSet<usize>>,
-    quorum: usize,
-    members: usize,
+    members: Mutex<PerNode<Member>>,
+}
+
+#[derive(Clone, Default)]
+struct Member {
+    is_subscribed: bool,
+    has_announced_deletion: bool,
 }
 
 impl DeletionWatch {
@@ -113,10 +114,7 @@ impl DeletionWatch {
         let sink = Arc::new(DeletionSink {
             owner: lease.owner,
             deletion: Notify::new(),
-            subscribed: Mutex::default(),
-            deleted_on: Mutex::default(),
-            members: nodes.members().len(),
-            quorum: quorum(nodes.members().len()),
+            members: Mutex::new(PerNode::from_elem(Member::default(), nodes.members().len())),
         });
         DeletionWatch {
             view_version: nodes.version(),
@@ -128,12 +126,17 @@ impl DeletionWatch {
     /// Waits until the lease's keys may have been deleted. This is only a hint: any client that may publish can forge the pub/sub
     /// message. Returns whether so many nodes have announced a deletion that no quorum would be left. Cancel safe.
     pub(super) async fn announced(&self) -> bool {
-        let sink = &self.sink;
-        sink.deletion.notified().await;
-        let mut deleted_on = lock(&sink.deleted_on);
-        let ends_lease = deleted_on.len() + sink.quorum > sink.members;
+        self.sink.deletion.notified().await;
+        let mut members = lock(&self.sink.members);
+        let left = members
+            .iter()
+            .filter(|member| !member.has_announced_deletion)
+            .count();
+        let ends_lease = left < quorum(members.len());
         if ends_lease {
-            deleted_on.clear();
+            for member in members.iter_mut() {
+                member.has_announced_deletion = false;
+            }
         }
         ends_lease
     }
@@ -143,10 +146,10 @@ impl ReleaseSink for DeletionSink {
     /// Reports a possible deletion when the subscriptions become active on a quorum, because an earlier pub/sub message may have
     /// been missed.
     fn set_subscribed(&self, node: usize, is_subscribed: bool) {
-        let mut subscribed = lock(&self.subscribed);
-        if !is_subscribed {
-            subscribed.remove(&node);
-        } else if subscribed.insert(node) && subscribed.len() == self.quorum {
+        let mut members = lock(&self.members);
+        let was_subscribed = std::mem::replace(&mut members[node].is_subscribed, is_subscribed);
+        let subscribed = members.iter().filter(|member| member.is_subscribed).count();
+        if is_subscribed && !was_subscribed && subscribed == quorum(members.len()) {
             self.deletion.notify_one();
         }
     }
@@ -159,7 +162,7 @@ impl ReleaseSink for DeletionSink {
             .iter()
             .any(|message| message.notice() == notice);
         if owner == self.owner && !is_control_message {
-            lock(&self.deleted_on).insert(node);
+            lock(&self.members)[node].has_announced_deletion = true;
             self.deletion.notify_one();
         }
     }

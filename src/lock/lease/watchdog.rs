@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use super::breaking::{DeletionWatch, SUBSCRIBE_DELAY};
 use super::renew::renew;
 use super::shared::{DeferredWatchdog, FirstRenewal, SharedLease};
+use crate::sys::clock::Moment;
 use crate::sys::deferred::{DeferredTask, MAX_DELAY};
 use crate::sys::mutex::lock;
 use crate::sys::spans::Instrument;
@@ -57,76 +58,133 @@ impl DeferredTask for SharedLease {
 fn spawn(lease: &Arc<SharedLease>, plan: FirstRenewal) {
     lease
         .runtime()
-        .spawn_pooled(run(lease.clone(), plan).instrument(lease.span()));
+        .spawn_pooled(Watchdog::new(lease.clone(), plan).run().instrument(lease.span()));
 }
 
-/// Renews the lease until it ends.
-async fn run(lease: Arc<SharedLease>, plan: FirstRenewal) {
-    let mut next_renewal = plan.due;
-    let mut last_renewal = lease.started;
-    let mut last_deadline = plan.deadline;
-    let mut deletions: Option<DeletionWatch> = None;
-    let mut is_deletion_announced = false;
-    let (mut is_alarm, mut last_false_alarm) = (false, None);
-    loop {
-        let (changes, jumps) = (lease.changes.count(), lease.clock_jumps().count());
-        // The TTL is read each time, because a re-entrant acquire of the same lock may have raised it.
-        let (ttl, deadline, is_capped) = {
-            let state = lease.lock_current();
-            if state.has_ended() {
+/// Each held lease has a watchdog, so its future is kept small: it has one timer, and boxes its renewals.
+struct Watchdog {
+    lease: Arc<SharedLease>,
+    next_renewal: Moment,
+    last_renewal: Moment,
+    /// The deadline that `next_renewal` assumes.
+    deadline: Moment,
+    deletions: Option<DeletionWatch>,
+    is_deletion_announced: bool,
+    /// Whether so many nodes have announced a deletion that no quorum would be left.
+    is_alarm: bool,
+    last_false_alarm: Option<Moment>,
+}
+
+/// What the watchdog's timer is set for. The order breaks ties.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Expire,
+    Subscribe,
+    Renew,
+}
+
+impl Watchdog {
+    fn new(lease: Arc<SharedLease>, plan: FirstRenewal) -> Box<Watchdog> {
+        // Boxed, because the future of an `async fn` has room for its arguments twice.
+        Box::new(Watchdog {
+            next_renewal: plan.due,
+            last_renewal: lease.started,
+            deadline: plan.deadline,
+            deletions: None,
+            is_deletion_announced: false,
+            is_alarm: false,
+            last_false_alarm: None,
+            lease,
+        })
+    }
+
+    /// Renews the lease until it ends.
+    async fn run(mut self: Box<Self>) {
+        loop {
+            let changes = self.lease.changes.count();
+            let jumps = self.lease.clock_jumps().count();
+            let Some((due, step)) = self.next_step() else {
                 return;
-            }
-            (state.confirmed_ttl(), state.deadline(), state.is_capped())
-        };
-        // If nodes' clocks have jumped forward, the deadline has moved earlier. Move the next renewal by the same amount, so that it
-        // arrives while a quorum still has the key.
-        next_renewal = next_renewal
-            .checked_sub(last_deadline.since(deadline))
-            .unwrap_or(lease.started);
-        last_deadline = deadline;
-        // Subscribe again if the node set has changed.
-        deletions.take_if(|watch| watch.view_version != lease.nodes().version());
-        // With frequent renewals, a deletion is noticed soon enough without a subscription.
-        let should_subscribe = ttl / 3 > SUBSCRIBE_DELAY && deletions.is_none();
-        // Once the deadline is at the maximum hold, a renewal cannot move the deadline. It is only needed to verify a pub/sub
-        // message that the key was deleted.
-        let should_renew = !is_capped || is_deletion_announced;
-        tokio::select! {
-            biased;
-            _ = lease.changes.after(changes) => {}
-            _ = lease.clock_jumps().after(jumps) => {}
-            // Pub/sub messages about a deletion can be forged, so a renewal checks whether the key is really gone. The gap after
-            // the last renewal limits the load that forged messages can cause.
-            ends_lease = deletion_announced(deletions.as_ref()) => {
-                is_alarm |= ends_lease;
-                let last_check = if is_alarm { last_false_alarm } else { Some(last_renewal) };
-                let earliest = last_check.map_or(lease.started, |last| last + (ttl / 30).min(MAX_RECHECK_DELAY));
-                next_renewal = next_renewal.min(lease.now().max(earliest));
-                is_deletion_announced = true;
-            }
-            () = sleep_until(lease.instant(deadline)) => lease.expire_if_due(),
-            () = sleep_until(lease.instant(lease.started + SUBSCRIBE_DELAY)), if should_subscribe => {
-                deletions = Some(DeletionWatch::subscribe(&lease));
-            }
-            () = sleep_until(lease.instant(next_renewal)), if should_renew => {
-                let renewal = tokio::select! {
-                    biased;
-                    () = lease.marked_as_ended() => return,
-                    // Boxed to keep the task small: most leases end before their first renewal.
-                    renewal = Box::pin(renew(&lease)) => renewal,
-                };
-                last_renewal = lease.now();
-                is_deletion_announced = false;
-                if std::mem::take(&mut is_alarm) {
-                    last_false_alarm = Some(last_renewal);
-                }
-                next_renewal = match renewal {
-                    // Counted from when the extension was sent, so that slow replies do not add up (E2).
-                    Ok(sent) => sent + ttl / 3,
-                    Err(_) => lease.now() + retry_delay(ttl),
-                };
+            };
+            tokio::select! {
+                biased;
+                _ = self.lease.changes.after(changes) => {}
+                _ = self.lease.clock_jumps().after(jumps) => {}
+                ends_lease = deletion_announced(self.deletions.as_ref()) => self.plan_check(ends_lease),
+                () = sleep_until(self.lease.instant(due)) => match step {
+                    Step::Subscribe if self.lease.is_held() => self.deletions = Some(DeletionWatch::subscribe(&self.lease)),
+                    Step::Renew if self.lease.is_held() => Box::pin(self.renew()).await,
+                    // Any timer may fire after the deadline, if the process was frozen.
+                    _ => self.lease.expire_if_due(),
+                },
             }
         }
+    }
+
+    /// Returns the earliest step and its time. `None` once the lease has ended.
+    fn next_step(&mut self) -> Option<(Moment, Step)> {
+        let lease = &self.lease;
+        let state = lease.lock_current();
+        if state.has_ended() {
+            return None;
+        }
+        // The TTL is read each time, because a re-entrant acquire of the same lock may have raised it.
+        let ttl = state.confirmed_ttl();
+        let deadline = state.deadline();
+        // Once the deadline is at the maximum hold, a renewal cannot move the deadline. It is only needed to verify a pub/sub
+        // message that the key was deleted.
+        let should_renew = !state.is_capped() || self.is_deletion_announced;
+        drop(state);
+        // If nodes' clocks have jumped forward, the deadline has moved earlier. Move the next renewal by the same amount, so that it
+        // arrives while a quorum still has the key.
+        let jump = self.deadline.since(deadline);
+        self.next_renewal = self.next_renewal.checked_sub(jump).unwrap_or(lease.started);
+        self.deadline = deadline;
+        // Subscribe again if the node set has changed.
+        self.deletions
+            .take_if(|watch| watch.view_version != lease.nodes().version());
+        // With frequent renewals, a deletion is noticed soon enough without a subscription.
+        let should_subscribe = ttl / 3 > SUBSCRIBE_DELAY && self.deletions.is_none();
+        let steps = [
+            Some((deadline, Step::Expire)),
+            should_subscribe.then_some((lease.started + SUBSCRIBE_DELAY, Step::Subscribe)),
+            should_renew.then_some((self.next_renewal, Step::Renew)),
+        ];
+        steps.into_iter().flatten().min()
+    }
+
+    /// Pub/sub messages about a deletion can be forged, so a renewal checks whether the key is really gone. The gap after the last
+    /// renewal limits the load that forged messages can cause.
+    fn plan_check(&mut self, ends_lease: bool) {
+        self.is_alarm |= ends_lease;
+        self.is_deletion_announced = true;
+        let last_check = if self.is_alarm {
+            self.last_false_alarm
+        } else {
+            Some(self.last_renewal)
+        };
+        let gap = (self.lease.ttl() / 30).min(MAX_RECHECK_DELAY);
+        let earliest = last_check.map_or(self.lease.started, |last| last + gap);
+        self.next_renewal = self.next_renewal.min(self.lease.now().max(earliest));
+    }
+
+    async fn renew(&mut self) {
+        let ttl = self.lease.ttl();
+        let renewal = tokio::select! {
+            biased;
+            () = self.lease.marked_as_ended() => return,
+            renewal = renew(&self.lease) => renewal,
+        };
+        self.last_renewal = self.lease.now();
+        self.is_deletion_announced = false;
+        if std::mem::take(&mut self.is_alarm) {
+            self.last_false_alarm = Some(self.last_renewal);
+        }
+        self.next_renewal = match renewal {
+            // Counted from when the extension was sent, so that slow replies do not add up (E2).
+            Ok(sent) => sent + ttl / 3,
+            Err(_) => self.lease.now() + retry_delay(ttl),
+        };
     }
 }
 

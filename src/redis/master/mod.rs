@@ -133,10 +133,7 @@ impl Voter for RedisNode {
     }
 
     fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
-        Some(
-            self.announcements
-                .listen(&self.handle.endpoint.key(key), listener),
-        )
+        Some(self.announcements.listen(self.handle.endpoint.key(key), listener))
     }
 
     fn delivery(&self) -> Delivery {

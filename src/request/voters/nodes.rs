@@ -192,7 +192,9 @@ fn micros(duration: Duration) -> u64 {
 pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn ReleaseSink>) -> Vec<Listening> {
     let listen =
         |(number, node): (usize, &Arc<dyn Voter>)| node.listen(key, Listener::new(number, sink.clone()));
-    nodes.members().iter().enumerate().filter_map(listen).collect()
+    let mut subscriptions = Vec::with_capacity(nodes.members().len());
+    subscriptions.extend(nodes.members().iter().enumerate().filter_map(listen));
+    subscriptions
 }
 
 /// Runs `send`, and batches its requests into one script call for each node (C1).

@@ -41,6 +41,7 @@ mod heartbeats;
 mod jobs;
 mod latency;
 mod ledger;
+mod many_leases;
 mod network;
 mod observer;
 mod overload;

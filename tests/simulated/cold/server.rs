@@ -65,6 +65,7 @@ pub(super) struct Server {
     pub(super) counted_calls: u64,
     pub(super) infos: u64,
     pub(super) script_calls: u64,
+    pub(super) unsubscribe_calls: u64,
 }
 
 impl Server {
@@ -84,6 +85,7 @@ impl Server {
             counted_calls: 0,
             infos: 0,
             script_calls: 0,
+            unsubscribe_calls: 0,
         };
         server.write_info();
         server
@@ -130,6 +132,13 @@ impl Server {
                             &self.subscribe(from, str::from_utf8(channel).unwrap()),
                             &mut replies,
                         );
+                    }
+                }
+                [b"UNSUBSCRIBE", channels @ ..] => {
+                    self.unsubscribe_calls += 1;
+                    for channel in channels {
+                        let reply = self.unsubscribe(from, str::from_utf8(channel).unwrap());
+                        encode(&reply, &mut replies);
                     }
                 }
                 command => encode(&self.execute(from, command), &mut replies),
@@ -201,7 +210,6 @@ impl Server {
         self.script_calls += u64::from(command[0].starts_with(b"EVAL"));
         self.infos += u64::from(command[0] == b"INFO");
         match command {
-            [b"UNSUBSCRIBE", channel] => self.unsubscribe(from, str::from_utf8(channel).unwrap()),
             [b"PING"] if self.subscriptions.contains_key(&from) => Resp::Array(vec![bulk("pong"), bulk("")]),
             [b"PING"] => Resp::Status("PONG"),
             [b"CLIENT", ..] => Resp::Status("OK"),

@@ -62,7 +62,7 @@ pub(super) struct LeaseState<K, V> {
     last_confirmed: LastConfirmed,
     renewals: u64,
     /// The replies to the last extension, if it failed.
-    last_failure: Option<Votes>,
+    last_failure: Option<Box<Votes>>,
     /// Whether the last renewal that was logged had failed. Only the first failure in a row causes a warning.
     is_renewal_failing: bool,
     /// Replies that prove that another client had the lock before the deadline (E7). Boxed, because they are rare.
@@ -347,7 +347,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
 
     /// Records the replies to an extension without a quorum, to report them if the lease expires. The deadline stays (E1).
     pub(super) fn record_failure(&mut self, votes: Votes) {
-        self.last_failure = Some(votes);
+        self.last_failure = Some(Box::new(votes));
     }
 
     /// Sets whether renewals are failing, and returns the previous value.
@@ -400,7 +400,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
             return LossReason::Suspended { slept };
         }
         LossReason::Expired {
-            last_failure: self.last_failure.clone(),
+            last_failure: self.last_failure.as_deref().cloned(),
         }
     }
 

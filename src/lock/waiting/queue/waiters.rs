@@ -77,6 +77,10 @@ impl Waiters {
         if let Some(index) = self.index(position) {
             self.line.remove(index);
         }
+        // An uncontended lock's queue lives as long as the lease, and needs no room for waiters.
+        if self.joined == 1 {
+            self.line.shrink_to_fit();
+        }
         if self.final_attempt == Some(position) {
             self.final_attempt = None;
             self.wake_all(Role::Late, Role::Late);

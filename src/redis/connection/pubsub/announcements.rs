@@ -3,6 +3,7 @@
 //! It has a connection of its own, because on the connection for locks any publisher could delay replies (T5). That connection opens for
 //! the first listener, and closes some time after the last listener has left.
 
+use std::iter;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use tokio::sync::broadcast::{Receiver, error::RecvError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::listeners::{Change, Listeners, Order, Subscription};
+use super::listeners::{Listeners, Order, Subscription};
 use super::subscriber::{Subscriber, Subscribers};
 use crate::node::{Fault, Listener, Listening};
 use crate::protocol::backoff::Backoff;
@@ -37,13 +38,14 @@ const LOG_TARGET: &str = "quorlock::redis::pubsub::announcements";
 
 /// A warning is logged after this many consecutive failures while the connection for locks works.
 const FAILURES_BEFORE_WARNING: u32 = 6;
+/// Keeps an `UNSUBSCRIBE` below a millisecond of the server's time.
+const MAX_CHANNELS_PER_UNSUBSCRIBE: usize = 512;
 const CANNOT_SUBSCRIBE: &str =
     "cannot subscribe to releases, so waiters poll, and a broken lock is noticed with the next renewal";
 
 /// A handle that adds listeners for one node's announcements.
 pub(crate) struct Announcements {
     orders: mpsc::UnboundedSender<Order>,
-    database: u8,
     next: AtomicU64,
 }
 
@@ -57,7 +59,6 @@ impl Announcements {
         let (orders, inbox) = mpsc::unbounded_channel();
         let announcements = Announcements {
             orders,
-            database: endpoint.database(),
             next: AtomicU64::new(0),
         };
         (
@@ -66,18 +67,17 @@ impl Announcements {
         )
     }
 
-    pub(crate) fn listen(&self, key: &str, listener: Listener) -> Listening {
-        let channel: Arc<str> = announcement::channel(key, self.database).into();
+    pub(crate) fn listen(&self, key: Arc<str>, listener: Listener) -> Listening {
         let id = self.next.fetch_add(1, Relaxed);
         // Fails only if the node has been dropped. There are then no announcements to miss.
         let _ = self.orders.send(Order::Listen {
-            channel: channel.clone(),
+            key: key.clone(),
             id,
             listener,
         });
         Box::new(Leave {
             orders: self.orders.clone(),
-            channel,
+            key,
             id,
         })
     }
@@ -85,14 +85,14 @@ impl Announcements {
 
 struct Leave {
     orders: mpsc::UnboundedSender<Order>,
-    channel: Arc<str>,
+    key: Arc<str>,
     id: u64,
 }
 
 impl Drop for Leave {
     fn drop(&mut self) {
         let _ = self.orders.send(Order::Leave {
-            channel: self.channel.clone(),
+            key: self.key.clone(),
             id: self.id,
         });
     }
@@ -189,6 +189,8 @@ struct Session {
     subscriber: Arc<Subscriber>,
     pipeline: Arc<Pipeline>,
     is_sharded: bool,
+    /// What follows the key in a channel's name.
+    suffix: String,
     /// The IP address that the node's host name resolved to. `None` if the URL has no host name.
     peer: Option<SocketAddr>,
     messages: Receiver<Message>,
@@ -232,6 +234,7 @@ impl Session {
             subscriber,
             pipeline: pipeline.clone(),
             is_sharded,
+            suffix: announcement::channel("", endpoint.database()),
             peer: route.peer,
             answer_timeout: endpoint.timeout,
             ping_timeout: PUBSUB_PING_INTERVAL.max(started.elapsed()),
@@ -257,7 +260,7 @@ impl Session {
             tokio::select! {
                 biased;
                 message = self.messages.recv() => match message {
-                    Ok(message) => listeners.deliver(&message),
+                    Ok(message) => listeners.deliver(&message, &self.suffix),
                     Err(RecvError::Lagged(_)) => {
                         listeners.report_missed();
                     }
@@ -268,21 +271,9 @@ impl Session {
                     Err(fault) => return Some(fault),
                 },
                 order = inbox.recv() => {
-                    let mut to_subscribe = Vec::new();
-                    let mut order = Some(order?);
-                    // Combine all queued requests for new listeners into one `SUBSCRIBE`.
-                    while let Some(next) = order {
-                        match listeners.apply(next) {
-                            Some(Change::Subscribe(name)) => to_subscribe.push(name),
-                            Some(Change::Unsubscribe(name)) => {
-                                to_subscribe.retain(|(new, _): &Subscription| *new != name);
-                                // This loop notices a broken connection anyway.
-                                let _ = self.subscriber.transport.remove_channel(name.to_string(), self.is_sharded).await;
-                            }
-                            None => {}
-                        }
-                        order = inbox.try_recv().ok();
-                    }
+                    let queued = iter::from_fn(|| inbox.try_recv().ok());
+                    let (to_unsubscribe, to_subscribe) = listeners.apply_all(iter::once(order?).chain(queued));
+                    self.unsubscribe(&to_unsubscribe).await;
                     if !to_subscribe.is_empty() {
                         let confirmation = self.subscribe(to_subscribe).await;
                         confirmations.push(confirmation);
@@ -324,9 +315,25 @@ impl Session {
     }
 
     async fn send_subscribe(&self, channels: &[Subscription]) -> Result<(), Fault> {
-        let names = channels.iter().map(|(name, _)| (**name).to_owned()).collect();
+        let names = channels.iter().map(|(key, _)| self.channel(key)).collect();
         let transport = &self.subscriber.transport;
         transport.add_channels(names, self.is_sharded).await
+    }
+
+    async fn unsubscribe(&self, keys: &[Arc<str>]) {
+        for keys in keys.chunks(MAX_CHANNELS_PER_UNSUBSCRIBE) {
+            let names = keys.iter().map(|key| self.channel(key)).collect();
+            // `serve` notices a broken connection anyway.
+            let _ = self
+                .subscriber
+                .transport
+                .remove_channels(names, self.is_sharded)
+                .await;
+        }
+    }
+
+    fn channel(&self, key: &str) -> String {
+        [key, &self.suffix].concat()
     }
 
     /// Pings the server. The answer shows that all earlier commands were executed.

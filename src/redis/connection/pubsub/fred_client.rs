@@ -87,12 +87,13 @@ impl Transport for Client {
         })
     }
 
-    fn remove_channel(&self, channel: String, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {
+    fn remove_channels(&self, channels: Vec<String>, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>> {
         Box::pin(async move {
             let sent = if is_sharded {
-                self.sunsubscribe(channel).await
+                let commands: Vec<_> = channels.into_iter().map(|name| self.sunsubscribe(name)).collect();
+                try_join_all(commands).await.map(drop)
             } else {
-                self.unsubscribe(channel).await
+                self.unsubscribe(channels).await
             };
             sent.map_err(refusal)
         })

@@ -12,18 +12,19 @@ use crate::redis::scripts::announcement;
 #[derive(Debug)]
 pub(super) enum Order {
     Listen {
-        channel: Arc<str>,
+        key: Arc<str>,
         id: u64,
         listener: Listener,
     },
     Leave {
-        channel: Arc<str>,
+        key: Arc<str>,
         id: u64,
     },
 }
 
 #[derive(Default)]
 pub(super) struct Listeners {
+    /// By key, not by the channel's name: all nodes share the key's memory with the lease.
     channels: BTreeMap<Arc<str>, Channel>,
     generations: u64,
 }
@@ -42,7 +43,7 @@ pub(super) enum Change {
     Unsubscribe(Arc<str>),
 }
 
-/// A pub/sub channel's name, and a number that distinguishes this subscription from earlier ones to the same channel.
+/// A pub/sub channel's key, and a number that distinguishes this subscription from earlier ones to the same channel.
 pub(super) type Subscription = (Arc<str>, u64);
 
 impl Listeners {
@@ -57,18 +58,14 @@ impl Listeners {
     /// Adds or removes a listener. The server is involved only for the first and the last listener of a channel.
     pub(super) fn apply(&mut self, order: Order) -> Option<Change> {
         match order {
-            Order::Listen {
-                channel: name,
-                id,
-                listener,
-            } => {
+            Order::Listen { key, id, listener } => {
                 let generation = &mut self.generations;
-                let channel = self.channels.entry(name.clone()).or_insert_with(|| {
+                let channel = self.channels.entry(key.clone()).or_insert_with(|| {
                     *generation += 1;
                     Channel {
                         generation: *generation,
                         subscribed: false,
-                        listeners: Vec::new(),
+                        listeners: Vec::with_capacity(1),
                     }
                 });
                 if channel.subscribed {
@@ -76,23 +73,45 @@ impl Listeners {
                 }
                 channel.listeners.push((id, listener));
                 let is_new = channel.listeners.len() == 1;
-                is_new.then_some(Change::Subscribe((name, channel.generation)))
+                is_new.then_some(Change::Subscribe((key, channel.generation)))
             }
-            Order::Leave { channel: name, id } => {
-                let channel = self.channels.get_mut(&name)?;
+            Order::Leave { key, id } => {
+                let channel = self.channels.get_mut(&key)?;
                 channel.listeners.retain(|(listener, _)| *listener != id);
                 if !channel.listeners.is_empty() {
                     return None;
                 }
-                self.channels.remove(&name);
-                Some(Change::Unsubscribe(name))
+                self.channels.remove(&key);
+                Some(Change::Unsubscribe(key))
             }
         }
     }
 
+    /// Applies many orders. Returns the channels to unsubscribe from, and those to subscribe to afterwards.
+    pub(super) fn apply_all(
+        &mut self,
+        orders: impl Iterator<Item = Order>,
+    ) -> (Vec<Arc<str>>, Vec<Subscription>) {
+        let mut removed = Vec::new();
+        let mut added = BTreeMap::new();
+        for change in orders.filter_map(|order| self.apply(order)) {
+            match change {
+                Change::Subscribe((key, generation)) => {
+                    added.insert(key, generation);
+                }
+                Change::Unsubscribe(key) => {
+                    if added.remove(&key).is_none() {
+                        removed.push(key);
+                    }
+                }
+            }
+        }
+        (removed, Vec::from_iter(added))
+    }
+
     /// Marks the channel as subscribed, and tells its listeners.
-    pub(super) fn mark_subscribed(&mut self, (name, generation): &Subscription) {
-        let channel = self.channels.get_mut(name);
+    pub(super) fn mark_subscribed(&mut self, (key, generation): &Subscription) {
+        let channel = self.channels.get_mut(key);
         if let Some(channel) = channel.filter(|channel| channel.generation == *generation) {
             channel.subscribed = true;
             for (_, listener) in &channel.listeners {
@@ -104,7 +123,7 @@ impl Listeners {
     pub(super) fn subscriptions(&self) -> Vec<Subscription> {
         self.channels
             .iter()
-            .map(|(name, channel)| (name.clone(), channel.generation))
+            .map(|(key, channel)| (key.clone(), channel.generation))
             .collect()
     }
 
@@ -128,8 +147,10 @@ impl Listeners {
         }
     }
 
-    pub(super) fn deliver(&self, message: &Message) {
-        let Some(channel) = self.channels.get(&*message.channel) else {
+    /// `suffix` follows the key in a channel's name.
+    pub(super) fn deliver(&self, message: &Message, suffix: &str) {
+        let key = message.channel.strip_suffix(suffix);
+        let Some(channel) = key.and_then(|key| self.channels.get(key)) else {
             return;
         };
         let Some(text) = message.value.as_str() else {
@@ -172,10 +193,10 @@ mod tests {
         }
     }
 
-    fn listens(listeners: &mut Listeners, channel: &str, id: u64) -> (Option<Change>, Arc<Notes>) {
+    fn listens(listeners: &mut Listeners, key: &str, id: u64) -> (Option<Change>, Arc<Notes>) {
         let notes = Arc::new(Notes::default());
         let order = Order::Listen {
-            channel: channel.into(),
+            key: key.into(),
             id,
             listener: Listener::new(0, notes.clone()),
         };
@@ -186,10 +207,10 @@ mod tests {
     fn only_subscribed_listeners_hear_of_gaps() {
         let mut listeners = Listeners::default();
         let (change, one) = listens(&mut listeners, "one", 1);
-        let Some(Change::Subscribe(name)) = change else {
+        let Some(Change::Subscribe(key)) = change else {
             panic!("not subscribed")
         };
-        listeners.mark_subscribed(&name);
+        listeners.mark_subscribed(&key);
         let (_, other) = listens(&mut listeners, "other", 2);
         assert_eq!((one.taken(), other.taken()), (vec![true], vec![]));
         listeners.report_missed();

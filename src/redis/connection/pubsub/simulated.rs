@@ -97,8 +97,9 @@ impl Transport for Simulated {
         Box::pin(ready(self.send(&channels, None)))
     }
 
-    fn remove_channel(&self, channel: String, _: bool) -> BoxFuture<'_, Result<(), Fault>> {
-        Box::pin(ready(self.send(&["UNSUBSCRIBE", &channel], None)))
+    fn remove_channels(&self, mut channels: Vec<String>, _: bool) -> BoxFuture<'_, Result<(), Fault>> {
+        channels.insert(0, "UNSUBSCRIBE".into());
+        Box::pin(ready(self.send(&channels, None)))
     }
 
     fn authenticate(&self, _: Config) -> BoxFuture<'_, Result<(), Fault>> {

@@ -22,7 +22,7 @@ pub(crate) trait Transport: Send + Sync {
     /// Sends a subscription. It may not be in effect until a later [`ping`](Self::ping) has succeeded.
     fn add_channels(&self, channels: Vec<String>, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>>;
 
-    fn remove_channel(&self, channel: String, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>>;
+    fn remove_channels(&self, channels: Vec<String>, is_sharded: bool) -> BoxFuture<'_, Result<(), Fault>>;
 
     /// Logs in again, with the credentials in `config`. The subscriptions stay.
     fn authenticate(&self, config: Config) -> BoxFuture<'_, Result<(), Fault>>;
