@@ -11,6 +11,7 @@ const KNOWN: &str = "known: --quick --only PART --nodes N --rounds N --json FILE
 pub(crate) enum Part {
     Spike,
     Bursts,
+    Leases,
     Curve,
 }
 
@@ -47,7 +48,7 @@ impl Arguments {
         arguments.quick |= !benched;
         arguments.rounds = rounds.unwrap_or(if arguments.quick { 1 } else { 3 });
         if arguments.parts.is_empty() {
-            arguments.parts = vec![Part::Spike, Part::Bursts, Part::Curve];
+            arguments.parts = vec![Part::Spike, Part::Bursts, Part::Leases, Part::Curve];
         }
         if arguments.nodes.is_empty() {
             arguments.nodes = vec![5, 1];
@@ -60,8 +61,9 @@ fn part(word: &str) -> Outcome<Part> {
     match word {
         "spike" => Ok(Part::Spike),
         "bursts" => Ok(Part::Bursts),
+        "leases" => Ok(Part::Leases),
         "curve" => Ok(Part::Curve),
-        _ => Err(format!("no part is called `{word}`; known: spike; bursts; curve").into()),
+        _ => Err(format!("no part is called `{word}`; known: spike; bursts; leases; curve").into()),
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::client::{Client, Library};
 use crate::common::Outcome;
 use crate::common::report::Report;
-use crate::{arrivals, bursts, curve, spike};
+use crate::{arrivals, bursts, curve, leases, spike};
 
 /// The variable that holds a child's setting and measurement.
 const ORDER: &str = "QUORLOCK_BENCH_MEASUREMENT";
@@ -44,6 +44,7 @@ pub(crate) enum Measurement {
     Capacity,
     Spike,
     Burst { calls: u64 },
+    Leases { are_dropped: bool },
     Steady { library: Library, rate: f64 },
 }
 
@@ -96,6 +97,7 @@ pub(crate) async fn serve_if_child() -> Outcome {
         Measurement::Capacity => json!(arrivals::capacity(&client, &setting).await?),
         Measurement::Spike => json!(spike::measure(&client, &setting).await?),
         Measurement::Burst { calls } => json!(bursts::measure(&client, calls).await),
+        Measurement::Leases { are_dropped } => json!(leases::measure(&client, &setting, are_dropped).await?),
         Measurement::Steady { rate, .. } => json!(curve::measure(&client, &setting, rate).await?),
     };
     println!("{figures}");

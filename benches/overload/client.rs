@@ -100,6 +100,13 @@ impl Client {
         }
     }
 
+    /// Returns once all nodes have confirmed all deletions.
+    pub(crate) async fn shutdown(&self) {
+        if let Locks::Quorlock(redlock) = &self.locks {
+            redlock.shutdown().await;
+        }
+    }
+
     fn new_name(&self) -> String {
         format!("{}:{}", self.process, self.names.fetch_add(1, Relaxed))
     }

@@ -6,7 +6,7 @@
 //!
 //! | argument | meaning |
 //! |---|---|
-//! | `--only PART` | `spike`, `bursts` or `curve`; may be repeated |
+//! | `--only PART` | `spike`, `bursts`, `leases` or `curve`; may be repeated |
 //! | `--nodes N` | the number of nodes, instead of 5 and 1; may be repeated; the curve takes the first |
 //! | `--rounds N` | the rounds of each burst |
 //! | `--json FILE`, `--charts FOLDER` | where to write all figures, and the chart |
@@ -20,6 +20,7 @@ mod client;
 #[path = "../common/mod.rs"]
 mod common;
 mod curve;
+mod leases;
 mod spike;
 
 use std::time::{Duration, Instant};
@@ -65,6 +66,7 @@ async fn main() -> Outcome {
         match part {
             Part::Spike => spike::add_table(&settings, &mut report).await,
             Part::Bursts => bursts::add_table(&settings, arguments.rounds, &mut report).await,
+            Part::Leases => leases::add_table(&settings, &mut report).await,
             Part::Curve => curve::add_table(&settings[0], arguments.charts.as_deref(), &mut report).await?,
         }
     }
