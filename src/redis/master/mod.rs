@@ -133,10 +133,7 @@ impl Voter for RedisNode {
     }
 
     fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
-        Some(
-            self.announcements
-                .listen(&self.handle.endpoint.key(key), listener),
-        )
+        Some(self.announcements.listen(self.handle.endpoint.key(key), listener))
     }
 
     fn delivery(&self) -> Delivery {
@@ -242,8 +239,7 @@ impl Admin for RedisNode {
     fn store_note(&self, key: &Arc<str>, note: &Note) -> BoxFuture<'static, Result<(), Fault>> {
         let NodeHandle { endpoint, pipeline } = self.handle.clone();
         let (keys, arguments) = notes::call(&endpoint.key(key), note);
-        let command = resp::eval(NOTE, &keys, &arguments);
-        async move { pipeline.ask_one(command).await.map(drop) }.boxed()
+        async move { pipeline.run_script(&NOTE, &keys, &arguments).await.map(drop) }.boxed()
     }
 
     fn marks(&self, key: Arc<str>, from: u64) -> BoxFuture<'static, Result<MarkPage, Fault>> {
