@@ -72,7 +72,7 @@ lint: ## formats, linters, licences, and that released programs compile
 	$(CARGO) clippy --quiet --package quorlock --package quorlock-released -- -D warnings
 	$(CARGO) clippy --quiet --workspace --features tested --all-targets -- -D warnings
 	shellcheck $(SCRIPTS)
-	luacheck --quiet $(addprefix src/redis/scripts/,leave.lua lists.lua lock.lua make_room.lua note.lua read_queues.lua shorten.lua views.lua modules)
+	luacheck --quiet $(addprefix src/redis/scripts/,leave.lua lists.lua lock.lua note.lua read_queues.lua shorten.lua sweep_backups.lua views.lua modules)
 	actionlint .github/workflows/*
 	kubernetes-validate --strict $(filter-out %/kustomization.yaml,$(wildcard deploy/kubernetes/*.yaml))
 	ruff check --no-cache --target-version py311 scripts

@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::availability::{Guarded, log_guarded};
 use super::membership::{Decision, HeartbeatAnswer, HeartbeatStart};
 use super::patience::Patience;
-use super::register::{Mode, Registered, Registration, Sweep};
-use super::{Heartbeat, MAX_ATTEMPTS, Roster, register, succession};
+use super::register::{Mode, Registered, Registration};
+use super::{Heartbeat, MAX_ATTEMPTS, Roster, register, succession, sweep};
 use crate::node::{Fault, Swap};
 use crate::options::DEFAULT_GUARD_WINDOW;
 use crate::protocol::node::admission::Admission;
@@ -282,6 +282,7 @@ impl Heartbeat {
             return None;
         }
         node.endpoint.record_use(incarnation);
+        sweep::continue_after(&registered, node, link, self.period());
         succession::update(node, link, &registered, cluster_info.as_ref());
         Some(HeartbeatAnswer {
             number,
@@ -304,29 +305,19 @@ impl Heartbeat {
                 "the node's host name resolves to another address",
             ));
         }
-        let mut registration = registration.clone();
-        if registration.mode != Mode::Read && link.needs_sweep.load(Relaxed) {
-            registration.sweep = Sweep::Regular;
-        }
-        let registered = match registration.send(&node.pipeline, link).await {
+        match registration.send(&node.pipeline, link).await {
             // A server at its memory limit grants no locks to any client, so reading is enough to keep renewals going.
             Err(Fault::OutOfMemory) => {
                 let read = Registration {
                     mode: Mode::Read,
-                    sweep: Sweep::Urgent,
-                    ..registration
+                    ..registration.clone()
                 };
                 let mut registered = read.send(&node.pipeline, link).await?;
                 registered.is_full = true;
-                registered
+                Ok(registered)
             }
-            outcome => outcome?,
-        };
-        // A full server may have backups from an earlier policy.
-        if registered.node.may_evict || registered.is_full {
-            link.needs_sweep.store(true, Relaxed);
+            outcome => outcome,
         }
-        Ok(registered)
     }
 
     /// Adopts the guard window that is stored on the nodes. Returns whether it has changed.

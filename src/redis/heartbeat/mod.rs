@@ -13,6 +13,7 @@
 //! | `patience.rs` | how long a heartbeat waits for slow nodes |
 //! | `register.rs` | the commands that a heartbeat sends to one node |
 //! | `succession.rs` | stores what the proof of a planned fail-over needs |
+//! | `sweep.rs` | removes expired copies of completion marks |
 //! | `availability.rs` | logs when locks stop and return, on one node or on the whole set |
 
 mod availability;
@@ -23,6 +24,7 @@ mod patience;
 pub(crate) mod register;
 mod schedule;
 mod succession;
+mod sweep;
 
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
@@ -44,7 +46,7 @@ use crate::redis::connection::link::window::StoredWindow;
 use crate::redis::scripts::client_info::FurtherNodes;
 use crate::sys::mutex::lock;
 use membership::Membership;
-use register::{Mode, Registration, Sweep};
+use register::{Mode, Registration};
 
 /// The limit for attempts of a step that another client's concurrent write can invalidate.
 const MAX_ATTEMPTS: u32 = 4;
@@ -150,7 +152,6 @@ impl Heartbeat {
         Registration {
             client: self.client.clone(),
             mode,
-            sweep: Sweep::None,
             lifetime: self.rules.longest_ttl(stored) + period,
             fresh: period,
             view: view.to_string(),

@@ -34,7 +34,6 @@ const INFO_SECTIONS: &[&str] = &["INFO", "server", "memory", "stats", "replicati
 pub(super) struct Registration {
     pub(super) client: Arc<LocalClient>,
     pub(super) mode: Mode,
-    pub(super) sweep: Sweep,
     /// How long the registration stays on the node. It must outlast the client's longest lease.
     pub(super) lifetime: Duration,
     /// How long this client may take locks without another heartbeat.
@@ -65,15 +64,6 @@ pub(super) enum Mode {
     Add,
     /// Register this client's view even if it conflicts with another, because the client holds leases.
     Force,
-}
-
-/// Whether a heartbeat removes expired copies of completion marks from the node's backups (L7).
-#[derive(Clone, Copy)]
-pub(super) enum Sweep {
-    None,
-    Regular,
-    /// The node is at its memory limit.
-    Urgent,
 }
 
 /// What becomes of the registrations that a client owns when the client shuts down (M4).
@@ -189,11 +179,6 @@ impl Registration {
             Mode::Add => "add",
             Mode::Force => "keep",
         };
-        let sweep = match self.sweep {
-            Sweep::None => "none",
-            Sweep::Regular => "regular",
-            Sweep::Urgent => "urgent",
-        };
         let mut description = client_info::encode(self.client.info.as_ref(), self.locks);
         if self.client.info.is_some() {
             description += &client_info::window_field(self.window);
@@ -212,7 +197,6 @@ impl Registration {
             self.view.clone(),
             description,
             self.fresh.as_millis().to_string(),
-            sweep.to_owned(),
         ];
         arguments.extend(self.compatible.iter().cloned());
         arguments

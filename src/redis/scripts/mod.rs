@@ -53,10 +53,10 @@ pub(crate) const LOCK: &str = with_modules!(
 pub(crate) static RECORD: Script = Script::new(|| include_str!("record.lua").into());
 /// Registers a client's view on a node, and returns the views of other clients (M4).
 pub(crate) static VIEWS: Script =
-    Script::new(|| with_modules!("views.lua", "registrations", "stored", "backup_sweep", "backup").into());
-/// Sweeps the backups of a full node that refuses a new incarnation record (L7).
-pub(crate) static MAKE_ROOM: Script =
-    Script::new(|| with_modules!("make_room.lua", "backup_sweep", "backup", "stored").into());
+    Script::new(|| with_modules!("views.lua", "registrations", "stored").into());
+/// Removes expired copies from some of the marks' backups (L7).
+pub(crate) static SWEEP_BACKUPS: Script =
+    Script::new(|| with_modules!("sweep_backups.lua", "backup", "stored").into());
 /// Shortens the expiry of registrations (M4).
 pub(crate) const SHORTEN: &str = with_modules!("shorten.lua", "registrations", "stored");
 /// Withdraws or shares the registrations of a client that shuts down (M4).

@@ -1,12 +1,10 @@
 -- Registers a client's node list, and returns the other lists in use, so that clients can detect conflicting configurations (M4).
--- Every client runs this script regularly, so it also continues the sweep of backups (L7).
 --
 --   KEYS   the registrations; the incarnation record; this client's description; the membership record
 --   ARGV   the 34 characters that the record begins with; the act; the lifetime (ms); this client's list; who the client is; for how
---          long (ms) it may take locks without a heartbeat; the sweep; then the other lists that the client knows
+--          long (ms) it may take locks without a heartbeat; then the other lists that the client knows
 --
 -- The act is "read" to only read, "add" to register unless a list is in use that the client does not know, or "keep" to always register.
--- The sweep is "none", "regular", or "urgent" on a full node.
 --
 -- Fails with "FORMAT" and the key if a line cannot be read, and writes nothing then.
 --
@@ -16,12 +14,12 @@
 -- under it, and the client that needs it longest.
 
 local registrations = require('registrations')
-local stamp, act, lifetime, own_list, who, fresh, sweep = unpack(ARGV, 1, 7)
+local stamp, act, lifetime, own_list, who, fresh = unpack(ARGV, 1, 6)
 local record = redis.call('GET', KEYS[2])
 if not record or record:sub(1, 34) ~= stamp then return -4 end
 
 local is_known = {}
-for i = 8, #ARGV do is_known[ARGV[i]] = true end
+for i = 7, #ARGV do is_known[ARGV[i]] = true end
 
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
@@ -52,6 +50,4 @@ if registers then
   registrations.write(KEYS[1], registered, now)
   redis.call('SET', KEYS[3], ('%.0f %s %s'):format(now, who, own_list), 'PX', ('%.0f'):format(lifetime))
 end
--- The sweep comes last, because it lifts the memory limit for the rest of the script.
-if sweep ~= 'none' then require('backup_sweep').step(KEYS[1]:match('^(.*)#views$'), now, sweep == 'urgent') end
 return { registers and 1 or 0, tonumber(last_registered), time[1] * 1000000 + time[2], others, record, set_record }

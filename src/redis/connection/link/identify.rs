@@ -14,7 +14,8 @@ use crate::options::RECORD_SUFFIX;
 use crate::protocol::set::incarnation::{Continuity, Durability, IncarnationId, Process, Record};
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::{commands, finding::Finding, settings};
-use crate::redis::scripts::{MAKE_ROOM, RECORD};
+use crate::redis::scripts::marks::sweep_call;
+use crate::redis::scripts::{RECORD, SWEEP_BACKUPS};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
@@ -147,6 +148,14 @@ pub(super) async fn identify(
     Err(Fault::disconnected(
         "the node's incarnation record keeps changing: check whether another program writes keys under this key prefix",
     ))
+}
+
+/// Makes a step of the sweep on a full node, which gets no heartbeats without an incarnation record (L7).
+async fn make_room(connection: &mut Connection, prefix: &str) -> Result<Value, Fault> {
+    let (keys, arguments) = sweep_call(prefix, true, None);
+    let first = connection.ask(SWEEP_BACKUPS.by_text(&keys, &arguments)).await?;
+    let (keys, arguments) = sweep_call(prefix, true, first.as_i64());
+    connection.ask(SWEEP_BACKUPS.by_text(&keys, &arguments)).await
 }
 
 /// Returns the server's [`fsync_settings`] and the ACL rules that the user lacks, in one round trip. Fails if the server lacks a command.
@@ -292,7 +301,7 @@ async fn read_or_swap(
     }
     if matches!(reply, Err(Fault::OutOfMemory)) {
         // This connection fails either way, but a later one may find room.
-        let _ = connection.ask(MAKE_ROOM.by_text(&keys, &[])).await;
+        let _ = make_room(connection, &endpoint.prefix).await;
     }
     let Value::List(parts) = reply.map_err(fault::of_first_script)? else {
         return Err(malformed_reply());

@@ -8,7 +8,20 @@ use super::{START, Script, advance, new_node};
 use crate::node_model::{Keyspace, Resp, Trouble};
 
 const BACKUP: &str = "#marks:0#views";
-const SWEEP: &str = "require('backup_sweep').step('', require('stored').node_millis(), ARGV[1] == 'full')";
+const SWEEP: &str = include_str!("../../../../src/redis/scripts/sweep_backups.lua");
+
+/// Makes a step of the sweep, if one is due.
+fn step(sweep: &Script, node: &mut Keyspace, state: &str) {
+    if let Resp::Integer(first) = sweep.run(node, &["#sweep#views"], &[state]) {
+        let backups = Vec::from_iter((first..first + 64).map(|number| format!("#marks:{number}#views")));
+        let keys = Vec::from_iter(
+            ["#sweep#views"]
+                .into_iter()
+                .chain(backups.iter().map(String::as_str)),
+        );
+        sweep.run(node, &keys, &[state, &first.to_string()]);
+    }
+}
 
 fn lines(node: &Keyspace, backup: &str) -> usize {
     node.string(backup).unwrap_or_default().matches('\n').count()
@@ -27,10 +40,10 @@ fn evicted_marks_are_found_until_they_end() {
             node.trouble = Trouble::Forbidden("APPEND");
         }
         let mut model = BTreeMap::new();
-        for step in 0..100 {
+        for round in 0..100 {
             let now = advance(&mut node, 2_000 * random.i64(0..3));
             let mark = &marks[random.usize(..marks.len())];
-            let value = format!("{step}:1");
+            let value = format!("{round}:1");
             let life = 2_000 * random.i64(1..30);
             assert_eq!(
                 store.run(&mut node, &[mark, BACKUP], &[&value, &life.to_string()]),
@@ -41,7 +54,7 @@ fn evicted_marks_are_found_until_they_end() {
             assert!(3 * lines(&node, BACKUP) <= 4 * model.len(), "seed {seed}");
 
             node.evict(|_, has_expiry| has_expiry);
-            sweep.run(&mut node, &[], &[]);
+            step(&sweep, &mut node, "");
             for mark in &marks {
                 let expected = model
                     .get(mark)
@@ -49,7 +62,7 @@ fn evicted_marks_are_found_until_they_end() {
                 assert_eq!(
                     read.run(&mut node, &[mark, BACKUP], &[]),
                     expected,
-                    "seed {seed}, step {step}"
+                    "seed {seed}, round {round}"
                 );
             }
         }
@@ -65,12 +78,12 @@ fn the_sweep_reaches_all_backups_at_its_own_pace() {
     }
     node.execute(&["SET", "#marks:1000#views", "v2 later"]);
     for _ in 0..100 {
-        sweep.run(&mut node, &[], &[]);
+        step(&sweep, &mut node, "");
     }
     assert_eq!(node.keys(b"#marks:*").count(), 1_024 - 64);
     for _ in 1..16 {
         advance(&mut node, 250);
-        sweep.run(&mut node, &[], &[]);
+        step(&sweep, &mut node, "");
     }
     assert_eq!(node.keys(b"#marks:*").count(), 1);
     assert_eq!(node.string("#marks:1000#views"), Some("v2 later"));
@@ -83,7 +96,7 @@ fn only_a_full_node_rewrites_a_backup_for_one_line() {
         let copies =
             String::from_iter((0..10).map(|number| format!("\n{} 999:1 {number}#done", START + number)));
         node.execute(&["SET", BACKUP, &format!("1{copies}")]);
-        Script::new(SWEEP).run(&mut node, &[], &[state]);
+        step(&Script::new(SWEEP), &mut node, state);
         assert_eq!(lines(&node, BACKUP), expected, "{state}");
     }
 }

@@ -8,7 +8,7 @@ use crate::node_model::{Keyspace, Resp, Runner};
 /// The node's time at the start, in milliseconds since 1970.
 const START: i64 = 1_795_000_000_000;
 
-const MODULES: [(&str, &str); 5] = [
+const MODULES: [(&str, &str); 4] = [
     (
         "stored",
         include_str!("../../../../src/redis/scripts/modules/stored.lua"),
@@ -24,10 +24,6 @@ const MODULES: [(&str, &str); 5] = [
     (
         "backup",
         include_str!("../../../../src/redis/scripts/modules/backup.lua"),
-    ),
-    (
-        "backup_sweep",
-        include_str!("../../../../src/redis/scripts/modules/backup_sweep.lua"),
     ),
 ];
 

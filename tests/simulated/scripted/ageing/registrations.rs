@@ -34,15 +34,7 @@ impl Node {
     fn heartbeat(&mut self, act: &str, owner: Option<u8>, list: &str, lifetime: i64) -> Lists {
         let who = owner.map_or("-".to_owned(), |owner| format!("-&own={owner}"));
         let keys = ["#views", "#node", "a#client", "#set#views"];
-        let arguments = [
-            STAMP,
-            act,
-            &lifetime.to_string(),
-            list,
-            &who,
-            &FRESH.to_string(),
-            "none",
-        ];
+        let arguments = [STAMP, act, &lifetime.to_string(), list, &who, &FRESH.to_string()];
         let Resp::Array(reply) = self.views.run(&mut self.keyspace, &keys, &arguments) else {
             panic!("no list")
         };
