@@ -37,17 +37,17 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Records that a waiter has these places in the nodes' queues.
-    pub(super) fn was_queued(&self, places: &[Option<QueuePlace>]) {
-        self.inbox.keep_open(places);
-        let round_trip = self.distance_to_quorum();
-        let mut contention = lock(&self.contention);
-        contention.met_others();
-        contention.round_trip = round_trip;
+    /// Measures the distance for a client that has never been refused. A release's reply cannot, because it must not call the nodes.
+    pub(super) fn learn_distance(&self) {
+        if lock(&self.contention).round_trip.is_none() {
+            self.update_distance();
+        }
     }
 
-    pub(super) fn expects_others(&self) -> bool {
-        lock(&self.contention).expects_others()
+    fn update_distance(&self) {
+        if let Some(round_trip) = self.distance_to_quorum() {
+            lock(&self.contention).round_trip = Some(round_trip);
+        }
     }
 
     fn distance_to_quorum(&self) -> Option<Duration> {
@@ -61,7 +61,7 @@ impl Client {
 /// A queue that tasks, subscriptions and the driver share.
 pub(super) struct SharedQueue {
     pub(super) client: Arc<Client>,
-    key: Arc<str>,
+    pub(super) key: Arc<str>,
     state: Mutex<State>,
     timer_changed: Notify,
     /// Takes the queue out of the registry when it is dropped.
@@ -106,6 +106,22 @@ impl SharedQueue {
             timer_changed: Notify::new(),
             _registration: registration,
         }
+    }
+
+    /// Records for the client that a waiter has these places in the nodes' queues. Call it before the state machine learns of them.
+    pub(super) fn was_queued(&self, places: &[Option<QueuePlace>]) {
+        self.client.inbox.keep_open(places);
+        self.client.update_distance();
+        let is_new = !self.read(|state| state.queue.has_seen_others());
+        let mut contention = lock(&self.client.contention);
+        contention.met_others(is_new);
+        if places.iter().flatten().all(|place| place.ahead > 0) {
+            contention.waited_behind_others(&self.key);
+        }
+    }
+
+    pub(super) fn expects_others(&self) -> bool {
+        lock(&self.client.contention).expects_others(&self.key)
     }
 
     pub(super) fn read<R>(&self, question: impl FnOnce(&State) -> R) -> R {

@@ -28,6 +28,7 @@ impl LocalQueues {
             return Arc::new(Reader(self.clone(), id.clone()));
         }
         let shared = self.get_or_create(id);
+        shared.client.learn_distance();
         let number = shared.update(|state, now| {
             // The grant outdates the holder or the outage that a failure describes.
             state.failure = None;
@@ -52,9 +53,12 @@ struct LocalHolder {
 
 impl LocalWaiters for LocalHolder {
     fn releasing(&self) -> ReleaseEffects {
-        let expects_others = lock(&self.shared.client.contention).count_release();
-        self.shared
-            .update(|state, now| state.queue.releasing(self.number, expects_others, now))
+        let shared = &self.shared;
+        shared.update(|state, now| {
+            let expects_others =
+                lock(&shared.client.contention).count_release(&shared.key, state.queue.has_seen_others());
+            state.queue.releasing(self.number, expects_others, now)
+        })
     }
 
     fn lost(&self) {
@@ -80,7 +84,7 @@ impl DeletionListener for LocalHolder {
                 .update(|state, now| state.queue.release_was_heard(now));
         }
         if let Some(WaitersLeft { check_after }) = waiters {
-            lock(&self.shared.client.contention).met_others();
+            lock(&self.shared.client.contention).met_others(false);
             self.shared
                 .update(|state, now| state.queue.found_waiters(check_after, now));
         }

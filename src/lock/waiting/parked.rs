@@ -45,7 +45,8 @@ impl Parked {
     pub(crate) fn finish(&self, parked: Option<&Round>) -> Option<Box<Claim>> {
         let client = &self.0.client;
         if let Some(round) = parked {
-            client.was_queued(&Vec::from_iter(round.asked().map(|node| round.place(node))));
+            self.0
+                .was_queued(&Vec::from_iter(round.asked().map(|node| round.place(node))));
         }
         self.0.update(|state, _| {
             if !self.has_claim(state) {

@@ -34,7 +34,7 @@ impl LocalQueues {
     pub(crate) fn join(&self, id: &QueueId, retry: &Retry) -> (Ticket, Option<Attempt>) {
         let shared = self.get_or_create(id);
         let arrival = arrival(&shared, retry);
-        let expects_others = shared.client.expects_others();
+        let expects_others = shared.expects_others();
         let (position, attempt) = shared.update(|state, now| {
             let position = state.queue.join(retry, arrival, now);
             let attempt = state.queue.poll(position, Waker::noop(), expects_others, now);
@@ -86,7 +86,7 @@ impl Ticket {
                 if end.is_some_and(|end| end <= now) {
                     return Poll::Ready(None);
                 }
-                let expects_others = self.shared.client.expects_others();
+                let expects_others = self.shared.expects_others();
                 match state.queue.poll(self.position, cx.waker(), expects_others, now) {
                     Some(attempt) => Poll::Ready(Some(attempt)),
                     None => Poll::Pending,
@@ -104,7 +104,7 @@ impl Ticket {
     pub(crate) fn refused(&self, failure: &AttemptFailure, refusal: &Refusal, retry: &Retry) {
         let (delays, inbox) = (retry.delays(fastrand::u32(..)), &self.shared.client.inbox);
         if failure.places.iter().any(Option::is_some) {
-            self.shared.client.was_queued(&failure.places);
+            self.shared.was_queued(&failure.places);
         }
         self.shared.update(|state, now| {
             state.queue.set_inbox(inbox.state());

@@ -189,7 +189,7 @@ impl LocalQueue {
         }
         self.head = HeadState::Asking(position, now);
         let entry = self.entry(position.arrival);
-        let is_starving = self.others == OtherWaiters::Seen && now >= position.since + POLLS_WITHOUT_ENTRY;
+        let is_starving = self.has_seen_others() && now >= position.since + POLLS_WITHOUT_ENTRY;
         let enqueues = self.inbox != InboxState::Closed || self.stored.is_some() || is_starving;
         if self.is_entry_outdated() {
             // A cancelled attempt may never be sent, and a node removes an entry only if its arrival matches.
@@ -359,7 +359,7 @@ impl LocalQueue {
             until: now + self.id.ttl,
             location: location.filter(|_| self.id.kind == Kind::Exclusive),
             entry,
-            leaves_at: (entry.is_some() && self.others == OtherWaiters::Seen).then(|| now + self.turn()),
+            leaves_at: (entry.is_some() && self.has_seen_others()).then(|| now + self.turn()),
         })
     }
 
@@ -370,8 +370,7 @@ impl LocalQueue {
             .get_mut(holder)
             .map_or((now, None), |holder| (holder.since, holder.entry.take()));
         let entry = entry.filter(|entry| !self.stands_for_head(entry));
-        let has_seen_others = self.others == OtherWaiters::Seen;
-        self.others = if has_seen_others || now >= since + LONG_HOLD {
+        self.others = if self.has_seen_others() || now >= since + LONG_HOLD {
             OtherWaiters::Possible
         } else {
             OtherWaiters::Unlikely
@@ -398,7 +397,7 @@ impl LocalQueue {
         };
         ReleaseEffects {
             queue: change,
-            hands_over: self.id.kind == Kind::Exclusive && (expects_others || has_seen_others),
+            hands_over: self.id.kind == Kind::Exclusive && expects_others,
             ..ReleaseEffects::announcing(notice)
         }
     }
@@ -534,6 +533,10 @@ impl LocalQueue {
     }
 
     // Questions.
+
+    pub(super) fn has_seen_others(&self) -> bool {
+        self.others == OtherWaiters::Seen
+    }
 
     pub(super) fn is_unused(&self) -> bool {
         self.waiters.len() == 0
