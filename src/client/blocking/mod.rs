@@ -53,6 +53,7 @@ pub use request::LockRequest;
 #[derive(Clone, Debug)]
 pub struct Redlock(Arc<Driver>);
 
+/// # Connecting without async
 impl RedlockBuilder {
     /// Connects as [`connect`](Self::connect) does, for a program without async.
     ///
@@ -63,6 +64,7 @@ impl RedlockBuilder {
     }
 }
 
+/// # Connecting
 impl Redlock {
     /// Connects to the nodes at `urls`, with the safe defaults. For other settings, use [`RedlockBuilder::connect_blocking`].
     ///
@@ -95,7 +97,10 @@ impl Redlock {
     pub fn ready(&self) -> Result<(), NotReady> {
         wait(self.0.redlock.ready()).unwrap_or(Err(NotReady::InAsyncCode))
     }
+}
 
+/// # Taking locks
+impl Redlock {
     /// Returns a request to lock `resource`: see [`crate::Redlock::lock`].
     #[track_caller]
     pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
@@ -114,12 +119,22 @@ impl Redlock {
         self.request(self.0.redlock.lock_all(resources))
     }
 
+    fn request<R>(&self, request: crate::LockRequest<R>) -> LockRequest<R> {
+        LockRequest::new(request, self.0.clone())
+    }
+}
+
+/// # Electing a leader
+impl Redlock {
     /// Returns the election of this name: see [`crate::Redlock::election`].
     #[track_caller]
     pub fn election(&self, name: impl AsRef<str>) -> Election {
         Election::new(self.0.redlock.election(name), self.0.clone())
     }
+}
 
+/// # Shutting down
+impl Redlock {
     /// Refuses new locks, ends the waits of other threads, and waits until leftover keys are gone: see [`crate::Redlock::shutdown`].
     ///
     /// # Errors
@@ -143,14 +158,13 @@ impl Redlock {
     pub fn drain(&self, limit: Duration) -> Result<Result<(), NotDrained>, ConfigError> {
         wait(self.0.redlock.drain(limit))
     }
+}
 
+/// # Other calls
+impl Redlock {
     /// Returns the async client behind this one, for the calls that have no blocking form. They work on any executor, while this
     /// value lives.
     pub fn as_async(&self) -> &crate::Redlock {
         &self.0.redlock
-    }
-
-    fn request<R>(&self, request: crate::LockRequest<R>) -> LockRequest<R> {
-        LockRequest::new(request, self.0.clone())
     }
 }

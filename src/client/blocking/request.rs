@@ -30,29 +30,10 @@ impl<R> LockRequest<R> {
     fn without_waiting(self) -> Self {
         LockRequest::new(self.request.without_waiting(), self.driver)
     }
-
-    settings![
-        request: LockRequest;
-        ttl(ttl: Duration),
-        expected_hold(hold: Duration),
-        ttl_from_history(),
-        node_budget(budget: Duration),
-        within(limit: Duration),
-        forever(),
-        head_start(time: Duration),
-        note(text: impl AsRef<str>),
-        watchdog(on: bool),
-        max_hold(most: Duration),
-        min_hold(least: Duration),
-        label(label: &'static str),
-        fencing(on: bool),
-        counter_retention(retention: Duration),
-    ];
 }
 
+/// # Acquiring a lock
 impl LockRequest<One> {
-    settings![request: LockRequest; shared()];
-
     /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
     /// # Errors
@@ -68,15 +49,10 @@ impl LockRequest<One> {
     pub fn try_acquire(self) -> Result<Lease, AcquireError> {
         Ok(Lease::new(wait(self.request.try_acquire())??, self.driver))
     }
+}
 
-    /// Waits until the lock's present holder is gone, without taking the lock.
-    ///
-    /// # Errors
-    /// As [`crate::LockRequest::wait_for_release`], and [`ConfigError::InAsyncCode`].
-    pub fn wait_for_release(self) -> Result<WaitOutcome, WaitError> {
-        wait(self.request.wait_for_release())?
-    }
-
+/// # Running work under a lock
+impl LockRequest<One> {
     /// Runs `work` under the lock, and releases it afterwards, also if `work` panics.
     ///
     /// Nothing can cancel a thread's work. So check [`is_held`](LeaseHandle::is_held) between steps, and let the store check
@@ -121,7 +97,10 @@ impl LockRequest<One> {
     ) -> Result<Option<T>, E> {
         self.run_unless_held(work)?.transpose()
     }
+}
 
+/// # Running scheduled work once
+impl LockRequest<One> {
     /// Runs `work` once in each period of this length, among all processes: see [`crate::LockRequest::run_once_per`]. Returns `None` if
     /// the work is done already. As under [`run`](Self::run), a loss cannot cancel the work.
     ///
@@ -150,6 +129,41 @@ impl LockRequest<One> {
     }
 }
 
+/// # Sharing a lock, or waiting for its release
+impl LockRequest<One> {
+    settings![request: LockRequest; shared()];
+
+    /// Waits until the lock's present holder is gone, without taking the lock.
+    ///
+    /// # Errors
+    /// As [`crate::LockRequest::wait_for_release`], and [`ConfigError::InAsyncCode`].
+    pub fn wait_for_release(self) -> Result<WaitOutcome, WaitError> {
+        wait(self.request.wait_for_release())?
+    }
+}
+
+/// # Settings
+impl<R> LockRequest<R> {
+    settings![
+        request: LockRequest;
+        ttl(ttl: Duration),
+        within(limit: Duration),
+        forever(),
+        label(label: &'static str),
+        note(text: impl AsRef<str>),
+        watchdog(on: bool),
+        max_hold(most: Duration),
+        min_hold(least: Duration),
+        expected_hold(hold: Duration),
+        ttl_from_history(),
+        head_start(time: Duration),
+        node_budget(budget: Duration),
+        fencing(on: bool),
+        counter_retention(retention: Duration),
+    ];
+}
+
+/// # Taking several locks
 impl LockRequest<Several> {
     /// Acquires all locks, or none. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///

@@ -44,6 +44,7 @@ pub struct Election {
     request: LockRequest,
 }
 
+/// # Electing a leader
 impl Redlock {
     /// Returns the election with this name, which must be valid for a [`lock`](Self::lock).
     ///

@@ -52,6 +52,7 @@ pub enum InitError {
     },
 }
 
+/// # Setting up new nodes
 impl Redlock {
     /// Lets new nodes grant locks at once, without the [restart guard](crate::RedlockBuilder::restart_guard). Connected clients
     /// follow with their next [heartbeat](crate::docs::glossary).

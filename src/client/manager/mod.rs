@@ -2,6 +2,7 @@
 //! requests.
 //!
 //! * `builder/`: configures a client, and connects it.
+//! * `locking.rs`: creates lock requests.
 //! * `request/`: [`LockRequest`], which holds the settings of one acquire and starts it.
 //! * `scope.rs`: re-entrant locks.
 //! * `election.rs`: leader election on top of a lock.
@@ -13,16 +14,22 @@
 //! * `inner.rs`: the state that a client's clones and requests share.
 //! * `partitions.rs`: the client's node sets, one for each partition of a cluster.
 
-pub(crate) mod builder;
-pub(crate) mod election;
-pub(crate) mod init;
 mod inner;
-mod operate;
 mod partitions;
-pub(crate) mod ready;
 mod request;
+
+// Rustdoc lists methods in the order of these modules, and this file's last. The blank lines keep rustfmt from sorting them.
+pub(crate) mod builder;
+mod locking;
+
+pub(crate) mod election;
+pub(crate) mod ready;
 pub(crate) mod scope;
 pub(crate) mod shutdown;
+
+mod operate;
+
+pub(crate) mod init;
 pub(crate) mod window;
 
 use std::fmt;
@@ -69,6 +76,7 @@ pub struct NodeStatus {
     pub left_out: Option<Fault>,
 }
 
+/// # Watching the nodes
 impl Redlock {
     fn from_parts(
         prefix: String,
@@ -79,62 +87,6 @@ impl Redlock {
         Redlock {
             inner: Arc::new(Inner::new(prefix, defaults, context, partitions)),
         }
-    }
-
-    /// Returns a request to lock `resource`: any UTF-8 text of 1 to [`MAX_RESOURCE_BYTES`](crate::MAX_RESOURCE_BYTES) bytes.
-    ///
-    /// Nothing is sent before the request is awaited, or before [`acquire`](LockRequest::acquire), [`try_acquire`](LockRequest::try_acquire) or
-    /// [`run`](LockRequest::run).
-    #[track_caller]
-    pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
-        LockRequest::new(self.inner.clone(), One(resource.as_ref().into()))
-    }
-
-    /// Returns a request for one of the `permits` of a semaphore: 1 to [`MAX_PERMITS`](crate::MAX_PERMITS). A permit is a lease like
-    /// any other, with a [number](crate::LeaseHandle::permit) that no other holder has.
-    ///
-    /// ```no_run
-    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
-    /// redlock.semaphore("exports", 8).run(async |lease| println!("exporting in slot {:?}", lease.permit())).await
-    /// # }
-    /// ```
-    ///
-    /// # Limits
-    /// Give all clients the same limit. Otherwise the largest limit applies, and a client that sees a different limit logs a
-    /// warning. So a limit can change during a rolling update. While a name is held as a semaphore, a lock on it fails with
-    /// [`OtherKind`](crate::AcquireError::OtherKind), and the reverse.
-    ///
-    /// Take one permit at a time: tasks that each hold a permit and wait for a second one can deadlock.
-    ///
-    /// Each permit has one holder, under the same [assumptions](crate::docs::guarantees#the-assumptions) as a lock. Tokens rise
-    /// across all leases of a name, but two permits that may be held together can have equal tokens.
-    ///
-    /// A client's waiting tasks get one permit in each round trip, so short holds on distant nodes leave permits idle. A node
-    /// that is out of memory does not renew a permit, and does not release one while other permits are held.
-    #[track_caller]
-    pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
-        let mut request = self.lock(name);
-        request.options.permits = Some(permits);
-        request
-    }
-
-    /// Returns a request to lock 1 to [`MAX_RESOURCES`](crate::MAX_RESOURCES) resources, all or none. Their order does not matter,
-    /// and duplicates count once. Each is the same lock that [`lock`](Self::lock) takes.
-    ///
-    /// The [promises](crate::docs::guarantees#the-promises) of a lock hold for each resource. The request does not deadlock,
-    /// unless the caller holds other locks. While the request waits, it may hold some of its resources.
-    ///
-    /// ```no_run
-    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
-    /// redlock.lock_all(["account:1", "account:2"]).run(|lease| async move {
-    ///     println!("writes to account 1 carry the token {:?}", lease.fencing_token("account:1"));
-    /// }).await
-    /// # }
-    /// ```
-    #[track_caller]
-    pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
-        let names = resources.into_iter().map(|name| name.as_ref().into());
-        LockRequest::new(self.inner.clone(), Several(names.collect()))
     }
 
     /// Returns the nodes' states, in the order in which the nodes were configured. After a [change](crate::change), these are

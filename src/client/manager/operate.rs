@@ -26,6 +26,7 @@ use crate::sys::timer::timeout;
 /// How long a node may take to answer an administrative request, such as storing the guard window.
 pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// # Inspecting and breaking locks
 impl Redlock {
     /// Sends a request to every node of every partition. Returns all answers, or the name and fault of the first node in the list
     /// that failed.
@@ -289,6 +290,24 @@ impl Redlock {
             .collect()
     }
 
+    /// Returns the holder with its client's description, if a node has one. Takes a second at most. The result is
+    /// cached for five seconds.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn identify(&self, holder: Holder) -> Holder {
+        // A client stores its name, host and process ID only on the partitions that it uses, so query every connected partition.
+        let partitions = self.inner.partitions.started();
+        let lookups: Vec<_> = partitions
+            .map(|partition| partition.clients.identify(holder.clone()))
+            .collect();
+        let info = join_all(lookups).await.into_iter().find_map(|found| found.info);
+        Holder { info, ..holder }
+    }
+}
+
+/// # Detached leases
+impl Redlock {
     /// Resumes a lease that was [detached](Lease::detach), here or in another process: asks the nodes to keep the lock for its TTL from
     /// now. The lease has the same fencing token, and the same [limits](DetachedLease#limits).
     ///
@@ -371,20 +390,5 @@ impl Redlock {
             detached,
             predecessor: None,
         })
-    }
-
-    /// Returns the holder with its client's description, if a node has one. Takes a second at most. The result is
-    /// cached for five seconds.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn identify(&self, holder: Holder) -> Holder {
-        // A client stores its name, host and process ID only on the partitions that it uses, so query every connected partition.
-        let partitions = self.inner.partitions.started();
-        let lookups: Vec<_> = partitions
-            .map(|partition| partition.clients.identify(holder.clone()))
-            .collect();
-        let info = join_all(lookups).await.into_iter().find_map(|found| found.info);
-        Holder { info, ..holder }
     }
 }

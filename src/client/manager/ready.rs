@@ -79,6 +79,7 @@ impl ClientHealth {
     }
 }
 
+/// # Waiting until the nodes grant locks
 impl Redlock {
     /// Returns the time until a quorum of nodes grants locks: zero if one does now, `None` if waiting alone will not help. Sends no
     /// request.

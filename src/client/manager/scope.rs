@@ -38,6 +38,7 @@ pub struct Scope {
     leases: ScopeLeases,
 }
 
+/// # Re-entrant locks
 impl Redlock {
     /// Returns a new [`Scope`], which holds nothing.
     pub fn scope(&self) -> Scope {

@@ -47,6 +47,7 @@ fn describe(resources: &[Arc<str>]) -> String {
     )
 }
 
+/// # Shutting down
 impl Redlock {
     /// Shuts down, asks all holders to stop, and waits for their releases, for `limit` at most. Call it before the runtime ends.
     ///

@@ -53,6 +53,7 @@ pub enum WindowError {
     },
 }
 
+/// # The guard window
 impl Redlock {
     /// Returns the [guard window](crate::docs::glossary) that the nodes store; the shortest, if they disagree. `None` if they, or
     /// the nodes of one partition, store none: each client then uses its own [setting](crate::RedlockBuilder::guard_window).

@@ -40,37 +40,8 @@ use crate::sys::runtime::{Runtime, Unfit};
 /// Resolves once every partition that is connected at startup has a quorum, or has failed to get one.
 type QuorumWait = BoxFuture<'static, Result<(), ConnectError>>;
 
+/// # Connecting
 impl RedlockBuilder {
-    /// Reads from the nodes which clients use them, and with which lists of nodes. This client does not register
-    /// itself.
-    ///
-    /// # Errors
-    /// [`ConfigError`] if a setting or URL is invalid. Nodes that cannot be asked are in [`Registrations::faults`].
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn registrations(self) -> Result<Registrations, ConfigError> {
-        options::check_prefix(&self.prefix)?;
-        let book = AddressBook {
-            own: check_nodes(self.nodes)?,
-            spare: Vec::new(),
-            follows: false,
-        };
-        let books = book.partitions(&self.prefix)?;
-        if let Err(unfit) = Runtime::current_with_io() {
-            let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
-            let mut unreachable = Registrations::default();
-            for config in books.iter().flat_map(|book| &book.own) {
-                let reason = reason.clone();
-                unreachable
-                    .faults
-                    .push((config.name().clone(), Fault::Disconnected { reason }));
-            }
-            return Ok(unreachable);
-        }
-        Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
-    }
-
     /// Connects to all nodes. Returns when a quorum is up and every node has answered, or [250 ms](Self::connect_grace)
     /// after the quorum. Nodes that are down join when they come up. If no client has used this list before, slow nodes
     /// get 2.5 s to report a conflicting list, within the timeout. On a cluster, [each partition](Self::for_resources)
@@ -240,54 +211,6 @@ impl RedlockBuilder {
         Ok((redlock, Box::pin(quorum)))
     }
 
-    /// Returns a proposer, which [changes](crate::change) the set of these nodes. It connects in the background.
-    ///
-    /// # Errors
-    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
-    pub fn proposer(self) -> Result<Proposer, ConnectError> {
-        let builder = self.observe();
-        let runtime = builder.runtime(Runtime::current_with_io)?;
-        let (mut books, settings) = builder.node_settings()?;
-        // Only clusters have several partitions, and a cluster's node set cannot be changed. So the first partition is enough.
-        let book = books.swap_remove(0);
-        let shared = SharedBySlots::new(&book, &settings);
-        let own_list = book.own_list();
-        let clock = Clock::new(builder.slept.clone());
-        let connector = Arc::new(RedisConnector::new(
-            book,
-            settings,
-            shared,
-            &runtime,
-            &clock,
-            CancellationToken::new(),
-        ));
-        let proposer = builder.proposer_of(own_list, connector.clone(), runtime);
-        connector.start_heartbeats(Weak::new());
-        Ok(proposer)
-    }
-
-    fn proposer_of(
-        self,
-        own_list: Vec<Arc<str>>,
-        connector: Arc<dyn request::Connector>,
-        runtime: Runtime,
-    ) -> Proposer {
-        let defaults = self.defaults.into_manager_defaults();
-        let times = Times {
-            window: defaults.longest_ttl + heartbeat_period(defaults.own_window()),
-            is_window_set: defaults.guard_window.is_some(),
-            is_guarded: defaults.restart_guard,
-            timeout: self.connect_timeout,
-        };
-        Proposer::new(Acceptors::new(
-            own_list,
-            (*self.prefix).into(),
-            connector,
-            times,
-            runtime,
-        ))
-    }
-
     /// Validates all settings. Returns the node addresses of each partition, and the connection settings that they share.
     pub(crate) fn node_settings(&self) -> Result<(Vec<AddressBook>, Settings), ConfigError> {
         let timeout = self.connect_timeout;
@@ -346,6 +269,88 @@ impl RedlockBuilder {
     }
 }
 
+/// # Administering the node set
+impl RedlockBuilder {
+    /// Reads from the nodes which clients use them, and with which lists of nodes. This client does not register
+    /// itself.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if a setting or URL is invalid. Nodes that cannot be asked are in [`Registrations::faults`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn registrations(self) -> Result<Registrations, ConfigError> {
+        options::check_prefix(&self.prefix)?;
+        let book = AddressBook {
+            own: check_nodes(self.nodes)?,
+            spare: Vec::new(),
+            follows: false,
+        };
+        let books = book.partitions(&self.prefix)?;
+        if let Err(unfit) = Runtime::current_with_io() {
+            let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
+            let mut unreachable = Registrations::default();
+            for config in books.iter().flat_map(|book| &book.own) {
+                let reason = reason.clone();
+                unreachable
+                    .faults
+                    .push((config.name().clone(), Fault::Disconnected { reason }));
+            }
+            return Ok(unreachable);
+        }
+        Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
+    }
+
+    /// Returns a proposer, which [changes](crate::change) the set of these nodes. It connects in the background.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`], [`ConnectError::NoRuntime`], [`ConnectError::IncompleteRuntime`].
+    pub fn proposer(self) -> Result<Proposer, ConnectError> {
+        let builder = self.observe();
+        let runtime = builder.runtime(Runtime::current_with_io)?;
+        let (mut books, settings) = builder.node_settings()?;
+        // Only clusters have several partitions, and a cluster's node set cannot be changed. So the first partition is enough.
+        let book = books.swap_remove(0);
+        let shared = SharedBySlots::new(&book, &settings);
+        let own_list = book.own_list();
+        let clock = Clock::new(builder.slept.clone());
+        let connector = Arc::new(RedisConnector::new(
+            book,
+            settings,
+            shared,
+            &runtime,
+            &clock,
+            CancellationToken::new(),
+        ));
+        let proposer = builder.proposer_of(own_list, connector.clone(), runtime);
+        connector.start_heartbeats(Weak::new());
+        Ok(proposer)
+    }
+
+    fn proposer_of(
+        self,
+        own_list: Vec<Arc<str>>,
+        connector: Arc<dyn request::Connector>,
+        runtime: Runtime,
+    ) -> Proposer {
+        let defaults = self.defaults.into_manager_defaults();
+        let times = Times {
+            window: defaults.longest_ttl + heartbeat_period(defaults.own_window()),
+            is_window_set: defaults.guard_window.is_some(),
+            is_guarded: defaults.restart_guard,
+            timeout: self.connect_timeout,
+        };
+        Proposer::new(Acceptors::new(
+            own_list,
+            (*self.prefix).into(),
+            connector,
+            times,
+            runtime,
+        ))
+    }
+}
+
+/// # Custom nodes
 #[cfg_attr(not(feature = "simulation"), doc(hidden))]
 impl RedlockBuilder {
     /// Uses your own implementations of [`Node`], for instance simulated ones, instead of the nodes added before.

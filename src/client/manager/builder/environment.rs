@@ -23,6 +23,7 @@ const ACKNOWLEDGED_BY: &str = "QUORLOCK_ACKNOWLEDGED_BY";
 /// The default for `QUORLOCK_ACKNOWLEDGED_WITHIN`. It must match the CLI's default.
 const DEFAULT_ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
 
+/// # Settings from the environment
 impl RedlockBuilder {
     /// Returns a builder with the settings in the following environment variables, which the CLI reads too. Later calls of the
     /// builder's methods override them, except that further nodes are added to those of `QUORLOCK_NODES`.

@@ -9,11 +9,6 @@ use crate::options::ConfigError;
 use crate::redis::Participation;
 
 impl RedlockBuilder {
-    /// Returns whether the client will have the [restart guard](Self::restart_guard), given that setting and the URLs added so far.
-    pub fn has_restart_guard(&self) -> bool {
-        self.defaults.restart_guard
-    }
-
     /// Recomputes whether the restart guard is on. Call it whenever a node is added or the setting changes.
     pub(super) fn with_guard_decided(mut self) -> Self {
         let mut nodes = self.nodes.iter().flatten().peekable();

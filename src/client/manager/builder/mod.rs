@@ -1,5 +1,6 @@
 //! [`RedlockBuilder`]: collects the nodes and the default settings of a client.
 //!
+//! * `common.rs`: the settings that most programs need. This file has the others.
 //! * `connect.rs`: validates the settings, and creates the client.
 //! * `dialler.rs`: opens the connections to one partition's nodes.
 //! * `quorum_wait.rs`: waits until a quorum of them is connected.
@@ -9,9 +10,12 @@
 //! * `url_list.rs`: splits a string into URLs.
 //! * `typed.rs`: parses booleans, durations and paths as users type them.
 
+// Rustdoc lists methods in the order of these modules, and this file's last. The blank lines keep rustfmt from sorting them.
+mod common;
+mod environment;
+
 mod connect;
 mod dialler;
-mod environment;
 mod guard_choice;
 mod quorum_wait;
 mod successor;
@@ -26,7 +30,7 @@ use super::Redlock;
 use crate::compat::node::Node;
 use crate::error::ConnectError;
 use crate::node::LocalClient;
-use crate::options::{self, Backoff, ConfigError, Drift, LockOptions, Wait};
+use crate::options::{self, Backoff, ConfigError, Drift, LockOptions};
 use crate::redis::{NodeConfig, Participation};
 use crate::sys::clock::{self, Slept};
 
@@ -83,6 +87,7 @@ pub(crate) struct InMemory {
 /// Creates a mock's nodes for one client, given the client's identity, heartbeat period and key prefix.
 type NodesForClient = dyn Fn(LocalClient, Duration, &str) -> Vec<Arc<dyn Node>> + Send + Sync;
 
+/// # Connecting
 impl Redlock {
     /// Connects to the nodes at `urls`, with the safe defaults of [`builder`](Self::builder).
     ///
@@ -161,191 +166,10 @@ impl RedlockBuilder {
             in_memory: None,
         }
     }
+}
 
-    /// Adds a node by its URL, or several by a list as in `QUORLOCK_NODES`. [`NodeConfig`] describes the forms of URLs.
-    pub fn url(self, url: impl AsRef<str>) -> Self {
-        self.urls([url])
-    }
-
-    /// Adds nodes by their URLs.
-    pub fn urls<U: AsRef<str>>(mut self, urls: impl IntoIterator<Item = U>) -> Self {
-        let parse = |url: &str| NodeConfig::from_url(url).and_then(NodeConfig::check);
-        for url in urls {
-            // A valid URL is never split, whatever its password contains.
-            match (parse(url.as_ref()), url_list::split_urls(url.as_ref())) {
-                (Err(_), Ok(list)) if list.len() > 1 && list.iter().all(|url| url.contains("://")) => {
-                    self.nodes.extend(list.iter().map(|url| parse(url)));
-                }
-                (node, _) => self.nodes.push(node),
-            }
-        }
-        self.with_guard_decided()
-    }
-
-    /// Checks the name of a resource before connecting. [`acquire`](crate::LockRequest::acquire) makes the same check.
-    ///
-    /// # Errors
-    /// [`ConfigError::EmptyResource`], [`ConfigError::LongResource`], [`ConfigError::ReservedName`].
-    pub fn check_resource(&self, resource: &str) -> Result<(), ConfigError> {
-        options::key(&self.prefix, resource).map(drop)
-    }
-
-    /// Adds a node.
-    pub fn node(mut self, node: NodeConfig) -> Self {
-        self.nodes.push(node.check());
-        self.with_guard_decided()
-    }
-
-    /// Adds a node that is not a member of the node set yet. The client connects to it only if a
-    /// [change](crate::change) adds its address to the set.
-    pub fn spare_node(mut self, node: NodeConfig) -> Self {
-        self.spare_nodes.push(node.check());
-        self
-    }
-
-    /// Sets whether the client connects to any address that a [change](crate::change) of the set names. It then uses the credentials and
-    /// TLS settings of its first node. Off by default, because anyone who may write to a node could then obtain the credentials.
-    ///
-    /// A client that cannot connect to some of the new nodes renews its leases as long as the remaining nodes are a
-    /// quorum. Once the change is finished, its acquires fail with
-    /// [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
-    pub fn follow_changes(mut self, on: bool) -> Self {
-        self.follows_changes = on;
-        self
-    }
-
-    /// Sets how many calls may wait for admission while the client gets more calls than its nodes can serve. A further call fails at once
-    /// with [`AcquireError::Overloaded`](crate::AcquireError::Overloaded). Default one million, which take up to 2 GB; with zero, no call
-    /// waits. On a cluster, the bound applies to each partition.
-    ///
-    /// Calls that wait for a holder do not count, nor do [`forever`](crate::LockRequest::forever) and campaigns, which are never shed.
-    pub fn max_waiting_calls(mut self, calls: usize) -> Self {
-        self.max_waiting_calls = calls;
-        self
-    }
-
-    /// Sets the grace period for which [`connect`](Self::connect) waits for the remaining nodes once a quorum is connected.
-    /// Default 250 ms. A grace period of 100 ms or less ends at the latest 100 ms after the first node has connected, and is
-    /// extended on a slow network. With the [restart guard](Self::restart_guard), the first client to use a list of nodes waits
-    /// longer.
-    ///
-    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as
-    /// down for the first calls. So `connect` does not report if that node is misconfigured,
-    /// [`run_once`](crate::LockRequest::run_once) does not see its [completion marks](crate::docs::glossary), and it gets a
-    /// lock's key only with the first [renewal](crate::LeaseHandle::extend).
-    pub fn connect_grace(mut self, grace: Duration) -> Self {
-        self.connect_grace = grace;
-        self
-    }
-
-    /// Names the resources that this client will lock. On a cluster with
-    /// [partitions](crate::docs::reference::deployments#partitions), it then connects to their partitions only, instead of all.
-    /// That saves a short-lived client most of its startup time.
-    ///
-    /// Other resources work, too: the first call for another partition connects to it, which may add the
-    /// [`connect_timeout`](Self::connect_timeout) to that call's time. Without partitions, this changes nothing.
-    pub fn for_resources(mut self, resources: impl IntoIterator<Item: AsRef<str>>) -> Self {
-        self.first_resources
-            .extend(resources.into_iter().map(|name| name.as_ref().to_owned()));
-        self
-    }
-
-    /// Sets the prefix of all keys on the nodes. Default `quorlock:`; at most [`MAX_PREFIX_BYTES`](crate::MAX_PREFIX_BYTES)
-    /// bytes.
-    ///
-    /// With an empty prefix, locks are shared with other Redlock clients that use the resource's name as the key. As in
-    /// those clients, a lock's value is a plain string, and a release is a compare-and-delete. **On a cluster, no lock
-    /// is shared**, because each key contains a hash tag. An empty prefix on a cluster logs a warning.
-    pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
-        self.prefix = prefix.into();
-        self
-    }
-
-    /// Sets the name that operators and other clients see for this client. Defaults to the name of the executable; at
-    /// most [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES) bytes.
-    ///
-    /// The name, the host's name and the process id are kept on the nodes while this client is connected, and for as long as
-    /// its locks may live. They are in the errors of clients that find a lock held ([`AcquireError::Held`](crate::AcquireError)).
-    pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.name = Some(name.into());
-        self
-    }
-
-    /// Stores no description of this client on the nodes: no name, host or process id. Owner tokens still contain the
-    /// time, and a random ID for each client.
-    pub fn anonymous(mut self) -> Self {
-        self.is_anonymous = true;
-        self
-    }
-
-    /// Sets whether the client's connections and renewals run on a thread of their own, instead of the caller's runtime. Off by
-    /// default, because each reply then has to wake another thread.
-    ///
-    /// Turn it on if the client must outlive its first runtime, as in a `static` that several `#[tokio::test]`s share, or if work may
-    /// block all of the runtime's workers. The thread ends with the last clone and lease. It does not follow a paused tokio clock.
-    pub fn own_thread(mut self, on: bool) -> Self {
-        self.has_own_thread = on;
-        self
-    }
-
-    /// Sets how long [`connect`](Self::connect) waits for a quorum, and how long one attempt to connect to a node may take.
-    /// Default 5 s. If an attempt takes much longer than the node's last one, a second starts beside it.
-    ///
-    /// A longer timeout also prolongs, in proportion, the two seconds that a node has for an [inspection](Redlock::inspect) or a break.
-    ///
-    /// `connect` fails earlier if every node has answered, and wrong passwords, permissions or TLS settings make a
-    /// quorum impossible.
-    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.connect_timeout = timeout;
-        self
-    }
-
-    /// Lets [`connect`](Self::connect) wait this long for nodes that are down, if that is longer than the
-    /// [`connect_timeout`](Self::connect_timeout): they may be rebooting. Each attempt to connect keeps that timeout.
-    pub fn connect_within(mut self, limit: Duration) -> Self {
-        self.connect_within = limit;
-        self
-    }
-
-    /// Lets [`connect`](Self::connect) fail before its timeout if so many nodes refuse the TCP connection that the
-    /// remaining nodes cannot form a quorum, or if other clients use another list.
-    #[doc(hidden)]
-    pub fn fail_when_refused(mut self, fails: bool) -> Self {
-        self.fails_when_refused = fails;
-        self
-    }
-
-    /// Sets the default [`ttl`](crate::LockRequest::ttl), instead of 30 s (or the [`guard_window`](Self::guard_window), if that is
-    /// shorter).
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.defaults.ttl = Some(ttl);
-        self
-    }
-
-    /// Sets the default [`node_budget`](crate::LockRequest::node_budget), instead of a tenth of the TTL.
-    pub fn node_budget(mut self, budget: Duration) -> Self {
-        self.defaults.node_budget = Some(budget);
-        self
-    }
-
-    /// Sets how far clocks may drift apart. Default 1 % of the TTL and 2 ms.
-    pub fn drift(mut self, drift: Drift) -> Self {
-        self.defaults.drift = drift;
-        self
-    }
-
-    /// Sets the default [`within`](crate::LockRequest::within), instead of 10 s.
-    pub fn within(mut self, limit: Duration) -> Self {
-        self.defaults.wait = Wait::Within(limit);
-        self
-    }
-
-    /// Sets the delays between attempts. Default 10 ms to 500 ms.
-    pub fn backoff(mut self, backoff: Backoff) -> Self {
-        self.defaults.backoff = backoff;
-        self
-    }
-
+/// # More defaults for locks
+impl RedlockBuilder {
     /// Sets the default [`watchdog`](crate::LockRequest::watchdog), instead of on.
     pub fn watchdog(mut self, on: bool) -> Self {
         self.defaults.watchdog = on;
@@ -371,6 +195,21 @@ impl RedlockBuilder {
         self
     }
 
+    /// Sets the default [`node_budget`](crate::LockRequest::node_budget), instead of a tenth of the TTL.
+    pub fn node_budget(mut self, budget: Duration) -> Self {
+        self.defaults.node_budget = Some(budget);
+        self
+    }
+
+    /// Sets the delays between attempts. Default 10 ms to 500 ms.
+    pub fn backoff(mut self, backoff: Backoff) -> Self {
+        self.defaults.backoff = backoff;
+        self
+    }
+}
+
+/// # Restarts, evictions and clocks
+impl RedlockBuilder {
     /// Sets whether nodes that may have lost their keys are temporarily excluded from granting locks: nodes that are
     /// new, restarted, flushed or replaced. On by default.
     ///
@@ -391,6 +230,11 @@ impl RedlockBuilder {
     pub fn restart_guard(mut self, on: bool) -> Self {
         self.chosen_guard = Some(on);
         self.with_guard_decided()
+    }
+
+    /// Returns whether the client will have the [restart guard](Self::restart_guard), given that setting and the URLs added so far.
+    pub fn has_restart_guard(&self) -> bool {
+        self.defaults.restart_guard
     }
 
     /// Sets how long the [restart guard](Self::restart_guard) excludes a node. The [heartbeat](crate::docs::glossary) period is
@@ -415,6 +259,12 @@ impl RedlockBuilder {
         self
     }
 
+    /// Sets how far clocks may drift apart. Default 1 % of the TTL and 2 ms.
+    pub fn drift(mut self, drift: Drift) -> Self {
+        self.defaults.drift = drift;
+        self
+    }
+
     /// Sets a function that returns how long this machine has been suspended since some fixed point. The value must never fall.
     ///
     /// A lease must expire by a clock that keeps running while the machine is suspended. On Linux, the library reads
@@ -424,14 +274,111 @@ impl RedlockBuilder {
         self.slept = Arc::new(slept);
         self
     }
+}
 
-    /// Sets the source of owner tokens for [`custom_nodes`](Self::custom_nodes), for simulations that can be repeated. It must
-    /// not return a number twice.
+/// # Connections and load
+impl RedlockBuilder {
+    /// Sets how long [`connect`](Self::connect) waits for a quorum, and how long one attempt to connect to a node may take.
+    /// Default 5 s. If an attempt takes much longer than the node's last one, a second starts beside it.
     ///
-    /// For real nodes, this setting has no effect.
-    #[cfg_attr(not(feature = "simulation"), doc(hidden))]
-    pub fn simulated_owner_tokens(mut self, source: impl Fn() -> u128 + Send + Sync + 'static) -> Self {
-        self.owners = Some(Arc::new(move || crate::node::OwnerToken::from(source())));
+    /// A longer timeout also prolongs, in proportion, the two seconds that a node has for an [inspection](Redlock::inspect) or a break.
+    ///
+    /// `connect` fails earlier if every node has answered, and wrong passwords, permissions or TLS settings make a
+    /// quorum impossible.
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// Lets [`connect`](Self::connect) wait this long for nodes that are down, if that is longer than the
+    /// [`connect_timeout`](Self::connect_timeout): they may be rebooting. Each attempt to connect keeps that timeout.
+    pub fn connect_within(mut self, limit: Duration) -> Self {
+        self.connect_within = limit;
+        self
+    }
+
+    /// Sets the grace period for which [`connect`](Self::connect) waits for the remaining nodes once a quorum is connected.
+    /// Default 250 ms. A grace period of 100 ms or less ends at the latest 100 ms after the first node has connected, and is
+    /// extended on a slow network. With the [restart guard](Self::restart_guard), the first client to use a list of nodes waits
+    /// longer.
+    ///
+    /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as
+    /// down for the first calls. So `connect` does not report if that node is misconfigured,
+    /// [`run_once`](crate::LockRequest::run_once) does not see its [completion marks](crate::docs::glossary), and it gets a
+    /// lock's key only with the first [renewal](crate::LeaseHandle::extend).
+    pub fn connect_grace(mut self, grace: Duration) -> Self {
+        self.connect_grace = grace;
+        self
+    }
+
+    /// Lets [`connect`](Self::connect) fail before its timeout if so many nodes refuse the TCP connection that the
+    /// remaining nodes cannot form a quorum, or if other clients use another list.
+    #[doc(hidden)]
+    pub fn fail_when_refused(mut self, fails: bool) -> Self {
+        self.fails_when_refused = fails;
+        self
+    }
+
+    /// Names the resources that this client will lock. On a cluster with
+    /// [partitions](crate::docs::reference::deployments#partitions), it then connects to their partitions only, instead of all.
+    /// That saves a short-lived client most of its startup time.
+    ///
+    /// Other resources work, too: the first call for another partition connects to it, which may add the
+    /// [`connect_timeout`](Self::connect_timeout) to that call's time. Without partitions, this changes nothing.
+    pub fn for_resources(mut self, resources: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        self.first_resources
+            .extend(resources.into_iter().map(|name| name.as_ref().to_owned()));
+        self
+    }
+
+    /// Sets whether the client's connections and renewals run on a thread of their own, instead of the caller's runtime. Off by
+    /// default, because each reply then has to wake another thread.
+    ///
+    /// Turn it on if the client must outlive its first runtime, as in a `static` that several `#[tokio::test]`s share, or if work may
+    /// block all of the runtime's workers. The thread ends with the last clone and lease. It does not follow a paused tokio clock.
+    pub fn own_thread(mut self, on: bool) -> Self {
+        self.has_own_thread = on;
+        self
+    }
+
+    /// Sets how many calls may wait for admission while the client gets more calls than its nodes can serve. A further call fails at once
+    /// with [`AcquireError::Overloaded`](crate::AcquireError::Overloaded). Default one million, which take up to 2 GB; with zero, no call
+    /// waits. On a cluster, the bound applies to each partition.
+    ///
+    /// Calls that wait for a holder do not count, nor do [`forever`](crate::LockRequest::forever) and campaigns, which are never shed.
+    pub fn max_waiting_calls(mut self, calls: usize) -> Self {
+        self.max_waiting_calls = calls;
+        self
+    }
+}
+
+/// # Following a change of nodes
+impl RedlockBuilder {
+    /// Adds a node that is not a member of the node set yet. The client connects to it only if a
+    /// [change](crate::change) adds its address to the set.
+    pub fn spare_node(mut self, node: NodeConfig) -> Self {
+        self.spare_nodes.push(node.check());
+        self
+    }
+
+    /// Sets whether the client connects to any address that a [change](crate::change) of the set names. It then uses the credentials and
+    /// TLS settings of its first node. Off by default, because anyone who may write to a node could then obtain the credentials.
+    ///
+    /// A client that cannot connect to some of the new nodes renews its leases as long as the remaining nodes are a
+    /// quorum. Once the change is finished, its acquires fail with
+    /// [`AcquireError::OtherNodes`](crate::AcquireError::OtherNodes).
+    pub fn follow_changes(mut self, on: bool) -> Self {
+        self.follows_changes = on;
+        self
+    }
+}
+
+/// # Special uses
+impl RedlockBuilder {
+    /// Stores no description of this client on the nodes: no name, host or process id. Owner tokens still contain the
+    /// time, and a random ID for each client.
+    pub fn anonymous(mut self) -> Self {
+        self.is_anonymous = true;
         self
     }
 
@@ -442,6 +389,24 @@ impl RedlockBuilder {
     pub fn observe(mut self) -> Self {
         self.participation = Participation::Observer;
         self.defaults.only_observes = true;
+        self
+    }
+
+    /// Checks the name of a resource before connecting. [`acquire`](crate::LockRequest::acquire) makes the same check.
+    ///
+    /// # Errors
+    /// [`ConfigError::EmptyResource`], [`ConfigError::LongResource`], [`ConfigError::ReservedName`].
+    pub fn check_resource(&self, resource: &str) -> Result<(), ConfigError> {
+        options::key(&self.prefix, resource).map(drop)
+    }
+
+    /// Sets the source of owner tokens for [`custom_nodes`](Self::custom_nodes), for simulations that can be repeated. It must
+    /// not return a number twice.
+    ///
+    /// For real nodes, this setting has no effect.
+    #[cfg_attr(not(feature = "simulation"), doc(hidden))]
+    pub fn simulated_owner_tokens(mut self, source: impl Fn() -> u128 + Send + Sync + 'static) -> Self {
+        self.owners = Some(Arc::new(move || crate::node::OwnerToken::from(source())));
         self
     }
 

@@ -22,42 +22,8 @@ use crate::sys::metrics::OutcomeGuard;
 
 const LOG_TARGET: &str = "quorlock::manager::request::one";
 
+/// # Acquiring a lock
 impl LockRequest<One> {
-    /// Requests the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer alone.
-    /// Any request that is not shared is a writer. Readers queue behind a waiting writer, and go before later writers, so neither
-    /// side starves. A client's waiting readers enter together.
-    ///
-    /// ```no_run
-    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
-    /// redlock.lock("catalog").shared().run(async |lease| println!("reading with {:?}", lease.read_token())).await
-    /// # }
-    /// ```
-    ///
-    /// A reader has a [`read_token`](LeaseHandle::read_token), and no fencing token. Take nested locks through a
-    /// [`Scope`](crate::Scope): it grants a nested read lock at once, and rejects a nested write lock with
-    /// [`ConfigError::Upgrade`]. Without a scope, either request may end up waiting for its own caller.
-    ///
-    /// # Limits
-    /// A writer is never valid beside another lease, under the same [assumptions](crate::docs::guarantees#the-assumptions) as any
-    /// lock. Tokens rise across all leases of a name, but two readers that may hold together can have equal tokens.
-    ///
-    /// A waiting writer holds up new readers until the last of the current readers has left, and for two seconds if the writer
-    /// dies. Writers of other libraries wait for readers but keep no new ones out, so readers can starve them.
-    ///
-    /// A node that is out of memory does not renew a reader's lease, and does not release it while other readers hold the lock.
-    pub fn shared(mut self) -> Self {
-        self.options.is_shared = true;
-        self
-    }
-
-    /// Lets a reader acquire the lock although writers are waiting. The CLI uses this if an enclosing command already
-    /// holds the lock as a reader, because waiting behind a writer would then deadlock.
-    #[doc(hidden)]
-    pub fn overtaking(mut self) -> Self {
-        self.options.overtakes = true;
-        self
-    }
-
     /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
     /// Waiters get the lock in the order of their arrival, also across processes. Of one client's waiters, only the oldest asks the
@@ -124,31 +90,6 @@ impl LockRequest<One> {
         Ok(acquire.run(is_queued, Some(pending)))
     }
 
-    /// Waits until the lock's present holder is gone, without taking the lock. Returns at once if the lock is free. Of a shared lock or a
-    /// semaphore, it waits for all present holders, and not for later ones.
-    ///
-    /// Waits as set by [`within`](Self::within) or [`forever`](Self::forever); `within(Duration::ZERO)` only tests the lock. One more read
-    /// follows the limit, and takes five seconds at most. A holder may also have failed, so check the result of its work.
-    ///
-    /// The nodes announce a release, and the client knows when the keys expire. It polls, twice a second, only if it cannot subscribe, if
-    /// too few nodes answer, or if the holder is another library. Otherwise it reads at least every 16 s, in case a key was deleted by hand.
-    ///
-    /// # Errors
-    /// [`WaitError::Held`] if the holder outlasts the limit. An outage is [`WaitError::NoQuorum`], and never counts as a release.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn wait_for_release(self) -> Result<WaitOutcome, WaitError> {
-        let resource = self.resources.0.clone();
-        let key = options::key(&self.redlock.prefix, &resource)?;
-        let partition = self.redlock.partitions.connected(&resource).await;
-        let settings = partition.under_window(self.options.clone()).settings()?;
-        let inspector = self.redlock.inspector(partition);
-        let watch = partition.watches.of((key, settings.guard), inspector.clone());
-        let limit = outage_limit(settings.ttl, partition.context.set.fails_over);
-        watch.wait(resource, &inspector, self.options.wait, limit).await
-    }
-
     /// Acquires the lock in a single attempt. The result normally arrives after one round trip. Split votes and slow nodes delay it as
     /// they delay the last attempt of [`within`](Self::within).
     ///
@@ -160,7 +101,10 @@ impl LockRequest<One> {
     pub async fn try_acquire(self) -> Result<Lease, AcquireError> {
         self.without_waiting().acquire().await
     }
+}
 
+/// # Running work under a lock
+impl LockRequest<One> {
     /// Runs `work` under the lock: acquires it, renews it while `work` runs, and releases it afterwards. If the lease is lost,
     /// `work` is cancelled (its future is dropped) shortly *before* the deadline.
     ///
@@ -204,6 +148,93 @@ impl LockRequest<One> {
         self.run(|lease| work(lease)).await
     }
 
+    /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two: the work's own error, or a
+    /// [`RunError`] converted into it. Unlike [`try_acquire`](Self::try_acquire), this call waits for the lock.
+    ///
+    /// Each `?` converts an error, so the compiler cannot infer the work's error type (E0282, E0283). Name it in the last line of the work:
+    ///
+    /// ```no_run
+    /// # async fn save() -> std::io::Result<()> { Ok(()) }
+    /// #[derive(Debug, thiserror::Error)]
+    /// enum MyError {
+    ///     #[error(transparent)]
+    ///     Lock(#[from] quorlock::Error),
+    ///     #[error(transparent)]
+    ///     Io(#[from] std::io::Error),
+    /// }
+    ///
+    /// // Without it, the compiler reports E0277. A variant with `#[from] quorlock::RunError` needs none.
+    /// impl From<quorlock::RunError> for MyError {
+    ///     fn from(error: quorlock::RunError) -> Self { MyError::Lock(error.into()) }
+    /// }
+    ///
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), MyError> {
+    /// redlock.ready().await.map_err(quorlock::Error::from)?; // `?` converts only once
+    /// redlock.lock("nightly").try_run(async |_lease| {
+    ///     save().await?;
+    ///     Ok::<_, MyError>(()) // or anyhow::Ok(()), or Ok::<_, Box<dyn std::error::Error>>(())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The work's own error, or as [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn try_run<F, W, T, E>(self, work: F) -> Result<T, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        self.run(work).await?
+    }
+
+    /// Runs `work` as [`run`](Self::run) does, unless another holder has the lock. Does not wait: returns `None` then. An outage is an
+    /// error, and never `None`.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// if redlock.lock("sweep").run_unless_held(async |_| println!("sweeping")).await?.is_none() {
+    ///     println!("another process is at it");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`run`](Self::run), except [`AcquireError::Held`].
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn run_unless_held<F, W>(self, work: F) -> Result<Option<W::Output>, RunError>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future,
+    {
+        RunError::none_if_held(self.without_waiting().run(work).await)
+    }
+
+    /// Runs work that may fail as [`run_unless_held`](Self::run_unless_held) does, and returns one `Result` instead of two.
+    /// [`try_run`](Self::try_run) has an example of such work.
+    ///
+    /// # Errors
+    /// The work's own error, or as [`run_unless_held`](Self::run_unless_held).
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn try_run_unless_held<F, W, T, E>(self, work: F) -> Result<Option<T>, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        self.run_unless_held(work).await?.transpose()
+    }
+}
+
+/// # Running scheduled work once
+impl LockRequest<One> {
     /// Runs `work` once in each period of this length, in whichever process comes first. Acquires the lock, and returns `None` if the
     /// work is [done](LeaseHandle::is_done) in the period of this call or a later one. Otherwise runs `work` as [`run`](Self::run) does,
     /// and marks the period as done if `work` returns `Ok`.
@@ -337,89 +368,68 @@ impl LockRequest<One> {
             },
         }
     }
+}
 
-    /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two: the work's own error, or a
-    /// [`RunError`] converted into it. Unlike [`try_acquire`](Self::try_acquire), this call waits for the lock.
-    ///
-    /// Each `?` converts an error, so the compiler cannot infer the work's error type (E0282, E0283). Name it in the last line of the work:
-    ///
-    /// ```no_run
-    /// # async fn save() -> std::io::Result<()> { Ok(()) }
-    /// #[derive(Debug, thiserror::Error)]
-    /// enum MyError {
-    ///     #[error(transparent)]
-    ///     Lock(#[from] quorlock::Error),
-    ///     #[error(transparent)]
-    ///     Io(#[from] std::io::Error),
-    /// }
-    ///
-    /// // Without it, the compiler reports E0277. A variant with `#[from] quorlock::RunError` needs none.
-    /// impl From<quorlock::RunError> for MyError {
-    ///     fn from(error: quorlock::RunError) -> Self { MyError::Lock(error.into()) }
-    /// }
-    ///
-    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), MyError> {
-    /// redlock.ready().await.map_err(quorlock::Error::from)?; // `?` converts only once
-    /// redlock.lock("nightly").try_run(async |_lease| {
-    ///     save().await?;
-    ///     Ok::<_, MyError>(()) // or anyhow::Ok(()), or Ok::<_, Box<dyn std::error::Error>>(())
-    /// }).await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// The work's own error, or as [`run`](Self::run).
-    ///
-    /// # Cancel safety
-    /// As [`run`](Self::run).
-    pub async fn try_run<F, W, T, E>(self, work: F) -> Result<T, E>
-    where
-        F: FnOnce(LeaseHandle) -> W,
-        W: Future<Output = Result<T, E>>,
-        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
-    {
-        self.run(work).await?
-    }
-
-    /// Runs `work` as [`run`](Self::run) does, unless another holder has the lock. Does not wait: returns `None` then. An outage is an
-    /// error, and never `None`.
+/// # Sharing a lock, or waiting for its release
+impl LockRequest<One> {
+    /// Requests the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer alone.
+    /// Any request that is not shared is a writer. Readers queue behind a waiting writer, and go before later writers, so neither
+    /// side starves. A client's waiting readers enter together.
     ///
     /// ```no_run
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
-    /// if redlock.lock("sweep").run_unless_held(async |_| println!("sweeping")).await?.is_none() {
-    ///     println!("another process is at it");
-    /// }
-    /// # Ok(()) }
+    /// redlock.lock("catalog").shared().run(async |lease| println!("reading with {:?}", lease.read_token())).await
+    /// # }
     /// ```
     ///
-    /// # Errors
-    /// As [`run`](Self::run), except [`AcquireError::Held`].
+    /// A reader has a [`read_token`](LeaseHandle::read_token), and no fencing token. Take nested locks through a
+    /// [`Scope`](crate::Scope): it grants a nested read lock at once, and rejects a nested write lock with
+    /// [`ConfigError::Upgrade`]. Without a scope, either request may end up waiting for its own caller.
     ///
-    /// # Cancel safety
-    /// As [`run`](Self::run).
-    pub async fn run_unless_held<F, W>(self, work: F) -> Result<Option<W::Output>, RunError>
-    where
-        F: FnOnce(LeaseHandle) -> W,
-        W: Future,
-    {
-        RunError::none_if_held(self.without_waiting().run(work).await)
+    /// # Limits
+    /// A writer is never valid beside another lease, under the same [assumptions](crate::docs::guarantees#the-assumptions) as any
+    /// lock. Tokens rise across all leases of a name, but two readers that may hold together can have equal tokens.
+    ///
+    /// A waiting writer holds up new readers until the last of the current readers has left, and for two seconds if the writer
+    /// dies. Writers of other libraries wait for readers but keep no new ones out, so readers can starve them.
+    ///
+    /// A node that is out of memory does not renew a reader's lease, and does not release it while other readers hold the lock.
+    pub fn shared(mut self) -> Self {
+        self.options.is_shared = true;
+        self
     }
 
-    /// Runs work that may fail as [`run_unless_held`](Self::run_unless_held) does, and returns one `Result` instead of two.
-    /// [`try_run`](Self::try_run) has an example of such work.
+    /// Lets a reader acquire the lock although writers are waiting. The CLI uses this if an enclosing command already
+    /// holds the lock as a reader, because waiting behind a writer would then deadlock.
+    #[doc(hidden)]
+    pub fn overtaking(mut self) -> Self {
+        self.options.overtakes = true;
+        self
+    }
+
+    /// Waits until the lock's present holder is gone, without taking the lock. Returns at once if the lock is free. Of a shared lock or a
+    /// semaphore, it waits for all present holders, and not for later ones.
+    ///
+    /// Waits as set by [`within`](Self::within) or [`forever`](Self::forever); `within(Duration::ZERO)` only tests the lock. One more read
+    /// follows the limit, and takes five seconds at most. A holder may also have failed, so check the result of its work.
+    ///
+    /// The nodes announce a release, and the client knows when the keys expire. It polls, twice a second, only if it cannot subscribe, if
+    /// too few nodes answer, or if the holder is another library. Otherwise it reads at least every 16 s, in case a key was deleted by hand.
     ///
     /// # Errors
-    /// The work's own error, or as [`run_unless_held`](Self::run_unless_held).
+    /// [`WaitError::Held`] if the holder outlasts the limit. An outage is [`WaitError::NoQuorum`], and never counts as a release.
     ///
     /// # Cancel safety
-    /// As [`run`](Self::run).
-    pub async fn try_run_unless_held<F, W, T, E>(self, work: F) -> Result<Option<T>, E>
-    where
-        F: FnOnce(LeaseHandle) -> W,
-        W: Future<Output = Result<T, E>>,
-        E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
-    {
-        self.run_unless_held(work).await?.transpose()
+    /// Cancel safe.
+    pub async fn wait_for_release(self) -> Result<WaitOutcome, WaitError> {
+        let resource = self.resources.0.clone();
+        let key = options::key(&self.redlock.prefix, &resource)?;
+        let partition = self.redlock.partitions.connected(&resource).await;
+        let settings = partition.under_window(self.options.clone()).settings()?;
+        let inspector = self.redlock.inspector(partition);
+        let watch = partition.watches.of((key, settings.guard), inspector.clone());
+        let limit = outage_limit(settings.ttl, partition.context.set.fails_over);
+        watch.wait(resource, &inspector, self.options.wait, limit).await
     }
 }
 

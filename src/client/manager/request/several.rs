@@ -10,6 +10,7 @@ use crate::lock::lease::multi::{MultiLease, MultiLeaseHandle};
 use crate::lock::lease::scoped::run_and_release;
 use crate::options::{ConfigError, MAX_RESOURCES};
 
+/// # Taking several locks
 impl LockRequest<Several> {
     /// Acquires all locks, or none. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///

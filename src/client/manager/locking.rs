@@ -1,0 +1,63 @@
+//! The methods of [`Redlock`] that create a request: for a lock, for a permit, or for several locks.
+
+use super::Redlock;
+use super::request::{LockRequest, One, Several};
+
+/// # Taking locks
+impl Redlock {
+    /// Returns a request to lock `resource`: any UTF-8 text of 1 to [`MAX_RESOURCE_BYTES`](crate::MAX_RESOURCE_BYTES) bytes.
+    ///
+    /// Nothing is sent before the request is awaited, or before [`acquire`](LockRequest::acquire), [`try_acquire`](LockRequest::try_acquire) or
+    /// [`run`](LockRequest::run).
+    #[track_caller]
+    pub fn lock(&self, resource: impl AsRef<str>) -> LockRequest {
+        LockRequest::new(self.inner.clone(), One(resource.as_ref().into()))
+    }
+
+    /// Returns a request for one of the `permits` of a semaphore: 1 to [`MAX_PERMITS`](crate::MAX_PERMITS). A permit is a lease like
+    /// any other, with a [number](crate::LeaseHandle::permit) that no other holder has.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// redlock.semaphore("exports", 8).run(async |lease| println!("exporting in slot {:?}", lease.permit())).await
+    /// # }
+    /// ```
+    ///
+    /// # Limits
+    /// Give all clients the same limit. Otherwise the largest limit applies, and a client that sees a different limit logs a
+    /// warning. So a limit can change during a rolling update. While a name is held as a semaphore, a lock on it fails with
+    /// [`OtherKind`](crate::AcquireError::OtherKind), and the reverse.
+    ///
+    /// Take one permit at a time: tasks that each hold a permit and wait for a second one can deadlock.
+    ///
+    /// Each permit has one holder, under the same [assumptions](crate::docs::guarantees#the-assumptions) as a lock. Tokens rise
+    /// across all leases of a name, but two permits that may be held together can have equal tokens.
+    ///
+    /// A client's waiting tasks get one permit in each round trip, so short holds on distant nodes leave permits idle. A node
+    /// that is out of memory does not renew a permit, and does not release one while other permits are held.
+    #[track_caller]
+    pub fn semaphore(&self, name: impl AsRef<str>, permits: usize) -> LockRequest {
+        let mut request = self.lock(name);
+        request.options.permits = Some(permits);
+        request
+    }
+
+    /// Returns a request to lock 1 to [`MAX_RESOURCES`](crate::MAX_RESOURCES) resources, all or none. Their order does not matter,
+    /// and duplicates count once. Each is the same lock that [`lock`](Self::lock) takes.
+    ///
+    /// The [promises](crate::docs::guarantees#the-promises) of a lock hold for each resource. The request does not deadlock,
+    /// unless the caller holds other locks. While the request waits, it may hold some of its resources.
+    ///
+    /// ```no_run
+    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
+    /// redlock.lock_all(["account:1", "account:2"]).run(|lease| async move {
+    ///     println!("writes to account 1 carry the token {:?}", lease.fencing_token("account:1"));
+    /// }).await
+    /// # }
+    /// ```
+    #[track_caller]
+    pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
+        let names = resources.into_iter().map(|name| name.as_ref().into());
+        LockRequest::new(self.inner.clone(), Several(names.collect()))
+    }
+}

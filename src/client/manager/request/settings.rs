@@ -1,0 +1,170 @@
+//! The settings of a [`LockRequest`], for one lock or several.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::LockRequest;
+use crate::options::Wait;
+
+/// # Common settings
+impl<R> LockRequest<R> {
+    /// Sets how long the lock lives on the nodes if it is not renewed. Default 30 s; 10 ms to 365 days, rounded down to milliseconds.
+    ///
+    /// A crashed holder blocks the resource for this long. A shorter TTL needs more renewals, and tolerates only
+    /// shorter pauses of this process or the network.
+    ///
+    /// A TTL beyond the [`guard_window`](crate::RedlockBuilder::guard_window) is shortened to that window, with one
+    /// warning in the log. The watchdog still renews the lease for as long as the work takes. Anything that would rely
+    /// on the longer TTL is rejected: [`watchdog(false)`](Self::watchdog), a [`min_hold`](Self::min_hold) beyond the
+    /// window, and [`detach`](crate::Lease::detach).
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.options.ttl = Some(ttl);
+        self.options.may_shorten_ttl = true;
+        self.options.expected_hold = None;
+        self
+    }
+
+    /// Keeps trying for this time, with a last attempt at its end. Default 10 s.
+    ///
+    /// That attempt normally takes one round trip. Split votes get two seconds and eight round trips to resolve. A node that is slow or
+    /// connecting is awaited only if the answer depends on it, and never once it is known to be down. Each of these waits lasts
+    /// one [`node_budget`](Self::node_budget) at most.
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.options.wait = Wait::Within(limit);
+        self.asks_to_wait = !limit.is_zero();
+        self
+    }
+
+    /// Keeps trying as long as a quorum of nodes answers. An outage of more than a TTL (and more than 10 s) ends it with
+    /// [`AcquireError::NoQuorum`](crate::AcquireError::NoQuorum). With a Sentinel group or a cluster, it also lasts at least 10
+    /// minutes, which cover a fail-over.
+    ///
+    /// Nodes that are waiting out the [`restart_guard`](crate::RedlockBuilder::restart_guard) do not count as an
+    /// outage.
+    pub fn forever(mut self) -> Self {
+        self.options.wait = Wait::Forever;
+        self.asks_to_wait = true;
+        self
+    }
+
+    /// Adds a label to this request's metrics and log spans, such as `invoices` for the locks of all invoices. The
+    /// label is a constant, because a label for each resource would create too many time series.
+    pub fn label(mut self, label: &'static str) -> Self {
+        self.options.label = Some(label);
+        self
+    }
+
+    /// Attaches a text to the lease, such as this process's address or a job's ID: at most [`MAX_NOTE_BYTES`](crate::MAX_NOTE_BYTES).
+    /// Others read it in [`Inspection::note`](crate::Inspection::note), for as long as this lease holds the lock. An empty text is no note.
+    ///
+    /// The acquire takes one more round trip, to store the note. If that fails, the lock is held all the same, a warning is logged, and
+    /// each renewal tries again. The notes of a lock's readers or permits may have 64 KB in all, and each acquire or release
+    /// with a note rewrites them all. A lease that a [`Scope`](crate::Scope) reuses keeps its first note.
+    pub fn note(mut self, text: impl AsRef<str>) -> Self {
+        self.options.note = Some(text.as_ref()).filter(|text| !text.is_empty()).map(Arc::from);
+        self
+    }
+}
+
+/// # How long the lock is held
+impl<R> LockRequest<R> {
+    /// Sets whether a background task renews the lease every third of its TTL. On by default.
+    pub fn watchdog(mut self, on: bool) -> Self {
+        self.options.watchdog = on;
+        self
+    }
+
+    /// Ends the lease as lost after this time, however often it is renewed: a limit for holders that hang. Off by default.
+    pub fn max_hold(mut self, most: Duration) -> Self {
+        self.options.max_hold = Some(most);
+        self
+    }
+
+    /// Keeps the lock for at least this time, counted from the start of the attempt that acquired it, however early the lease is
+    /// released or dropped. Off by default; at most the TTL.
+    ///
+    /// Use it for a scheduled job that is shorter than the difference between the hosts' clocks. The process may exit: the nodes let the
+    /// lock expire. A [detached](crate::Lease::detach) lease keeps its minimum hold.
+    pub fn min_hold(mut self, least: Duration) -> Self {
+        self.options.min_hold = least;
+        self
+    }
+
+    /// Gives the work this time to stop if its lease runs out. Off by default; at most half of the TTL, and half of `max_hold`.
+    /// A large [`Drift`](crate::Drift) lowers that limit, because a healthy lease must always have more than its grace period left.
+    ///
+    /// The [`cancellation_token`](crate::LeaseHandle::cancellation_token) fires this long before `run` drops the work, while the lock
+    /// is still held. `run` then reports a loss, even if the work returns in time or a renewal succeeds. If the nodes reply that the lock
+    /// is gone, no time is left, and the work is dropped at once.
+    pub fn grace_period(mut self, time: Duration) -> Self {
+        self.options.grace_period = time;
+        self
+    }
+
+    /// Sets the [`ttl`](Self::ttl) to three times `hold`, plus two seconds. `hold` is how long the work usually takes. Use it with
+    /// [`watchdog(false)`](Self::watchdog), where the TTL must cover all of the work.
+    ///
+    /// The TTL is cut to the longest that the client allows. If the work would take 80 % of that, the acquire fails with
+    /// [`ConfigError::ExpectedHold`](crate::options::ConfigError::ExpectedHold).
+    pub fn expected_hold(mut self, hold: Duration) -> Self {
+        self.options.expected_hold = Some(hold);
+        self
+    }
+
+    /// Chooses the TTL from this client's recent holds with the same [`label`](Self::label), as
+    /// [`expected_hold`](Self::expected_hold) does for their 99th percentile. Without a label, or with fewer than 20 holds, the
+    /// request's own TTL applies. An `expected_hold` stays a lower bound.
+    ///
+    /// The percentile is rounded up to a power of two of milliseconds; a hold loses half of its weight with every 500 later ones.
+    /// The TTL is at least 3 s, and at least 100 times the 99th percentile of an attempt's duration. It is at most the longest that
+    /// the client allows. Without the watchdog, a rare hold that is much longer than the others loses its lease.
+    pub fn ttl_from_history(mut self) -> Self {
+        self.options.uses_history = true;
+        self
+    }
+}
+
+/// # Other settings
+impl<R> LockRequest<R> {
+    /// Lets the request wait as if it had arrived this much earlier, among all processes and among this client's tasks. Off by default;
+    /// at most 365 days.
+    ///
+    /// Waiters that have waited for longer than `time` still go first, so nobody starves. A head start never takes the lock from a
+    /// holder, and does not lengthen the wait's limit.
+    pub fn head_start(mut self, time: Duration) -> Self {
+        self.options.head_start = time;
+        self
+    }
+
+    /// Sets the node budget: the timeout of each request to a node. Default a tenth of the TTL.
+    ///
+    /// While nodes are [joining](crate::change), an attempt makes two round trips, each with this timeout. A wait may
+    /// then overrun its limit by up to three such timeouts.
+    pub fn node_budget(mut self, budget: Duration) -> Self {
+        self.options.node_budget = Some(budget);
+        self
+    }
+
+    /// Sets whether the lease gets a [fencing token](crate::LeaseHandle::fencing_token). On by default. With `false`,
+    /// the acquire does not touch the resource's fencing counter.
+    ///
+    /// All users of a resource should agree: a lease without a token is not ordered with the others.
+    pub fn fencing(mut self, on: bool) -> Self {
+        self.options.fencing = on;
+        self
+    }
+
+    /// Gives the resource a fencing counter in a key of its own, and sets how long each node keeps that key after its last grant: at
+    /// least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it forever: one small key for each resource that was ever locked.
+    ///
+    /// By default, resources share a table of counters that never expires, which is faster and leaves no key behind. An
+    /// [upgrade](crate::docs::reference::upgrading) may need a retention. A Redis user without the right `+bitfield` always
+    /// counts in keys, by default for 24 hours, or ten TTLs if that is longer.
+    ///
+    /// After a counter key has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within
+    /// this time.
+    pub fn counter_retention(mut self, retention: Duration) -> Self {
+        self.options.retention = Some(retention);
+        self
+    }
+}
