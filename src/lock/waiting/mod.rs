@@ -1,7 +1,10 @@
 //! Waiting for a lock, a shared lock or a permit, in the order of arrival (`docs/design/waiting.md`).
 //!
-//! The nodes order the clients, and this folder orders each client's tasks. No lock depends on either to be safe. Start with
-//! `queue/mod.rs`.
+//! The nodes order the clients, and this folder orders each client's tasks. Start with `queue/mod.rs`.
+//!
+//! A wrong order cannot give a lock two holders, but one safety rule lives here (P10 in `docs/design/parking.md`). The local queue keeps
+//! a parked attempt's claim. Either the attempt takes that claim for its lease, or the queue drops the claim, which deletes its keys:
+//! never both. `parked.rs` and `driver.rs` move the claim under the queue's mutex. `queue/mod.rs` and `queue/parking.rs` decide when.
 //!
 //! | entry | job |
 //! |---|---|
