@@ -1,10 +1,13 @@
 //! A subscription to one channel on all nodes, which follows changes of the node set.
+//!
+//! Every subscriber is an [`EventSink`] that [`listen_to_all`] feeds with [`LockEvent`]s. A [`Subscription`] adds a task that subscribes
+//! again on each new node set. A held lease uses its sinks directly: it follows the node set itself, and a task would cost memory.
 
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::node::{Announcement, ReleaseSink, WakeUp};
+use crate::node::{EventSink, LockEvent, WakeUp};
 use crate::protocol::quorum::quorum;
 use crate::request::context::Context;
 use crate::request::listen_to_all;
@@ -14,7 +17,7 @@ use crate::sys::mutex::lock;
 pub(crate) enum Event {
     /// The subscription has lost its quorum, or a node has joined that quorum.
     Changed,
-    Announced(usize, Announcement),
+    Announced(usize, LockEvent),
     /// Has the number of the entry, too.
     Woken(usize, u32, WakeUp),
 }
@@ -76,7 +79,7 @@ fn has_quorum(nodes: &[bool]) -> bool {
     nodes.iter().filter(|is_subscribed| **is_subscribed).count() >= quorum(nodes.len())
 }
 
-impl ReleaseSink for Sink {
+impl EventSink for Sink {
     fn set_subscribed(&self, node: usize, is_subscribed: bool) {
         let mut nodes = lock(&self.is_subscribed);
         let had_quorum = has_quorum(&nodes);
@@ -92,8 +95,8 @@ impl ReleaseSink for Sink {
         }
     }
 
-    fn announced(&self, node: usize, announcement: Announcement) {
-        (self.report)(Event::Announced(node, announcement));
+    fn announced(&self, node: usize, event: LockEvent) {
+        (self.report)(Event::Announced(node, event));
     }
 
     fn woken(&self, node: usize, number: u32, wake_up: WakeUp) {

@@ -171,16 +171,60 @@ pub enum Announcement {
     Term,
 }
 
-impl Announcement {
-    /// Returns the owner token and the notice of a release, whether a node or a status announces it.
-    pub(crate) fn as_release(self) -> Option<(OwnerToken, ReleaseNotice)> {
+/// What an [`Announcement`] means. Control messages are published as releases, so [`Listener`] decodes each announcement for its sink.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockEvent {
+    /// The node has executed a release, or deleted the key of an attempt.
+    Released {
+        owner: OwnerToken,
+        notice: ReleaseNotice,
+    },
+    /// A process of version 0.2.2 reports its own release, which the nodes have not announced.
+    ReleaseReported { owner: OwnerToken, sender_waits: bool },
+    /// An operator asks this holder to stop its work (H5). The lock is still held.
+    StopRequested { owner: OwnerToken },
+    /// The holder has heard the stop request, and will release the lock.
+    StopAcknowledged { owner: OwnerToken },
+    /// A process waits for the lock (W8).
+    Waiting { waiter: WaiterId },
+    /// Any other status of a process of version 0.2.2.
+    Status { sender_waits: bool },
+    /// A new leader has stored its term.
+    NewTerm,
+}
+
+impl LockEvent {
+    fn decode(announcement: Announcement) -> LockEvent {
+        match announcement {
+            Announcement::Release(owner, notice) if notice == ControlMessage::Stop.notice() => {
+                LockEvent::StopRequested { owner }
+            }
+            Announcement::Release(owner, notice) if notice == ControlMessage::Stopping.notice() => {
+                LockEvent::StopAcknowledged { owner }
+            }
+            Announcement::Release(owner, notice) => LockEvent::Released { owner, notice },
+            Announcement::Status(status) => {
+                let sender_waits = status.own.is_some();
+                match status.event {
+                    StatusEvent::Released { owner } => LockEvent::ReleaseReported { owner, sender_waits },
+                    _ => LockEvent::Status { sender_waits },
+                }
+            }
+            Announcement::Wait(notice) => LockEvent::Waiting {
+                waiter: notice.from.id,
+            },
+            Announcement::Term => LockEvent::NewTerm,
+        }
+    }
+
+    /// Returns whether an owner has left the lock, or may be about to leave.
+    pub(crate) fn may_end_hold(self) -> bool {
         match self {
-            Announcement::Release(owner, notice) => Some((owner, notice)),
-            Announcement::Status(StatusNotice {
-                event: StatusEvent::Released { owner },
-                ..
-            }) => Some((owner, ReleaseNotice::anonymous(ReleaseKind::Free))),
-            _ => None,
+            LockEvent::Released { .. }
+            | LockEvent::ReleaseReported { .. }
+            | LockEvent::StopRequested { .. }
+            | LockEvent::StopAcknowledged { .. } => true,
+            LockEvent::Waiting { .. } | LockEvent::Status { .. } | LockEvent::NewTerm => false,
         }
     }
 }
@@ -191,20 +235,20 @@ impl Announcement {
 #[derive(Clone)]
 pub struct Listener {
     node: usize,
-    sink: Arc<dyn ReleaseSink>,
+    sink: Arc<dyn EventSink>,
 }
 
 /// Receives all nodes' pub/sub messages about one lock.
-pub(crate) trait ReleaseSink: Send + Sync {
+pub(crate) trait EventSink: Send + Sync {
     fn set_subscribed(&self, node: usize, subscribed: bool);
-    fn announced(&self, node: usize, announcement: Announcement);
+    fn announced(&self, node: usize, event: LockEvent);
 
     /// Only an inbox has wake-ups. `number` is that of the entry.
     fn woken(&self, _node: usize, _number: u32, _wake_up: WakeUp) {}
 }
 
 impl Listener {
-    pub(crate) fn new(node: usize, sink: Arc<dyn ReleaseSink>) -> Listener {
+    pub(crate) fn new(node: usize, sink: Arc<dyn EventSink>) -> Listener {
         Listener { node, sink }
     }
 
@@ -221,7 +265,7 @@ impl Listener {
 
     /// Delivers a pub/sub message that the node has published.
     pub fn announced(&self, announcement: Announcement) {
-        self.sink.announced(self.node, announcement);
+        self.sink.announced(self.node, LockEvent::decode(announcement));
     }
 
     pub(crate) fn woken(&self, number: u32, wake_up: WakeUp) {
@@ -239,3 +283,35 @@ impl fmt::Debug for Listener {
 
 /// A subscription. Dropping it ends it.
 pub type Listening = Box<dyn Send + Sync>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_messages_are_not_decoded_as_releases() {
+        let owner = OwnerToken::random();
+        let decode = |notice| LockEvent::decode(Announcement::Release(owner, notice));
+        assert_eq!(
+            decode(ControlMessage::Stop.notice()),
+            LockEvent::StopRequested { owner }
+        );
+        assert_eq!(
+            decode(ControlMessage::Stopping.notice()),
+            LockEvent::StopAcknowledged { owner }
+        );
+
+        // Only its sender tells this notice from a stop request.
+        let from = Sender {
+            id: WaiterId(7),
+            count: ControlMessage::Stop as u32,
+        };
+        let signed = ReleaseNotice {
+            kind: ReleaseKind::Abandoned,
+            turn: Some(Turn { from, next: None }),
+        };
+        for notice in [ReleaseNotice::FREE, ReleaseNotice::ABANDONED, signed] {
+            assert_eq!(decode(notice), LockEvent::Released { owner, notice });
+        }
+    }
+}

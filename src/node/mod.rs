@@ -28,8 +28,8 @@ pub use crate::protocol::node::machine::NodeState;
 pub(crate) use admin::Admin;
 pub(crate) use agreement::{Agreement, Export, StoredMark, Swap};
 pub(crate) use announcement::{
-    Announcement, ControlMessage, LONGEST_SLOT, Place, ReleaseKind, ReleaseNotice, ReleaseSink, Sender,
-    StatusEvent, StatusNotice, Successor, Turn, WaitNotice, WaiterId,
+    Announcement, ControlMessage, EventSink, LONGEST_SLOT, LockEvent, Place, ReleaseKind, ReleaseNotice,
+    Sender, StatusEvent, StatusNotice, Successor, Turn, WaitNotice, WaiterId,
 };
 pub(crate) use client::LocalClient;
 pub use client::{ClientId, ClientInfo, Holder};

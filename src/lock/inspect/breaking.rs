@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::inspector::Inspector;
 use crate::MAX_TTL;
-use crate::node::{Announcement, ControlMessage, Listening, OwnerToken, ReleaseSink};
+use crate::node::{ControlMessage, EventSink, Listening, LockEvent, OwnerToken};
 use crate::protocol::quorum::quorum;
 use crate::request::round::Round;
 use crate::request::{Nodes, Operation, Outcome, Request, listen_to_all};
@@ -28,7 +28,7 @@ const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OwnerEvents {
     /// An operator has asked the holder to stop.
-    pub(crate) stop: bool,
+    pub(crate) is_asked_to_stop: bool,
     /// The holder has acknowledged the stop request.
     is_stopping: bool,
     is_released: bool,
@@ -42,28 +42,27 @@ struct OwnerSink {
     events: watch::Sender<OwnerEvents>,
 }
 
-impl ReleaseSink for OwnerSink {
+impl EventSink for OwnerSink {
     fn set_subscribed(&self, _: usize, is_subscribed: bool) {
         self.events
             .send_modify(|events| events.subscriptions += usize::from(is_subscribed));
     }
 
-    fn announced(&self, _: usize, announcement: Announcement) {
-        let Some((owner, notice)) = announcement.as_release() else {
-            return;
-        };
-        if owner != self.owner {
-            return;
-        }
-        self.events.send_modify(|events| {
-            if notice == ControlMessage::Stop.notice() {
-                events.stop = true;
-            } else if notice == ControlMessage::Stopping.notice() {
-                events.is_stopping = true;
-            } else {
-                events.is_released = true;
+    fn announced(&self, _: usize, event: LockEvent) {
+        match event {
+            LockEvent::StopRequested { owner } if owner == self.owner => {
+                self.events.send_modify(|events| events.is_asked_to_stop = true);
             }
-        });
+            LockEvent::StopAcknowledged { owner } if owner == self.owner => {
+                self.events.send_modify(|events| events.is_stopping = true);
+            }
+            LockEvent::Released { owner, .. } | LockEvent::ReleaseReported { owner, .. }
+                if owner == self.owner =>
+            {
+                self.events.send_modify(|events| events.is_released = true);
+            }
+            _ => {}
+        }
     }
 }
 

@@ -195,14 +195,7 @@ impl Inspector {
         guard: Option<Duration>,
         is_trusted: fn(&KeyValue) -> bool,
     ) -> FuturesUnordered<impl Future<Output = (usize, Result<Vec<KeyState>, Fault>)>> {
-        let read = move |node: usize| async move {
-            let states = self.read_once(node, Arc::from([key.clone()])).await?;
-            if is_trusted(&states[0].value) {
-                return Ok(states);
-            }
-            self.check_incarnation(node, key.clone()).await?;
-            self.nodes[node].health(guard).left_out.map_or(Ok(states), Err)
-        };
+        let read = move |node: usize| self.read_unless_lost(node, key, guard, is_trusted);
         // Both requests are repeated together, because the check vouches only for a read of the same incarnation.
         let limit = 2 * self.context.read_timeout;
         let numbered = |node| {
@@ -210,6 +203,22 @@ impl Inspector {
                 .map(move |answer| (node, answer))
         };
         (0..self.nodes.members().len()).map(numbered).collect()
+    }
+
+    /// Reads one lock from one node. Fails if the node may have lost a holder's key, unless its value `is_trusted`.
+    async fn read_unless_lost(
+        &self,
+        node: usize,
+        key: &Arc<str>,
+        guard: Option<Duration>,
+        is_trusted: fn(&KeyValue) -> bool,
+    ) -> Result<Vec<KeyState>, Fault> {
+        let states = self.read_once(node, Arc::from([key.clone()])).await?;
+        if is_trusted(&states[0].value) {
+            return Ok(states);
+        }
+        self.check_incarnation(node, key.clone()).await?;
+        self.nodes[node].health(guard).left_out.map_or(Ok(states), Err)
     }
 
     /// Fails if the node's incarnation has changed since the last heartbeat.

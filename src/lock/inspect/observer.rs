@@ -15,7 +15,7 @@ use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
 use crate::lock::reads::{self, across_freezes};
 use crate::lock::subscription::{Event, Subscription};
-use crate::node::{Announcement, Fault, Holder, KeyState, KeyValue, OwnerToken};
+use crate::node::{Fault, Holder, KeyState, KeyValue, LockEvent, OwnerToken};
 use crate::options::{MAX_TTL, TERM_SUFFIX};
 use crate::protocol::format::later_format;
 use crate::protocol::quorum::quorum;
@@ -115,12 +115,7 @@ impl Observer {
     async fn follow(&mut self, sender: &watch::Sender<ElectionState>) {
         self.inspector.context.connected().await;
         let changes = Arc::new(Notify::new());
-        let notify = changes.clone();
-        let report = move |event| match event {
-            Event::Announced(_, it) if it.as_release().is_none() && it != Announcement::Term => {}
-            _ => notify.notify_one(),
-        };
-        let _subscription = Subscription::open(&self.inspector.context, self.key.clone(), report);
+        let _subscription = self.subscribe(changes.clone());
         let mut published: Option<Instant> = None;
         loop {
             reads::await_admission(&self.inspector.context).await;
@@ -157,6 +152,19 @@ impl Observer {
                 () = sleep_until(next_read) => {}
             }
         }
+    }
+
+    /// Notifies `changes` whenever the leader may have changed.
+    fn subscribe(&self, changes: Arc<Notify>) -> Subscription {
+        Subscription::open(&self.inspector.context, self.key.clone(), move |event| {
+            let needs_read = match event {
+                Event::Announced(_, event) => event.may_end_hold() || event == LockEvent::NewTerm,
+                Event::Changed | Event::Woken(..) => true,
+            };
+            if needs_read {
+                changes.notify_one();
+            }
+        })
     }
 
     /// Reads the state for a user, once the nodes have room.

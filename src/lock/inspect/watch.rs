@@ -23,8 +23,7 @@ use crate::sys::mutex::lock;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest time between two reads. A key may be deleted by hand, or by a user who may not publish.
 const LONGEST_PAUSE: Duration = Duration::from_secs(16);
-/// The time after an expiry or an announcement in which the other nodes follow, and the lock's next waiter asks. A read after an
-/// announcement waits up to three times as long, at random, so that many processes do not read at once.
+/// The time after an expiry or an announcement in which the other nodes follow, and the lock's next waiter asks.
 const SETTLING_TIME: Duration = Duration::from_millis(10);
 
 /// What the nodes have answered to one read so far.
@@ -47,18 +46,31 @@ impl Reading {
 
     /// Returns the holders that have their keys on a quorum.
     pub(super) fn sure_holders(&self) -> impl Iterator<Item = &KeyValue> {
-        let holders = self.holders.iter();
-        holders.filter_map(|(holder, keys)| (*keys >= quorum(self.nodes)).then_some(holder))
+        self.holders.keys().filter(|holder| self.is_held_by(holder))
     }
 
+    fn is_held_by(&self, holder: &KeyValue) -> bool {
+        self.keys_of(holder) >= quorum(self.nodes)
+    }
+
+    /// Returns whether `holder` has a quorum, if each node without a usable answer is counted for `holder`.
     pub(super) fn may_be_held_by(&self, holder: &KeyValue) -> bool {
-        self.holders.get(holder).unwrap_or(&0) + self.faults.len() >= quorum(self.nodes)
+        self.keys_of(holder) + self.faults.len() >= quorum(self.nodes)
+    }
+
+    fn keys_of(&self, holder: &KeyValue) -> usize {
+        self.holders.get(holder).copied().unwrap_or(0)
     }
 
     /// Returns whether the answers of the other nodes could change nothing.
     pub(super) fn is_decided(&self) -> bool {
-        let possible = self.holders.keys().filter(|holder| self.may_be_held_by(holder));
-        self.has_quorum() && possible.eq(self.sure_holders())
+        let is_in_doubt = |holder: &KeyValue| self.may_be_held_by(holder) && !self.is_held_by(holder);
+        self.has_quorum() && !self.holders.keys().any(is_in_doubt)
+    }
+
+    /// Returns whether the watchers can learn from this reading: it has a quorum of answers, or will never have one.
+    fn is_reportable(&self) -> bool {
+        self.is_complete || self.has_quorum()
     }
 
     /// Returns whether the lock is held, and only by clients that announce their releases.
@@ -99,10 +111,13 @@ impl Watches {
             watches.retain(|_, watch| watch.strong_count() > 0);
         }
         let (sender, readings) = watch::channel(Arc::default());
-        let (context, signals) = (inspector.context.clone(), Arc::<Signals>::default());
+        let context = inspector.context.clone();
+        let signals = Arc::<Signals>::default();
+        let (key, guard) = id.clone();
         let reader = Reader {
             inspector,
-            id: id.clone(),
+            key,
+            guard,
             signals: signals.clone(),
             sender,
             subscriptions: OnceLock::new(),
@@ -130,7 +145,9 @@ struct Signals {
     /// The number of the latest read that has begun.
     begun: AtomicU64,
     awaits_admission: AtomicBool,
+    /// A watcher needs a new read.
     asked: Notify,
+    /// A hold may have ended, or an announcement may have been missed.
     announced: Notify,
 }
 
@@ -149,17 +166,27 @@ impl Watch {
     }
 }
 
+/// The task of a watch.
 struct Reader {
     inspector: Inspector,
-    id: WatchId,
+    key: Arc<str>,
+    /// The length of the restart guard.
+    guard: Option<Duration>,
     signals: Arc<Signals>,
     sender: watch::Sender<Arc<Reading>>,
-    /// To the lock's channel, and to the channel in which the nodes count watchers. A lock that is free at once needs neither.
-    subscriptions: OnceLock<[Subscription; 2]>,
+    /// A lock that is free at once needs no subscriptions.
+    subscriptions: OnceLock<Subscriptions>,
+}
+
+struct Subscriptions {
+    releases: Subscription,
+    /// The nodes count this channel's subscribers, to tell watchers from waiters (W8).
+    _watchers: Subscription,
 }
 
 impl Reader {
     async fn run(mut self) {
+        // A watcher uses only reads that begin after it has asked, so an earlier read would be wasted.
         self.signals.asked.notified().await;
         loop {
             self.signals.awaits_admission.store(true, SeqCst);
@@ -176,18 +203,12 @@ impl Reader {
     /// some nodes have not answered: they may hang.
     async fn read_and_wait(&self) {
         let Inspector { nodes, context, .. } = &self.inspector;
-        let (members, after) = (nodes.members(), context.read_timeout);
-        let names = members.iter().map(|node| node.name().clone());
-        let mut reading = Reading {
-            number: self.signals.begun.fetch_add(1, SeqCst) + 1,
-            faults: names.map(|name| (name, Fault::Timeout { after })).collect(),
-            nodes: members.len(),
-            ..Reading::default()
-        };
+        let mut reading = self.begin_reading();
         let was_subscribed = self.is_subscribed();
         // Not even a key is trusted: another client may have set it where a node has lost the holder's key.
-        let mut reads = self.inspector.read_each(&self.id.0, self.id.1, |_| false);
-        let (mut due, mut poll) = (Instant::now() + LONGEST_PAUSE, None);
+        let mut reads = self.inspector.read_each(&self.key, self.guard, |_| false);
+        let mut due = Instant::now() + LONGEST_PAUSE;
+        let mut poll_at = None;
         loop {
             // Neither a poll nor a new watcher may keep the slow nodes from deciding a reading.
             let is_final = reading.is_complete || reading.is_decided();
@@ -196,23 +217,37 @@ impl Reader {
                 // The answers of nodes that have left the set mean nothing.
                 () = context.set.changed_since(nodes) => return,
                 Some((node, answer)) = reads.next() => {
-                    reading.record(members[node].name(), &answer);
+                    reading.record(nodes.members()[node].name(), &answer);
                     reading.is_complete = reads.is_empty();
                     due = due.min(Instant::now() + first_expiry(&answer) + SETTLING_TIME);
-                    poll = (!was_subscribed || !reading.expects_announcement()).then(|| Instant::now() + POLL_INTERVAL);
-                    if (reading.is_complete || reading.has_quorum()) && context.set.version() == nodes.version() {
+                    let must_poll = !was_subscribed || !reading.expects_announcement();
+                    poll_at = must_poll.then(|| Instant::now() + POLL_INTERVAL);
+                    if reading.is_reportable() && context.set.version() == nodes.version() {
                         self.publish(&reading);
                     }
                 }
-                () = sleep_until(due), if reading.is_complete || reading.has_quorum() => return,
-                () = sleep_until(poll.unwrap_or(due)), if is_final => return,
+                () = sleep_until(due), if reading.is_reportable() => return,
+                () = sleep_until(poll_at.unwrap_or(due)), if is_final => return,
                 () = self.signals.asked.notified(), if is_final => return,
                 () = self.signals.announced.notified() => {
                     if was_subscribed || self.is_subscribed() {
-                        due = due.min(Instant::now() + SETTLING_TIME.mul_f64(1.0 + 2.0 * fastrand::f64()));
+                        due = due.min(Instant::now() + delay_after_announcement());
                     }
                 }
             }
+        }
+    }
+
+    /// Returns the next reading, in which no node has answered yet.
+    fn begin_reading(&self) -> Reading {
+        let members = self.inspector.nodes.members();
+        let after = self.inspector.context.read_timeout;
+        let names = members.iter().map(|node| node.name().clone());
+        Reading {
+            number: self.signals.begun.fetch_add(1, SeqCst) + 1,
+            faults: names.map(|name| (name, Fault::Timeout { after })).collect(),
+            nodes: members.len(),
+            ..Reading::default()
         }
     }
 
@@ -223,19 +258,35 @@ impl Reader {
         }
     }
 
-    fn subscribe(&self) -> [Subscription; 2] {
-        let (context, key, signals) = (&self.inspector.context, &self.id.0, self.signals.clone());
-        let releases = Subscription::open(context, key.clone(), move |event| match event {
-            Event::Announced(_, announcement) if announcement.as_release().is_none() => {}
-            _ => signals.announced.notify_one(),
+    fn subscribe(&self) -> Subscriptions {
+        let context = &self.inspector.context;
+        let signals = self.signals.clone();
+        let releases = Subscription::open(context, self.key.clone(), move |event| {
+            let needs_read = match event {
+                Event::Announced(_, event) => event.may_end_hold(),
+                Event::Changed | Event::Woken(..) => true,
+            };
+            if needs_read {
+                signals.announced.notify_one();
+            }
         });
-        let counted = Subscription::open(context, format!("{key}{WATCHERS_SUFFIX}").into(), drop);
-        [releases, counted]
+        let watchers_key = format!("{}{WATCHERS_SUFFIX}", self.key);
+        Subscriptions {
+            releases,
+            _watchers: Subscription::open(context, watchers_key.into(), drop),
+        }
     }
 
     fn is_subscribed(&self) -> bool {
-        matches!(self.subscriptions.get(), Some([releases, _]) if releases.has_quorum())
+        self.subscriptions
+            .get()
+            .is_some_and(|subscriptions| subscriptions.releases.has_quorum())
     }
+}
+
+/// Draws one to three settling times, so that many processes do not read at once.
+fn delay_after_announcement() -> Duration {
+    SETTLING_TIME.mul_f64(1.0 + 2.0 * fastrand::f64())
 }
 
 /// Returns the time until the key expires, or the first of its readers or permits.

@@ -40,66 +40,171 @@ impl Watch {
         wait: Wait,
         outage_limit: Duration,
     ) -> Result<WaitOutcome, WaitError> {
-        let describe = |key: &KeyValue| key.owner().and_then(|owner| inspector.clients.holder(owner));
-        let (mut readings, first) = (self.readings.clone(), self.ask());
-        // The last read may have to wait for one that is in flight.
-        let overtime = inspector.context.read_timeout * 5 / 2;
-        let (mut last, mut end) = match wait {
-            Wait::Try | Wait::Within(Duration::ZERO) => (Some(first), Some(Instant::now() + overtime)),
-            Wait::Within(limit) => (None, Instant::now().checked_add(limit)),
-            Wait::Forever => (None, None),
+        let mut watcher = Watcher {
+            watch: self,
+            inspector,
+            resource,
+            readings: self.readings.clone(),
+            first_read: self.ask(),
+            last_read: None,
+            deadline: None,
+            awaited: None,
+            outage_limit: None,
+            outage_since: None,
+            freezes: 0,
         };
-        let (mut awaited, mut outage_since) = (None::<Vec<KeyValue>>, None::<Instant>);
-        let mut freezes = 0;
+        match wait {
+            Wait::Try | Wait::Within(Duration::ZERO) => watcher.end_with_read(watcher.first_read),
+            Wait::Within(limit) => watcher.deadline = Instant::now().checked_add(limit),
+            Wait::Forever => watcher.outage_limit = Some(outage_limit),
+        }
+        watcher.run().await
+    }
+}
+
+/// One call that waits for a release.
+struct Watcher<'a> {
+    watch: &'a Watch,
+    inspector: &'a Inspector,
+    resource: Arc<str>,
+    readings: Receiver<Arc<Reading>>,
+    /// The number of the first read that has begun after the call. Earlier reads may lack the present holders.
+    first_read: u64,
+    /// The number of the read that gives the answer, once the caller's time is up.
+    last_read: Option<u64>,
+    /// The end of the caller's time, and afterwards the end of the last read's time.
+    deadline: Option<Instant>,
+    /// The original holders that may still have the lock. `None` until a quorum has answered.
+    awaited: Option<Vec<KeyValue>>,
+    /// How long an outage may last, for a call without a time limit.
+    outage_limit: Option<Duration>,
+    outage_since: Option<Instant>,
+    /// How often a freeze of the process has spoilt the last read.
+    freezes: usize,
+}
+
+impl Watcher<'_> {
+    async fn run(&mut self) -> Result<WaitOutcome, WaitError> {
         loop {
-            let next = next_wakeup(&inspector.context, &mut readings, end);
-            let wakeup = if last.is_some() && freezes < MAX_REPETITIONS {
-                unless_frozen(&inspector.context, next)
-                    .await
-                    .unwrap_or(Ok(Wakeup::Thawed))?
-            } else {
-                next.await?
-            };
-            freezes += usize::from(wakeup == Wakeup::Thawed);
+            let wakeup = self.next_wakeup().await?;
             let is_time_up = wakeup == Wakeup::TimeIsUp;
-            if wakeup == Wakeup::Thawed || is_time_up && last.is_none() {
+            if wakeup == Wakeup::Thawed || (is_time_up && self.last_read.is_none()) {
                 // A release or an outage may have gone unannounced, so the answer needs a new read.
-                last = Some(self.ask());
-                end = Some(Instant::now() + overtime);
+                self.end_with_read(self.watch.ask());
                 continue;
             }
-            let reading = readings.borrow_and_update().clone();
-            let is_last = last.is_some_and(|last| reading.number >= last);
-            if reading.number >= first && reading.has_quorum() {
-                // A holder has its key on a quorum, so the first quorum of answers includes each holder.
-                let awaited = awaited.get_or_insert_with(|| reading.holders.keys().cloned().collect());
-                awaited.retain(|holder| reading.may_be_held_by(holder));
-                let still = reading.sure_holders().find(|holder| awaited.contains(holder));
-                if is_last && let Some(holder) = still.map(describe) {
-                    return Err(WaitError::Held { resource, holder });
+
+            let reading = self.readings.borrow_and_update().clone();
+            let is_last = self.last_read.is_some_and(|last| reading.number >= last);
+            if reading.number >= self.first_read && reading.has_quorum() {
+                self.track_holders(&reading);
+                if is_last && let Some(holder) = self.remaining_holder(&reading) {
+                    return Err(self.held_error(holder));
                 }
-                match reading.sure_holders().next().map(describe) {
-                    Some(holder) if awaited.is_empty() => return Ok(WaitOutcome::NewHolder { holder }),
-                    None if awaited.is_empty() && reading.is_decided() => return Ok(WaitOutcome::Free),
-                    _ => {}
+                if let Some(outcome) = self.outcome(&reading) {
+                    return Ok(outcome);
                 }
             }
-            outage_since = is_outage(&reading).then(|| outage_since.unwrap_or_else(Instant::now));
-            let is_long_outage = outage_since.is_some_and(|since| since.elapsed() >= outage_limit);
-            if is_time_up && self.is_held_up_since(Instant::now() - inspector.context.read_timeout, inspector)
-            {
-                // A call that has waited behind a holder reports that holder (O4).
-                let is_awaited = |holder: &&KeyValue| awaited.iter().flatten().any(|other| other == *holder);
-                return Err(match reading.sure_holders().find(is_awaited).map(describe) {
-                    Some(holder) => WaitError::Held { resource, holder },
-                    None => WaitError::Overloaded { resource },
+
+            self.track_outage(&reading);
+            if is_time_up && self.is_overloaded() {
+                return Err(self.overload_error(&reading));
+            }
+            if is_time_up || (is_last && reading.is_complete) || self.is_outage_too_long() {
+                return Err(WaitError::NoQuorum {
+                    resource: self.resource.clone(),
+                    faults: reading.faults.clone(),
                 });
             }
-            if is_time_up || is_last && reading.is_complete || wait == Wait::Forever && is_long_outage {
-                let faults = reading.faults.clone();
-                return Err(WaitError::NoQuorum { resource, faults });
-            }
         }
+    }
+
+    async fn next_wakeup(&mut self) -> Result<Wakeup, WaitError> {
+        let context = &self.inspector.context;
+        let next = reading_or_deadline(context, &mut self.readings, self.deadline);
+        if self.last_read.is_none() || self.freezes >= MAX_REPETITIONS {
+            return next.await;
+        }
+        if let Some(wakeup) = unless_frozen(context, next).await {
+            return wakeup;
+        }
+        self.freezes += 1;
+        Ok(Wakeup::Thawed)
+    }
+
+    /// Makes the read with this number the last.
+    fn end_with_read(&mut self, number: u64) {
+        // The last read may have to wait for a read that is in flight.
+        let overtime = self.inspector.context.read_timeout * 5 / 2;
+        self.last_read = Some(number);
+        self.deadline = Some(Instant::now() + overtime);
+    }
+
+    fn track_holders(&mut self, reading: &Reading) {
+        // A holder has its key on a quorum, so the first quorum of answers includes each holder.
+        let awaited = self
+            .awaited
+            .get_or_insert_with(|| reading.holders.keys().cloned().collect());
+        awaited.retain(|holder| reading.may_be_held_by(holder));
+    }
+
+    /// Returns an original holder that still has its key on a quorum.
+    fn remaining_holder<'r>(&self, reading: &'r Reading) -> Option<&'r KeyValue> {
+        let awaited = self.awaited.as_ref()?;
+        reading.sure_holders().find(|holder| awaited.contains(holder))
+    }
+
+    /// Returns whether the lock is free or has a new holder. `None` if an original holder may remain, or if more nodes must answer.
+    fn outcome(&self, reading: &Reading) -> Option<WaitOutcome> {
+        if !self.awaited.as_ref()?.is_empty() {
+            return None;
+        }
+        match reading.sure_holders().next() {
+            Some(holder) => Some(WaitOutcome::NewHolder {
+                holder: self.describe(holder),
+            }),
+            None => reading.is_decided().then_some(WaitOutcome::Free),
+        }
+    }
+
+    fn track_outage(&mut self, reading: &Reading) {
+        if is_outage(reading) {
+            self.outage_since.get_or_insert_with(Instant::now);
+        } else {
+            self.outage_since = None;
+        }
+    }
+
+    fn is_outage_too_long(&self) -> bool {
+        self.outage_since
+            .zip(self.outage_limit)
+            .is_some_and(|(since, limit)| since.elapsed() >= limit)
+    }
+
+    fn is_overloaded(&self) -> bool {
+        let recently = Instant::now() - self.inspector.context.read_timeout;
+        self.watch.is_held_up_since(recently, self.inspector)
+    }
+
+    /// A call that has waited behind a holder reports that holder (O4).
+    fn overload_error(&self, reading: &Reading) -> WaitError {
+        match self.remaining_holder(reading) {
+            Some(holder) => self.held_error(holder),
+            None => WaitError::Overloaded {
+                resource: self.resource.clone(),
+            },
+        }
+    }
+
+    fn held_error(&self, holder: &KeyValue) -> WaitError {
+        WaitError::Held {
+            resource: self.resource.clone(),
+            holder: self.describe(holder),
+        }
+    }
+
+    fn describe(&self, holder: &KeyValue) -> Option<Holder> {
+        self.inspector.clients.holder(holder.owner()?)
     }
 }
 
@@ -111,14 +216,14 @@ enum Wakeup {
     Thawed,
 }
 
-async fn next_wakeup(
+async fn reading_or_deadline(
     context: &Context,
     readings: &mut Receiver<Arc<Reading>>,
-    end: Option<Instant>,
+    deadline: Option<Instant>,
 ) -> Result<Wakeup, WaitError> {
     tokio::select! {
         biased;
-        () = sleep_until(&context.runtime, end.unwrap_or_else(Instant::now)), if end.is_some() => Ok(Wakeup::TimeIsUp),
+        () = sleep_until(&context.runtime, deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => Ok(Wakeup::TimeIsUp),
         changed = readings.changed() => changed.map(|()| Wakeup::NewReading).map_err(|_| WaitError::ShutDown),
     }
 }

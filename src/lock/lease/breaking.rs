@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::LeaseHandle;
 use super::shared::SharedLease;
 use crate::lock::inspect::breaking::listen;
-use crate::node::{Announcement, ControlMessage, Listening, OwnerToken, ReleaseSink};
+use crate::node::{ControlMessage, EventSink, Listening, LockEvent, OwnerToken};
 use crate::protocol::quorum::quorum;
 use crate::request::key::PerNode;
 use crate::request::{Operation, Request, listen_to_all};
@@ -60,7 +60,7 @@ impl LeaseHandle {
                 tokio::select! {
                     biased;
                     count = lease.changes.after(changes) => changes = count,
-                    true = async { heard.wait_for(|heard| heard.stop).await.is_ok() } => {
+                    true = async { heard.wait_for(|heard| heard.is_asked_to_stop).await.is_ok() } => {
                         self.send_control_message(ControlMessage::Stopping);
                         return;
                     }
@@ -142,7 +142,7 @@ impl DeletionWatch {
     }
 }
 
-impl ReleaseSink for DeletionSink {
+impl EventSink for DeletionSink {
     /// Reports a possible deletion when the subscriptions become active on a quorum, because an earlier pub/sub message may have
     /// been missed.
     fn set_subscribed(&self, node: usize, is_subscribed: bool) {
@@ -154,14 +154,8 @@ impl ReleaseSink for DeletionSink {
         }
     }
 
-    fn announced(&self, node: usize, announcement: Announcement) {
-        let Announcement::Release(owner, notice) = announcement else {
-            return;
-        };
-        let is_control_message = [ControlMessage::Stop, ControlMessage::Stopping]
-            .iter()
-            .any(|message| message.notice() == notice);
-        if owner == self.owner && !is_control_message {
+    fn announced(&self, node: usize, event: LockEvent) {
+        if matches!(event, LockEvent::Released { owner, .. } if owner == self.owner) {
             lock(&self.members)[node].has_announced_deletion = true;
             self.deletion.notify_one();
         }

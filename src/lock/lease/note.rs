@@ -23,7 +23,8 @@ impl Lease {
     /// Keeps `text` on the nodes until the lease ends, unless the lease has a note already. The returned future waits until a quorum has
     /// the note, or cannot get it.
     pub(crate) fn keep_note(&self, text: Arc<str>) -> impl Future<Output = ()> + use<> {
-        let (lease, settled) = (self.shared().clone(), CancellationToken::new());
+        let lease = self.shared().clone();
+        let settled = CancellationToken::new();
         if lease.has_note.swap(true, SeqCst) {
             settled.cancel();
         } else {
@@ -39,47 +40,56 @@ impl Lease {
 
 /// Stores the note now and after each renewal, which also reaches nodes that were repaired or have joined. Removes it at the release.
 async fn keep(lease: Arc<SharedLease>, text: Arc<str>, settled: CancellationToken) {
-    let note = |text: &str, ttl| Note::new(lease.owner, text, ttl);
     loop {
         let changes = lease.changes.count();
-        let store_and_warn = async {
-            let nodes = lease.nodes();
-            let mut answers = store(&nodes, &lease.key, &note(&text, lease.ttl()));
-            let after = lease.settings().node_budget;
-            let (mut stored, mut cause) = (0, Fault::Timeout { after });
-            let count = async {
-                while let Some(answer) = answers.next().await {
-                    match answer {
-                        Ok(()) => stored += 1,
-                        Err(fault) => cause = fault,
-                    }
-                    if stored >= quorum(nodes.len()) {
-                        settled.cancel();
-                    }
-                }
-            };
-            timeout(lease.runtime(), after, count).await;
-            // Only the first failure is logged, because renewals log the outages that follow.
-            if !settled.is_cancelled() {
-                tracing::warn!(target: LOG_TARGET, resource = &*lease.resource, %cause, "the lock is held, but no quorum has stored its note");
-            }
-            settled.cancel();
-            pending::<()>().await;
-        };
         // This drops an unfinished store, which must not be repeated behind the removal (T13).
         tokio::select! {
             biased;
             () = lease.ended() => break,
             _ = lease.changes.after(changes) => {}
-            () = store_and_warn => {}
+            () = store_and_idle(&lease, &text, &settled) => {}
         }
     }
-    // The note stays for as long as the keys do. A lost lease's note expires.
+    finish(&lease, &text).await;
+}
+
+/// Stores the note on all nodes, and cancels `settled` once a quorum has the note, or cannot get it. Never returns, so the requests to
+/// slow nodes live until the lease changes.
+async fn store_and_idle(lease: &SharedLease, text: &str, settled: &CancellationToken) {
+    let nodes = lease.nodes();
+    let mut answers = store(&nodes, &lease.key, &Note::new(lease.owner, text, lease.ttl()));
+    let budget = lease.settings().node_budget;
+    let mut cause = Fault::Timeout { after: budget };
+    let count_answers = async {
+        let mut stored = 0;
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(()) => stored += 1,
+                Err(fault) => cause = fault,
+            }
+            if stored >= quorum(nodes.len()) {
+                settled.cancel();
+            }
+        }
+    };
+    timeout(lease.runtime(), budget, count_answers).await;
+    // Only the first failure is logged, because renewals log the outages that follow.
+    if !settled.is_cancelled() {
+        tracing::warn!(target: LOG_TARGET, resource = &*lease.resource, %cause, "the lock is held, but no quorum has stored its note");
+    }
+    settled.cancel();
+    pending::<()>().await;
+}
+
+/// Removes the note of a lease that has ended, or stores the note once more if the keys stay. A lost lease's note expires.
+async fn finish(lease: &SharedLease, text: &str) {
     let settings = lease.settings();
     let keys_stay = lease.is_detached.load(SeqCst) || lease.now() < lease.started + settings.min_hold;
-    let last = note(if keys_stay { &text } else { "" }, lease.ttl());
+    // An empty text removes the note.
+    let text = if keys_stay { text } else { "" };
+    let note = Note::new(lease.owner, text, lease.ttl());
     if lease.lock().loss().is_none() {
-        let answers = store(&lease.nodes(), &lease.key, &last);
+        let answers = store(&lease.nodes(), &lease.key, &note);
         timeout(lease.runtime(), settings.node_budget, answers.count()).await;
     }
 }

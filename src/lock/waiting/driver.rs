@@ -238,7 +238,7 @@ impl SharedQueue {
                     let has_quorum = state.subscription.as_ref().is_some_and(Subscription::has_quorum);
                     state.queue.channel_changed(has_quorum, now);
                 }
-                Event::Announced(node, announcement) => state.queue.heard(node, announcement, now),
+                Event::Announced(node, event) => state.queue.heard(node, event, now),
                 Event::Woken(..) => {}
             });
         })

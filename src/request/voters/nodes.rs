@@ -13,7 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::Instant;
 
 use super::voter::Voter;
-use crate::node::{Listener, Listening, ReleaseSink};
+use crate::node::{EventSink, Listener, Listening};
 use crate::protocol::fencing;
 use crate::protocol::quorum::Lists;
 use crate::protocol::set::agreed_view::AgreedView;
@@ -189,7 +189,7 @@ fn micros(duration: Duration) -> u64 {
 }
 
 /// Subscribes to one lock's pub/sub messages on all members that support that. Called within the client's runtime.
-pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn ReleaseSink>) -> Vec<Listening> {
+pub(crate) fn listen_to_all(nodes: &Nodes, key: &Arc<str>, sink: Arc<dyn EventSink>) -> Vec<Listening> {
     let listen =
         |(number, node): (usize, &Arc<dyn Voter>)| node.listen(key, Listener::new(number, sink.clone()));
     let mut subscriptions = Vec::with_capacity(nodes.members().len());

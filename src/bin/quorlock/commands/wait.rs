@@ -15,7 +15,8 @@ use crate::output::{holder, out};
 const CONNECT_GRACE: Duration = Duration::from_millis(250);
 
 pub(crate) async fn wait(arguments: WaitForRelease, report: &Report) -> Result<u8, Failure> {
-    let (resource, started) = (&arguments.resource, Instant::now());
+    let resource = &arguments.resource;
+    let started = Instant::now();
     let builder = nodes::inspector(&arguments.inspected, Some(resource))?.connect_grace(CONNECT_GRACE);
     let redlock = nodes::connect_to_any(builder.fail_when_refused(arguments.no_wait)).await?;
     let request = redlock.lock(resource);
@@ -31,20 +32,7 @@ pub(crate) async fn wait(arguments: WaitForRelease, report: &Report) -> Result<u
             ("new_holder", holder, text)
         }
         Ok(_) => ("free", None, format!("{resource} is free")),
-        Err(WaitError::Config(error)) => return Err(Failure::usage(error)),
-        Err(mut error) => {
-            let WaitError::Held { holder, .. } = &mut error else {
-                return Err(Failure::new(exit::NO_QUORUM, error.to_string()));
-            };
-            *holder = identified(&redlock, holder.take()).await;
-            let holder = holder.as_ref().map(holder::document);
-            return Err(Failure {
-                code: arguments.conflict_exit_code.unwrap_or(exit::HELD),
-                details: json!({"resource": resource, "holder": holder, "remaining_ms": null}),
-                message: error.to_string(),
-                is_contention: true,
-            });
-        }
+        Err(error) => return Err(failure(&redlock, error, &arguments).await),
     };
     out::print(
         report,
@@ -56,4 +44,21 @@ pub(crate) async fn wait(arguments: WaitForRelease, report: &Report) -> Result<u
 
 async fn identified(redlock: &Redlock, holder: Option<Holder>) -> Option<Holder> {
     Some(redlock.identify(holder?).await)
+}
+
+async fn failure(redlock: &Redlock, mut error: WaitError, arguments: &WaitForRelease) -> Failure {
+    match &mut error {
+        WaitError::Config(error) => Failure::usage(error),
+        WaitError::Held { holder, .. } => {
+            *holder = identified(redlock, holder.take()).await;
+            let holder = holder.as_ref().map(holder::document);
+            Failure {
+                code: arguments.conflict_exit_code.unwrap_or(exit::HELD),
+                details: json!({"resource": arguments.resource, "holder": holder, "remaining_ms": null}),
+                message: error.to_string(),
+                is_contention: true,
+            }
+        }
+        _ => Failure::new(exit::NO_QUORUM, error.to_string()),
+    }
 }

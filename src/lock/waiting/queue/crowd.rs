@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::schedule::{LONGEST_PAUSE, STAGGER};
-use crate::node::{Announcement, ClientId, OwnerToken};
+use crate::node::{ClientId, LockEvent, OwnerToken};
 
 /// This many rivals cause no delay.
 const FEW: usize = 8;
@@ -22,10 +22,12 @@ pub(super) struct Crowd {
 }
 
 impl Crowd {
-    pub(super) fn heard(&mut self, announcement: Announcement, now: Instant) {
-        if let Announcement::Wait(notice) = announcement {
-            note(&mut self.announced, notice.from.id.0, now);
-        } else if let Some(turn) = announcement.as_release().and_then(|(_, notice)| notice.turn) {
+    pub(super) fn heard(&mut self, event: LockEvent, now: Instant) {
+        if let LockEvent::Waiting { waiter } = event {
+            note(&mut self.announced, waiter.0, now);
+        } else if let LockEvent::Released { notice, .. } = event
+            && let Some(turn) = notice.turn
+        {
             self.announced.remove(&turn.from.id.0);
         }
     }

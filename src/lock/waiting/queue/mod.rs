@@ -31,8 +31,8 @@ use tokio::time::Instant;
 
 use super::retry::{Delays, Retry};
 use crate::node::{
-    Announcement, ClientId, Entry, InboxState, LONGEST_TURN, OwnerToken, QueueChange, ReleaseKind,
-    WaitNotice, WakeUp,
+    ClientId, Entry, InboxState, LONGEST_TURN, LockEvent, OwnerToken, QueueChange, ReleaseKind, WaitNotice,
+    WakeUp,
 };
 use crate::protocol::group::Kind;
 use crate::request::claim::ReleaseEffects;
@@ -472,9 +472,9 @@ impl LocalQueue {
         }
     }
 
-    pub(super) fn heard(&mut self, node: usize, announcement: Announcement, now: Instant) {
-        self.crowd.heard(announcement, now);
-        match self.outsiders.heard(announcement) {
+    pub(super) fn heard(&mut self, node: usize, event: LockEvent, now: Instant) {
+        self.crowd.heard(event, now);
+        match self.outsiders.heard(event) {
             Some((owner, ReleaseKind::Free)) => self.schedule.heard_release(node, self.permit_of(owner), now),
             // Not at once: if attempts fail because there are too many, each would cause the next ones.
             Some(_) => self.schedule.ask_after_backoff(now),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::refusal::{Cause, Refusal};
-use crate::node::{Announcement, OwnerToken, ReleaseKind, ReleaseNotice, Sender, Turn, WaitNotice, WaiterId};
+use crate::node::{LockEvent, OwnerToken, ReleaseKind, ReleaseNotice, Sender, Turn, WaitNotice, WaiterId};
 
 /// Subscribers may be mere observers, so they get a gap only after this many releases, and after this time.
 const RELEASES_BETWEEN_GAPS: u32 = 3;
@@ -86,20 +86,29 @@ impl Outsiders {
         listener.has_quorum.then_some(WaitNotice { from, slot })
     }
 
-    /// Takes an announcement. Returns its owner token and its kind if it is another client's release.
-    pub(super) fn heard(&mut self, announcement: Announcement) -> Option<(OwnerToken, ReleaseKind)> {
+    /// Records an event. If it is a reason to ask the nodes again, returns its owner token, and the kind of release that it counts as.
+    pub(super) fn heard(&mut self, event: LockEvent) -> Option<(OwnerToken, ReleaseKind)> {
         let listener = self.listener.as_mut()?;
         let own = listener.sender.id;
-        listener.has_heard_waiter |= match announcement {
-            Announcement::Status(status) => status.own.is_some(),
-            Announcement::Wait(notice) => notice.from.id != own,
-            Announcement::Release(..) | Announcement::Term => false,
+        listener.has_heard_waiter |= match event {
+            LockEvent::Status { sender_waits } | LockEvent::ReleaseReported { sender_waits, .. } => {
+                sender_waits
+            }
+            LockEvent::Waiting { waiter } => waiter != own,
+            _ => false,
         };
-        let (owner, notice) = announcement.as_release()?;
-        notice
-            .turn
-            .is_none_or(|turn| turn.from.id != own)
-            .then_some((owner, notice.kind))
+        match event {
+            LockEvent::Released { owner, notice } => {
+                let is_foreign = notice.turn.is_none_or(|turn| turn.from.id != own);
+                is_foreign.then_some((owner, notice.kind))
+            }
+            LockEvent::ReleaseReported { owner, .. } => Some((owner, ReleaseKind::Free)),
+            // The lock may soon be free, so the waiter asks after its back-off, as it does after an abandoned attempt.
+            LockEvent::StopRequested { owner } | LockEvent::StopAcknowledged { owner } => {
+                Some((owner, ReleaseKind::Abandoned))
+            }
+            LockEvent::Waiting { .. } | LockEvent::Status { .. } | LockEvent::NewTerm => None,
+        }
     }
 
     pub(super) fn release_was_heard(&mut self) {

@@ -174,17 +174,17 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::node::{Announcement, ReleaseSink};
+    use crate::node::{EventSink, LockEvent};
 
     #[derive(Default)]
     struct Notes(Mutex<Vec<bool>>);
 
-    impl ReleaseSink for Notes {
+    impl EventSink for Notes {
         fn set_subscribed(&self, _: usize, subscribed: bool) {
             self.0.lock().unwrap().push(subscribed);
         }
 
-        fn announced(&self, _: usize, _: Announcement) {}
+        fn announced(&self, _: usize, _: LockEvent) {}
     }
 
     impl Notes {
