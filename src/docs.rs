@@ -24,6 +24,7 @@ macro_rules! page {
 page!(readme, "../README.md");
 page!(guarantees, "../docs/guarantees.md");
 page!(library, "../docs/library.md");
+page!(one_server, "../docs/one-server.md");
 page!(production, "../docs/production.md");
 page!(troubleshooting, "../docs/troubleshooting.md");
 

@@ -116,6 +116,21 @@ async fn warnings_are_printed_once() {
 }
 
 #[tokio::test]
+async fn run_warns_of_volatile_policy_only_on_request() {
+    let testbed = Testbed::builder().nodes(1).arg("maxmemory-policy", "volatile-lru");
+    let testbed = testbed.start().await.unwrap();
+    for (command, is_warned) in [
+        (&["run", "r", "--", "true"][..], false),
+        (&["run", "-vv", "r", "--", "true"], true),
+    ] {
+        let output = finish(with(&testbed.urls(), command)).await;
+        let said = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(0), "{said}");
+        assert_eq!(said.contains("the node may evict keys"), is_warned, "{said}");
+    }
+}
+
+#[tokio::test]
 async fn warning_shared_by_nodes_is_printed_once() {
     let testbed = Testbed::builder().nodes(3).arg("maxmemory-policy", "allkeys-lru");
     let testbed = testbed.start().await.unwrap();

@@ -9,7 +9,7 @@ use quorlock::{AcquireError, Period, Redlock};
 use crate::two_holders::{short, wide};
 use common::{PATIENCE, calls, eventually, info, tell};
 
-async fn evicting() -> Testbed {
+pub(crate) async fn evicting() -> Testbed {
     let builder = Testbed::builder().nodes(1).arg("maxmemory", "8mb");
     builder
         .arg("maxmemory-policy", "volatile-ttl")
@@ -21,7 +21,7 @@ async fn evicting() -> Testbed {
 }
 
 /// Another program's cache pushes the keys out that expire first.
-async fn fill(node: &TestNode) {
+pub(crate) async fn fill(node: &TestNode) {
     for number in 0..16 {
         let key = format!("cache:{number}");
         let script = "redis.call('SET', KEYS[1], ('x'):rep(1e6), 'EX', 1e9)";

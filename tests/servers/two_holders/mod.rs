@@ -4,7 +4,7 @@
 mod cold;
 mod databases;
 mod disks;
-mod eviction;
+pub(crate) mod eviction;
 mod lists;
 mod losses;
 mod moved;

@@ -28,6 +28,9 @@ const INCIDENT_TARGET: &str = "quorlock::redis::heartbeat::beat";
 /// Hides the warnings about nodes that grant no locks, which the commands report themselves.
 const OUTAGES: &str = "quorlock::guard=error,quorlock::quorum=error,quorlock::redis::master::reconnect=error";
 
+/// Hides the warning that a node may evict locks, which cron would mail after every run. `status` and `doctor` show the policy.
+const EVICTION: &str = "quorlock::eviction=error";
+
 /// For this long, a warning about one node stands for the same warning about the others. Later, it is news again.
 const WARNING_LIFETIME: Duration = Duration::from_secs(120);
 
@@ -46,12 +49,13 @@ pub(crate) fn start(report: &Report, output: &Output, settings_shown: bool) -> R
             // warnings about the command's processes mean that the command may keep the lock, or outlive it.
             (true, _) => "error,quorlock::prefix=warn,quorlock::process=warn".to_owned(),
             (false, 0 | 1) if settings_shown => {
-                format!("warn,{OUTAGES},quorlock::redis::link::endpoint=error")
+                format!("warn,{OUTAGES},{EVICTION},quorlock::redis::link::endpoint=error")
             }
             // Hide the library's warnings about a lost lease, clients with different node lists, and the restart guard, because
             // the CLI reports these conditions itself.
             (false, 0 | 1) => format!(
-                "warn,{OUTAGES},quorlock::lease=error,quorlock::lease::leadership=warn,quorlock::lease::note=warn,quorlock::redis::heartbeat::decide=error"
+                "warn,{OUTAGES},{EVICTION},quorlock::lease=error,quorlock::lease::leadership=warn,\
+                 quorlock::lease::note=warn,quorlock::redis::heartbeat::decide=error"
             ),
             (false, 2) => "quorlock=debug,warn".to_owned(),
             (false, _) => "trace".to_owned(),

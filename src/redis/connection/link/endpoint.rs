@@ -29,6 +29,8 @@ use crate::sys::micros;
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::link::endpoint";
+/// A target of its own lets a process that connects every minute hide the warning.
+const EVICTION_TARGET: &str = "quorlock::eviction";
 
 pub(crate) struct Endpoint {
     /// Identifies the node in `run_ids`.
@@ -252,6 +254,18 @@ impl Endpoint {
                 target: LOG_TARGET,
                 node = &*self.name,
                 "{warning} (`quorlock doctor` checks the other nodes)"
+            );
+        }
+    }
+
+    /// Logs, once for this node, that its eviction policy will stop locks when the server is full.
+    pub(crate) fn warn_of_eviction(&self, policy: &str) {
+        if self.is_first_warning(EVICTION_TARGET.to_owned()) {
+            tracing::warn!(
+                target: EVICTION_TARGET,
+                node = &*self.name,
+                "the node may evict keys (maxmemory-policy is {policy}), and grants no locks once it is full: keep memory free and \
+                 use noeviction, or accept the risk that a lock has two holders (accept_eviction, --accept-eviction)"
             );
         }
     }

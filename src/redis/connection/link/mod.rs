@@ -204,7 +204,8 @@ impl Link {
         if info.text("loading") == Some("1") {
             return Err(Fault::Loading);
         }
-        if endpoint.rules.is_guarded && !endpoint.rules.accepts_eviction {
+        let eviction_stops_locks = endpoint.rules.is_guarded && !endpoint.rules.accepts_eviction;
+        if eviction_stops_locks {
             settings::check_evictions_are_counted(info).map_err(Fault::Unfit)?;
         }
         if let Some(id) = route.master.as_ref().and_then(|master| master.id.as_deref()) {
@@ -223,12 +224,13 @@ impl Link {
         let permissions = check_permissions(connection, endpoint, &target).await?;
         target.table = permissions.table;
         let eviction = settings::eviction(info);
-        // Log only the risk that completion marks are evicted. Other data loss is safe for locks, because of the restart guard.
-        // It is not logged, because a job may connect every minute.
+        // Accepting eviction does not accept the loss of completion marks. Weak persistence is not logged: it is safe for locks.
         if let Some(finding) = &eviction
             && settings::may_evict_marks(info)
         {
             endpoint.warn_of_setting(&finding.to_string());
+        } else if eviction_stops_locks && let Some(policy) = settings::eviction_policy(info) {
+            endpoint.warn_of_eviction(policy);
         }
         if let Some(finding) = &permissions.cannot_publish {
             endpoint.warn_of_setting(&finding.to_string());
