@@ -41,6 +41,7 @@ pub mod reference {
     page!(development, "../docs/reference/development.md");
     page!(formats, "../docs/reference/formats.md");
     page!(kubernetes, "../docs/reference/kubernetes.md");
+    page!(library_details, "../docs/reference/library-details.md");
     page!(logging, "../docs/reference/logging.md");
     page!(messages, "../docs/reference/messages.md");
     page!(metrics, "../docs/reference/metrics.md");

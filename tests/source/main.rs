@@ -3,6 +3,7 @@
 mod documents;
 mod filters;
 mod log_targets;
+mod messages;
 mod mutants;
 mod purity;
 
