@@ -10,6 +10,13 @@ use super::limits::{
 use super::suffixes::reserved_for;
 use crate::protocol::group::MAX_PERMITS;
 use crate::protocol::set::restart_guard::heartbeat_period;
+use crate::sys::text::{abridged, excerpt};
+
+/// The `relying` of [`ConfigError::ShortenedTtl`] for a minimum hold.
+pub(super) const LONG_MIN_HOLD: &str = "a min_hold beyond the window";
+/// A long minimum hold is usually meant as a cool-down. This advice comes first, because a longer window delays every restart.
+const COOL_DOWN_ADVICE: &str =
+    "for a cool-down, use run_once with Occurrence::named, which needs no long TTL or guard window. Otherwise ";
 
 /// Describes the downside of a guard window of this length, for the messages that advise raising it.
 fn cost_of_window(window: Duration) -> String {
@@ -106,8 +113,9 @@ pub enum ConfigError {
     /// A request's TTL was shortened to the [guard window](crate::docs::glossary), but the call relies on the full TTL.
     #[error(
         "{relying} relies on the TTL of {ttl:?}, which was shortened to {window:?}, because no TTL may exceed the \
-         guard window (how long a restarted node waits before it grants locks): set a window of {ttl:?} for all \
+         guard window (how long a restarted node waits before it grants locks): {}set a window of {ttl:?} for all \
          clients of these nodes (quorlock window). {}",
+        if *relying == LONG_MIN_HOLD { COOL_DOWN_ADVICE } else { "" },
         cost_of_window(*ttl)
     )]
     #[non_exhaustive]
@@ -157,7 +165,7 @@ pub enum ConfigError {
     /// The minimum hold is longer than the TTL.
     #[error(
         "a min_hold of {min_hold:?} is longer than the TTL of {ttl:?}, so the lock would expire too early if its \
-         holder crashed: use a TTL of at least {min_hold:?}"
+         holder crashed: {COOL_DOWN_ADVICE}use a TTL of at least {min_hold:?}"
     )]
     MinHold {
         /// The given value.
@@ -232,13 +240,13 @@ pub enum ConfigError {
         nodes: usize,
     },
     /// The same address is listed twice.
-    #[error("node {name} is listed twice, and would vote twice: list it once")]
+    #[error("node {} is listed twice, and would vote twice: list it once", excerpt(name))]
     DuplicateNode {
         /// The address, without credentials.
         name: Arc<str>,
     },
     /// A node's URL cannot be used.
-    #[error("the node URL {shown:?} cannot be used: {reason}")]
+    #[error("the node URL {:?} cannot be used: {}", excerpt(shown), abridged(reason))]
     Url {
         /// The URL without its credentials, or as much of it as could be understood.
         shown: Arc<str>,
@@ -253,14 +261,14 @@ pub enum ConfigError {
         reason: &'static str,
     },
     /// An entry of an [`AddressMap`](crate::AddressMap) cannot be used.
-    #[error("the address map cannot be used: {reason}")]
+    #[error("the address map cannot be used: {}", abridged(reason))]
     #[non_exhaustive]
     AddressMap {
         /// What is wrong, and what to write instead.
         reason: Arc<str>,
     },
     /// An environment variable that [`from_env`](crate::RedlockBuilder::from_env) reads is missing or invalid.
-    #[error("the variable {name} {reason}")]
+    #[error("the variable {name} {}", abridged(reason))]
     #[non_exhaustive]
     Variable {
         /// The variable's name.

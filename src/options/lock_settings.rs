@@ -3,7 +3,7 @@
 use std::panic::Location;
 use std::time::Duration;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, LONG_MIN_HOLD};
 use crate::protocol::group::Kind;
 use crate::sys::metrics::Label;
 
@@ -82,7 +82,7 @@ impl LockSettings {
         if min_hold <= self.ttl {
             return Ok(());
         }
-        self.check_full_ttl("a min_hold beyond the window")?;
+        self.check_full_ttl(LONG_MIN_HOLD)?;
         Err(ConfigError::MinHold {
             min_hold,
             ttl: self.ttl,

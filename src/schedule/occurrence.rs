@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::period::{DoneMark, MAX_PERIOD, MIN_PERIOD, Period};
+use crate::sys::text::excerpt;
 
 /// The completion marks of consecutive periods rotate through this many keys. This bounds the number of keys per job, however
 /// long the marks live.
@@ -22,7 +23,7 @@ const DONE: u64 = STEPS - 1;
 /// The characters that are percent-encoded in a scheduler's key, so that different pairs of lock name and key never
 /// share a Redis key.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'#').add(b'%');
-/// The maximum length of a scheduler's key, in bytes.
+/// A longer key is stored as its digest, which bounds the size of a mark.
 const MAX_KEY_BYTES: usize = 200;
 /// A job that starts this close to the end of a period may have been meant for the next period. For short periods, the
 /// margin is a twentieth of the period instead.
@@ -87,7 +88,7 @@ pub enum Standing {
 #[non_exhaustive]
 pub enum OccurrenceError {
     /// The key is invalid.
-    #[error("the key {key:?} {why}")]
+    #[error("the key {:?} {why}", excerpt(key))]
     Key {
         /// The given value.
         key: String,
@@ -98,7 +99,7 @@ pub enum OccurrenceError {
     #[error("the time to remember a key is out of bounds: use whole seconds, from 1 s to 365 days")]
     Remember(Duration),
     /// The time zone is not known.
-    #[error("the time zone {0:?} is not known: use a name such as Europe/Berlin, or UTC")]
+    #[error("the time zone {:?} is not known: use a name such as Europe/Berlin, or UTC", excerpt(.0))]
     Zone(String),
     /// The time is outside the supported years, 1970 to 9998.
     #[error("the time is outside the supported years, 1970 to 9998: check this host's clock")]
@@ -152,13 +153,17 @@ impl Occurrence {
     /// plays a part. Nodes keep its [completion mark](crate::docs::glossary) for `remember`; after that, the same key counts as
     /// new.
     ///
+    /// The key may be any text, such as the ID of an event, and is not trimmed. A key of more than 200 bytes is stored as its SHA-1
+    /// digest. The mark belongs to the lock's name: under another name, the same key counts as new.
+    ///
     /// # Errors
-    /// [`OccurrenceError`] if the key is empty, has more than 200 bytes, has control characters or blanks around it, or looks like a
-    /// variable that was not expanded; or if `remember` is not in whole seconds from 1 s to 365 days.
+    /// [`OccurrenceError`] if the key is empty, or if `remember` is not in whole seconds from 1 s to 365 days.
     pub fn named(key: &str, remember: Duration) -> Result<Occurrence, OccurrenceError> {
-        if let Some(why) = key_problem(key) {
-            let key = key.to_owned();
-            return Err(OccurrenceError::Key { key, why });
+        if key.is_empty() {
+            return Err(OccurrenceError::Key {
+                key: String::new(),
+                why: "is empty: is its variable set?",
+            });
         }
         if !(MIN_PERIOD..=MAX_PERIOD).contains(&remember) || remember.subsec_nanos() > 0 {
             return Err(OccurrenceError::Remember(remember));
@@ -168,7 +173,7 @@ impl Occurrence {
             span: None,
             period: None,
             key: Arc::new(MarkKey {
-                infix: format!("#for:{}#done", utf8_percent_encode(key, ESCAPED)),
+                infix: format!("#for:{}#done", stored_key(key)),
             }),
             kind: None,
             number: 0,
@@ -288,19 +293,12 @@ impl Occurrence {
     }
 }
 
-/// Returns why a scheduler's key is invalid, as the end of a sentence that begins with the key. `None` if it is valid.
-fn key_problem(key: &str) -> Option<&'static str> {
-    if key.is_empty() {
-        Some("is empty: is its variable set?")
-    } else if key.len() > MAX_KEY_BYTES {
-        Some("is longer than 200 bytes")
-    } else if key.trim() != key || key.contains(char::is_control) {
-        Some("has a control character, or leading or trailing white space")
-    } else if key.starts_with('$') || ["$(", "${", "{{"].iter().any(|open| key.contains(open)) {
-        Some("looks like a variable that was not expanded, and would be the same for every run")
-    } else {
-        None
+/// Returns a key as it appears in the Redis key of its mark. No escaped key looks like a digest, because `%s` is not an escape.
+fn stored_key(key: &str) -> String {
+    if key.len() > MAX_KEY_BYTES {
+        return format!("%sha1:{}", sha1_smol::Sha1::from(key).digest());
     }
+    utf8_percent_encode(key, ESCAPED).to_string()
 }
 
 /// Decodes a completion mark into the occurrence's number and its progress.
@@ -370,19 +368,15 @@ mod tests {
 
     #[test]
     fn keys_are_validated_and_escaped() {
-        for key in [
-            "",
-            " a",
-            "a\r",
-            "$(TIME)",
-            "${RUN}",
-            "$RUN",
-            "{{ ds }}",
-            &"a".repeat(201),
-        ] {
-            assert!(Occurrence::named(key, DAY).is_err(), "{key:?}");
+        assert!(Occurrence::named("", DAY).is_err());
+        let infix = |key: &str| Occurrence::named(key, DAY).unwrap().key.infix.clone();
+        for key in [" a", "$(TIME)", "${RUN}", "$RUN", "{{ ds }}", &"a".repeat(200)] {
+            assert_eq!(infix(key), format!("#for:{key}#done"));
         }
-        let infix = |key| Occurrence::named(key, DAY).unwrap().key.infix.clone();
+        assert_eq!(infix("a\r"), "#for:a%0D#done");
+        let digest = "%sha1:6f82e951f58a5d922ecae46ab7fcbfccecbc6849";
+        assert_eq!(infix(&"a".repeat(201)), format!("#for:{digest}#done"));
+        assert_ne!(infix(&"a".repeat(201)), infix(digest));
         assert_eq!(infix("2027-01-01T03:00Z"), "#for:2027-01-01T03:00Z#done");
         assert_eq!(
             [infix("a#b"), infix("a%23b")],

@@ -12,6 +12,7 @@
 //! * `runtime.rs`: a handle to the client's tokio runtime.
 //! * `slabs.rs`: frees a slab's memory after a burst.
 //! * `supervisor.rs`: keeps the client's tasks running beside blocked workers.
+//! * `text.rs`: shortens oversized input for error messages.
 //! * `timer.rs`: timers that also work outside that runtime.
 
 mod alarm;
@@ -27,6 +28,7 @@ pub(crate) mod runtime;
 pub(crate) mod slabs;
 pub(crate) mod spans;
 pub(crate) mod supervisor;
+pub(crate) mod text;
 pub(crate) mod timer;
 
 use std::time::Duration;

@@ -1,13 +1,16 @@
-//! Copies the guide's functions into one file, for the tests to include. rustdoc compiles them, but calls none.
+//! Copies each page's functions into one file, for the tests to include. rustdoc compiles them, but calls none.
 
 use std::path::Path;
 use std::{env, fs};
 
-const GUIDE: &str = "../../docs/library.md";
-
 fn main() {
-    println!("cargo::rerun-if-changed={GUIDE}");
-    let guide = fs::read_to_string(GUIDE).unwrap();
+    extract("../../docs/library.md", "library.rs");
+    extract("../../docs/reference/moving.md", "moving.rs");
+}
+
+fn extract(page: &str, file_name: &str) {
+    println!("cargo::rerun-if-changed={page}");
+    let guide = fs::read_to_string(page).unwrap();
     let blocks = guide.split("```rust\n").skip(1);
     // The blocks share one module, so each import may appear only once.
     let mut lines = Vec::new();
@@ -16,6 +19,6 @@ fn main() {
             lines.push(line);
         }
     }
-    let file = Path::new(&env::var_os("OUT_DIR").unwrap()).join("library.rs");
+    let file = Path::new(&env::var_os("OUT_DIR").unwrap()).join(file_name);
     fs::write(file, lines.join("\n")).unwrap();
 }

@@ -1,4 +1,5 @@
-//! What a new user copies: the functions of `docs/library.md` on the mock, and `examples/worker.rs` on real servers.
+//! What a new user copies: the functions of the manual, and `examples/worker.rs` on real servers.
 
 mod library;
+mod moving;
 mod workers;

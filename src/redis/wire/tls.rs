@@ -330,7 +330,10 @@ pub enum TlsError {
         reason: String,
     },
     /// [`TlsOptions::server_name`] is neither a host name nor an IP address.
-    #[error("{name:?} is not a valid server name: give a host name or an IP address, without a port")]
+    #[error(
+        "{:?} is not a valid server name: give a host name or an IP address, without a port",
+        crate::sys::text::excerpt(name)
+    )]
     ServerName {
         /// The rejected name.
         name: String,

@@ -3,7 +3,7 @@
 use std::io;
 use std::process::{Output, Stdio};
 
-use quorlock::{Credentials, CredentialsProvider};
+use quorlock::{Credentials, CredentialsProvider, typed};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
@@ -84,7 +84,7 @@ fn parse_output(output: &Output) -> Result<Credentials, String> {
     let Some(lifetime) = lines.next().map(str::trim).filter(|line| !line.is_empty()) else {
         return Ok(credentials);
     };
-    let lifetime = humantime::parse_duration(lifetime).map_err(
+    let lifetime = typed::duration(lifetime).map_err(
         |_| "the second line of the output is no duration: print the password's lifetime, such as 15m",
     )?;
     Ok(credentials.valid_for(lifetime))
@@ -128,6 +128,7 @@ mod tests {
             (output_of(0, "", ""), "no password"),
             (output_of(0, "\n15m\n", ""), "no password"),
             (output_of(0, "SECRET\nSECRET\n", ""), "no duration"),
+            (output_of(0, "SECRET\n18446744073709551615s 1000ms", ""), "no duration"),
         ] {
             let error = parse_output(&output).unwrap_err();
             assert!(error.contains(reason) && !error.contains("SECRET"), "{error}");

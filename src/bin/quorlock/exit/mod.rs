@@ -8,6 +8,7 @@ pub(crate) mod help;
 
 use std::fmt::Display;
 
+use quorlock::typed;
 use serde_json::Value;
 
 pub(crate) const OK: u8 = 0;
@@ -59,7 +60,7 @@ impl Failure {
     }
 
     pub(crate) fn usage(message: impl Display) -> Self {
-        Failure::new(USAGE, message.to_string())
+        Failure::new(USAGE, typed::abridged(&message.to_string()))
     }
 
     /// Creates the failure for an operating system error. `action` completes the message "cannot ...".

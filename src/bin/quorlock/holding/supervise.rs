@@ -113,7 +113,7 @@ impl Times {
 
     /// Returns how long before the lease's deadline the command gets SIGTERM.
     pub(crate) fn lead(&self) -> Duration {
-        self.kill_after + self.margin
+        self.kill_after.saturating_add(self.margin)
     }
 
     fn kill_at(&self, deadline: Instant) -> Instant {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawnp};
 use nix::sys::signal::{SigSet, Signal::SIGPIPE};
+use quorlock::typed;
 use rustix::io::Errno;
 use rustix::process::Pid;
 
@@ -97,7 +98,7 @@ pub(crate) fn check_exists(command: &[OsString]) -> Result<(), Failure> {
 }
 
 fn not_found(program: &OsStr) -> Failure {
-    let name = program.to_string_lossy();
+    let name = typed::excerpt(&program.to_string_lossy());
     Failure::new(exit::NOT_FOUND, format!("{name}: command not found"))
 }
 

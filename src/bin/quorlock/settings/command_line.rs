@@ -90,6 +90,7 @@ impl CommandLine {
                 warnings::warn_if_sentinel_password_unused(&origin, values, report);
             }
             warnings::warn_if_address_map_unused(values, report);
+            warnings::warn_if_empty_prefix_ignored(values, report);
             warnings::warn_of_likely_mistakes(command, values, report);
         }
 

@@ -7,6 +7,7 @@ use std::ffi::{OsStr, OsString};
 
 use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, Command};
+use quorlock::typed;
 
 use crate::args::Wait;
 use crate::args::variables::CONFIG;
@@ -62,7 +63,7 @@ impl Setting<'_> {
     fn invalid_value(&self, value: &OsStr, error: &clap::Error) -> Failure {
         let Setting { option, origin, .. } = self;
         // The message omits a value that is not UTF-8, because the value may contain a password.
-        let Some(value) = value.to_str() else {
+        let Some(value) = value.to_str().map(typed::excerpt) else {
             return Failure::usage(format!("{origin} is not UTF-8"));
         };
         let reason = match std::error::Error::source(error) {

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use quorlock::typed;
 
 use super::separator;
 use crate::args::Output;
@@ -17,6 +18,7 @@ use crate::output::report::{Report, escape_control_characters};
 /// other cases, clap prints its usual text and exits the process.
 pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -> ExitCode {
     let tip = separator::tip(&error, argv, cli).or_else(|| confirmation_tip(&error, argv, cli));
+    let tip = tip.as_deref().map(typed::abridged);
     // clap advises `-- -x` for an unknown option, which would run the option as the command, or take it for a lock's name.
     if error
         .get(ContextKind::Suggested)
@@ -78,7 +80,7 @@ fn shown(word: &str) -> String {
     if (word.contains("://") || word.contains("password=")) && contains_password(word) {
         return "a URL with a password".into();
     }
-    escape_control_characters(word)
+    escape_control_characters(&typed::excerpt(word))
 }
 
 pub(super) fn is_help(error: &clap::Error) -> bool {

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use quorlock::typed;
 
@@ -105,6 +106,23 @@ pub(super) fn warn_if_address_map_unused(matches: &ArgMatches, report: &Report) 
     }
 }
 
+/// Warns if `QUORLOCK_KEY_PREFIX` is empty, but keys get a prefix from the default or the file. `--quiet` does not suppress the
+/// warning, because a client without a prefix could hold the same lock. `matches` are the subcommand's.
+pub(super) fn warn_if_empty_prefix_ignored(matches: &ArgMatches, report: &Report) {
+    let Ok(Some(mut prefixes)) = matches.try_get_raw("key_prefix") else {
+        return;
+    };
+    let is_variable_empty = std::env::var_os("QUORLOCK_KEY_PREFIX").is_some_and(|value| value.is_empty());
+    let is_explicit = matches.value_source("key_prefix") == Some(ValueSource::CommandLine);
+    if is_variable_empty && !is_explicit && prefixes.any(|prefix| !prefix.is_empty()) {
+        report.print(&Event::Log {
+            weight: EventLevel::Warning,
+            text: "QUORLOCK_KEY_PREFIX is empty, which counts as not set, so locks are not shared with clients that have no \
+                   prefix: unset the variable, or give --key-prefix '' for keys without a prefix",
+        });
+    }
+}
+
 /// Returns the values of `--node`, in lower case.
 fn node_lists(matches: &ArgMatches) -> Vec<String> {
     let lists = matches.try_get_many::<String>("node").ok().flatten();
@@ -152,6 +170,7 @@ fn likely_mistake(option: &Arg, value: &str) -> Option<String> {
             None if is_prefix && value.contains("${") => "contains a variable that was not expanded",
             None => return None,
         };
+        let value = typed::excerpt(value);
         let what = if is_prefix { "key prefix" } else { "name" };
         return Some(format!(
             "the {what} {value:?} {problem}. It is used verbatim, so clients that write it differently do not share its locks"

@@ -11,10 +11,10 @@ use super::{RedlockBuilder, typed};
 use crate::options::ConfigError;
 use crate::redis::{AddressMap, CredentialsProvider, NodeConfig};
 
-#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 const LOG_TARGET: &str = "quorlock::manager::builder::environment";
 
 const NODES: &str = "QUORLOCK_NODES";
+const KEY_PREFIX: &str = "QUORLOCK_KEY_PREFIX";
 const PASSWORD_FILE: &str = "QUORLOCK_PASSWORD_FILE";
 const SENTINEL_PASSWORD_FILE: &str = "QUORLOCK_SENTINEL_PASSWORD_FILE";
 const ADDRESS_MAP: &str = "QUORLOCK_ADDRESS_MAP";
@@ -44,7 +44,8 @@ impl RedlockBuilder {
     /// | `QUORLOCK_TLS_CA`, `QUORLOCK_TLS_CERT`, `QUORLOCK_TLS_KEY`, `QUORLOCK_TLS_SERVER_NAME` | `TlsOptions` for each encrypted node (feature `tls`) |
     ///
     /// Values are written as for the CLI: a switch is `1`, `true`, `yes` or `on`, or the opposite, and a duration is `30s` or `2m`.
-    /// An empty variable counts as not set. TLS files are read now, which blocks.
+    /// An empty variable counts as not set. An empty `QUORLOCK_KEY_PREFIX` also logs a warning: for keys without a prefix, call
+    /// `key_prefix("")`. TLS files are read now, which blocks.
     ///
     /// Nothing else is read: neither the CLI's configuration file, nor `QUORLOCK_NAME` and `QUORLOCK_CONNECT_GRACE`, nor the
     /// options of a request, such as `QUORLOCK_TTL` and `QUORLOCK_WAIT`. **If the file sets a key prefix or a guard window, set
@@ -108,8 +109,14 @@ impl Environment<'_> {
             let path = self.path(name).filter(|_| is_needed);
             builder.password_files.extend(path.map(|path| (name, path)));
         }
-        if let Some(prefix) = self.verbatim("QUORLOCK_KEY_PREFIX")? {
+        if let Some(prefix) = self.verbatim(KEY_PREFIX)? {
             builder = builder.key_prefix(prefix);
+        } else if (self.0)(KEY_PREFIX).is_some() {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "QUORLOCK_KEY_PREFIX is empty, which counts as not set: unset the variable. To share locks with clients that \
+                 have no prefix, call key_prefix(\"\") on the builder"
+            );
         }
         if let Some(window) = self.duration("QUORLOCK_GUARD_WINDOW")? {
             builder = builder.guard_window(window);
@@ -322,6 +329,16 @@ mod tests {
     }
 
     #[test]
+    fn empty_prefix_variable_warns() {
+        let (log, _guard) = common::log::Log::start();
+        let _unset = builder(&[(NODES, "redis://a")]);
+        let _set = builder(&[(NODES, "redis://a"), (KEY_PREFIX, "app:")]);
+        assert_eq!(log.lines("WARN", KEY_PREFIX), 0);
+        let _empty = builder(&[(NODES, "redis://a"), (KEY_PREFIX, "")]);
+        assert_eq!(log.lines("WARN", "QUORLOCK_KEY_PREFIX is empty"), 1);
+    }
+
+    #[test]
     fn advised_values_are_accepted() {
         for (name, wrong, advice, right) in [
             (
@@ -374,6 +391,7 @@ mod tests {
             (NODES, ""),
             (NODES, "redis://:SECRET SECRET@a"),
             ("QUORLOCK_GUARD_WINDOW", "30"),
+            ("QUORLOCK_GUARD_WINDOW", "18446744073709551615s 1000000000ns"),
             ("QUORLOCK_NO_RESTART_GUARD", "maybe"),
             (ACKNOWLEDGED_BY, "0"),
             (ADDRESS_MAP, "a:1=redis://:SECRET@b:2"),

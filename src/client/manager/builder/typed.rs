@@ -8,6 +8,10 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use humantime::DurationError;
+
+pub use crate::sys::text::{abridged, excerpt};
+
 const BYTE_ORDER_MARK: char = '\u{feff}';
 const QUOTES: [char; 2] = ['"', '\''];
 
@@ -107,17 +111,34 @@ fn has_only_digits_and(text: &str, allowed: &str) -> bool {
     text.chars().all(|c| c.is_ascii_digit() || allowed.contains(c))
 }
 
+/// Parses the syntax of `humantime`. That crate panics if the terms add up to exactly 2^64 seconds, so their sum is checked first.
+fn parse_checked(text: &str) -> Result<Duration, DurationError> {
+    let mut sum = Duration::ZERO;
+    let mut rest = text;
+    while let Some(unit_start) = rest.find(char::is_alphabetic) {
+        let after_term = rest[unit_start..].trim_start_matches(char::is_alphabetic);
+        match humantime::parse_duration(&rest[..rest.len() - after_term.len()]) {
+            Ok(term) => sum = sum.checked_add(term).ok_or(DurationError::NumberOverflow)?,
+            Err(DurationError::NumberOverflow) => return Err(DurationError::NumberOverflow),
+            // Parsing the whole text stops at this term too, and reports the right position.
+            Err(_) => break,
+        }
+        rest = after_term;
+    }
+    humantime::parse_duration(text)
+}
+
 /// Parses a duration such as `30s`, `24H` or `PT30S`. The error is a message for the user, with examples.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let error = match humantime::parse_duration(bare(text)) {
+    let error = match parse_checked(bare(text)) {
         Ok(duration) => return Ok(duration),
         Err(error) => error,
     };
     let reason = match to_humantime(text) {
-        Some(rewritten) => match humantime::parse_duration(&rewritten) {
+        Some(rewritten) => match parse_checked(&rewritten) {
             Ok(duration) => return Ok(duration),
             // Report the first error, which refers to the text that the user has typed.
-            Err(_) => error.to_string(),
+            Err(_) => abridged(&error.to_string()),
         },
         None if has_capital_m(text) => "M is months, and m is minutes".to_owned(),
         None => "an ISO 8601 duration may have only weeks, days, hours, minutes and seconds".to_owned(),
@@ -128,6 +149,22 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn overflowing_durations_are_errors() {
+        for text in [
+            "18446744073709551615s 1000000000ns",
+            "18446744073709551615S1000MS",
+            "18446744073709551615s 1000000000.5ns",
+            "18446744073709551615s 1000000µs 1x",
+            "0.5s 18446744073709551615.5s",
+            "PT18446744073709551615.5S0.5S",
+        ] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+        assert_eq!(duration("18446744073709551615s 999999999ns"), Ok(Duration::MAX));
+        assert_eq!(duration("1 m 1000ms"), Ok(Duration::from_secs(61)));
+    }
 
     #[test]
     fn stray_characters_are_described() {

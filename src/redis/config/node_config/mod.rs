@@ -37,6 +37,7 @@ use crate::redis::wire::{
 /// | `redis-cluster://a:6379?partitions=4` | the same, with the names spread over [partitions](crate::docs::deployments#partitions) |
 /// | `redis://localhost?restart_guard=off` | a disposable server, for development and tests: no [restart guard](crate::RedlockBuilder::restart_guard). Every form has this parameter; its other value is `on` |
 ///
+/// Every form also accepts redis-rs's parameter `protocol` (`2`, `3`, `resp2` or `resp3`), which has no effect.
 /// Anything else is refused, such as an unknown scheme or parameter. `Debug` shows no credentials.
 #[derive(Clone)]
 pub struct NodeConfig {

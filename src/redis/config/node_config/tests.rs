@@ -45,6 +45,35 @@ fn credentials_are_decoded_and_hidden() {
 }
 
 #[test]
+fn protocol_of_redis_rs_has_no_effect() {
+    let parts = |url: &str| {
+        let node = NodeConfig::from_url(url).unwrap();
+        (node.name().clone(), node.config.database, node.config.password.clone())
+    };
+    for (url, separator) in [
+        ("redis://:pw@h/2", '?'),
+        ("valkey://h?restart_guard=off&db=2", '&'),
+        ("unix:///r.sock?pass=p%40&db=2", '&'),
+        ("redis-sentinel://h?sentinelServiceName=a+b", '&'),
+        ("redis-cluster://h", '?'),
+    ] {
+        for version in ["2", "3", "resp2", "resp3", "RESP3"] {
+            assert_eq!(parts(&format!("{url}{separator}protocol={version}")), parts(url));
+        }
+    }
+    assert_eq!(config("redis://h?protocol=3&db=2").database, Some(2));
+}
+
+#[test]
+fn oversized_urls_are_not_repeated() {
+    let long = "x".repeat(10_000);
+    for url in [format!("{long}://h"), format!("redis://h?{long}=1"), long] {
+        let error = NodeConfig::from_url(&url).unwrap_err().to_string();
+        assert!(error.len() < 2_000, "{error}");
+    }
+}
+
+#[test]
 fn sockets() {
     for url in [
         "redis+unix:///run/r.sock?db=2&password=p%40",
@@ -100,7 +129,9 @@ fn bad_urls_fail_without_secrets() {
         ("redis://h:99999", "invalid port number"),
         ("redis://h/x", "not the number of a database"),
         ("redis://h/300", "not the number of a database"),
-        ("redis://h?protocol=resp3", "unknown parameter \"protocol\""),
+        ("redis://h?protocol=SECRET", "resp2 or resp3"),
+        ("redis://h?protocol=3?db=2", "write '&' in front"),
+        ("redis://h?timeout=18446744073709551615s 1000000000ns", "unknown parameter"),
         ("redis://h/2?db=3", "two databases"),
         ("redis://u:1?db=SECRET@h", "write %3F for '?'"),
         ("redis://h?password=SECRET", "write redis://user:password@host"),

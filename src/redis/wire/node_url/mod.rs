@@ -76,6 +76,7 @@ fn parse(text: &str) -> Result<NodeUrl, String> {
         None => error.to_string(),
     })?;
     let restart_guard = take_restart_guard(&mut rest)?;
+    remove_protocol(&mut rest)?;
     Ok(NodeUrl {
         restart_guard,
         ..parse_by_scheme(text, &rest)?
@@ -117,6 +118,27 @@ fn take_restart_guard(url: &mut Url) -> Result<Option<bool>, String> {
         url.set_query(Some(&others.join("&")));
     }
     Ok(restart_guard)
+}
+
+/// Removes redis-rs's parameter `protocol`, so that a program can give one URL to both libraries. Locks do not depend on its value.
+fn remove_protocol(url: &mut Url) -> Result<(), String> {
+    // As in `take_restart_guard`, the other parameters must keep their exact bytes.
+    let query = url.query().unwrap_or_default().to_owned();
+    let mut others = Vec::new();
+    for parameter in query.split('&') {
+        let Some(value) = parameter.strip_prefix("protocol=") else {
+            others.push(parameter);
+            continue;
+        };
+        if !matches!(&*value.to_ascii_lowercase(), "2" | "3" | "resp2" | "resp3") {
+            return Err("protocol is 2, 3, resp2 or resp3; write '&' in front of each further parameter".into());
+        }
+    }
+    let remaining = others.join("&");
+    if remaining != query {
+        url.set_query(Some(&remaining));
+    }
+    Ok(())
 }
 
 fn parse_by_scheme(text: &str, url: &Url) -> Result<NodeUrl, String> {

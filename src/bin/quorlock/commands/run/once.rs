@@ -22,12 +22,28 @@ use crate::process::signals::Signals;
 const MARK_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long to keep retrying the write of the completion mark.
 const MARK_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum length of the key of `--once-for`.
+const MAX_KEY_BYTES: usize = 200;
 /// The default of `--remember`.
 const DEFAULT_REMEMBER: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The length of "1month" in a parsed duration: 30.44 days.
 const SECONDS_PER_MONTH: u64 = 2_630_016;
 /// The length of "1year" in a parsed duration: 365.25 days.
 const SECONDS_PER_YEAR: u64 = 31_557_600;
+
+/// Rejects a key of `--once-for` that the library would accept, but that is probably a mistake in a script or a template.
+fn check_key(key: &str) -> Result<(), Failure> {
+    let problem = if key.len() > MAX_KEY_BYTES {
+        "is longer than 200 bytes"
+    } else if key.trim() != key || key.contains(char::is_control) {
+        "has a control character, or leading or trailing white space"
+    } else if key.starts_with('$') || ["$(", "${", "{{"].iter().any(|open| key.contains(open)) {
+        "looks like a variable that was not expanded, and would be the same for every run"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::usage(format!("the key {:?} {problem}", typed::excerpt(key))))
+}
 
 /// One run of a scheduled job: its occurrence, and the time at which this process started it.
 pub(crate) struct ScheduledRun {
@@ -59,7 +75,10 @@ impl ScheduledRun {
                 return Err(Failure::usage("--remember needs --once-for"));
             }
             (None, None) => return Ok(None),
-            (None, Some(key)) => Occurrence::named(key, once.remember.unwrap_or(DEFAULT_REMEMBER)),
+            (None, Some(key)) => {
+                check_key(key)?;
+                Occurrence::named(key, once.remember.unwrap_or(DEFAULT_REMEMBER))
+            }
             (Some(Per::Length(length)), None) => Ok(fixed_period(started, length, report)?.into()),
             (Some(Per::Calendar(unit)), None) => {
                 let calendar = match &once.tz {

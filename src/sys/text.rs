@@ -1,0 +1,37 @@
+//! Shortens oversized input for error messages, so that a file that was pasted by mistake does not flood a log.
+
+const MAX_VALUE_CHARACTERS: usize = 200;
+const MAX_MESSAGE_CHARACTERS: usize = 2_000;
+
+/// Returns a value as an error may quote it: whole, or only its two ends if it is oversized.
+pub fn excerpt(value: &str) -> String {
+    without_middle(value, MAX_VALUE_CHARACTERS)
+}
+
+/// Shortens a finished message that quotes an oversized value. The ends stay, because they name the setting and give the advice.
+pub fn abridged(message: &str) -> String {
+    without_middle(message, MAX_MESSAGE_CHARACTERS)
+}
+
+fn without_middle(text: &str, limit: usize) -> String {
+    let length = text.chars().count();
+    if length <= limit {
+        return text.to_owned();
+    }
+    let kept = limit / 4;
+    let start: String = text.chars().take(kept).collect();
+    let end: String = text.chars().skip(length - kept).collect();
+    format!("{start}[{} characters omitted]{end}", length - 2 * kept)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_oversized_values_are_shortened() {
+        assert_eq!(excerpt(&"é".repeat(200)), "é".repeat(200));
+        let end = "é".repeat(50);
+        assert_eq!(excerpt(&"é".repeat(201)), format!("{end}[101 characters omitted]{end}"));
+    }
+}

@@ -1,0 +1,117 @@
+//! Runs each pattern of `docs/reference/moving.md`.
+
+include!(concat!(env!("OUT_DIR"), "/moving.rs"));
+
+use quorlock::mock::Mock;
+use quorlock::testbed::Testbed;
+use quorlock::{Redlock, ReleaseOutcome, RunError};
+use tokio::time::{Instant, sleep};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+
+async fn mocked() -> (Mock, Redlock) {
+    let mock = Mock::new();
+    let redlock = mock.connect().await.unwrap();
+    (mock, redlock)
+}
+
+async fn work_for(time: Duration) -> anyhow::Result<()> {
+    sleep(time).await;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_held_lock_is_skipped_and_an_outage_is_an_error() {
+    let (mock, redlock) = mocked().await;
+    let rival = mock.hold("sweep");
+    assert!(!sweep(&redlock).await.unwrap());
+    drop(rival);
+    sleep(SECOND).await;
+    assert!(sweep(&redlock).await.unwrap());
+    mock.stop_all();
+    assert!(sweep(&redlock).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_is_never_unlocked_ends_and_leaves_the_map() {
+    let (mock, redlock) = mocked().await;
+    let leases = Mutex::default();
+    let locks = Locks { redlock, leases };
+    assert!(locks.lock("forgotten").await.unwrap());
+    assert!(locks.lock("wanted").await.unwrap());
+    sleep(50 * SECOND).await;
+    assert!(!locks.lock("wanted").await.unwrap());
+    sleep(15 * SECOND).await;
+    assert!(locks.lock("wanted").await.unwrap());
+    locks.unlock("wanted").await;
+    sleep(SECOND).await;
+    assert!(!mock.is_held("forgotten") && !mock.is_held("wanted"));
+    assert!(locks.leases.lock().unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_outlasts_the_ttl_but_not_max_hold() {
+    let (_mock, redlock) = mocked().await;
+    import(&redlock, sleep(170 * SECOND)).await.unwrap();
+    let began = Instant::now();
+    let outcome = import(&redlock, sleep(4 * MINUTE)).await;
+    assert!(matches!(outcome, Err(RunError::Lost { .. })), "{outcome:?}");
+    assert!((175..=180).contains(&began.elapsed().as_secs()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cool_down_lasts_an_hour_despite_calls_in_between() {
+    let (_mock, redlock) = mocked().await;
+    assert!(remind(&redlock, 7).await.unwrap());
+    sleep(59 * MINUTE).await;
+    assert!(!remind(&redlock, 7).await.unwrap());
+    assert!(remind(&redlock, 8).await.unwrap());
+    sleep(2 * MINUTE).await;
+    assert!(remind(&redlock, 7).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_min_hold_points_to_run_once() {
+    let (_mock, redlock) = mocked().await;
+    let request = || redlock.lock("reminder").min_hold(60 * MINUTE);
+    for request in [request(), request().ttl(60 * MINUTE)] {
+        let error = request.await.unwrap_err().to_string();
+        assert!(error.contains("for a cool-down, use run_once"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_do_not_wait_for_each_other() {
+    let (_mock, redlock) = mocked().await;
+    let (first, second) = tokio::join!(
+        handle(&redlock, "1", work_for(MINUTE)),
+        handle(&redlock, "2", work_for(MINUTE))
+    );
+    assert!(first.unwrap() && second.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_with_any_id_succeeds_once() {
+    let (_mock, redlock) = mocked().await;
+    for id in ["$abc:example.org", "{{7}}", " a\n", "a#done", &"é".repeat(400)] {
+        let failing = async { Err(anyhow::anyhow!("declined")) };
+        assert_eq!(handle(&redlock, id, failing).await.unwrap_err().to_string(), "declined");
+        assert!(handle(&redlock, id, work_for(SECOND)).await.unwrap(), "{id:?}");
+        assert!(!handle(&redlock, id, work_for(SECOND)).await.unwrap(), "{id:?}");
+    }
+}
+
+#[tokio::test]
+async fn old_and_new_processes_exclude_each_other() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let url = format!("{}?protocol=resp3&restart_guard=off", testbed.urls()[0]);
+    let redlock = connect(&url).await.unwrap();
+    let server = &testbed.nodes()[0];
+    let old_lock = ["SET", "sweep", "old", "NX", "PX", "180000"];
+    let lease = redlock.lock("sweep").await.unwrap();
+    assert!(server.command(&old_lock).await.unwrap().is_nil());
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    assert!(!server.command(&old_lock).await.unwrap().is_nil());
+    assert!(!sweep(&redlock).await.unwrap());
+}
