@@ -15,8 +15,7 @@ use crate::sys::text::{abridged, excerpt};
 /// The `relying` of [`ConfigError::ShortenedTtl`] for a minimum hold.
 pub(super) const LONG_MIN_HOLD: &str = "a min_hold beyond the window";
 /// A long minimum hold is usually meant as a cool-down. This advice comes first, because a longer window delays every restart.
-const COOL_DOWN_ADVICE: &str =
-    "for a cool-down, use run_once with Occurrence::named, which needs no long TTL or guard window. Otherwise ";
+const COOL_DOWN_ADVICE: &str = "for a cool-down, use run_once with Occurrence::named, which needs no long TTL or guard window. Otherwise ";
 
 /// Describes the downside of a guard window of this length, for the messages that advise raising it.
 fn cost_of_window(window: Duration) -> String {

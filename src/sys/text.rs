@@ -32,6 +32,9 @@ mod tests {
     fn only_oversized_values_are_shortened() {
         assert_eq!(excerpt(&"é".repeat(200)), "é".repeat(200));
         let end = "é".repeat(50);
-        assert_eq!(excerpt(&"é".repeat(201)), format!("{end}[101 characters omitted]{end}"));
+        assert_eq!(
+            excerpt(&"é".repeat(201)),
+            format!("{end}[101 characters omitted]{end}")
+        );
     }
 }

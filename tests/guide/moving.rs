@@ -96,7 +96,10 @@ async fn an_event_with_any_id_succeeds_once() {
     let (_mock, redlock) = mocked().await;
     for id in ["$abc:example.org", "{{7}}", " a\n", "a#done", &"é".repeat(400)] {
         let failing = async { Err(anyhow::anyhow!("declined")) };
-        assert_eq!(handle(&redlock, id, failing).await.unwrap_err().to_string(), "declined");
+        assert_eq!(
+            handle(&redlock, id, failing).await.unwrap_err().to_string(),
+            "declined"
+        );
         assert!(handle(&redlock, id, work_for(SECOND)).await.unwrap(), "{id:?}");
         assert!(!handle(&redlock, id, work_for(SECOND)).await.unwrap(), "{id:?}");
     }

@@ -117,7 +117,9 @@ async fn warnings_are_printed_once() {
 
 #[tokio::test]
 async fn run_warns_of_volatile_policy_only_on_request() {
-    let testbed = Testbed::builder().nodes(1).arg("maxmemory-policy", "volatile-lru");
+    let testbed = Testbed::builder()
+        .nodes(1)
+        .arg("maxmemory-policy", "volatile-lru");
     let testbed = testbed.start().await.unwrap();
     for (command, is_warned) in [
         (&["run", "r", "--", "true"][..], false),

@@ -262,7 +262,10 @@ async fn errors_escape_the_bad_value() {
 #[tokio::test]
 async fn empty_prefix_variable_warns_and_keeps_the_default() {
     let testbed = one_node().await;
-    for (options, key, is_warned) in [(&[][..], "quorlock:job", true), (&["--key-prefix", ""], "job", false)] {
+    for (options, key, is_warned) in [
+        (&[][..], "quorlock:job", true),
+        (&["--key-prefix", ""], "job", false),
+    ] {
         let acquire = [&["acquire", "-q", "--no-restart-guard", "job"], options].concat();
         let said = ends(set(&testbed.urls(), &[("QUORLOCK_KEY_PREFIX", "")], &acquire), 0).await;
         assert_eq!(said.contains("QUORLOCK_KEY_PREFIX is empty"), is_warned, "{said}");
@@ -288,14 +291,25 @@ async fn overflowing_or_oversized_values_get_a_short_error() {
             assert!(said.contains("write 30s") && said.len() < 3_000, "{said}");
         }
     }
-    for options in [&["--once-for"][..], &["--once-per=day", "--tz"], &["--config"], &["--address-map"]] {
+    for options in [
+        &["--once-for"][..],
+        &["--once-per=day", "--tz"],
+        &["--config"],
+        &["--address-map"],
+    ] {
         let run = [&["run"], options, &[long.as_str(), "r", "--", "true"]].concat();
         let said = ends(with(&urls, &run), 2).await;
         assert!(said.len() < 3_000, "{said}");
     }
     let said = ends(with(&urls, &["run", "r", "--", &long]), 127).await;
     assert!(said.len() < 3_000, "{said}");
-    let run = ["run", "--kill-after=18446744073709551615s 999ms", "r", "--", "true"];
+    let run = [
+        "run",
+        "--kill-after=18446744073709551615s 999ms",
+        "r",
+        "--",
+        "true",
+    ];
     let said = ends(with(&urls, &run), 2).await;
     assert!(said.contains("is too long for --ttl"), "{said}");
 }

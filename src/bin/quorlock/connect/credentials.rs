@@ -128,7 +128,10 @@ mod tests {
             (output_of(0, "", ""), "no password"),
             (output_of(0, "\n15m\n", ""), "no password"),
             (output_of(0, "SECRET\nSECRET\n", ""), "no duration"),
-            (output_of(0, "SECRET\n18446744073709551615s 1000ms", ""), "no duration"),
+            (
+                output_of(0, "SECRET\n18446744073709551615s 1000ms", ""),
+                "no duration",
+            ),
         ] {
             let error = parse_output(&output).unwrap_err();
             assert!(error.contains(reason) && !error.contains("SECRET"), "{error}");

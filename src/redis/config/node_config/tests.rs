@@ -48,7 +48,11 @@ fn credentials_are_decoded_and_hidden() {
 fn protocol_of_redis_rs_has_no_effect() {
     let parts = |url: &str| {
         let node = NodeConfig::from_url(url).unwrap();
-        (node.name().clone(), node.config.database, node.config.password.clone())
+        (
+            node.name().clone(),
+            node.config.database,
+            node.config.password.clone(),
+        )
     };
     for (url, separator) in [
         ("redis://:pw@h/2", '?'),
@@ -131,7 +135,10 @@ fn bad_urls_fail_without_secrets() {
         ("redis://h/300", "not the number of a database"),
         ("redis://h?protocol=SECRET", "resp2 or resp3"),
         ("redis://h?protocol=3?db=2", "write '&' in front"),
-        ("redis://h?timeout=18446744073709551615s 1000000000ns", "unknown parameter"),
+        (
+            "redis://h?timeout=18446744073709551615s 1000000000ns",
+            "unknown parameter",
+        ),
         ("redis://h/2?db=3", "two databases"),
         ("redis://u:1?db=SECRET@h", "write %3F for '?'"),
         ("redis://h?password=SECRET", "write redis://user:password@host"),

@@ -131,7 +131,9 @@ fn remove_protocol(url: &mut Url) -> Result<(), String> {
             continue;
         };
         if !matches!(&*value.to_ascii_lowercase(), "2" | "3" | "resp2" | "resp3") {
-            return Err("protocol is 2, 3, resp2 or resp3; write '&' in front of each further parameter".into());
+            return Err(
+                "protocol is 2, 3, resp2 or resp3; write '&' in front of each further parameter".into(),
+            );
         }
     }
     let remaining = others.join("&");

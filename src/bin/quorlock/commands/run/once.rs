@@ -42,7 +42,10 @@ fn check_key(key: &str) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
-    Err(Failure::usage(format!("the key {:?} {problem}", typed::excerpt(key))))
+    Err(Failure::usage(format!(
+        "the key {:?} {problem}",
+        typed::excerpt(key)
+    )))
 }
 
 /// One run of a scheduled job: its occurrence, and the time at which this process started it.
