@@ -108,7 +108,8 @@ impl ClientEntry {
     /// Returns whether the client has ended, and an operator has shortened its registration. A shared registration does not name
     /// its clients, so their descriptions keep the old expiry.
     fn was_cut_short(&self, registered: &[(View, Duration)]) -> bool {
-        let needed = self.window.unwrap_or_default().saturating_sub(self.age);
+        let Some(window) = self.window else { return false };
+        let needed = window.saturating_sub(self.age);
         let is_covered = registered
             .iter()
             .any(|(view, remaining)| *view == self.view && *remaining >= needed);

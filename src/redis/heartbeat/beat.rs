@@ -282,7 +282,7 @@ impl Heartbeat {
             return None;
         }
         node.endpoint.record_use(incarnation);
-        sweep::continue_after(&registered, node, link, self.period());
+        sweep::continue_after(&registered, node, self.period());
         succession::update(node, link, &registered, cluster_info.as_ref());
         Some(HeartbeatAnswer {
             number,

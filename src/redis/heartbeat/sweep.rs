@@ -8,14 +8,13 @@ use tokio::time::timeout;
 use super::register::Registered;
 use crate::node::Fault;
 use crate::redis::admin::handle::NodeHandle;
-use crate::redis::connection::link::Link;
 use crate::redis::scripts::SWEEP_BACKUPS;
 use crate::redis::scripts::marks::sweep_call;
 
 /// Starts a step in the background if the node may have backups, and this client writes to it. A later heartbeat repeats a failed step.
-pub(super) fn continue_after(registered: &Registered, node: &NodeHandle, link: &Link, limit: Duration) {
+pub(super) fn continue_after(registered: &Registered, node: &NodeHandle, limit: Duration) {
     // A full server may have backups from an earlier policy.
-    let was_full = link.was_full.fetch_or(registered.is_full, Relaxed);
+    let was_full = node.endpoint.was_full.fetch_or(registered.is_full, Relaxed);
     if registered.is_full || registered.added && (registered.node.may_evict || was_full) {
         tokio::spawn(timeout(limit, step(node.clone(), registered.is_full)));
     }

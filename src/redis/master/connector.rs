@@ -169,6 +169,7 @@ impl RedisConnector {
             progress: Progress::default(),
             rules: settings.rules,
             window: self.heartbeat.window.clone(),
+            was_full: false.into(),
             last_used: Mutex::default(),
             last_server: Mutex::default(),
             has_clock_lead: Default::default(),

@@ -69,7 +69,11 @@ async fn a_new_client_sweeps_a_full_server() {
         let script = "local count = 0 for _, key in ipairs(redis.call('KEYS', '*#marks:*')) do
             count = count + select(2, redis.call('GET', key):gsub(ARGV[1], '')) end return count";
         let copies = async |name| remains::eval(node, script, &[name]).await.unwrap();
-        eventually("no expired copy is left", async || copies(":expired#").await == 0).await;
+        eventually(
+            &format!("{policy}, appendonly {appendonly}: no expired copy is left"),
+            async || copies(":expired#").await == 0,
+        )
+        .await;
         assert_eq!(copies(":kept#").await, 5_000);
     };
     // An operator may have followed the doctor's advice in the meantime. A new durability, like a restart, needs a new record.

@@ -61,6 +61,8 @@ pub(crate) struct Endpoint {
     pub(crate) window: Arc<StoredWindow>,
     /// The incarnation that the client last saw at this address, and the local time of that, in microseconds.
     pub(crate) last_used: Mutex<Option<(IncarnationId, i64)>>,
+    /// Whether this client has found the node at its memory limit (L7).
+    pub(crate) was_full: AtomicBool,
     pub(crate) last_server: Mutex<LastServer>,
     /// Whether `last_server` has a clock lead. Each request asks, and must not pay for the mutex.
     pub(crate) has_clock_lead: AtomicBool,

@@ -4,6 +4,7 @@
 //! is missing, or the process has changed and may have lost writes, the client writes a record with a new ID. That starts the
 //! restart guard.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::endpoint::Endpoint;
@@ -300,6 +301,7 @@ async fn read_or_swap(
         }
     }
     if matches!(reply, Err(Fault::OutOfMemory)) {
+        endpoint.was_full.store(true, Relaxed);
         // This connection fails either way, but a later one may find room.
         let _ = make_room(connection, &endpoint.prefix).await;
     }

@@ -66,8 +66,6 @@ pub(crate) struct Link {
     sent_scripts: Arc<Mutex<BTreeSet<&'static str>>>,
     /// Whether heartbeats ask only for their sections of `INFO`.
     pub(crate) has_info_sections: Arc<AtomicBool>,
-    /// Whether a heartbeat has found the server at its memory limit.
-    pub(crate) was_full: Arc<AtomicBool>,
     time: Arc<ServerTime>,
     process: Process,
     target: Target,
@@ -244,7 +242,6 @@ impl Link {
             sent_scripts: Arc::default(),
             // Both came with Redis 7.
             has_info_sections: Arc::new(probe::has_sharded_channels(info).into()),
-            was_full: Arc::default(),
             time: endpoint.time.clone(),
             process,
             target,

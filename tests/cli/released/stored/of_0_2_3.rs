@@ -29,6 +29,10 @@ async fn reads_queue_and_drops_its_dead_waiters() {
 #[tokio::test]
 async fn waiter_joins_stored_queue() {
     let stored = Stored::start(&["0.2.3/queues.keys"]).await;
+    // The stored waiter must seem alive, or the new one would drop it (W12).
+    let client = redis::Client::open(stored.node().direct_url()).unwrap();
+    let mut inbox = client.get_async_pubsub().await.unwrap();
+    inbox.subscribe("quorlock:a7e10ddbdb#client#free").await.unwrap();
     let words = "run --name today --permits 1 --wait forever exports -- true";
     let _waiter = Running::start(with(&stored.urls(), &Vec::from_iter(words.split(' '))));
     eventually("the new waiter is behind the stored waiter", async || {
