@@ -247,7 +247,7 @@ fn latest<'a>(copies: &[Option<&'a StoredMark>]) -> Option<&'a StoredMark> {
 
 /// Returns whether the later of two marks under one key may replace the earlier. Holders ignore a period of another length (L5), so an
 /// old mark for a day must not replace the current mark for an hour.
-fn are_comparable(one: &StoredMark, other: &StoredMark) -> bool {
+pub(super) fn are_comparable(one: &StoredMark, other: &StoredMark) -> bool {
     one.mark.length_ms == other.mark.length_ms || occurrence_name(&one.key).is_some()
 }
 

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::acceptors::Acceptors;
 use super::error::ChangeError;
+use super::marks::are_comparable;
 use super::node_data::Exported;
 use super::survey::{NodeSnapshot, Survey, quorum_of, require_quorum};
 use crate::node::{Fault, StoredMark};
@@ -46,16 +47,18 @@ pub(super) async fn transfer(
     let exports: BTreeMap<_, _> = join_all(exports).await.into_iter().collect();
     require_known_formats(&exports)?;
     let floor = floor(survey, &exports)?;
-    let mut marks = Vec::new();
+    let mut marks_by_node = BTreeMap::new();
     for (node, export) in exports {
         match export {
-            Ok((_, found)) => marks.extend(found),
+            Ok((_, found)) => {
+                marks_by_node.insert(node, found);
+            }
             // A forced step cannot rely on a quorum, so this node may have the last copy of a completion mark.
             Err(fault) if survey.may_force => return Err(ChangeError::MarksUnread { node, fault }),
             Err(_) => {}
         }
     }
-    let mut marks = latest_per_key(marks);
+    let mut marks = current_marks(&marks_by_node, &survey.view.members);
     // A node parses a backup once for a run of its marks.
     marks.sort_by_cached_key(|stored| backup_number(&stored.key));
 
@@ -143,14 +146,37 @@ async fn export(acceptors: &Acceptors, snapshot: &NodeSnapshot) -> Exported {
     acceptors.data(snapshot)?.export(None).await
 }
 
-/// Keeps only the latest completion mark for each Redis key.
-fn latest_per_key(mut marks: Vec<StoredMark>) -> Vec<StoredMark> {
-    marks.sort_unstable_by_key(|stored| (stored.mark.end_ms, stored.ttl));
-    let by_key: BTreeMap<Arc<str>, _> = marks
-        .into_iter()
-        .map(|stored| (stored.key.clone(), stored))
-        .collect();
-    by_key.into_values().collect()
+/// Returns one completion mark for each Redis key.
+fn current_marks(marks_by_node: &BTreeMap<Arc<str>, Vec<StoredMark>>, members: &List) -> Vec<StoredMark> {
+    let mut by_key: BTreeMap<&str, Vec<(&str, &StoredMark)>> = BTreeMap::new();
+    for (node, marks) in marks_by_node {
+        for stored in marks {
+            by_key.entry(&stored.key).or_default().push((node, stored));
+        }
+    }
+    by_key
+        .values()
+        .filter_map(|copies| current_mark(copies, members))
+        .collect()
+}
+
+/// Returns the latest of one key's marks, each given with its node. A period whose length a quorum has comes first: a node that was down
+/// when a daily job became hourly still has the day's mark, which ends later (N11).
+fn current_mark(copies: &[(&str, &StoredMark)], members: &List) -> Option<StoredMark> {
+    let length_has_quorum = |stored: &StoredMark| {
+        // Members are counted, not copies, because a scan may return a key twice.
+        let agreeing = members.nodes.iter().filter(|member| {
+            copies
+                .iter()
+                .any(|(node, copy)| *node == &*member.address && are_comparable(copy, stored))
+        });
+        agreeing.count() >= quorum(members.nodes.len())
+    };
+    copies
+        .iter()
+        .map(|(_, stored)| *stored)
+        .max_by_key(|stored| (length_has_quorum(stored), stored.mark.end_ms, stored.ttl))
+        .cloned()
 }
 
 /// Writes the completion marks and the guard window to a node. Returns the node's clock at the time of the survey, in

@@ -1,4 +1,4 @@
-//! `quorlock members copy-marks`, and the doctor's advice to run it.
+//! Copies of completion marks: `quorlock members copy-marks`, the doctor's advice to run it, and a change's choice among marks.
 
 use std::time::UNIX_EPOCH;
 
@@ -244,4 +244,37 @@ async fn a_new_server_gets_the_guard_window() {
     assert!(said.contains("found no completion marks on 3 nodes"), "{said}");
     let record = get(node, "quorlock:#set#views").await.unwrap();
     assert!(record.contains(" 600000 600000 "), "{record}");
+}
+
+/// Gives three members these marks of one job, and replaces the first member. Returns the marks of the new members.
+async fn marks_after_a_change(marks: [Option<&str>; 3]) -> Vec<String> {
+    let testbed = Testbed::start(4).await.unwrap();
+    let urls = testbed.urls();
+    let key = "quorlock:job#done";
+    for (node, mark) in testbed.nodes().iter().zip(marks) {
+        if let Some(mark) = mark {
+            node.command(&["SET", key, mark, "EX", "3600"]).await.unwrap();
+        }
+    }
+    succeed(&urls[..3], &["change", "--to", &urls[1..].join(","), "--yes"]).await;
+    let mut after = Vec::new();
+    for node in &testbed.nodes()[1..] {
+        after.push(get(node, key).await.unwrap());
+    }
+    after
+}
+
+#[tokio::test]
+async fn a_change_copies_the_period_of_a_quorum_or_else_the_latest() {
+    let now = UNIX_EPOCH.elapsed().unwrap().as_millis();
+    let hourly = &*format!("{now}:3600000");
+    let daily = &*format!("{}:86400000", now + 1);
+    let (shortened, lengthened, without_quorum) = tokio::join!(
+        marks_after_a_change([Some(daily), Some(hourly), Some(hourly)]),
+        marks_after_a_change([Some(daily), Some(daily), Some(hourly)]),
+        marks_after_a_change([Some(daily), None, Some(hourly)]),
+    );
+    assert_eq!(shortened, [hourly; 3]);
+    assert_eq!(lengthened, [daily; 3]);
+    assert_eq!(without_quorum, [daily; 3]);
 }
