@@ -181,6 +181,7 @@ fn likely_mistake(option: &Arg, value: &str) -> Option<String> {
         .is_some_and(|names| names == ["DURATION"]);
     if is_duration && typed::has_capital_m(value) {
         let option = option.get_long().unwrap_or(id);
+        let value = typed::excerpt(value);
         return Some(format!(
             "--{option}: M in {value:?} is months; write m for minutes, or months if that is meant"
         ));
