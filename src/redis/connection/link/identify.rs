@@ -152,11 +152,14 @@ pub(super) async fn identify(
 }
 
 /// Makes a step of the sweep on a full node, which gets no heartbeats without an incarnation record (L7).
-async fn make_room(connection: &mut Connection, prefix: &str) -> Result<Value, Fault> {
+async fn make_room(connection: &mut Connection, prefix: &str) -> Result<(), Fault> {
     let (keys, arguments) = sweep_call(prefix, true, None);
     let first = connection.ask(SWEEP_BACKUPS.by_text(&keys, &arguments)).await?;
-    let (keys, arguments) = sweep_call(prefix, true, first.as_i64());
-    connection.ask(SWEEP_BACKUPS.by_text(&keys, &arguments)).await
+    if let Some(first) = first.as_i64() {
+        let (keys, arguments) = sweep_call(prefix, true, Some(first));
+        connection.ask(SWEEP_BACKUPS.by_text(&keys, &arguments)).await?;
+    }
+    Ok(())
 }
 
 /// Returns the server's [`fsync_settings`] and the ACL rules that the user lacks, in one round trip. Fails if the server lacks a command.
