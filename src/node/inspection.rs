@@ -46,8 +46,11 @@ pub struct Note {
 impl Note {
     /// The note lives for two TTLs, so it outlasts the lock even if one renewal fails to store it.
     pub(crate) fn new(owner: OwnerToken, text: &str, ttl: Duration) -> Note {
-        let (text, life) = (text.to_owned(), 2 * ttl);
-        Note { owner, text, life }
+        Note {
+            owner,
+            text: text.to_owned(),
+            life: 2 * ttl,
+        }
     }
 }
 

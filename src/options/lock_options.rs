@@ -214,8 +214,10 @@ impl LockOptions {
         if let Some(note) = self.note.as_ref().filter(|note| note.len() > MAX_NOTE_BYTES) {
             return Err(ConfigError::LongNote { bytes: note.len() });
         }
-        if let Some(head_start) = Some(self.head_start).filter(|time| *time > MAX_HEAD_START) {
-            return Err(ConfigError::HeadStart { head_start });
+        if self.head_start > MAX_HEAD_START {
+            return Err(ConfigError::HeadStart {
+                head_start: self.head_start,
+            });
         }
         let settings = LockSettings {
             ttl,

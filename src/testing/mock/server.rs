@@ -74,7 +74,8 @@ pub(super) fn read_queues(keyspace: &mut Keyspace, keys: &[Arc<str>]) -> Result<
 /// Stores or removes a note on the lock with this key.
 pub(super) fn store_note(keyspace: &mut Keyspace, key: &str, note: &Note) -> Result<(), Fault> {
     let (keys, args) = notes::call(key, note);
-    let (keys, args) = (keys.map(String::into_bytes), args.map(String::into_bytes));
+    let keys = keys.map(String::into_bytes);
+    let args = args.map(String::into_bytes);
     call(&NOTING, keyspace, &keys, &args).map(drop)
 }
 

@@ -48,7 +48,8 @@ async fn after_the_guard(
     lock: &Locking,
     report: &Report,
 ) -> Result<Lease, Failure> {
-    let (started, limits) = (Instant::now(), locking::wait(lock));
+    let started = Instant::now();
+    let limits = locking::wait(lock);
     let mut wait = limits.wait;
     let limit = limits.guard.or(wait).map_or(Duration::ZERO, Wait::limit);
     loop {
@@ -112,7 +113,7 @@ async fn identified(redlock: &Redlock, mut error: AcquireError) -> AcquireError 
 }
 
 /// Reports why the command waits, and reports again whenever that reason changes. Returns only if restarted nodes prevented a
-/// quorum and now grant locks again. With a head start, the waiters ahead are unknown: the count includes those about to be passed.
+/// quorum and now grant locks again.
 async fn report_wait(redlock: &Redlock, resource: &str, first: Obstacle, lock: &Locking, report: &Report) {
     let mut watch = ObstacleWatch::new(first.clone());
     let mut notice = FirstNotice {
@@ -125,7 +126,10 @@ async fn report_wait(redlock: &Redlock, resource: &str, first: Obstacle, lock: &
     {
         let identifying = async { Some(redlock.identify(holder.clone()?).await) };
         (*holder, *ahead) = tokio::join!(identifying, redlock.waiters_ahead(resource));
-        *ahead = ahead.filter(|_| lock.contender.head_start.is_zero());
+        if !lock.contender.head_start.is_zero() {
+            // The count would mislead, because it includes the waiters that this command is about to pass.
+            *ahead = None;
+        }
     }
     drop(notice);
     loop {
