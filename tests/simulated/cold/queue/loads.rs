@@ -17,7 +17,8 @@ const CLIENTS: u64 = 8;
 const TASKS: u64 = 2;
 /// Enough for each client to have learnt how often it meets others.
 const WARM_UP_GRANTS: u64 = 400;
-const COUNTED_GRANTS: u64 = 800;
+/// Enough for the costs to vary by only a few percent between seeds.
+const COUNTED_GRANTS: u64 = 3_200;
 
 #[test]
 fn rare_collisions_nearby() {
