@@ -9,6 +9,9 @@ use std::time::Duration;
 pub(crate) const MIN_LIMIT: usize = 32;
 /// Fewer requests than this are not what makes a reply late.
 const FEW_REQUESTS: usize = 8;
+/// The factor by which a raised limit may exceed what certainly meets the target. A silence is partly distance, so a factor of one would
+/// leave distant nodes idle.
+const MAX_OVERESTIMATE: usize = 3;
 /// The scheduling delays of a busy host, which say nothing about the node.
 const MARGIN: Duration = Duration::from_millis(50);
 /// Half of the longest heartbeat period. Slower replies do not count, whatever their timeout is (M3).
@@ -76,17 +79,27 @@ impl LoadLimit {
         self.base.unwrap_or_default()
     }
 
-    /// Takes the reply to requests with this `timeout`. `flight` is what was in flight once they had been sent.
-    pub(crate) fn observe(&mut self, round_trip: Duration, flight: Flight, timeout: Duration) {
+    /// Takes the reply to requests with this `timeout`. `flight` is what was in flight once they had been sent, and `prior_silence` is
+    /// how long the earlier requests had then gone without any reply.
+    pub(crate) fn observe(
+        &mut self,
+        round_trip: Duration,
+        prior_silence: Duration,
+        flight: Flight,
+        timeout: Duration,
+    ) {
         self.recent.add(round_trip, flight);
         self.shortest = self.shortest.min(round_trip);
         let target = target(*self.base.get_or_insert(round_trip), self.shortest, timeout);
         // The conversion saturates, also for a round trip of zero.
-        let fitting = (flight.requests as f64 * target.div_duration_f64(round_trip)) as usize;
+        let fitting = |time: Duration| (flight.requests as f64 * target.div_duration_f64(time)) as usize;
         if round_trip <= target {
-            self.limit = self.limit.max(fitting);
+            // The node may have done most of the earlier requests during the silence.
+            let certain = fitting(prior_silence + round_trip);
+            let estimate = fitting(round_trip).min(certain.saturating_mul(MAX_OVERESTIMATE));
+            self.limit = self.limit.max(estimate);
         } else if flight.requests >= FEW_REQUESTS {
-            self.limit = self.limit.min(fitting.max(MIN_LIMIT));
+            self.limit = self.limit.min(fitting(round_trip).max(MIN_LIMIT));
             self.recent.has_late_one = true;
         }
     }
@@ -153,6 +166,7 @@ mod tests {
         let flight = Flight { requests, admitted };
         limit.observe(
             Duration::from_millis(millis as u64),
+            Duration::ZERO,
             flight,
             Duration::from_secs(3),
         );
@@ -168,6 +182,19 @@ mod tests {
     #[test]
     fn a_busy_node_gets_what_it_serves_within_the_target() {
         assert_eq!(saturate(&mut with_base(100), |requests| requests.max(100)), 200);
+    }
+
+    #[test]
+    fn a_quick_reply_just_behind_a_slow_batch_at_most_triples_the_limit() {
+        let mut limit = with_base(100);
+        reply(&mut limit, 400, 400, 400);
+        let flight = Flight {
+            requests: 200,
+            admitted: 200,
+        };
+        let [round_trip, prior_silence, timeout] = [10, 190, 3_000].map(Duration::from_millis);
+        limit.observe(round_trip, prior_silence, flight, timeout);
+        assert_eq!(limit.get(), 600);
     }
 
     #[test]

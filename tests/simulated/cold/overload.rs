@@ -37,6 +37,18 @@ fn under_overload_the_invariants_hold() {
     OVERLOAD.run_many();
 }
 
+/// With this seed, a heartbeat is sent just before the reply to a slow batch (O6).
+#[test]
+fn a_quick_heartbeat_lets_no_flood_through() {
+    OVERLOAD.check(16).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+/// With this seed, a limit that rises too cautiously leaves the nodes idle for a third of the time (O6).
+#[test]
+fn the_limit_keeps_the_nodes_busy() {
+    OVERLOAD.check(56).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
 #[derive(Clone, Debug)]
 struct Load {
     clients: u64,

@@ -133,6 +133,8 @@ pub(super) struct InFlight {
     /// The requests of this call, and those together with the calls that were in flight before it.
     pub(super) own: Flight,
     pub(super) with_earlier: Flight,
+    /// How long those earlier calls had gone without any reply when this call was sent.
+    pub(super) prior_silence: Duration,
     /// The number of replies that the server will send.
     pub(super) replies: usize,
     /// Whether this is the last call of a batch. A batch has a script call, plain acquires, or both.
@@ -185,6 +187,7 @@ impl InFlight {
             timeout,
             own,
             with_earlier: own,
+            prior_silence: Duration::ZERO,
             replies,
             ends_batch,
             kind,

@@ -238,6 +238,9 @@ impl State {
         self.flight.requests += sent.own.requests;
         self.flight.admitted += sent.own.admitted;
         sent.with_earlier = self.flight;
+        if let Some(since) = self.silent_since() {
+            sent.prior_silence = sent.sent.saturating_duration_since(since);
+        }
         self.in_flight.push_back(sent);
     }
 
@@ -246,8 +249,12 @@ impl State {
         self.flight.requests -= call.own.requests;
         self.flight.admitted -= call.own.admitted;
         self.window.observe(now - call.sent);
-        self.limit
-            .observe(now - call.sent, call.with_earlier, call.timeout);
+        self.limit.observe(
+            now - call.sent,
+            call.prior_silence,
+            call.with_earlier,
+            call.timeout,
+        );
         if let Some(waker) = self.awaits_room.take() {
             waker.wake();
         }
@@ -270,8 +277,12 @@ impl State {
 
     /// Returns until when a silent server may only be slow. After a `heartbeat_period` of silence, its votes would not count anyway (M3).
     pub(super) fn reply_awaited_until(&self, heartbeat_period: Duration) -> Option<Instant> {
-        let silent_since = self.last_reply.max(self.in_flight.front()?.sent);
-        Some(silent_since + heartbeat_period.min(self.longest_timeout.unwrap_or(Duration::MAX)))
+        Some(self.silent_since()? + heartbeat_period.min(self.longest_timeout.unwrap_or(Duration::MAX)))
+    }
+
+    /// Returns since when the next reply has been awaited, or `None` if nothing is in flight.
+    fn silent_since(&self) -> Option<Instant> {
+        Some(self.last_reply.max(self.in_flight.front()?.sent))
     }
 
     /// Writes as much as the socket accepts without blocking. The driver's task writes the rest.
