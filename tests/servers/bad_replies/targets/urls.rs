@@ -4,8 +4,9 @@ use quorlock::NodeConfig;
 
 use super::bytes::Bytes;
 
-/// Part of no host name, and of no text of the library.
+/// Part of no text of the library.
 const PASSWORD: &str = "hunter2";
+const OTHER_PASSWORD: &str = "gather3";
 
 pub(crate) fn run(data: &[u8]) {
     let mut bytes = Bytes(data);
@@ -13,9 +14,6 @@ pub(crate) fn run(data: &[u8]) {
     let rest = String::from_utf8_lossy(bytes.0);
     if kind % 2 == 0 {
         let _ = shown(&rest);
-        return;
-    }
-    if rest.contains(PASSWORD) {
         return;
     }
     // The password stands between a scheme and a host, without percent-encoding.
@@ -33,13 +31,19 @@ pub(crate) fn run(data: &[u8]) {
     ];
     let scheme = schemes[usize::from(kind / 2) % schemes.len()];
     let (user, behind, host) = (part().replace(['/', '@'], ""), part(), part());
-    let urls = [
-        format!("{scheme}://{user}:{PASSWORD}{behind}@{host}"),
-        format!("{scheme}://:{PASSWORD}{behind}"),
-        format!("{scheme}:///run/redis.sock?username={user}&password={PASSWORD}{behind}&{host}"),
-        format!("{scheme}://{user}?password={PASSWORD}{behind}"),
-    ];
-    for url in urls {
+    let urls = |password: &str| {
+        [
+            format!("{scheme}://{user}:{password}{behind}@{host}"),
+            format!("{scheme}://:{password}{behind}"),
+            format!("{scheme}:///run/redis.sock?username={user}&password={password}{behind}&{host}"),
+            format!("{scheme}://{user}?password={password}{behind}"),
+        ]
+    };
+    for (url, control) in urls(PASSWORD).into_iter().zip(urls(OTHER_PASSWORD)) {
+        // The fuzzer can spell the password's text in a host name, also across a line break that the parser drops.
+        if shown(&control).iter().any(|text| text.contains(PASSWORD)) {
+            continue;
+        }
         for text in shown(&url) {
             assert!(!text.contains(PASSWORD), "{url:?} is shown as {text:?}");
         }
