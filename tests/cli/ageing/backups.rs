@@ -66,15 +66,17 @@ async fn a_new_client_sweeps_a_full_server() {
 
         let _client = Running::start(with(&urls, &["lead", "service", "--", "cat"]));
         eventually("the application can write", async || !is_full().await).await;
-        let script = "local count = 0 for _, key in ipairs(redis.call('KEYS', '*#marks:*')) do
-            count = count + select(2, redis.call('GET', key):gsub(ARGV[1], '')) end return count";
-        let copies = async |name| remains::eval(node, script, &[name]).await.unwrap();
+        // This stops at the first copy. Counting all copies in each poll would keep the server from its heartbeats.
+        let find_expired = "for _, key in ipairs(redis.call('KEYS', '*#marks:*')) do
+            if redis.call('GET', key):find(':expired#', 1, true) then return 1 end end return 0";
         eventually(
             &format!("{policy}, appendonly {appendonly}: no expired copy is left"),
-            async || copies(":expired#").await == 0,
+            async || remains::eval(node, find_expired, &[]).await.unwrap() == 0,
         )
         .await;
-        assert_eq!(copies(":kept#").await, 5_000);
+        let count_kept = "local count = 0 for _, key in ipairs(redis.call('KEYS', '*#marks:*')) do
+            count = count + select(2, redis.call('GET', key):gsub(':kept#', '')) end return count";
+        assert_eq!(remains::eval(node, count_kept, &[]).await.unwrap(), 5_000);
     };
     // An operator may have followed the doctor's advice in the meantime. A new durability, like a restart, needs a new record.
     tokio::join!(
