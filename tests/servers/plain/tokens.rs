@@ -42,6 +42,14 @@ async fn quorum_with_key<'a>(testbed: &'a Testbed, name: &str, token: u64) -> Ve
     servers
 }
 
+/// Returns a token that the other nodes have certified while one node was stopped.
+async fn next_token_without(late: &TestNode, redlock: &Redlock, name: &str) -> u64 {
+    late.stop().unwrap();
+    let token = next_token(redlock, name).await;
+    late.resume().unwrap();
+    token
+}
+
 #[tokio::test]
 async fn existing_counter_key_follows_the_tokens_and_keeps_its_expiry() {
     let testbed = Testbed::start(3).await.unwrap();
@@ -86,7 +94,9 @@ async fn cell_an_hour_ahead_gives_its_names_counter_keys() {
     for server in &testbed.nodes()[1..] {
         cells::set(server, "job", ahead).await;
     }
-    let first = next_token(&redlock, "job").await;
+    // That quorum also certifies the tokens. The next test has a quorum with the third node, whose cell stays behind (F8).
+    let behind = &testbed.nodes()[0];
+    let first = next_token_without(behind, &redlock, "job").await;
     assert!(first > ahead, "{first} after {ahead}");
     assert_in_cells(&testbed, "job", first).await;
     quorum_with_key(&testbed, "job", first).await;
@@ -96,7 +106,7 @@ async fn cell_an_hour_ahead_gives_its_names_counter_keys() {
     let mut last = first;
     for (redlock, stem) in [(&other, "plain"), (&redlock, "scripted")] {
         let neighbour = cells::neighbour("job", stem);
-        let token = next_token(redlock, &neighbour).await;
+        let token = next_token_without(behind, redlock, &neighbour).await;
         assert!(token > last, "{neighbour}: {token} after {last}");
         last = token;
         for server in quorum_with_key(&testbed, &neighbour, token).await {
@@ -105,6 +115,30 @@ async fn cell_an_hour_ahead_gives_its_names_counter_keys() {
     }
     assert!(next_token(&other, "job").await > first);
     assert!(next_token(&other, "elsewhere").await < ahead);
+    assert_no_lock(&testbed).await;
+}
+
+#[tokio::test]
+async fn node_an_hour_behind_certifies_with_its_counter_key() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let redlock = first_client(&testbed).await;
+    let [behind, highest, late] = testbed.nodes() else {
+        panic!("not three nodes")
+    };
+    let ahead = now() + HOUR_US;
+    cells::set(highest, "job", ahead).await;
+    cells::set(late, "job", ahead - 1_000).await;
+
+    let first = next_token_without(late, &redlock, "job").await;
+    assert!(first > ahead, "{first} after {ahead}");
+    assert!(cells::get(highest, "job").await >= first);
+    assert!(cells::get(behind, "job").await < ahead - HOUR_US / 2);
+    assert_eq!(stored_counter(behind, "job").await, Some(first));
+    assert!(life(behind, "job").await > HOUR_MS);
+
+    // The two quorums share only the node whose cell is behind.
+    let second = next_token_without(highest, &redlock, "job").await;
+    assert!(second > first, "{second} after {first}");
     assert_no_lock(&testbed).await;
 }
 
