@@ -212,6 +212,14 @@ pub fn assert_one_passed(output: &std::process::Output) {
     );
 }
 
+/// Starts servers that accept `DEBUG`. Redis 6.2 always does, and rejects the setting.
+pub async fn with_debug_command(builder: impl Fn() -> TestbedBuilder) -> Testbed {
+    match builder().arg("enable-debug-command", "local").start().await {
+        Ok(testbed) => testbed,
+        Err(_) => builder().start().await.unwrap(),
+    }
+}
+
 /// Starts two servers: a master, and its replica.
 pub async fn master_with_replica(builder: TestbedBuilder) -> Testbed {
     let builder = builder.nodes(2).arg("repl-diskless-sync-delay", "0");

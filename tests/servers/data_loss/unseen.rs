@@ -25,12 +25,7 @@ async fn scripted_tokens_rise_after_live_snapshot_rollback() {
 
 /// A virtual machine that is reverted with its RAM: the server's process is the same.
 async fn check_live_snapshot_rollback(choose_route: fn(LockRequest) -> LockRequest) {
-    let builder = || Testbed::builder().nodes(3).arg("appendonly", "no");
-    let testbed = match builder().arg("enable-debug-command", "local").start().await {
-        Ok(testbed) => testbed,
-        // Redis 6.2 allows DEBUG, and does not know the setting.
-        Err(_) => builder().start().await.unwrap(),
-    };
+    let testbed = common::with_debug_command(|| Testbed::builder().nodes(3).arg("appendonly", "no")).await;
     let redlock = connect(&testbed).await;
     settled(&redlock, &testbed).await;
     let request = choose_route(redlock.lock("job"));

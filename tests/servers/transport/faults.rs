@@ -1,12 +1,13 @@
 //! An error has the same name on every server, in commands and in scripts. `src/redis/wire/fault_samples.tsv` has every wording.
 
 use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
 
-use common::set_up;
 use quorlock::Redlock;
 use quorlock::testbed::{TestNode, Testbed};
 
-use crate::transport::{eventually, is_up, only_fault, testbed};
+use crate::transport::{eventually, only_fault, testbed};
 use common::unguarded;
 
 const SAMPLES: &str = include_str!("../../../src/redis/wire/fault_samples.tsv");
@@ -28,7 +29,10 @@ struct World {
 
 impl World {
     async fn start(nodes: usize) -> World {
-        let testbed = testbed(nodes, false).await;
+        World::on(testbed(nodes, false).await).await
+    }
+
+    async fn on(testbed: Testbed) -> World {
         let redlock = unguarded(&testbed.urls()[..1]).connect().await.unwrap();
         let digest = tell(&testbed.nodes()[0], &["SCRIPT", "LOAD", RAISED]).await;
         World {
@@ -194,36 +198,22 @@ async fn a_server_busy_with_a_script_is_named() {
     assert!(ended.unwrap().is_error());
 }
 
-/// The server loads its master's data. Redis 6.2 looks at its connections only every 2 MB.
+/// The server reloads its own data, so it stays a master, and keeps its connections. Redis 6.2 looks at those only every 2 MB.
 #[tokio::test]
 async fn a_server_that_loads_its_data_is_named() {
-    let world = World::start(2).await;
-    let master = &world.testbed.nodes()[1];
+    let world = World::on(common::with_debug_command(|| Testbed::builder().nodes(1)).await).await;
     let fill = "for i = 1, 400 do redis.call('SETRANGE', 'k' .. i, 65535, 'x') end";
-    tell(master, &["EVAL", fill, "0"]).await;
-    for [name, value] in [["rdbcompression", "no"], ["repl-diskless-sync-delay", "0"]] {
-        tell(master, &["CONFIG", "SET", name, value]).await;
-    }
+    tell(world.node(), &["EVAL", fill, "0"]).await;
+    world.set("rdbcompression", "no").await;
     world.set("key-load-delay", "20000").await;
     let interval = ["CONFIG", "SET", "loading-process-events-interval-bytes", "1024"];
     let _ = world.node().command(&interval).await.unwrap();
-    let addr = master.direct_addr();
-    let (host, port) = (addr.ip().to_string(), addr.port().to_string());
-    let given = set_up("no look finds a replica first", async || {
-        eventually("the server is a master", async || {
-            let made = world.node().command(&["REPLICAOF", "NO", "ONE"]).await.unwrap();
-            !made.is_error() && is_up(&world.redlock, 0)
-        })
-        .await;
-        tell(world.node(), &["REPLICAOF", &host, &port]).await;
-        eventually("the server loads its data", async || {
-            world.node().command(&["PING"]).await.unwrap().is_error()
-        })
-        .await;
-        world.refuses("Loading", &GET).await;
-        let given = world.given().await;
-        (given != "Unfit(Replica)" && !given.contains("probed again")).then_some(given)
+    // The reply would come only after the loading.
+    let mut reloading = TcpStream::connect(world.node().direct_addr()).unwrap();
+    reloading.write_all(b"DEBUG RELOAD\r\n").unwrap();
+    eventually("the server loads its data", async || {
+        world.node().command(&["PING"]).await.unwrap().is_error()
     })
     .await;
-    assert_eq!(given, "Loading");
+    tokio::join!(world.refuses("Loading", &GET), world.gives("Loading"));
 }
