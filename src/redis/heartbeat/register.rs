@@ -58,7 +58,7 @@ pub(super) struct Registration {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Only read the other clients' views.
+    /// Read the other clients' views, and register nothing.
     Read,
     /// Register this client's view, unless the node has another view that the client has not yet found to be compatible.
     Add,

@@ -4,7 +4,8 @@
 --   ARGV   the 34 characters that the record begins with; the act; the lifetime (ms); this client's list; who the client is; for how
 --          long (ms) it may take locks without a heartbeat; then the other lists that the client knows
 --
--- The act is "read" to only read, "add" to register unless a list is in use that the client does not know, or "keep" to always register.
+-- The act is "read" to register nothing, "add" to register unless a list is in use that the client does not know, or "keep" to always
+-- register. Each act shrinks a bloated key.
 --
 -- Fails with "FORMAT" and the key if a line cannot be read, and writes nothing then.
 --
@@ -23,7 +24,7 @@ for i = 7, #ARGV do is_known[ARGV[i]] = true end
 
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
-local registered, failure = registrations.read(KEYS[1], now)
+local registered, failure, line_count = registrations.read(KEYS[1], now)
 if failure then return { err = failure } end
 local set_record, set_failure = require('stored').read_string(KEYS[4])
 if set_failure then return { err = set_failure } end
@@ -49,5 +50,7 @@ if registers then
     who = description or who, owner = owner, list = own_list }
   registrations.write(KEYS[1], registered, now)
   redis.call('SET', KEYS[3], ('%.0f %s %s'):format(now, who, own_list), 'PX', ('%.0f'):format(lifetime))
+else
+  registrations.shrink(KEYS[1], registered, line_count, now)
 end
 return { registers and 1 or 0, tonumber(last_registered), time[1] * 1000000 + time[2], others, record, set_record }

@@ -4,7 +4,7 @@ use common::tell;
 use quorlock::testbed::TestNode;
 
 use super::{pipeline, remains};
-use crate::support::{ends, holder};
+use crate::support::{ends, holder, json};
 use crate::{one_node, testbed};
 
 async fn integer(node: &TestNode, command: &str) -> i64 {
@@ -36,7 +36,6 @@ async fn bloated_nodes_recover_with_one_node_down() {
     for node in testbed.nodes() {
         remains::ended_clients(node, 17_000).await;
     }
-    ends(&urls, "window --connect-timeout=1m", 0).await;
     testbed.nodes()[2].kill().await.unwrap();
 
     let mut holder = holder(&urls, "job").await;
@@ -47,6 +46,45 @@ async fn bloated_nodes_recover_with_one_node_down() {
     }
     holder.close_input();
     assert_eq!(holder.end().await.0, Some(0));
+}
+
+#[tokio::test]
+async fn an_observer_merges_bloated_registrations() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    ends(&urls, "run --connect-grace=30s first -- true", 0).await;
+    for node in testbed.nodes() {
+        remains::ended_clients(node, 17_000).await;
+    }
+    testbed.nodes()[2].kill().await.unwrap();
+    ends(&urls, "window --connect-timeout=1m", 0).await;
+    for node in &testbed.nodes()[..2] {
+        assert!(integer(node, "STRLEN").await < 2_000);
+        assert!(integer(node, "PTTL").await > 22 * 3_600_000);
+    }
+}
+
+#[tokio::test]
+async fn an_observer_reads_bloated_registrations_that_it_cannot_merge() {
+    for obstacle in [
+        ["CONFIG", "SET", "maxmemory", "1"],
+        ["CONFIG", "SET", "min-replicas-to-write", "1"],
+    ] {
+        let testbed = one_node().await;
+        let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+        ends(&urls, "window --force 30s", 0).await;
+        ends(&urls, "run job -- true", 0).await;
+        remains::ended_clients(node, 200).await;
+        let before = integer(node, "STRLEN").await;
+        tell(node, &obstacle).await;
+        // Only a heartbeat reads the stored window.
+        assert_eq!(
+            json(&urls, &["window"]).await["window_ms"],
+            30_000,
+            "{obstacle:?}"
+        );
+        assert_eq!(integer(node, "STRLEN").await, before, "{obstacle:?}");
+    }
 }
 
 #[tokio::test]

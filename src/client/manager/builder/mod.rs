@@ -385,7 +385,7 @@ impl RedlockBuilder {
     /// Connects only to inspect nodes and locks, and to break locks. The client acquires no locks. It stores no
     /// [registration](crate::docs::glossary), so its list of nodes cannot conflict with other clients' lists. If it is the first
     /// client to connect to a node, it still writes the node's [incarnation](crate::docs::glossary), which starts the
-    /// [restart guard](Self::restart_guard).
+    /// [restart guard](Self::restart_guard). It also merges the registrations of ended clients, if a node has over a hundred.
     pub fn observe(mut self) -> Self {
         self.participation = Participation::Observer;
         self.defaults.only_observes = true;

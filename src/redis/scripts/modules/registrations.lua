@@ -6,6 +6,8 @@
 
 -- An owner that has sent no heartbeat for this long counts as ended.
 local SILENCE_MS = 60000
+-- A key with this many needless lines counts as bloated.
+local NEEDLESS_LINES = 100
 
 -- Returns a description without its owner, and the owner, if any.
 local function split_owner(who)
@@ -30,21 +32,22 @@ local function parse(line, now)
     list = line:sub(blank + 1) }
 end
 
--- Returns the registrations that have not ended, or nil and the error.
+-- Returns the registrations that have not ended, nil, and the number of the key's lines. Or returns nil and the error.
 local function read(key, now)
   local text, failure = require('stored').read_string(key)
   if failure then return nil, failure end
-  local found, start = {}, 1
+  local found, start, line_count = {}, 1, 0
   while text and start <= #text do
     local line_end = text:find('\n', start, true) or #text + 1
     if line_end > start then
       local registration = parse(text:sub(start, line_end - 1), now)
       if not registration then return nil, 'FORMAT ' .. key end
       if registration.ends > now then found[#found + 1] = registration end
+      line_count = line_count + 1
     end
     start = line_end + 1
   end
-  return found
+  return found, nil, line_count
 end
 
 -- Returns a registration that protects all that either of two registrations of one list protects.
@@ -95,4 +98,12 @@ local function write(key, registrations, now)
   end
 end
 
-return { split_owner = split_owner, read = read, by_list = merged, write = write }
+-- Rewrites a bloated key, for a caller that has nothing to store. That caller must not fail if the node refuses writes.
+local function shrink(key, registrations, line_count, now)
+  if line_count < NEEDLESS_LINES then return end
+  share_those_of_ended_owners(registrations, now)
+  local needed = merged(registrations, true)
+  if line_count - #needed >= NEEDLESS_LINES then pcall(write, key, needed, now) end
+end
+
+return { split_owner = split_owner, read = read, by_list = merged, write = write, shrink = shrink }

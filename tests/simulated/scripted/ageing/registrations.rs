@@ -171,3 +171,25 @@ fn a_running_owner_withdraws_its_earlier_lists() {
     node.leave(1, "withdraw");
     assert_eq!(node.lines(), 0);
 }
+
+#[test]
+fn a_reader_rewrites_only_a_bloated_key() {
+    // The ended owners, the lifetime of their lines, and how many of those a reader leaves.
+    for (owners, lifetime, left) in [(100, HOUR, 100), (101, HOUR, 1), (100, 55_000, 0)] {
+        let mut node = Node::new();
+        for owner in 1..=owners {
+            node.heartbeat("keep", Some(owner), "a", lifetime);
+        }
+        advance(&mut node.keyspace, 50_000);
+        node.heartbeat("keep", Some(0), "b", HOUR);
+        node.lists();
+        assert_eq!(node.lines(), usize::from(owners) + 1, "all owners still run");
+
+        advance(&mut node.keyspace, 10_000);
+        let before = node.lists();
+        assert_eq!(node.lines(), left + 1, "{owners} owners for {lifetime} ms");
+        assert_eq!(node.lists(), before);
+        node.leave(0, "withdraw");
+        assert!(!node.lists().contains_key("b"));
+    }
+}
