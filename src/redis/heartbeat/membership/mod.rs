@@ -7,7 +7,7 @@
 //! * A *dispute*: the views list the same nodes, but name different incarnations for one address, for example after a DNS change. That
 //!   node's votes do not count while the other view is registered.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,8 +39,8 @@ pub(super) struct Membership {
     members: Vec<Member>,
     /// The node list that resulted from the last change of the node set. `None` while the client uses its configured list.
     agreed: Option<Arc<AgreedView>>,
-    /// The other clients' views that name the same nodes as this client's, in their stored form.
-    compatible: BTreeSet<String>,
+    /// The other clients' views that name the same nodes as this client's, by their stored form.
+    compatible: BTreeMap<String, View>,
     /// Of the other clients' views with different nodes, the one whose registration expires last. It blocks new locks until then,
     /// even if later heartbeats cannot reach the node that stores it.
     conflict: Option<Conflict>,
@@ -122,7 +122,7 @@ impl Membership {
             window: None,
             members: Vec::new(),
             agreed: None,
-            compatible: BTreeSet::new(),
+            compatible: BTreeMap::new(),
             conflict: None,
             first_use_at: None,
             may_be_first_user: false,
@@ -188,6 +188,9 @@ impl Membership {
                 .map(|member| (member.seen, member.address.clone())),
         );
         view.is_agreed = self.agreed.is_some();
+        // A node that has connected since the last heartbeat may show that another view has other nodes after all.
+        self.compatible
+            .retain(|_, other| are_compatible(&view, other, self.rules));
         let is_late = self.last_started.is_some_and(|last| now.since(last) > period);
         self.last_started = Some(now);
         HeartbeatStart {
@@ -223,7 +226,7 @@ impl Membership {
     }
 
     pub(super) fn compatible(&self) -> Vec<String> {
-        self.compatible.iter().cloned().collect()
+        self.compatible.keys().cloned().collect()
     }
 
     /// Adopts and returns the strictest guard window that the nodes store. If all have lost it, keeps the previous one.
@@ -323,10 +326,8 @@ impl Membership {
         self.compatible.clear();
         let mut latest: Option<Conflict> = None;
         for other in other_views(answers) {
-            if self.rules.participation == Participation::Alone
-                || view.compare(&other.view) != Difference::OtherNodes
-            {
-                self.compatible.insert(other.text.clone());
+            if are_compatible(view, &other.view, self.rules) {
+                self.compatible.insert(other.text.clone(), other.view.clone());
                 continue;
             }
             let until = now + other.remaining;
@@ -519,6 +520,11 @@ fn disputing_views<'a>(view: &View, answers: &'a [HeartbeatAnswer]) -> Vec<(&'a 
             Difference::OtherNodes => None,
         })
         .collect()
+}
+
+/// Returns whether a client with these rules may register its view beside the other one.
+fn are_compatible(view: &View, other: &View, rules: Rules) -> bool {
+    rules.participation == Participation::Alone || view.compare(other) != Difference::OtherNodes
 }
 
 #[cfg(test)]

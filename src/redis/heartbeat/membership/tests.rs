@@ -150,6 +150,24 @@ fn conflict_lasts_while_its_node_is_silent() {
     client.assert_rejected_until_list_expires(1, "other nodes");
 }
 
+/// Nodes store a view beside each view that the client calls compatible. A conflicting one would stop the earlier clients.
+#[test]
+fn late_node_can_make_a_compatible_view_conflict() {
+    // Until c answers, d may be another address of c.
+    let other = [(0, "a"), (1, "b"), (3, "d")];
+    for (at_c, stays_compatible) in [(3, true), (2, false)] {
+        let Client {
+            mut membership, now, ..
+        } = Client::new();
+        let start = membership.begin(now, [(0, incarnation(0))].into_iter());
+        assert!(!membership.check_conflicts(now, &start.view, &[beside(answer(0), &other)]));
+        assert_eq!(membership.compatible().len(), 1);
+
+        membership.begin(now, [0, 1, at_c].map(incarnation).into_iter().enumerate());
+        assert_eq!(membership.compatible().len(), usize::from(stays_compatible));
+    }
+}
+
 #[test]
 fn dispute_lasts_until_the_other_view_expires() {
     let mut client = Client::admitted();
