@@ -260,7 +260,10 @@ async fn has_key(node: &TestNode) -> bool {
 #[tokio::test]
 async fn the_remaining_keys_stay_while_the_command_stops() {
     let testbed = Testbed::start(3).await.unwrap();
-    let script = format!("trap 'echo stopping; {WAIT_FOR_A_LINE}; exit' TERM; echo ready; {WAIT_FOR_A_LINE}");
+    // Among the events, bash would report the `sleep` that TERM has ended.
+    let script = format!(
+        "exec 2>&-; trap 'echo stopping; {WAIT_FOR_A_LINE}; exit' TERM; echo ready; {WAIT_FOR_A_LINE}"
+    );
     let arguments = [
         "run",
         "--json",
