@@ -76,7 +76,7 @@ impl Redlock {
         declared.map(drop).map_err(unavailable)
     }
 
-    /// Makes the checks of [`declare_new`](Self::declare_new), and changes nothing.
+    /// Makes the checks of [`declare_new`](Self::declare_new), but declares nothing.
     ///
     /// # Errors
     /// As `declare_new`.

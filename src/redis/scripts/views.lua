@@ -5,7 +5,7 @@
 --          long (ms) it may take locks without a heartbeat; then the other lists that the client knows
 --
 -- The act is "read" to register nothing, "add" to register unless a list is in use that the client does not know, or "keep" to always
--- register. Each act shrinks a bloated key.
+-- register. Each act shrinks a bloated key, if the node accepts writes.
 --
 -- Fails with "FORMAT" and the key if a line cannot be read, and writes nothing then.
 --

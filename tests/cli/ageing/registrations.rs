@@ -68,7 +68,7 @@ async fn an_observer_merges_bloated_registrations() {
 async fn an_observer_reads_bloated_registrations_that_it_cannot_merge() {
     for obstacle in [
         ["CONFIG", "SET", "maxmemory", "1"],
-        ["CONFIG", "SET", "min-replicas-to-write", "1"],
+        ["ACL", "SETUSER", "default", "-set"],
     ] {
         let testbed = one_node().await;
         let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
