@@ -101,12 +101,14 @@ async fn one_server() -> (Testbed, Vec<String>) {
 }
 
 async fn wait_until_registrations_expire(testbed: &Testbed) {
-    common::eventually("the registrations have expired", async || {
-        common::tell(&testbed.nodes()[0], &["KEYS", "*#client"])
-            .await
-            .as_array()
-            .unwrap()
-            .is_empty()
-    })
-    .await;
+    for node in testbed.nodes() {
+        common::eventually("the registrations have expired", async || {
+            common::tell(node, &["KEYS", "*#client"])
+                .await
+                .as_array()
+                .unwrap()
+                .is_empty()
+        })
+        .await;
+    }
 }

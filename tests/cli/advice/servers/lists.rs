@@ -30,9 +30,10 @@ async fn other_name_and_list_end_with_their_clients() {
         clients.push(builder.connect().await.unwrap());
     }
     assert_advises(&alias, "several_names", "the same names").await;
+    // The refused client may register on the nodes that answer first, so its window is short, too.
     refusal(
         &urls,
-        "--connect-timeout 2s",
+        &format!("--connect-timeout 2s {SHORT}"),
         "Stop all clients of one of the lists",
     )
     .await;
