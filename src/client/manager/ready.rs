@@ -194,14 +194,29 @@ impl Redlock {
         // A node that is connected but lacks this client's registration cannot vote. It is awaited only briefly, because
         // registering may never succeed.
         self.wait_for_health(limit.min(REGISTRATION_TIMEOUT), |health| {
-            !awaits_node(health, |node| {
-                is_connecting(node) || node.left_out == Some(Fault::Unregistered)
-            })
+            !awaits_node(health, is_connecting_or_unregistered)
         })
         .await;
         let remaining = limit.saturating_sub(started.elapsed());
         self.wait_for_health(remaining, |health| !awaits_node(health, is_connecting))
             .await;
+    }
+
+    /// For the CLI, whose time limits do not cut connecting short. Waits, for the connect timeout at most, while nodes that are still
+    /// connecting can complete a quorum without the nodes under the restart guard.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    #[doc(hidden)]
+    pub async fn wait_for_needed_nodes(&self) {
+        let may_vote = |node: &&NodeStatus| fault_of(node).is_none() || is_connecting_or_unregistered(node);
+        self.wait_for_health(self.inner.context.connect_timeout, |health| {
+            let mut partitions = health.partitions.iter();
+            let is_quorum_possible =
+                partitions.all(|nodes| nodes.iter().filter(may_vote).count() >= quorum(nodes.len()));
+            !is_quorum_possible || !awaits_node(health, is_connecting_or_unregistered)
+        })
+        .await;
     }
 
     /// For the CLI. Waits until `condition` holds for [`nodes`](Self::nodes), but for `limit` at most. The condition is checked whenever
@@ -281,6 +296,10 @@ fn may_come_back(node: &NodeStatus) -> bool {
 
 fn is_connecting(node: &NodeStatus) -> bool {
     node.state == NodeState::Connecting
+}
+
+fn is_connecting_or_unregistered(node: &NodeStatus) -> bool {
+    is_connecting(node) || node.left_out == Some(Fault::Unregistered)
 }
 
 /// Returns the time until a node grants locks. `None` if waiting alone will not achieve that.

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use common::{calls, info};
-use quorlock::testbed::{TestNode, Testbed};
+use futures_util::future::join_all;
+use quorlock::testbed::{Data, TestNode, Testbed};
 use tokio::process::Command;
 
 use crate::behind_proxies;
@@ -153,6 +154,28 @@ async fn awaited_slow_node_decides_outcome() {
 
 #[tokio::test]
 async fn slow_node_replaces_guarded_node_in_quorum() {
+    let limits = ["--guard-wait=1m", "--no-wait", "--wait=1ms", "--guard-wait=0s"];
+    join_all(limits.map(assert_slow_node_replaces_guarded_node)).await;
+}
+
+/// The connect timeout is far longer than the test's patience.
+#[tokio::test]
+async fn slow_node_is_not_awaited_beside_a_guarded_majority() {
+    let testbed = used_testbed(3).await;
+    for node in &testbed.nodes()[..2] {
+        node.restart(Data::Keep).await.unwrap();
+    }
+    testbed.nodes()[2].stop().unwrap();
+    let times = ["--no-wait", "--guard-window=1h", "--connect-timeout=10m"];
+    let output = finish(run(&testbed, &[&times[..], &["job", "--", "true"]].concat())).await;
+    let said = text(&output.stderr);
+    assert!(
+        output.status.code() == Some(69) && said.contains("restart guard"),
+        "{said}"
+    );
+}
+
+async fn assert_slow_node_replaces_guarded_node(limit: &str) {
     let testbed = Testbed::builder().nodes(3).start().await.unwrap();
     let init = finish(with(&testbed.urls(), &["init", "--yes"])).await;
     assert!(init.status.success(), "{}", text(&init.stderr));
@@ -169,7 +192,7 @@ async fn slow_node_replaces_guarded_node_in_quorum() {
     assert!(first.status.success(), "{}", text(&first.stderr));
     common::tell(emptied, &["FLUSHALL"]).await;
     slow.stop().unwrap();
-    let running = finish(guarded(&["--guard-wait", "1m", "job", "--", "true"]));
+    let running = finish(guarded(&[limit, "job", "--", "true"]));
     let late = async {
         eventually("the client has connected without the slow node", async || {
             common::tell(emptied, &["EXISTS", "quorlock:#views"])
@@ -185,6 +208,6 @@ async fn slow_node_replaces_guarded_node_in_quorum() {
     let said = text(&output.stderr);
     assert!(
         output.status.success() && !said.contains("restart guard"),
-        "{said}"
+        "{limit}: {said}"
     );
 }

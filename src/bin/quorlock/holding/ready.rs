@@ -39,7 +39,10 @@ pub(crate) async fn wait_out(
     report: &Report,
 ) -> Result<(), Failure> {
     let started = Instant::now();
-    redlock.wait_for_late_nodes(limit).await;
+    redlock.wait_for_needed_nodes().await;
+    redlock
+        .wait_for_late_nodes(limit.saturating_sub(started.elapsed()))
+        .await;
     let limit = limit.saturating_sub(started.elapsed());
     let Some(first) = remaining(redlock) else {
         return Ok(());
