@@ -154,8 +154,14 @@ async fn awaited_slow_node_decides_outcome() {
 
 #[tokio::test]
 async fn slow_node_replaces_guarded_node_in_quorum() {
-    let limits = ["--guard-wait=1m", "--no-wait", "--wait=1ms", "--guard-wait=0s"];
-    join_all(limits.map(assert_slow_node_replaces_guarded_node)).await;
+    let lines = [
+        "run --guard-wait=1m job -- true",
+        "run --guard-wait=0s job -- true",
+        "run --no-wait job -- true",
+        "acquire --wait=1ms job",
+        "wait --no-wait job",
+    ];
+    join_all(lines.map(assert_slow_node_replaces_guarded_node)).await;
 }
 
 /// The connect timeout is far longer than the test's patience.
@@ -173,41 +179,43 @@ async fn slow_node_is_not_awaited_beside_a_guarded_majority() {
         output.status.code() == Some(69) && said.contains("restart guard"),
         "{said}"
     );
+    let hung = testbed.nodes()[2].addr();
+    assert!(said.contains(&format!("{hung} is not connected")), "{said}");
 }
 
-async fn assert_slow_node_replaces_guarded_node(limit: &str) {
+async fn assert_slow_node_replaces_guarded_node(line: &str) {
     let testbed = Testbed::builder().nodes(3).start().await.unwrap();
     let init = finish(with(&testbed.urls(), &["init", "--yes"])).await;
     assert!(init.status.success(), "{}", text(&init.stderr));
     let [emptied, _, slow] = testbed.nodes() else {
         unreachable!()
     };
-    let guarded = |arguments: &[&str]| {
-        run(
-            &testbed,
-            &[&["--guard-window", "1h", "--connect-timeout", "1m"], arguments].concat(),
-        )
+    let guarded = |line: &str| {
+        let line = line.replacen(' ', " --guard-window=1h --connect-timeout=1m ", 1);
+        let mut command = with(&testbed.urls(), &Vec::from_iter(line.split(' ')));
+        command.env_remove("QUORLOCK_CONNECT_GRACE");
+        command
     };
-    let first = finish(guarded(&["job", "--", "true"])).await;
+    let first = finish(guarded("run first -- true")).await;
     assert!(first.status.success(), "{}", text(&first.stderr));
     common::tell(emptied, &["FLUSHALL"]).await;
     slow.stop().unwrap();
-    let running = finish(guarded(&[limit, "job", "--", "true"]));
+    let running = finish(guarded(line));
     let late = async {
         eventually("the client has connected without the slow node", async || {
-            common::tell(emptied, &["EXISTS", "quorlock:#views"])
+            common::tell(emptied, &["EXISTS", "quorlock:#node"])
                 .await
                 .as_int()
                 == Some(1)
         })
         .await;
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        tokio::time::sleep(Duration::from_millis(600)).await;
         slow.resume().unwrap();
     };
     let (output, ()) = tokio::join!(running, late);
     let said = text(&output.stderr);
     assert!(
         output.status.success() && !said.contains("restart guard"),
-        "{limit}: {said}"
+        "{line}: {said}"
     );
 }

@@ -19,6 +19,10 @@ pub(crate) async fn wait(arguments: WaitForRelease, report: &Report) -> Result<u
     let started = Instant::now();
     let builder = nodes::inspector(&arguments.inspected, Some(resource))?.connect_grace(CONNECT_GRACE);
     let redlock = nodes::connect_to_any(builder.fail_when_refused(arguments.no_wait)).await?;
+    // A single reading gets no second chance to ask a slow node.
+    if arguments.no_wait {
+        redlock.wait_for_needed_nodes().await;
+    }
     let request = redlock.lock(resource);
     let request = match arguments.wait {
         _ if arguments.no_wait => request.within(Duration::ZERO),

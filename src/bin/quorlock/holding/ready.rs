@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorlock::node::Fault;
+use quorlock::node::{Fault, NodeState};
 use quorlock::{NotReady, Redlock};
 use tokio::time::{Instant, sleep};
 
@@ -96,10 +96,16 @@ impl Drop for ClearCountdown<'_> {
 }
 
 fn too_long(redlock: &Redlock, resource: &str, remaining: Duration) -> Failure {
-    let message = format!(
+    let mut message = format!(
         "wait longer (--guard-wait): {resource:?} was not locked, because {}",
         cause(redlock, remaining)
     );
+    // With these nodes, the guard might not matter.
+    for node in redlock.nodes() {
+        if !matches!(node.state, NodeState::Up { .. }) {
+            message += &format!("; {} is not connected", node.name);
+        }
+    }
     Failure::new(exit::NO_QUORUM, message)
 }
 
