@@ -212,7 +212,9 @@ async fn a_server_that_loads_its_data_is_named() {
     let mut reloading = TcpStream::connect(world.node().direct_addr()).unwrap();
     reloading.write_all(b"DEBUG RELOAD\r\n").unwrap();
     eventually("the server loads its data", async || {
-        world.node().command(&["PING"]).await.unwrap().is_error()
+        // The server first saves the data, and answers nothing meanwhile.
+        let reply = world.node().command(&["PING"]).await;
+        reply.is_ok_and(|reply| reply.is_error())
     })
     .await;
     tokio::join!(world.refuses("Loading", &GET), world.gives("Loading"));
