@@ -279,15 +279,10 @@ async fn hung_connection_is_replaced_without_late_effects(path: Path) {
 async fn many_leases_leave_no_key_on_a_node_that_stalls_for_long() {
     let testbed = Testbed::start(3).await.unwrap();
     let (node, redlock) = (&testbed.nodes()[0], common::connect(&testbed).await);
-    let lock = |number: usize| {
-        redlock
-            .lock(number.to_string())
-            .ttl(Duration::from_secs(3))
-            .fencing(false)
-            .acquire()
-    };
-    // After a batch, the next requests are batched, too.
-    drop(join_all((100..200).map(lock)).await);
+    let lock_for = |number: usize, ttl| redlock.lock(number.to_string()).ttl(ttl).fencing(false).acquire();
+    let lock = |number| lock_for(number, Duration::from_secs(3));
+    // After a batch, the next requests are batched, too. This batch's keys must not expire on a busy machine.
+    drop(join_all((100..200).map(|number| lock_for(number, 10 * PATIENCE))).await);
     eventually("the keys are gone", async || keys(node).await == 0).await;
     node.stop().unwrap();
     let mut leases = join_all((0..100).map(lock)).await;
