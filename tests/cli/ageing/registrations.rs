@@ -1,7 +1,7 @@
 //! The size of the registrations follows the number of lists, not that of past clients (M4).
 
 use common::tell;
-use quorlock::testbed::TestNode;
+use quorlock::testbed::{TestNode, Testbed};
 
 use super::{pipeline, remains};
 use crate::support::{ends, holder, json};
@@ -28,8 +28,7 @@ async fn finished_pipelines_share_one_registration() {
     assert!(integer(node, "PTTL").await > 540_000);
 }
 
-#[tokio::test]
-async fn bloated_nodes_recover_with_one_node_down() {
+async fn bloated_with_one_node_down() -> Testbed {
     let testbed = testbed().await;
     let urls = testbed.urls();
     ends(&urls, "run --connect-grace=30s first -- true", 0).await;
@@ -37,31 +36,35 @@ async fn bloated_nodes_recover_with_one_node_down() {
         remains::ended_clients(node, 17_000).await;
     }
     testbed.nodes()[2].kill().await.unwrap();
+    testbed
+}
 
-    let mut holder = holder(&urls, "job").await;
-    ends(&urls, "run other -- true", 0).await;
+/// Asserts that the running nodes have few registrations, which last as long as before.
+async fn assert_merged(testbed: &Testbed) {
     for node in &testbed.nodes()[..2] {
         assert!(integer(node, "STRLEN").await < 2_000);
         assert!(integer(node, "PTTL").await > 22 * 3_600_000);
     }
+}
+
+#[tokio::test]
+async fn bloated_nodes_recover_with_one_node_down() {
+    let testbed = bloated_with_one_node_down().await;
+    let urls = testbed.urls();
+
+    let mut holder = holder(&urls, "job").await;
+    ends(&urls, "run other -- true", 0).await;
+    assert_merged(&testbed).await;
     holder.close_input();
     assert_eq!(holder.end().await.0, Some(0));
 }
 
 #[tokio::test]
 async fn an_observer_merges_bloated_registrations() {
-    let testbed = testbed().await;
+    let testbed = bloated_with_one_node_down().await;
     let urls = testbed.urls();
-    ends(&urls, "run --connect-grace=30s first -- true", 0).await;
-    for node in testbed.nodes() {
-        remains::ended_clients(node, 17_000).await;
-    }
-    testbed.nodes()[2].kill().await.unwrap();
     ends(&urls, "window --connect-timeout=1m", 0).await;
-    for node in &testbed.nodes()[..2] {
-        assert!(integer(node, "STRLEN").await < 2_000);
-        assert!(integer(node, "PTTL").await > 22 * 3_600_000);
-    }
+    assert_merged(&testbed).await;
 }
 
 #[tokio::test]
