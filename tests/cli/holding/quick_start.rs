@@ -209,6 +209,7 @@ async fn assert_slow_node_replaces_guarded_node(line: &str) {
                 == Some(1)
         })
         .await;
+        // The node must stay silent beyond the connect grace, whose end the tool does not report.
         tokio::time::sleep(Duration::from_millis(600)).await;
         slow.resume().unwrap();
     };

@@ -217,5 +217,6 @@ async fn a_server_that_loads_its_data_is_named() {
         reply.is_ok_and(|reply| reply.is_error())
     })
     .await;
-    tokio::join!(world.refuses("Loading", &GET), world.gives("Loading"));
+    let ((), given) = tokio::join!(world.refuses("Loading", &GET), world.given());
+    assert_eq!(given, "Loading");
 }
