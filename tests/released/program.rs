@@ -497,6 +497,7 @@ const _: () = { async fn f<'s>(a0: &'s quorlock::Redlock) -> std::result::Result
 const _: () = { async fn f<'s>(a0: &'s quorlock::Redlock) -> std::result::Result<(), quorlock::errors::InitError> { <quorlock::Redlock>::check_new(a0).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::Redlock) -> std::result::Result<(), quorlock::errors::InitError> { <quorlock::Redlock>::declare_new(a0).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::Redlock) -> std::result::Result<(), quorlock::errors::NotReady> { <quorlock::Redlock>::ready(a0).await } };
+const _: () = { async fn f<'s>(a0: &'s quorlock::Redlock) -> std::vec::Vec<quorlock::change::CopiedMarks> { <quorlock::Redlock>::copy_marks(a0).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::Redlock) { <quorlock::Redlock>::shutdown(a0).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::Redlock, a1: &quorlock::DetachedLease) -> std::result::Result<quorlock::Lease, quorlock::AttachError> { <quorlock::Redlock>::attach(a0, a1).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::Redlock, a1: &quorlock::DetachedLease) -> std::result::Result<quorlock::ReleaseOutcome, quorlock::ConfigError> { <quorlock::Redlock>::release_detached(a0, a1).await } };
@@ -954,6 +955,7 @@ const _: () = { fn f(a0: quorlock::RedlockBuilder, a1: std::time::Duration) -> q
 const _: () = { fn f(a0: quorlock::RedlockBuilder, a1: std::time::Duration) -> quorlock::RedlockBuilder { <quorlock::RedlockBuilder>::ttl(a0, a1) } };
 const _: () = { fn f(a0: quorlock::RedlockBuilder, a1: std::time::Duration) -> quorlock::RedlockBuilder { <quorlock::RedlockBuilder>::within(a0, a1) } };
 const _: () = { fn f(a0: quorlock::RedlockBuilder, a1: std::vec::Vec<std::sync::Arc<(dyn quorlock::node::Node)>>) -> std::result::Result<quorlock::Redlock, quorlock::ConnectError> { <quorlock::RedlockBuilder>::custom_nodes(a0, a1) } };
+const _: () = { fn f(a0: quorlock::RedlockBuilder, a1: usize) -> quorlock::RedlockBuilder { <quorlock::RedlockBuilder>::max_waiting_calls(a0, a1) } };
 const _: () = { fn f(a0: quorlock::change::Proposer, a1: bool) -> quorlock::change::Proposer { <quorlock::change::Proposer>::force(a0, a1) } };
 const _: () = { fn f(a0: quorlock::change::Proposer, a1: bool) -> quorlock::change::Proposer { <quorlock::change::Proposer>::pin(a0, a1) } };
 const _: () = { fn f(a0: quorlock::change::Proposer, a1: impl std::ops::Fn(quorlock::change::Step) + std::marker::Send + std::marker::Sync + 'static) -> quorlock::change::Proposer { <quorlock::change::Proposer>::on_step(a0, a1) } };
@@ -1000,6 +1002,9 @@ const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError
 const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError::OtherNodes { conflict: a, .. } = x { let _: &&std::sync::Arc<quorlock::node::ListConflict> = &a; } } };
 const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError::OtherNodes { resource: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
 const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError::OtherNodes { waited: a, .. } = x { let _: &&std::time::Duration = &a; } } };
+const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError::Overloaded { attempts: a, .. } = x { let _: &&u32 = &a; } } };
+const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError::Overloaded { resource: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
+const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError::Overloaded { waited: a, .. } = x { let _: &&std::time::Duration = &a; } } };
 const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError::ScopeLost { 0: a, .. } = x { let _: &&quorlock::Lost = &a; } } };
 const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError::TooLate { attempts: a, .. } = x { let _: &&u32 = &a; } } };
 const _: () = { fn f(x: &quorlock::AcquireError) { if let quorlock::AcquireError::TooLate { resource: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
@@ -1203,6 +1208,10 @@ const _: () = { fn f(x: &quorlock::change::ChangeError) { if let quorlock::chang
 const _: () = { fn f(x: &quorlock::change::ChangeError) { if let quorlock::change::ChangeError::Unavailable { node: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
 const _: () = { fn f(x: &quorlock::change::ChangeError) { if let quorlock::change::ChangeError::UnknownFormat { fault: a, .. } = x { let _: &&quorlock::node::Fault = &a; } } };
 const _: () = { fn f(x: &quorlock::change::ChangeError) { if let quorlock::change::ChangeError::UnknownFormat { node: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
+const _: () = { fn f(x: &quorlock::change::CopiedMarks) { if let quorlock::change::CopiedMarks { copied: a, .. } = x { let _: &&usize = &a; } } };
+const _: () = { fn f(x: &quorlock::change::CopiedMarks) { if let quorlock::change::CopiedMarks { fault: a, .. } = x { let _: &&std::option::Option<quorlock::node::Fault> = &a; } } };
+const _: () = { fn f(x: &quorlock::change::CopiedMarks) { if let quorlock::change::CopiedMarks { found: a, .. } = x { let _: &&usize = &a; } } };
+const _: () = { fn f(x: &quorlock::change::CopiedMarks) { if let quorlock::change::CopiedMarks { node: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
 const _: () = { fn f(x: &quorlock::change::Plan) { if let quorlock::change::Plan { guard_wait: a, .. } = x { let _: &&std::time::Duration = &a; } } };
 const _: () = { fn f(x: &quorlock::change::Plan) { if let quorlock::change::Plan { is_pinned: a, .. } = x { let _: &&bool = &a; } } };
 const _: () = { fn f(x: &quorlock::change::Plan) { if let quorlock::change::Plan { lease_wait: a, .. } = x { let _: &&std::time::Duration = &a; } } };
@@ -1289,6 +1298,7 @@ const _: () = { fn f(x: &quorlock::errors::WaitError) { if let quorlock::errors:
 const _: () = { fn f(x: &quorlock::errors::WaitError) { if let quorlock::errors::WaitError::Held { resource: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::WaitError) { if let quorlock::errors::WaitError::NoQuorum { faults: a, .. } = x { let _: &&std::vec::Vec<(std::sync::Arc<str>, quorlock::node::Fault)> = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::WaitError) { if let quorlock::errors::WaitError::NoQuorum { resource: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
+const _: () = { fn f(x: &quorlock::errors::WaitError) { if let quorlock::errors::WaitError::Overloaded { resource: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::WindowError) { if let quorlock::errors::WindowError::InUse { remaining: a, .. } = x { let _: &&std::time::Duration = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::WindowError) { if let quorlock::errors::WindowError::OtherList { list: a, .. } = x { let _: &&std::vec::Vec<std::sync::Arc<str>> = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::WindowError) { if let quorlock::errors::WindowError::OutOfBounds { window: a, .. } = x { let _: &&std::time::Duration = &a; } } };
@@ -1571,6 +1581,7 @@ const _: () = { fn f<'s>(a0: &'s quorlock::Redlock) -> std::vec::Vec<std::vec::V
 const _: () = { fn f<'s>(a0: &'s quorlock::Redlock) -> std::vec::Vec<std::vec::Vec<quorlock::inspecting::NodeStatus>> { <quorlock::Redlock>::partitions(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::Redlock) -> tokio::sync::watch::Receiver<std::sync::Arc<quorlock::change::AgreedView>> { <quorlock::Redlock>::watch_nodes(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::Redlock) { let _: &dyn Send = &<quorlock::Redlock>::check_new(a0); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::Redlock) { let _: &dyn Send = &<quorlock::Redlock>::copy_marks(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::Redlock) { let _: &dyn Send = &<quorlock::Redlock>::declare_new(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::Redlock) { let _: &dyn Send = &<quorlock::Redlock>::ready(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::Redlock) { let _: &dyn Send = &<quorlock::Redlock>::shutdown(a0); } };
