@@ -110,5 +110,23 @@ split_vote_since_0_2_4() {
     exits 69 quorlock run --no-restart-guard --no-wait --ttl 10s -E 0 job -- true
 }
 
+since_0_2_5() {
+    exits 0 quorlock run --once-for build-7 job -- true
+    exits 0 quorlock members copy-marks
+    exits 69 quorlock testbed --nodes 3 --dead 1 -- quorlock members copy-marks --connect-timeout 1s
+
+    # An empty prefix counts as not set, so the mark is found.
+    exits 0 env QUORLOCK_KEY_PREFIX= quorlock run --once-for build-7 job -- false
+    exits 0 quorlock run --nodes "$QUORLOCK_NODES?protocol=resp3" job -- true
+    exits 2 quorlock run --password-file ./no-such-file --connect-timeout 1s --no-wait job -- true
+}
+
+# The user must lack `+scan`.
+without_scan_since_0_2_5() {
+    exits 1 quorlock break --mark for:build-7 job
+    exits 0 quorlock run --once-for build-7 job -- true
+    exits 0 quorlock break --mark for:build-7 job
+}
+
 "$1"
 echo 'all is well'

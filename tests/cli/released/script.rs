@@ -4,7 +4,7 @@ use common::server::{shift, tampered};
 use quorlock::testbed::Testbed;
 
 use super::records;
-use crate::support::{finish, text, with_tool_on_path};
+use crate::support::{finish, on_all, text, with_tool_on_path};
 use crate::testbed;
 
 #[tokio::test]
@@ -44,6 +44,18 @@ async fn a_script_of_0_2_4_notices_a_split_vote() {
     common::tell(&testbed.nodes()[0], &["SET", "quorlock:job", "stale"]).await;
     testbed.nodes()[1].kill().await.unwrap();
     assert_script_works(testbed, "split_vote_since_0_2_4").await;
+}
+
+#[tokio::test]
+async fn a_script_of_0_2_5_works() {
+    assert_script_works(testbed().await, "since_0_2_5").await;
+}
+
+#[tokio::test]
+async fn a_script_of_0_2_5_works_without_scan() {
+    let testbed = testbed().await;
+    on_all(&testbed, &["ACL", "SETUSER", "default", "-scan"]).await;
+    assert_script_works(testbed, "without_scan_since_0_2_5").await;
 }
 
 async fn assert_script_works(testbed: Testbed, function: &str) {

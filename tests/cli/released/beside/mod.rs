@@ -3,19 +3,22 @@
 /// Makes a test of each function for each release since the named one.
 macro_rules! for_each_release {
     (since V0_2_0: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_0 V0_2_0, v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4);)*
+        $(for_each_release!($name: v0_2_0 V0_2_0, v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5);)*
     };
     (since V0_2_1: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4);)*
+        $(for_each_release!($name: v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5);)*
     };
     (since V0_2_2: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4);)*
+        $(for_each_release!($name: v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5);)*
     };
     (since V0_2_3: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_3 V0_2_3, v0_2_4 V0_2_4);)*
+        $(for_each_release!($name: v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5);)*
     };
     (since V0_2_4: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_4 V0_2_4);)*
+        $(for_each_release!($name: v0_2_4 V0_2_4, v0_2_5 V0_2_5);)*
+    };
+    (since V0_2_5: $($name:ident),* $(,)?) => {
+        $(for_each_release!($name: v0_2_5 V0_2_5);)*
     };
     ($name:ident: $($test:ident $release:ident),*) => {
         mod $name {$(
@@ -35,6 +38,7 @@ mod counters;
 mod since_0_2_1;
 mod since_0_2_3;
 mod since_0_2_4;
+mod since_0_2_5;
 
 use std::env;
 
@@ -60,6 +64,7 @@ enum Release {
     V0_2_2,
     V0_2_3,
     V0_2_4,
+    V0_2_5,
 }
 
 impl Release {
@@ -71,6 +76,7 @@ impl Release {
             Release::V0_2_2 => "QUORLOCK_TOOL_0_2_2",
             Release::V0_2_3 => "QUORLOCK_TOOL_0_2_3",
             Release::V0_2_4 => "QUORLOCK_TOOL_0_2_4",
+            Release::V0_2_5 => "QUORLOCK_TOOL_0_2_5",
         };
         env::var(variable).unwrap_or_else(|_| panic!("{variable} is not set: run `make compat`"))
     }

@@ -8,6 +8,7 @@ mod of_0_2_1;
 mod of_0_2_2;
 mod of_0_2_3;
 mod of_0_2_4;
+mod of_0_2_5;
 mod until_0_2_0;
 
 use std::fs;
