@@ -1,12 +1,12 @@
 //! The trial `regressions`: an old and a new tool meet the same situations. `docs/design/testing.md` has its settings.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 
 use super::answers::{Answer, HELD, Outcome, UNAVAILABLE};
+use super::settings::Settings;
 use super::situation::Situation;
 use super::stage::play;
 
@@ -97,22 +97,18 @@ async fn compare(old_tool: &str, new_tool: &str, situation: &Situation) -> Optio
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make trial NAME=regressions"]
 async fn the_new_tool_is_nowhere_worse_than_the_old() {
-    let old_tool = env::var("QUORLOCK_OLD_TOOL")
-        .expect("QUORLOCK_OLD_TOOL is not set: run `make trial NAME=regressions`");
-    let new_tool =
-        env::var("QUORLOCK_NEW_TOOL").unwrap_or_else(|_| env!("CARGO_BIN_EXE_quorlock").to_owned());
-    let seed = env::var("QUORLOCK_SEED").map_or(1, |seed| seed.parse().expect("QUORLOCK_SEED is no number"));
-    println!("old: {old_tool}\nnew: {new_tool}\nQUORLOCK_SEED={seed}");
-
-    let mut random = fastrand::Rng::with_seed(seed);
+    let settings = Settings::from_env();
+    let mut random = fastrand::Rng::with_seed(settings.seed);
     let mut situations = vec![
         Situation::two_sites(),
         Situation::stale_key_and_distant_node(),
         Situation::stale_key_and_node_down(),
     ];
     situations.extend((0..DRAWN_SITUATIONS).map(|_| Situation::draw(&mut random)));
+    let situations = settings.select(situations);
 
-    let comparisons = stream::iter(&situations).map(|situation| compare(&old_tool, &new_tool, situation));
+    let comparisons =
+        stream::iter(&situations).map(|situation| compare(&settings.old_tool, &settings.new_tool, situation));
     let reports: Vec<_> = comparisons.buffer_unordered(SITUATIONS_AT_ONCE).collect().await;
     let findings = Vec::from_iter(reports.into_iter().flatten());
     assert!(
