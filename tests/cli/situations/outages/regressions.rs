@@ -14,7 +14,8 @@ use super::stage::play;
 use super::threads::{on_own_thread, with_longest_stall};
 use crate::situations::settings::Settings;
 
-const SITUATIONS_AT_ONCE: usize = 16;
+/// Situations mostly wait. More at once would starve the callers on two cores, whose connections would then time out.
+const SITUATIONS_AT_ONCE: usize = 10;
 /// "Much slower" is twice the time and this much more, which the random pauses between reconnections do not explain.
 const TIME_MARGIN: Duration = Duration::from_secs(5);
 /// Proxies that stand still for longer add an outage of their own.
