@@ -10,7 +10,7 @@ use quorlock::testbed::{Data, Testbed};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{Running, finish, holder, text, with};
+use crate::support::{Running, eventually, finish, holder, on_all, text, with};
 use crate::testbed;
 
 /// Longer than any test, and ends in the year 2031.
@@ -290,4 +290,32 @@ async fn exactly_one_process_runs_per_period() {
             "{start} is said to be done: {times:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_signal_ends_the_retries_of_the_mark() {
+    let testbed = testbed().await;
+    let script = "echo started; read line; exit 0";
+    let options = ["run", "--json", PERIOD, "nightly", "--", "sh", "-c", script];
+    let mut running = Running::start(with(&testbed.urls(), &options));
+    assert_eq!(running.line().await, "started");
+    on_all(&testbed, &["CONFIG", "SET", "maxmemory", "1"]).await;
+    let calls = async || {
+        let stats = common::tell(&testbed.nodes()[0], &["INFO", "commandstats"]).await;
+        let (_, rest) = stats
+            .as_str()
+            .unwrap()
+            .split_once("cmdstat_evalsha:calls=")
+            .unwrap();
+        rest.split(',').next().unwrap().parse::<u32>().unwrap()
+    };
+    let before = calls().await;
+    running.close_input();
+    eventually("the write is repeated", async || calls().await >= before + 4).await;
+    running.signal(Signal::TERM);
+    let at_signal = calls().await;
+    running.event("not_marked").await;
+    // Ten seconds have room for fifty.
+    assert!(calls().await < at_signal + 10);
+    assert_eq!(running.end().await.0, Some(0));
 }

@@ -1,9 +1,9 @@
 //! Nodes with replicas, nodes that have become replicas, and Sentinel groups.
 
-use common::{info, tell};
+use common::{info, master_with_replica, tell};
 use quorlock::testbed::{TestNode, Testbed};
 
-use crate::support::{eventually, outcome};
+use crate::support::{Running, eventually, outcome, with};
 use crate::testbed;
 
 async fn follow(replica: &TestNode, master: &TestNode) {
@@ -44,6 +44,52 @@ async fn demoted_master_does_not_stop_runs() {
     );
     follow(second, first).await;
     assert!(ends(&urls, &run, 78).await.contains("it is a replica"));
+}
+
+#[tokio::test]
+async fn jobs_wait_for_the_master_while_the_address_leads_to_a_replica() {
+    let testbed = master_with_replica(Testbed::builder().proxies(true)).await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let urls = [master.url()];
+    let address = master.proxy().unwrap();
+    address.lead_to(replica.direct_addr());
+    let mut jobs = Vec::new();
+    for line in [
+        "run --wait forever job -- true",
+        "lead service -- true",
+        "acquire --wait 1h deploy",
+    ] {
+        let mut job = Running::start(with(&urls, &Vec::from_iter(line.split(' '))));
+        while !job.said().await.contains("found a replica at") {}
+        jobs.push(job);
+    }
+    address.lead_to(master.direct_addr());
+    for job in jobs {
+        let (code, said) = job.end().await;
+        assert_eq!(code, Some(0), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn single_attempts_and_operators_do_not_wait_for_a_master() {
+    let testbed = master_with_replica(Testbed::builder()).await;
+    let urls = [testbed.nodes()[1].url()];
+    for line in [
+        "run -n job -- true",
+        "run -n --connect-timeout 2m job -- true",
+        "status",
+        "doctor",
+        "window",
+    ] {
+        let (code, said) = outcome(&urls, &Vec::from_iter(line.split(' '))).await;
+        assert_ne!(code, 0, "{line}: {said}");
+        assert!(
+            said.contains("it is a replica") && !said.contains("waiting"),
+            "{line}: {said}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use quorlock::node::NodeState;
 use quorlock::testbed::Testbed;
 use quorlock::{NodeConfig, Redlock, TlsOptions};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::forwarded::tls_port;
 use super::{Encrypted, server};
@@ -22,6 +23,8 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 /// What a forwarder does with new connections, and what it has seen of them.
 #[derive(Default)]
 struct Door {
+    /// The distance of the server behind the forwarder.
+    round_trip: Duration,
     is_busy: watch::Sender<bool>,
     loses_next_handshake: AtomicBool,
     handshakes: AtomicUsize,
@@ -38,6 +41,8 @@ impl Door {
         } else {
             self.plain_text_checks.fetch_add(1, SeqCst);
         }
+        // The forwarder connects to the server first.
+        sleep(self.round_trip * 3 / 2).await;
         self.is_busy
             .subscribe()
             .wait_for(|is_busy| !is_busy)
@@ -51,16 +56,18 @@ async fn connect_through(door: &Arc<Door>, connect_timeout: Duration) -> (Encryp
     let port = tls_port(&servers.testbed.nodes()[0]);
     let door = door.clone();
     let filters = move || {
+        let round_trip = door.round_trip;
+        let replies = move |arrived: &mut Vec<u8>| Some(unchanged(arrived)?.after(sleep(round_trip / 2)));
         let mut door = Some(door.clone());
         let requests = move |arrived: &mut Vec<u8>| {
             let first_byte = arrived[0];
             let chunk = unchanged(arrived)?;
             Some(match door.take() {
                 Some(door) => chunk.after(door.admit(first_byte)),
-                None => chunk,
+                None => chunk.after(sleep(round_trip / 2)),
             })
         };
-        (requests, unchanged)
+        (requests, replies)
     };
     let forwarder = Forwarder::start(([127, 0, 0, 1], port).into(), filters).await;
     let url = servers.urls()[0].replace(&port.to_string(), &forwarder.addr().port().to_string());
@@ -104,7 +111,19 @@ async fn slow_replies_share_one_replacement() {
 
 #[tokio::test]
 async fn lost_handshake_is_repeated_before_the_connect_timeout() {
-    let door = Arc::<Door>::default();
+    assert_lost_handshake_is_repeated(Duration::ZERO).await;
+}
+
+#[tokio::test]
+async fn lost_handshake_is_repeated_with_a_distant_server_behind_a_near_proxy() {
+    assert_lost_handshake_is_repeated(Duration::from_millis(150)).await;
+}
+
+async fn assert_lost_handshake_is_repeated(round_trip: Duration) {
+    let door = Arc::new(Door {
+        round_trip,
+        ..Door::default()
+    });
     let (servers, redlock) = connect_through(&door, 10 * PATIENCE).await;
     redlock.ready().await.unwrap();
     door.loses_next_handshake.store(true, SeqCst);

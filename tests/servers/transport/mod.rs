@@ -8,6 +8,7 @@ mod faults;
 mod late;
 mod lazy;
 mod metrics;
+mod moved;
 mod opening;
 mod replicas;
 mod requests;

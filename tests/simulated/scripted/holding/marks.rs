@@ -1,26 +1,158 @@
 //! Tests of how long a lease waits for the nodes' completion marks.
 
-use quorlock::simulation::{Action, Reply};
-use quorlock::{DoneMark, Occurrence, Standing};
+use std::num::NonZeroU8;
+use std::time::Duration;
 
-use crate::scripted::nodes::{Plan, at_once, ms, redlock, scripted_nodes, seeded, yes};
+use quorlock::simulation::{Action, Fault, Reply};
+use quorlock::{DoneMark, Occurrence, Redlock, RunError, Standing};
+use tokio::time::{Instant, sleep};
+
+use crate::scripted::nodes::{Answer, Plan, at_once, ms, redlock, scripted_nodes, seeded, yes};
+
+const DONE: Reply = Reply::Mark {
+    mark: Some(DoneMark {
+        end_ms: 999,
+        length_ms: 3_600_000,
+    }),
+};
+const LASTING: Duration = ms(3_600_000);
+
+fn monday() -> Occurrence {
+    Occurrence::named("monday", ms(3_600_000)).unwrap()
+}
+
+fn down() -> Answer {
+    Err(Fault::Disconnected {
+        reason: "Connection refused".into(),
+    })
+}
+
+fn is_read(action: Action) -> bool {
+    matches!(action, Action::Mark { set: None })
+}
+
+fn is_write(action: Action) -> bool {
+    matches!(action, Action::Mark { set: Some(_) })
+}
+
+/// Returns a client whose nodes give this answer to some requests for a time.
+fn answered(is_affected: fn(Action) -> bool, answer: Answer, time: Duration) -> Redlock {
+    let end = Instant::now() + time;
+    let nodes = scripted_nodes(3, move |_, action| {
+        if is_affected(action) && Instant::now() < end {
+            return at_once(answer.clone());
+        }
+        at_once(Ok(yes(action)))
+    });
+    redlock(&nodes, seeded())
+}
+
+/// Returns how the job has ended, and after how many whole seconds.
+async fn run_job(redlock: &Redlock, occurrence: Occurrence) -> (&'static str, u64) {
+    let started = Instant::now();
+    let job = redlock
+        .lock("job")
+        .run_once(occurrence, async |_| Ok::<_, RunError>(()));
+    let end = match job.await {
+        Ok(Some(())) => "ran",
+        Ok(None) => "skipped",
+        Err(error) => error.kind(),
+    };
+    (end, started.elapsed().as_secs())
+}
 
 #[tokio::test(start_paused = true)]
 async fn only_mark_on_slow_node_is_awaited() {
-    let monday = Occurrence::named("monday", ms(3_600_000)).unwrap();
-    let mark = Some(DoneMark {
-        end_ms: 999,
-        length_ms: 3_600_000,
-    });
     // After a second, a quorum is enough.
     for (delay, is_found) in [(600, true), (990, true), (1_010, false)] {
         let nodes = scripted_nodes(3, move |node, action| match (node, action) {
-            (2, Action::Mark { set: None }) => Plan::Answer(ms(delay), Ok(Reply::Mark { mark })),
+            (2, Action::Mark { set: None }) => Plan::Answer(ms(delay), Ok(DONE)),
             _ => at_once(Ok(yes(action))),
         });
         let redlock = redlock(&nodes, seeded());
         let lease = redlock.lock("job").acquire().await.unwrap();
-        let standing = lease.begin(&monday).await.unwrap();
+        let standing = lease.begin(&monday()).await.unwrap();
         assert_eq!(standing == Standing::Done, is_found, "{delay} ms: {standing:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_outage_only_delays_the_read_and_the_write() {
+    for is_affected in [is_read, is_write] {
+        let redlock = answered(is_affected, down(), ms(5_000));
+        assert_eq!(run_job(&redlock, monday()).await, ("ran", 5));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_end_after_ten_seconds() {
+    let redlock = answered(is_read, down(), LASTING);
+    assert_eq!(run_job(&redlock, monday()).await, ("period_unknown", 10));
+    let redlock = answered(is_write, down(), LASTING);
+    assert_eq!(run_job(&redlock, monday()).await, ("not_marked", 10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_count_of_attempts_is_never_repeated() {
+    let once = || monday().attempts(NonZeroU8::MIN);
+    let redlock = answered(is_write, down(), ms(100));
+    assert_eq!(run_job(&redlock, once()).await, ("period_unknown", 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_key_or_permission_is_reported_at_once() {
+    let redlock = answered(is_read, Err(Fault::NoPermission { needs: "+get" }), LASTING);
+    assert_eq!(run_job(&redlock, monday()).await, ("period_unknown", 0));
+    let redlock = answered(is_write, Ok(Reply::Missing), LASTING);
+    assert_eq!(run_job(&redlock, monday()).await, ("not_marked", 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_skipped_job_does_not_wait_to_copy_its_mark() {
+    let nodes = scripted_nodes(3, |node, action| match action {
+        _ if is_read(action) && node == 0 => at_once(Ok(DONE)),
+        _ if is_write(action) => at_once(down()),
+        _ => at_once(Ok(yes(action))),
+    });
+    assert_eq!(
+        run_job(&redlock(&nodes, seeded()), monday()).await,
+        ("skipped", 0)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_single_steps_are_not_repeated() {
+    let redlock = answered(|action| is_read(action) || is_write(action), down(), ms(100));
+    let lease = redlock.lock("job").await.unwrap();
+    let day = quorlock::Period::containing(std::time::SystemTime::now(), ms(86_400_000)).unwrap();
+    assert!(lease.begin(&monday()).await.is_err());
+    assert!(lease.finish(&monday()).await.is_err());
+    assert!(lease.mark_done(day).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_keeps_its_limit_and_lets_the_mark_be_set() {
+    let redlock = answered(is_write, down(), ms(5_000));
+    let shut_down = async {
+        sleep(ms(100)).await;
+        let started = Instant::now();
+        assert!(redlock.drain(ms(1_000)).await.is_err());
+        redlock.shutdown_within(ms(1_000)).await;
+        assert!(started.elapsed() <= ms(2_000));
+        redlock.drain(ms(30_000)).await.unwrap();
+    };
+    assert_eq!(tokio::join!(run_job(&redlock, monday()), shut_down).0, ("ran", 5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_ends_the_retries_of_a_job_that_has_not_begun() {
+    let redlock = answered(is_read, down(), ms(5_000));
+    let drain = async {
+        sleep(ms(100)).await;
+        redlock.drain(ms(1_000)).await.unwrap();
+    };
+    assert_eq!(
+        tokio::join!(run_job(&redlock, monday()), drain).0,
+        ("period_unknown", 0)
+    );
 }

@@ -1,0 +1,123 @@
+//! A node's address moves while the client connects (R1), or while its connection is silent (T12).
+
+use std::time::Duration;
+
+use common::forwarder::listen_apart;
+use common::{PATIENCE, eventually, master_with_replica, tell, unguarded};
+use quorlock::node::{Fault, NodeState, Unfit};
+use quorlock::testbed::{TestNode, Testbed};
+use quorlock::{ConnectError, Redlock};
+use tokio::io::copy_bidirectional;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::{is_up, testbed};
+
+const REPLICA: NodeState = NodeState::Down(Fault::Unfit(Unfit::Replica));
+
+async fn until_down(redlock: &Redlock) {
+    eventually("the node is down", async || !is_up(redlock, 0)).await;
+}
+
+async fn has_client(node: &TestNode) -> bool {
+    let list = tell(node, &["CLIENT", "LIST"]).await;
+    list.as_str().unwrap().contains("name=quorlock")
+}
+
+#[tokio::test]
+async fn silent_connection_is_closed_once_the_address_leads_to_a_replica() {
+    let testbed = master_with_replica(Testbed::builder().proxies(true)).await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let redlock = unguarded([master.url()]).connect().await.unwrap();
+    assert!(has_client(master).await);
+    master.proxy().unwrap().lead_to(replica.direct_addr());
+    master.stop().unwrap();
+    until_down(&redlock).await;
+    master.resume().unwrap();
+    eventually("the client has left the old master", async || {
+        !has_client(master).await
+    })
+    .await;
+    assert!(!is_up(&redlock, 0));
+}
+
+#[tokio::test]
+async fn silent_connection_is_closed_once_the_address_refuses_connections() {
+    let testbed = testbed(1, false).await;
+    let node = &testbed.nodes()[0];
+    let listener = listen_apart().await;
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    let mut server = TcpStream::connect(node.addr()).await.unwrap();
+    tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await.unwrap();
+        drop(listener);
+        copy_bidirectional(&mut client, &mut server).await
+    });
+    let redlock = unguarded([url]).connect().await.unwrap();
+    assert!(has_client(node).await);
+    node.stop().unwrap();
+    until_down(&redlock).await;
+    node.resume().unwrap();
+    eventually("the client has left the server", async || !has_client(node).await).await;
+    assert!(!is_up(&redlock, 0));
+}
+
+#[tokio::test]
+async fn silent_connection_is_resumed_at_maxclients() {
+    let testbed = testbed(1, true).await;
+    let node = &testbed.nodes()[0];
+    let redlock = common::connect(&testbed).await;
+    let mut operator = common::open(&node.direct_url()).await.unwrap();
+    let mut send = async |words: &[&str]| {
+        redis::Cmd::new()
+            .arg(words)
+            .exec_async(&mut operator)
+            .await
+            .unwrap()
+    };
+    send(&["CONFIG", "SET", "maxclients", "2"]).await;
+    // The server still rejects new connections during the pause.
+    send(&["CLIENT", "PAUSE", "600000", "WRITE"]).await;
+    until_down(&redlock).await;
+    send(&["CLIENT", "UNPAUSE"]).await;
+    eventually("the node is up again", async || is_up(&redlock, 0)).await;
+}
+
+#[tokio::test]
+async fn connect_waits_until_the_address_leads_to_the_master() {
+    let testbed = master_with_replica(Testbed::builder().proxies(true)).await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let address = master.proxy().unwrap();
+    address.lead_to(replica.direct_addr());
+    let connecting = tokio::spawn(unguarded([master.url()]).connect());
+    eventually("the client has met the replica", async || {
+        common::read_info(replica, "commandstats")
+            .await
+            .contains("cmdstat_client")
+    })
+    .await;
+    address.lead_to(master.direct_addr());
+    let redlock = connecting.await.unwrap().unwrap();
+    let _lease = redlock.lock("job").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_lasting_replica_is_an_error_at_the_limit_and_delays_no_lazy_client() {
+    let testbed = master_with_replica(Testbed::builder()).await;
+    let builder = || unguarded([testbed.nodes()[1].url()]);
+    let error = builder()
+        .connect_timeout(Duration::from_secs(5))
+        .connect()
+        .await
+        .unwrap_err();
+    assert!(matches!(error, ConnectError::Misconfigured(_)), "{error}");
+
+    let lazy = builder().connect_timeout(10 * PATIENCE).connect_lazy().unwrap();
+    let attempt = timeout(PATIENCE, lazy.lock("job").try_acquire()).await;
+    assert_eq!(attempt.unwrap().unwrap_err().kind(), "no_quorum");
+    assert_eq!(lazy.nodes()[0].state, REPLICA);
+}
