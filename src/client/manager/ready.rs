@@ -289,8 +289,7 @@ fn may_come_back(node: &NodeStatus) -> bool {
     match &node.state {
         NodeState::Up { .. } => false,
         NodeState::Connecting => true,
-        NodeState::Down(Fault::Unfit(unfit)) => unfit.is_passing(),
-        NodeState::Down(fault) => !fault.needs_reconfiguration(),
+        NodeState::Down(fault) => fault.may_pass(),
     }
 }
 

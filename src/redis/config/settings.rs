@@ -15,6 +15,8 @@ pub(crate) struct Settings {
     pub(crate) timeout: Duration,
     /// How long to wait for the first quorum of nodes, if that is longer than `timeout`.
     pub(crate) connect_within: Duration,
+    /// How long after the start a standalone address that leads to a replica counts as an outage, and not as an error.
+    pub(crate) master_within: Duration,
     /// Whether to stop waiting for a quorum as soon as too many nodes have refused the TCP connection.
     pub(crate) fails_when_refused: bool,
     /// Grace period for the remaining nodes to connect, once a quorum is connected.

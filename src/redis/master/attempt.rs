@@ -56,7 +56,7 @@ impl Attempts {
         let endpoint = self.endpoint.clone();
         let opening =
             async move { Link::open_without_timeout(&endpoint, previous.as_deref(), rejected).await };
-        let handshakes = Handshakes::default();
+        let handshakes = Handshakes::new(self.endpoint.time.shortest_round_trip());
         self.running = Some(Attempt {
             opening: handshakes.track(self.endpoint.progress.track(opening)).boxed(),
             handshakes,

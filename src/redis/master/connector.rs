@@ -172,6 +172,7 @@ impl RedisConnector {
             was_full: false.into(),
             last_used: Mutex::default(),
             last_server: Mutex::default(),
+            signs_of_move: ChangeCount::default(),
             has_clock_lead: Default::default(),
             lacks_cluster_info: Default::default(),
             client_name,

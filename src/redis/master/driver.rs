@@ -46,6 +46,8 @@ struct Socket {
     link: Arc<Link>,
     reader: Reader,
     credentials_expire: bool,
+    /// The count of the endpoint's `signs_of_move` when this connection was put to use.
+    moves_before: u64,
     /// Renews the connection's credentials, and completes with a new connection if the node's address changes.
     upkeep: BoxFuture<'static, Opened>,
 }
@@ -178,6 +180,7 @@ impl Driver {
             link,
             reader,
             credentials_expire: opened.valid_for.is_some(),
+            moves_before: self.node.endpoint.signs_of_move.count(),
             upkeep: upkeep.boxed(),
         }
     }
@@ -206,7 +209,7 @@ impl Driver {
         }
     }
 
-    /// Closes the connection, unless it is only silent.
+    /// Closes the connection, unless it is only silent, and its server still seems to be at the address (T12).
     fn give_up(&mut self, socket: Socket) {
         let Some(silent) = self.node.pipeline.take_silent() else {
             // The server may have changed since that attempt began.
@@ -217,11 +220,19 @@ impl Driver {
             link,
             reader,
             credentials_expire,
+            moves_before,
             ..
         } = socket;
         self.silent = Some(Box::pin(async move {
-            let connection = silent.catch_up(reader).await?;
-            link.resume(&endpoint, connection, credentials_expire).await
+            let resumed = async {
+                let connection = silent.catch_up(reader).await?;
+                link.resume(&endpoint, connection, credentials_expire).await
+            };
+            tokio::select! {
+                biased;
+                _ = endpoint.signs_of_move.after(moves_before) => Err(Fault::server_changed()),
+                outcome = resumed => outcome,
+            }
         }));
     }
 

@@ -162,11 +162,17 @@ impl Addresses {
         Ok(Some(chosen))
     }
 
+    /// Returns the address of the last working connection.
+    pub(crate) fn last_used(&self) -> Option<SocketAddr> {
+        *lock(&self.last_used)
+    }
+
     /// Resolves the host name, and chooses one of its addresses. If the look-up fails or outlasts `patience`, falls back on the address
     /// of the last working connection, unless the name is known to have left that address.
     pub(crate) async fn resolve(&self, patience: Duration) -> Result<Choice, Fault> {
-        let last_used = *lock(&self.last_used);
-        let last_used = last_used.filter(|address| lock(&self.last_found).contains(address));
+        let last_used = self
+            .last_used()
+            .filter(|address| lock(&self.last_found).contains(address));
         match (self.find_within(last_used.map(|_| patience)).await, last_used) {
             (Ok(found), _) => Ok(Choice {
                 peer: self.choose(found).await?,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::node::{Fault, Unfit};
 use crate::options::literal;
+use crate::protocol::node::fault::CONNECTION_REFUSED;
 use crate::sys::mutex::lock;
 
 /// An unclassified error reply is truncated to this many characters.
@@ -113,6 +114,10 @@ pub(crate) fn from_io(error: &io::Error) -> Fault {
         return Fault::Tls {
             reason: reason.into(),
         };
+    }
+    if error.kind() == io::ErrorKind::ConnectionRefused {
+        // Windows has other words for it.
+        return Fault::connection_lost(CONNECTION_REFUSED);
     }
     // Strip the suffix of the operating system's message, such as "(os error 104)".
     let text = error.to_string();

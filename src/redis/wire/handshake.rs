@@ -6,6 +6,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -20,49 +21,67 @@ tokio::task_local! {
 
 /// The servers with which an attempt has begun a handshake. Clones share the list.
 #[derive(Clone, Default)]
-pub(crate) struct Handshakes(Arc<Mutex<Vec<SocketAddr>>>);
+pub(crate) struct Handshakes {
+    servers: Arc<Mutex<Vec<SocketAddr>>>,
+    /// The shortest round trip that the node has had, or zero. Opening a TCP connection shows only the distance of a proxy.
+    round_trip: Duration,
+}
 
 impl Handshakes {
+    pub(crate) fn new(round_trip: Option<Duration>) -> Handshakes {
+        Handshakes {
+            servers: Arc::default(),
+            round_trip: round_trip.unwrap_or_default(),
+        }
+    }
+
     /// Runs `attempt`, and records the handshakes that it begins.
     pub(crate) fn track<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
         HANDSHAKES.scope(self.clone(), Box::pin(attempt))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.0).is_empty()
+        lock(&self.servers).is_empty()
     }
 
     fn find(&self, peer: Option<SocketAddr>) -> Option<SocketAddr> {
         let is_wanted = |server: &SocketAddr| peer.is_none_or(|peer| peer == *server);
-        lock(&self.0).iter().copied().find(is_wanted)
+        lock(&self.servers).iter().copied().find(is_wanted)
     }
 }
 
 /// Records that the calling attempt begins a handshake. Does nothing outside of [`Handshakes::track`].
 pub(crate) fn begin(server: SocketAddr) {
-    let _ = HANDSHAKES.try_with(|handshakes| lock(&handshakes.0).push(server));
+    let _ = HANDSHAKES.try_with(|handshakes| lock(&handshakes.servers).push(server));
 }
 
 /// Returns whether the calling attempt may dial `peer` again (`None`: the same server as before). A refusal takes until the next check
 /// is due.
 pub(super) async fn may_dial_again(peer: Option<SocketAddr>) -> bool {
-    let Ok(Some(server)) = HANDSHAKES.try_with(|handshakes| handshakes.find(peer)) else {
+    let Ok(handshakes) = HANDSHAKES.try_with(Handshakes::clone) else {
+        return true;
+    };
+    let Some(server) = handshakes.find(peer) else {
         return true;
     };
     let next_check = Instant::now() + BUSY_CHECK_INTERVAL;
-    // An idle server would have answered the handshake, so that connection has died.
-    if let Ok(Ok(true)) = timeout_at(next_check, is_idle(server)).await {
-        return true;
+    match timeout_at(next_check, is_idle(server, handshakes.round_trip)).await {
+        // An idle server would have answered the handshake, so that connection has died.
+        Ok(Ok(true)) => true,
+        // A dial that is refused costs the server nothing, and shows that the server has left the address (T12).
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => true,
+        _ => {
+            sleep_until(next_check).await;
+            false
+        }
     }
-    sleep_until(next_check).await;
-    false
 }
 
 /// Returns whether a TLS server rejects plain text at once, which takes no cryptography.
-async fn is_idle(server: SocketAddr) -> io::Result<bool> {
+async fn is_idle(server: SocketAddr, known_round_trip: Duration) -> io::Result<bool> {
     let started = Instant::now();
     let mut stream = TcpStream::connect(server).await?;
-    let round_trip = started.elapsed();
+    let round_trip = started.elapsed().max(known_round_trip);
     stream.write_all(b"PING\r\n").await?;
     let rejection = timeout(2 * round_trip + IDLE_SERVER_DELAY, stream.read_u8()).await;
     Ok(rejection.is_ok())

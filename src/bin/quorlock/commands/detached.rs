@@ -291,7 +291,9 @@ fn lease_lost(what: &str) -> Failure {
 
 /// Returns a client builder for the nodes that store the handle's lock.
 fn builder(arguments: &Handle, handle: &DetachedLease) -> Result<RedlockBuilder, Failure> {
-    let mut builder = nodes::builder_for(&arguments.existing)?.for_resources([handle.resource()]);
+    let mut builder = nodes::builder_for(&arguments.existing)?
+        .for_resources([handle.resource()])
+        .master_within(None);
     if let Some(window) = arguments.guard_window {
         builder = builder.guard_window(window);
     }

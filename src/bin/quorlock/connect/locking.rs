@@ -38,9 +38,14 @@ pub(crate) fn builder(
         Wait::Within(limit) => limit,
         Wait::Forever => builder.outage_limit(lock.times.ttl),
     };
+    let master_within = match wait(lock).wait {
+        None => Duration::ZERO,
+        Some(wait) => wait.limit().max(nodes.connect_timeout),
+    };
     let builder = builder
         .for_resources([resource])
         .connect_within(tolerated_outage)
+        .master_within(Some(master_within))
         .fail_when_refused(fails_when_refused(lock))
         .name(lock.name.clone().unwrap_or(name))
         .fencing(!lock.no_fencing)

@@ -127,6 +127,8 @@ pub(crate) fn builder_of(nodes: &Nodes, configs: Vec<NodeConfig>) -> RedlockBuil
     builder
         .follow_changes(nodes.follow_changes)
         .connect_timeout(nodes.connect_timeout)
+        // An operator wants to hear of a replica at once. Only the commands of a job wait for a master.
+        .master_within(Some(Duration::ZERO))
 }
 
 /// Parses node URLs, and applies the options for TLS, addresses, replica acknowledgements and passwords to each node.

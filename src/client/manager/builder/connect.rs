@@ -47,6 +47,9 @@ impl RedlockBuilder {
     /// get 2.5 s to report a conflicting list, within the timeout. On a cluster, [each partition](Self::for_resources)
     /// needs a quorum.
     ///
+    /// During a fail-over, a standalone address may lead to a replica. If the quorum needs that node, the call logs a warning, and waits
+    /// for a master [as for a node that is down](Self::connect_within), but for a minute at most.
+    ///
     /// # Errors
     /// * [`ConnectError::Config`]: a setting or URL is invalid.
     /// * [`ConnectError::Misconfigured`]: a node may not vote; it is the same server as another, for instance.
@@ -100,6 +103,7 @@ impl RedlockBuilder {
     pub fn connect_lazy(self) -> Result<Redlock, ConnectError> {
         let (redlock, quorum) = self
             .connect_within(Duration::ZERO)
+            .master_within(Some(Duration::ZERO))
             .fail_when_refused(true)
             .start()?;
         let context = &redlock.inner.context;
@@ -235,6 +239,7 @@ impl RedlockBuilder {
             prefix: (*self.prefix).into(),
             timeout,
             connect_within: self.connect_within.min(MAX_TTL),
+            master_within: self.master_within.unwrap_or(self.connect_within.max(timeout)),
             fails_when_refused: self.fails_when_refused,
             grace: self.connect_grace.min(timeout),
             rules: Rules {

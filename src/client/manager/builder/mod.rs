@@ -4,6 +4,7 @@
 //! * `connect.rs`: validates the settings, and creates the client.
 //! * `dialler.rs`: opens the connections to one partition's nodes.
 //! * `quorum_wait.rs`: waits until a quorum of them is connected.
+//! * `replicas.rs`: tells a replica from an address with several servers.
 //! * `guard_choice.rs`: decides from the builder and the URLs whether the restart guard is on.
 //! * `environment.rs`: reads the `QUORLOCK_*` environment variables.
 //! * `successor.rs`: renews the leases that outlast the runtime.
@@ -18,6 +19,7 @@ mod connect;
 mod dialler;
 mod guard_choice;
 mod quorum_wait;
+mod replicas;
 mod successor;
 pub mod typed;
 pub(crate) mod url_list;
@@ -62,6 +64,8 @@ pub struct RedlockBuilder {
     pub(crate) prefix: String,
     pub(crate) connect_timeout: Duration,
     connect_within: Duration,
+    /// `None` stands for the limit of `connect`.
+    master_within: Option<Duration>,
     /// The password files that `from_env` found and that the nodes need, with their variables.
     password_files: Vec<(&'static str, std::path::PathBuf)>,
     fails_when_refused: bool,
@@ -152,6 +156,7 @@ impl RedlockBuilder {
             prefix: "quorlock:".to_owned(),
             connect_timeout: Duration::from_secs(5),
             connect_within: Duration::ZERO,
+            master_within: None,
             password_files: Vec::new(),
             fails_when_refused: false,
             connect_grace: Duration::from_millis(250),
@@ -308,6 +313,14 @@ impl RedlockBuilder {
     /// lock's key only with the first [renewal](crate::LeaseHandle::extend).
     pub fn connect_grace(mut self, grace: Duration) -> Self {
         self.connect_grace = grace;
+        self
+    }
+
+    /// For the CLI. Sets the limit within which [`connect`](Self::connect) waits for a master while an address leads to a replica.
+    /// `None`, the default, stands for the limit of `connect`.
+    #[doc(hidden)]
+    pub fn master_within(mut self, limit: Option<Duration>) -> Self {
+        self.master_within = limit;
         self
     }
 

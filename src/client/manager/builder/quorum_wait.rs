@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{FutureExt, join_all};
 use tokio::time::Instant;
 
+use super::replicas::{several_servers, several_servers_twice};
 use crate::error::ConnectError;
-use crate::node::votes::{NodeVote, Votes};
+use crate::node::votes::{NodeVote, Votes, short};
 use crate::node::{Fault, ListConflict, NodeState, Unfit};
 use crate::protocol::quorum::quorum;
-use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MAX_TIMER_DELAY};
+use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MAX_TIMER_DELAY, MAX_WAIT_FOR_MASTER};
 use crate::redis::{Participation, RedisConnector, Settings};
 use crate::request::health::{self, Health};
 use crate::request::{NodeHealth, NodeSet, Nodes};
@@ -34,7 +34,8 @@ pub(super) async fn wait_for_quorum(
         started,
         deadline: started + settings.timeout,
         grace_deadline: None,
-        outlasts_fail_over: set.fails_over && !settings.connect_within.is_zero(),
+        master_deadline: None,
+        fails_over: set.fails_over,
     };
     // `connect` does not wait for the restart guard, hence zero. `Some` still makes it wait for the short check, on the first use
     // of a node list, that no other client uses these servers with a different list.
@@ -44,41 +45,27 @@ pub(super) async fn wait_for_quorum(
         let health = Health::of(set, nodes, guard);
         match wait.check(&health) {
             Some(Err(ConnectError::Misconfigured(votes))) => {
-                return Err(ConnectError::Misconfigured(explain_replicas(nodes, votes).await));
+                let Some(limit) = wait.begin_wait_for_master(&health) else {
+                    let explained = several_servers(nodes, &votes).await;
+                    return Err(ConnectError::Misconfigured(explained.unwrap_or(votes)));
+                };
+                if let Some(explained) = several_servers_twice(nodes, &votes, limit, runtime).await {
+                    return Err(ConnectError::Misconfigured(explained));
+                }
+                continue;
             }
             Some(outcome) => return outcome,
             None => {}
         }
-        let limit = wait.next_deadline().saturating_duration_since(Instant::now());
+        let limit = wait.next_check().saturating_duration_since(Instant::now());
         let due = Instant::now() + limit;
         health::outdated(runtime, vec![health], limit).await;
         if due.elapsed() > MAX_TIMER_DELAY && !was_frozen {
             // The nodes have not had their time. Only once, so that the wait ends in a process that keeps freezing.
             was_frozen = true;
-            wait.deadline = Instant::now() + settings.timeout;
+            wait.deadline = wait.deadline.max(Instant::now() + settings.timeout);
         }
     }
-}
-
-/// Names the real cause for each node whose address has led to a replica, but leads to other servers, too (R1).
-async fn explain_replicas(nodes: &Nodes, mut votes: Votes) -> Votes {
-    let mut checks = Vec::new();
-    for (number, vote) in votes.iter().enumerate() {
-        if vote.fault() == Some(&Fault::Unfit(Unfit::Replica)) {
-            checks.push(
-                nodes[number]
-                    .admin()
-                    .check_address()
-                    .map(move |checked| (number, checked)),
-            );
-        }
-    }
-    for (number, checked) in join_all(checks).await {
-        if let Err(several @ Fault::Unfit(_)) = checked {
-            votes.replace_answer(number, Err(several));
-        }
-    }
-    votes
 }
 
 /// Returns the error for a node set in which no quorum is up at present.
@@ -102,8 +89,10 @@ struct QuorumWait<'a> {
     deadline: Instant,
     /// While a quorum is ready: until when the remaining nodes are awaited.
     grace_deadline: Option<Instant>,
-    /// Whether the nodes fail over, and the caller has asked to wait through an outage.
-    outlasts_fail_over: bool,
+    /// Once replicas at standalone addresses have prevented a quorum: until when their masters are awaited.
+    master_deadline: Option<Instant>,
+    /// Whether sentinels or a cluster name the masters.
+    fails_over: bool,
 }
 
 impl QuorumWait<'_> {
@@ -124,7 +113,7 @@ impl QuorumWait<'_> {
         let is_quorum_up = self.has_quorum(health, NodeHealth::is_up);
         let is_quorum_ready = self.has_quorum(health, is_ready);
         let is_quorum_possible = self.has_quorum(health, |node| {
-            !needs_reconfiguration(node) || self.awaits_successor(node)
+            !needs_reconfiguration(node) || (is_replica(node) && self.awaits_master(now))
         });
         if is_quorum_ready && conflict.is_none() {
             let grace = self.grace();
@@ -168,9 +157,36 @@ impl QuorumWait<'_> {
         None
     }
 
-    /// Returns whether the node's master was demoted, and its sentinels or its cluster have yet to name the new one.
-    fn awaits_successor(&self, node: &NodeHealth) -> bool {
-        self.outlasts_fail_over && node.state == NodeState::Down(Fault::Unfit(Unfit::Replica))
+    /// Returns whether a node that is a replica counts as down, because a fail-over may be under way.
+    fn awaits_master(&self, now: Instant) -> bool {
+        if self.fails_over {
+            return !self.settings.connect_within.is_zero();
+        }
+        self.master_deadline.is_some_and(|deadline| now < deadline)
+    }
+
+    /// Begins the one wait for the masters of standalone addresses, and returns its length. `None` if the caller has no time left, or
+    /// if replicas are not the only obstacle.
+    fn begin_wait_for_master(&mut self, health: &Health) -> Option<Duration> {
+        let left = self.settings.master_within.saturating_sub(self.started.elapsed());
+        let limit = left.min(MAX_WAIT_FOR_MASTER);
+        if limit.is_zero() || self.fails_over || self.master_deadline.is_some() {
+            return None;
+        }
+        let deadline = Instant::now() + limit;
+        self.master_deadline = Some(deadline);
+        self.deadline = self.deadline.max(deadline);
+        if self.check(health).is_some() {
+            return None;
+        }
+        let replicas = health.nodes.iter().filter(|node| is_replica(node));
+        tracing::warn!(
+            target: LOG_TARGET,
+            "found a replica at {}: waiting up to {} for a master, in case a fail-over is under way",
+            Vec::from_iter(replicas.map(|node| &*node.name)).join(", "),
+            short(limit)
+        );
+        Some(limit)
     }
 
     fn votes(&self, health: &Health) -> Votes {
@@ -179,6 +195,13 @@ impl QuorumWait<'_> {
         }
         // A first attempt has the same timeout as this wait, and may not have reported its stage yet.
         votes(health, |address| self.connector.timed_out(address))
+    }
+
+    fn next_check(&self) -> Instant {
+        match self.master_deadline {
+            Some(deadline) if Instant::now() < deadline => deadline.min(self.next_deadline()),
+            _ => self.next_deadline(),
+        }
     }
 
     fn next_deadline(&self) -> Instant {
@@ -252,6 +275,10 @@ impl QuorumWait<'_> {
 /// Until then, an acquire right after `connect` would be rejected.
 fn is_ready(node: &NodeHealth) -> bool {
     node.is_up() && !matches!(node.left_out, Some(Fault::Unsettled { .. }))
+}
+
+fn is_replica(node: &NodeHealth) -> bool {
+    node.state == NodeState::Down(Fault::Unfit(Unfit::Replica))
 }
 
 /// Returns whether nothing listens at the node's address.

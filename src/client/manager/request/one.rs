@@ -237,7 +237,8 @@ impl LockRequest<One> {
 impl LockRequest<One> {
     /// Runs `work` once in each period of this length, in whichever process comes first. Acquires the lock, and returns `None` if the
     /// work is [done](LeaseHandle::is_done) in the period of this call or a later one. Otherwise runs `work` as [`run`](Self::run) does,
-    /// and marks the period as done if `work` returns `Ok`.
+    /// and marks the period as done if `work` returns `Ok`. During an outage, the read and the write of that mark are each repeated for up to
+    /// ten seconds.
     ///
     /// Periods are counted from 1970, in UTC: see [`Period`]. Use the same length for a resource everywhere. The work runs again if it
     /// fails, if the lease is lost, or if the nodes lose their data. [`min_hold`](Self::min_hold) applies only if the work runs. The
@@ -315,7 +316,10 @@ impl LockRequest<One> {
         let min_hold = std::mem::take(&mut self.options.min_hold);
         let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
         let once = async {
-            let standing = lease.begin(&occurrence).await.map_err(RunError::PeriodUnknown)?;
+            let standing = lease
+                .begin_with_retries(&occurrence)
+                .await
+                .map_err(RunError::PeriodUnknown)?;
             let doubts = match started {
                 Some(started) => lease.doubts(&occurrence, started, standing).await,
                 None => Vec::new(),
@@ -352,7 +356,8 @@ impl LockRequest<One> {
                 return Err(RunError::Lost(lost).into());
             }
             let ended = lease.loss_if_ended();
-            Ok::<_, E>(Some((output, ended, lease.finish(&occurrence).await)))
+            let marked = lease.finish_with_retries(&occurrence, || false).await;
+            Ok::<_, E>(Some((output, ended, marked)))
         };
         let outcome = once.await;
         let handle = lease.handle();

@@ -5,9 +5,11 @@
 //! | `marks.rs` | reads and sets a completion mark on all nodes |
 //! | `period.rs` | work that runs once in each period of a fixed length (L5) |
 //! | `occurrence.rs` | work that runs once for a calendar period or a scheduler's key, with limited attempts (L6) |
+//! | `retries.rs` | repeats the read and the write of a mark during a short outage (L5) |
 //! | `doubts.rs` | detects hosts with a wrong clock or time zone (L8, L9) |
 
 mod doubts;
 mod marks;
 mod occurrence;
 mod period;
+mod retries;

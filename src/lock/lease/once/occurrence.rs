@@ -11,6 +11,14 @@ use crate::schedule::occurrence::{Occurrence, Progress, Standing};
 
 const LOG_TARGET: &str = "quorlock::lease::once::occurrence";
 
+/// What the read of an occurrence's mark has shown.
+pub(super) enum Finding {
+    /// No attempt needs to be counted.
+    Final(Standing),
+    /// The work may begin once a quorum has counted this attempt.
+    AttemptToCount { number: u8, limit: u8 },
+}
+
 impl LeaseHandle {
     /// Asks the nodes whether the work of `occurrence` is to be done, as [`is_done`](Self::is_done) does for a period. If so, and
     /// attempts are limited, counts this attempt on a quorum.
@@ -22,12 +30,19 @@ impl LeaseHandle {
     /// # Cancel safety
     /// If the future is dropped, or fails, the attempt may count.
     pub async fn begin(&self, occurrence: &Occurrence) -> Result<Standing, PeriodError> {
+        let finding = self.read_progress(occurrence).await?;
+        self.count_attempt(occurrence, finding).await
+    }
+
+    /// The first step of [`begin`](Self::begin). Safe to repeat.
+    pub(super) async fn read_progress(&self, occurrence: &Occurrence) -> Result<Finding, PeriodError> {
+        const UNLIMITED: Finding = Finding::Final(Standing::Open { attempts_left: None });
         self.check_clock(occurrence)?;
         if let Some(period) = occurrence.period {
             if self.is_done(period).await? {
-                return Ok(Standing::Done);
+                return Ok(Finding::Final(Standing::Done));
             } else if occurrence.attempts.is_none() {
-                return Ok(Standing::Open { attempts_left: None });
+                return Ok(UNLIMITED);
             }
         }
         let (marks, completeness) = read_marks(&self.shared, Some(&occurrence.key)).await;
@@ -35,20 +50,14 @@ impl LeaseHandle {
         let furthest = all.iter().copied().max().unwrap_or(Progress::Attempts(0));
         let settled = match (furthest, occurrence.attempts) {
             (Progress::Done, _) => Standing::Done,
-            (_, None) => return completeness.map(|()| Standing::Open { attempts_left: None }),
+            (_, None) => return completeness.map(|()| UNLIMITED),
             (Progress::Attempts(attempts), Some(max_attempts)) => {
                 completeness?;
                 if attempts < max_attempts.get() {
-                    if occurrence
-                        .start()
-                        .is_some_and(|start| start + occurrence.life <= self.shared.wall_time())
-                    {
-                        return Err(PeriodError::Forgotten);
-                    }
-                    self.record(occurrence, Progress::Attempts(attempts + 1), occurrence.life)
-                        .await?;
-                    let attempts_left = Some(max_attempts.get() - attempts - 1);
-                    return Ok(Standing::Open { attempts_left });
+                    return Ok(Finding::AttemptToCount {
+                        number: attempts + 1,
+                        limit: max_attempts.get(),
+                    });
                 }
                 Standing::NoAttemptLeft
             }
@@ -65,7 +74,29 @@ impl LeaseHandle {
             let repaired = self.record(occurrence, furthest, life).await;
             tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copied the completion mark to more nodes");
         }
-        Ok(settled)
+        Ok(Finding::Final(settled))
+    }
+
+    /// The second step of [`begin`](Self::begin). After a failure, another read could take this attempt for an earlier one.
+    pub(super) async fn count_attempt(
+        &self,
+        occurrence: &Occurrence,
+        finding: Finding,
+    ) -> Result<Standing, PeriodError> {
+        let (number, limit) = match finding {
+            Finding::Final(standing) => return Ok(standing),
+            Finding::AttemptToCount { number, limit } => (number, limit),
+        };
+        if occurrence
+            .start()
+            .is_some_and(|start| start + occurrence.life <= self.shared.wall_time())
+        {
+            return Err(PeriodError::Forgotten);
+        }
+        self.record(occurrence, Progress::Attempts(number), occurrence.life)
+            .await?;
+        let attempts_left = Some(limit - number);
+        Ok(Standing::Open { attempts_left })
     }
 
     /// Marks the work of `occurrence` as done, on all nodes. Call it when the work has succeeded, before the release.

@@ -12,6 +12,7 @@ mod list_conflict;
 mod tests;
 mod unfit;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held";
 const SLOT_MOVING: &str =
     "the slot is moving to another master; if that lasts, let redis-cli --cluster fix finish the move";
 /// The system's text for `ECONNREFUSED`. Discovery puts the server's address before it.
-const CONNECTION_REFUSED: &str = "Connection refused";
+pub(crate) const CONNECTION_REFUSED: &str = "Connection refused";
 
 /// Why a node gave no vote on a request. A held lock or a missing key is a regular "no" vote, and not a fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -324,6 +325,11 @@ impl Fault {
         matches!(self, Fault::Disconnected { reason } if reason.ends_with(CONNECTION_REFUSED))
     }
 
+    /// Returns whether all of a host name's addresses have failed, and nothing listens at this one.
+    pub(crate) fn is_refused_by(&self, address: impl Display) -> bool {
+        matches!(self, Fault::Disconnected { reason } if reason.contains(&format!("{address}: {CONNECTION_REFUSED}")))
+    }
+
     /// Begins the reason of a connection attempt that has used up its time.
     pub(crate) const TIMED_OUT: &str = "timed out while";
 
@@ -438,6 +444,14 @@ impl Fault {
                 | Fault::Auth { .. }
                 | Fault::NoPermission { .. }
         )
+    }
+
+    /// Returns whether a restart or a fail-over can end the fault, unlike a wrong password or certificate.
+    pub(crate) fn may_pass(&self) -> bool {
+        match self {
+            Fault::Unfit(unfit) => unfit.is_passing(),
+            fault => !fault.needs_reconfiguration(),
+        }
     }
 
     /// Returns what to do about a new or restarted node that grants no locks yet, as a clause to follow the fault's

@@ -25,6 +25,7 @@ use crate::redis::wire::address::Addresses;
 use crate::redis::wire::hedge::ConnectHedge;
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::{Progress, Stage};
+use crate::sys::changes::ChangeCount;
 use crate::sys::micros;
 use crate::sys::mutex::lock;
 
@@ -64,6 +65,8 @@ pub(crate) struct Endpoint {
     /// Whether this client has found the node at its memory limit (L7).
     pub(crate) was_full: AtomicBool,
     pub(crate) last_server: Mutex<LastServer>,
+    /// Rises whenever a new connection is refused, or leads to a replica or to another server than the last one (T12).
+    pub(crate) signs_of_move: ChangeCount,
     /// Whether `last_server` has a clock lead. Each request asks, and must not pay for the mutex.
     pub(crate) has_clock_lead: AtomicBool,
     /// Whether the server has refused `CLUSTER INFO` to this user.
@@ -98,7 +101,17 @@ impl Endpoint {
     /// Finds the node's current server, through DNS, or by asking the sentinels or the cluster's masters.
     pub(crate) async fn route(&self) -> Result<Route, Fault> {
         let route = Route::find(&self.node, &self.addresses, self.discovery.as_ref());
-        self.with_partition_count(route).await
+        let route = self.with_partition_count(route).await;
+        // Choosing among a name's several addresses opens connections, too.
+        if let Err(fault) = &route
+            && self
+                .addresses
+                .last_used()
+                .is_some_and(|peer| fault.is_refused_by(peer))
+        {
+            self.signs_of_move.add();
+        }
+        route
     }
 
     /// Returns the master that a majority of the sentinels or cluster masters names now. `None` for a node with a fixed address (G2).
@@ -128,14 +141,18 @@ impl Endpoint {
 
     /// Opens a connection for locks. On a cluster, it is multiplexed over one socket that all hash slots on the server share.
     pub(super) async fn dial(&self, route: &Route) -> Result<Connection, Fault> {
-        match self.cluster.as_ref().zip(route.shared_server()) {
+        let dialled = match self.cluster.as_ref().zip(route.shared_server()) {
             Some((cluster, server)) => {
                 cluster
                     .open_channel(server, route, &self.client_name, self.lock_hedge.delay())
                     .await
             }
             None => route.dial(&self.client_name).await,
+        };
+        if dialled.as_ref().is_err_and(Fault::is_connection_refused) {
+            self.signs_of_move.add();
         }
+        dialled
     }
 
     /// Fails if the node's address leads to several servers. A sentinel or a cluster names one server, so only a fixed address is checked.
@@ -199,6 +216,11 @@ impl Endpoint {
     /// Returns the run ID of the latest connection's server.
     pub(super) fn last_run_id(&self) -> Option<Arc<str>> {
         lock(&self.last_server).run_id.clone()
+    }
+
+    /// Returns whether the node has had a connection, and the latest one led to another process.
+    pub(super) fn is_other_server(&self, run_id: &str) -> bool {
+        self.last_run_id().is_some_and(|last| *last != *run_id)
     }
 
     /// Returns the master that the latest connection led to. After a fail-over, that is the old master.

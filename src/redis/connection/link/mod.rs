@@ -93,6 +93,9 @@ impl Opened {
             .enter(endpoint.number, &endpoint.name, run_id, incarnation)
             .map_err(Fault::Unfit)?;
         endpoint.record_use(incarnation);
+        if endpoint.is_other_server(run_id) {
+            endpoint.time.forget_round_trips();
+        }
         endpoint.record_server(run_id, self.link.master(), self.link.incarnation().clock_lead);
         self.link.addresses(endpoint).set_last_used(self.link.peer);
         if let Some(sample) = self.clock_sample {
@@ -152,8 +155,14 @@ impl Link {
         previous: Option<&Link>,
         rejected: Option<IncarnationId>,
     ) -> Result<Opened, Fault> {
+        let moves_before = endpoint.signs_of_move.count();
         let mut connection = endpoint.dial(route).await?;
         let info = succession::read_info(&mut connection).await?;
+        let has_moved = info.text("role") != Some("master")
+            || endpoint.is_other_server(info.text("run_id").unwrap_or_default());
+        if has_moved {
+            endpoint.signs_of_move.add();
+        }
         if route.fallback.is_some() && !identify::is_last_server(&mut connection, endpoint, &info).await? {
             let addresses = route.master_addresses.as_deref().unwrap_or(&endpoint.addresses);
             return Err(route.explain(addresses.reject_fallback()));
@@ -175,6 +184,10 @@ impl Link {
                 (link, Some(sample))
             }
         };
+        if !has_moved && endpoint.signs_of_move.count() > moves_before {
+            // This attempt was slow, and a later one has not found its server at the address (T12).
+            return Err(Fault::server_changed());
+        }
         tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, version = info.version(), "node connected");
         Ok(Opened {
             link,

@@ -56,6 +56,8 @@ pub(crate) struct ServerTime {
     jumped_forward: AtomicU64,
     /// An upper bound of the estimate's error until the next sample, in microseconds. `u64::MAX` before the first reply.
     uncertainty: AtomicU64,
+    /// The shortest time that a sample has taken, in microseconds. `u64::MAX` before the first reply.
+    shortest_round_trip: AtomicU64,
 }
 
 impl ServerTime {
@@ -66,6 +68,7 @@ impl ServerTime {
             estimate: Mutex::default(),
             jumped_forward: AtomicU64::new(0),
             uncertainty: AtomicU64::new(u64::MAX),
+            shortest_round_trip: AtomicU64::new(u64::MAX),
         }
     }
 
@@ -119,9 +122,22 @@ impl ServerTime {
         self.uncertainty
             .store(u64::try_from(uncertainty).unwrap_or(0), Relaxed);
         drop(estimate);
+        self.shortest_round_trip
+            .fetch_min(sample.received.abs_diff(sample.sent), Relaxed);
         if let Some(jump) = jump {
             self.record_jump(jump);
         }
+    }
+
+    /// Returns the server's distance, which its load does not change. `None` before the first reply.
+    pub(crate) fn shortest_round_trip(&self) -> Option<Duration> {
+        let micros = self.shortest_round_trip.load(Relaxed);
+        (micros != u64::MAX).then(|| Duration::from_micros(micros))
+    }
+
+    /// For a switch to another server, which may be further away.
+    pub(super) fn forget_round_trips(&self) {
+        self.shortest_round_trip.store(u64::MAX, Relaxed);
     }
 
     fn record_jump(&self, jump: i64) {

@@ -26,6 +26,7 @@ async fn resent_acquire_changes_the_generation() {
         prefix: "quorlock:".into(),
         timeout: TEST_TIMEOUT,
         connect_within: Duration::ZERO,
+        master_within: Duration::ZERO,
         fails_when_refused: false,
         grace: TEST_TIMEOUT,
         rules: Rules {

@@ -61,7 +61,8 @@ impl Subscriber {
             }
             endpoint.pubsub_hedge.open(connect).await
         };
-        let (transport, running) = Handshakes::default().track(opening).await?;
+        let handshakes = Handshakes::new(endpoint.time.shortest_round_trip());
+        let (transport, running) = handshakes.track(opening).await?;
         let ended = Arc::new(SetOnce::new());
         let (reason, connection) = (ended.clone(), transport.clone());
         let (node, valid_for, timeout) = (endpoint.node.clone(), route.valid_for, endpoint.timeout);

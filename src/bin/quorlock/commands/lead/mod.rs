@@ -49,6 +49,7 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
     let builder = locking::with_times(
         nodes::builder_for(&arguments.existing)?
             .name(client_name)
+            .master_within(Some(Duration::MAX))
             .for_resources([name]),
         &arguments.times,
     );

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 use quorlock::typed;
 use quorlock::{Calendar, Doubt, Lease, Occurrence, Period, PeriodError, Standing};
 use rustix::process::Signal;
-use tokio::time::{Instant, sleep};
 
 use crate::args::{Once, Per};
 use crate::exit::end::End;
@@ -18,10 +17,6 @@ use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
 
-/// The delay before retrying a failed write of the completion mark.
-const MARK_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long to keep retrying the write of the completion mark.
-const MARK_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length of the key of `--once-for`.
 const MAX_KEY_BYTES: usize = 200;
 /// The default of `--remember`.
@@ -163,7 +158,7 @@ impl ScheduledRun {
     async fn begin(&self, lease: &Lease, report: &Report) -> Result<Standing, PeriodError> {
         let resource = lease.resource();
         let occurrence = &self.occurrence;
-        let standing = lease.begin(occurrence).await?;
+        let standing = lease.begin_with_retries(occurrence).await?;
         for doubt in lease.doubts(occurrence, self.started, standing).await {
             let what = match doubt {
                 Doubt::NearTheEnd => "was skipped as done for",
@@ -179,30 +174,21 @@ impl ScheduledRun {
         Ok(standing)
     }
 
-    /// Writes the completion mark. Retries until [`MARK_RETRY_TIMEOUT`] has passed, the lease ends, or a termination signal
-    /// arrives.
+    /// Writes the completion mark. A termination signal ends the retries.
     ///
-    /// On giving up, reports the first error, which is the most likely to show the cause, and returns a pending SIGINT or SIGQUIT
-    /// if there is one. Returns `None` on success.
+    /// On giving up, reports the error, and returns a pending SIGINT or SIGQUIT if there is one. Returns `None` on success.
     async fn write_mark(&self, lease: &Lease, signals: &mut Signals, report: &Report) -> Option<Signal> {
-        let started = Instant::now();
-        let mut first_error = None;
-        loop {
-            let Err(error) = lease.finish(&self.occurrence).await else {
-                return None;
-            };
-            let why = first_error.get_or_insert(error);
-            sleep(MARK_RETRY_DELAY).await;
-            if signals.has_termination_signal() || !lease.is_held() || started.elapsed() > MARK_RETRY_TIMEOUT
-            {
-                report.event(&Event::NotMarked {
-                    resource: lease.resource(),
-                    occurrence: &self.occurrence,
-                    why,
-                });
-                return signals.interrupt();
-            }
-        }
+        let should_stop = || signals.has_termination_signal();
+        let error = lease
+            .finish_with_retries(&self.occurrence, should_stop)
+            .await
+            .err()?;
+        report.event(&Event::NotMarked {
+            resource: lease.resource(),
+            occurrence: &self.occurrence,
+            why: &error,
+        });
+        signals.interrupt()
     }
 }
 
