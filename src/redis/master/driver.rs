@@ -46,8 +46,10 @@ struct Socket {
     link: Arc<Link>,
     reader: Reader,
     credentials_expire: bool,
-    /// The count of the endpoint's `signs_of_move` when this connection was put to use.
+    /// The count of the endpoint's `signs_of_move` before this connection's latest silence.
     moves_before: u64,
+    /// The time of the last reply before that silence.
+    silent_since: Instant,
     /// Renews the connection's credentials, and completes with a new connection if the node's address changes.
     upkeep: BoxFuture<'static, Opened>,
 }
@@ -181,6 +183,7 @@ impl Driver {
             reader,
             credentials_expire: opened.valid_for.is_some(),
             moves_before: self.node.endpoint.signs_of_move.count(),
+            silent_since: self.node.pipeline.last_reply(),
             upkeep: upkeep.boxed(),
         }
     }
@@ -237,6 +240,14 @@ impl Driver {
     }
 
     fn start_attempt(&mut self, may_skip_probe: bool) {
+        // Signs from an earlier silence do not count, because the address may have returned long ago.
+        let last_reply = self.node.pipeline.last_reply();
+        if let Some(socket) = &mut self.socket
+            && socket.silent_since != last_reply
+        {
+            socket.silent_since = last_reply;
+            socket.moves_before = self.node.endpoint.signs_of_move.count();
+        }
         let previous = if may_skip_probe { self.latest.clone() } else { None };
         self.attempts
             .start(previous, self.node.pipeline.rejected_incarnation());

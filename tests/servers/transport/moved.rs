@@ -19,6 +19,15 @@ async fn until_down(redlock: &Redlock) {
     eventually("the node is down", async || !is_up(redlock, 0)).await;
 }
 
+/// Waits until a client has named its connection to the server, and has left again.
+async fn until_visited(node: &TestNode) {
+    eventually("the client has met the server", async || {
+        let stats = tell(node, &["INFO", "commandstats"]).await;
+        stats.as_str().unwrap().contains("cmdstat_client") && !has_client(node).await
+    })
+    .await;
+}
+
 async fn has_client(node: &TestNode) -> bool {
     let list = tell(node, &["CLIENT", "LIST"]).await;
     list.as_str().unwrap().contains("name=quorlock")
@@ -66,9 +75,29 @@ async fn silent_connection_is_closed_once_the_address_refuses_connections() {
 
 #[tokio::test]
 async fn silent_connection_is_resumed_at_maxclients() {
-    let testbed = testbed(1, true).await;
-    let node = &testbed.nodes()[0];
+    let testbed = testbed(1, false).await;
     let redlock = common::connect(&testbed).await;
+    assert_resumes_at_maxclients(&redlock, &testbed.nodes()[0]).await;
+}
+
+#[tokio::test]
+async fn a_replica_during_an_earlier_silence_closes_no_connection() {
+    let testbed = master_with_replica(Testbed::builder().proxies(true)).await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let redlock = unguarded([master.url()]).connect().await.unwrap();
+    master.proxy().unwrap().lead_to(replica.direct_addr());
+    master.stop().unwrap();
+    let acquiring = tokio::spawn(redlock.lock("job").watchdog(false).acquire());
+    until_visited(replica).await;
+    master.resume().unwrap();
+    master.proxy().unwrap().lead_to(master.direct_addr());
+    drop(acquiring.await.unwrap().unwrap());
+    assert_resumes_at_maxclients(&redlock, master).await;
+}
+
+async fn assert_resumes_at_maxclients(redlock: &Redlock, node: &TestNode) {
     let mut operator = common::open(&node.direct_url()).await.unwrap();
     let mut send = async |words: &[&str]| {
         redis::Cmd::new()
@@ -77,12 +106,12 @@ async fn silent_connection_is_resumed_at_maxclients() {
             .await
             .unwrap()
     };
-    send(&["CONFIG", "SET", "maxclients", "2"]).await;
+    send(&["CONFIG", "SET", "maxclients", "1"]).await;
     // The server still rejects new connections during the pause.
     send(&["CLIENT", "PAUSE", "600000", "WRITE"]).await;
-    until_down(&redlock).await;
+    until_down(redlock).await;
     send(&["CLIENT", "UNPAUSE"]).await;
-    eventually("the node is up again", async || is_up(&redlock, 0)).await;
+    eventually("the node is up again", async || is_up(redlock, 0)).await;
 }
 
 #[tokio::test]
@@ -94,12 +123,7 @@ async fn connect_waits_until_the_address_leads_to_the_master() {
     let address = master.proxy().unwrap();
     address.lead_to(replica.direct_addr());
     let connecting = tokio::spawn(unguarded([master.url()]).connect());
-    eventually("the client has met the replica", async || {
-        common::read_info(replica, "commandstats")
-            .await
-            .contains("cmdstat_client")
-    })
-    .await;
+    until_visited(replica).await;
     address.lead_to(master.direct_addr());
     let redlock = connecting.await.unwrap().unwrap();
     let _lease = redlock.lock("job").await.unwrap();

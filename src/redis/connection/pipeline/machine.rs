@@ -156,6 +156,11 @@ impl Pipeline {
         self.state().silent.take()
     }
 
+    /// Returns when the current connection last replied, or else when it was put to use.
+    pub(crate) fn last_reply(&self) -> Instant {
+        self.state().last_reply
+    }
+
     /// Returns whether the node is connected, and no reply is overdue.
     pub(crate) fn is_responsive(&self) -> bool {
         let state = self.state();
