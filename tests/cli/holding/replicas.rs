@@ -54,12 +54,18 @@ async fn jobs_wait_for_the_master_while_the_address_leads_to_a_replica() {
     };
     let urls = [master.url()];
     let address = master.proxy().unwrap();
+    let handle = crate::support::json(&urls, &["acquire", "--json", "--ttl=1h", "long"]).await;
+    let extend = format!(
+        "extend --connect-timeout 1m {}",
+        handle["handle"].as_str().unwrap()
+    );
     address.lead_to(replica.direct_addr());
     let mut jobs = Vec::new();
     for line in [
         "run --wait forever job -- true",
         "lead service -- true",
         "acquire --wait 1h deploy",
+        &extend,
     ] {
         let mut job = Running::start(with(&urls, &Vec::from_iter(line.split(' '))));
         while !job.said().await.contains("found a replica at") {}

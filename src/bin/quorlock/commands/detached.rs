@@ -206,7 +206,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
     {
         return Ok(());
     }
-    let observer = nodes::connect(&arguments.existing, Some(handle.resource())).await?;
+    let observer = connect(builder(arguments, handle)?.observe()).await?;
     // If the nodes store a guard window, the library itself rejects any longer TTL.
     if observer.guard_window().is_some() {
         return Ok(());

@@ -189,14 +189,8 @@ pub(crate) async fn connect_to_any(builder: RedlockBuilder) -> Result<Redlock, F
     }
 }
 
-/// Connects to a quorum of nodes as an observer. `resource` is the lock to inspect, or `None` for all locks.
-pub(crate) async fn connect(existing: &Existing, resource: Option<&str>) -> Result<Redlock, Failure> {
-    let connected = observer(existing, resource)?.connect().await;
-    connected.map_err(|error| not_connected(&error))
-}
-
-/// As [`connect`], but waits up to `grace` for the remaining nodes. A node that is still not connected is no
-/// error here; later requests to that node report the fault.
+/// Connects to a quorum of nodes as an observer, and waits up to `grace` for the others. A node that is still not connected is no
+/// error here; later requests to that node report the fault. `resource` is the lock to inspect, or `None` for all locks.
 pub(crate) async fn connect_to_all(
     existing: &Existing,
     resource: Option<&str>,

@@ -16,3 +16,18 @@ async fn the_tool_sets_its_mark_after_a_reset_over_tls() {
 async fn a_program_frees_its_lock_after_refused_connections() {
     assert_only_delays(Situation::new(Outage::Refused, Phase::Releasing, Caller::Program)).await;
 }
+
+#[tokio::test]
+async fn a_program_sets_its_mark_after_refused_connections() {
+    assert_only_delays(Situation::new(
+        Outage::Refused,
+        Phase::SettingMark,
+        Caller::Program,
+    ))
+    .await;
+}
+
+#[tokio::test]
+async fn the_tool_reads_its_mark_after_a_reset() {
+    assert_only_delays(Situation::new(Outage::Reset, Phase::ReadingMark, Caller::Tool)).await;
+}
