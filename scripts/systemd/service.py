@@ -1,4 +1,4 @@
-"""The service in the trial's units. It needs START_SECONDS to start, prints what it does, and hangs after USR1."""
+"""The service in the trial's units. It needs START_SECONDS to start, prints what it does, hangs after USR1, and crashes after USR2."""
 
 import os
 import signal
@@ -28,6 +28,11 @@ def end(number: int, _frame: object) -> None:
 signal.signal(signal.SIGTERM, end)
 signal.signal(signal.SIGABRT, end)
 signal.signal(signal.SIGUSR1, lambda *_: time.sleep(3600))
+signal.signal(signal.SIGUSR2, lambda *_: signal.raise_signal(signal.SIGKILL))
+if "HAS_HUNG_WORKER" in os.environ and os.fork() == 0:
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    signal.signal(signal.SIGABRT, signal.SIG_DFL)
+    time.sleep(3600)
 say("started")
 time.sleep(float(os.environ.get("START_SECONDS", "0")))
 say("ready")

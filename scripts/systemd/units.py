@@ -111,6 +111,17 @@ def hang() -> None:
     until("the restart as a standby", lambda: show("first", "StatusText") == "standing by")
 
 
+def crash() -> None:
+    """The leader's service is killed, and leaves a worker that ignores TERM."""
+    start("first", "scheduler", "Environment=HAS_HUNG_WORKER=1")
+    expect_events(*STARTED)
+    start("second", "scheduler")
+    systemctl("kill", "--kill-who=main", "--signal=USR2", "first")
+    expect_events(*STARTED, *STARTED)
+    expect_state("second", "active")
+    until("the restart as a standby", lambda: show("first", "StatusText") == "standing by")
+
+
 def skip() -> None:
     start("first", "sync")
     for notifies in False, True:
@@ -190,7 +201,7 @@ def passes(name: str, scenario: Callable[[], None]) -> bool:
 
 
 def main() -> int:
-    scenarios = {each.__name__.replace("_", "-"): each for each in (slow_start, hang, skip, wait, take_over, stop, child, strict)}
+    scenarios = {each.__name__.replace("_", "-"): each for each in (slow_start, hang, crash, skip, wait, take_over, stop, child, strict)}
     names = sys.argv[2:] or list(scenarios)
     if not set(names) <= set(scenarios):
         print("the scenarios are:", *scenarios, file=sys.stderr)

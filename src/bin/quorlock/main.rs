@@ -93,7 +93,10 @@ fn run_subcommand(arguments: Arguments, report: &Report) -> Result<End, Failure>
         .enable_all()
         .build()
         .map_err(|error| Failure::system("start the runtime", &error))?;
-    let end = runtime.block_on(commands::execute(arguments.command, report));
+    if !is_stderr_on_screen {
+        runtime.spawn(late_files.clone().warn_if_overdue(report.clone()));
+    }
+    let end = runtime.block_on(commands::execute(arguments.command, &late_files, report));
     // Dropping the runtime would wait for blocking tasks, so a pending DNS lookup would delay the exit.
     runtime.shutdown_background();
     late_files.explain(end)

@@ -1,6 +1,8 @@
 //! The command's processes: signals, the terminal, and their end.
 
 mod container;
+#[cfg(target_os = "linux")]
+mod endings;
 pub(crate) mod interrupts;
 pub(crate) mod losing;
 pub(crate) mod overlapping;

@@ -3,9 +3,10 @@
 use std::fs::{File, TryLockError};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 use quorlock::testbed::Testbed;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::net::UnixDatagram;
 use tokio::time::timeout;
@@ -232,4 +233,60 @@ async fn abort_of_the_watchdog_reaches_the_service_and_frees_the_lock() {
         assert_eq!(unit.end().await.0, Some(7));
         free(&testbed).await;
     }
+}
+
+/// Leaves a worker that ignores TERM, and ends with its input. Prints the service's pid.
+const WITH_HUNG_WORKER: &str = r#"ulimit -c 0; exec 4<&0; (trap "" TERM; echo $$; cat <&4) & wait"#;
+
+#[tokio::test]
+async fn a_crashed_leader_with_a_hung_worker_lets_the_watchdog_expire() {
+    let testbed = one_node().await;
+    let mut unit = Unit::with(&testbed, &[], "lead --kill-after=200ms", WITH_HUNG_WORKER);
+    let service = Pid::from_raw(unit.main.line().await.parse().unwrap()).unwrap();
+    kill_process(service, Signal::KILL).unwrap();
+    while !unit.main.said().await.contains("stays locked") {}
+    let silence = async { while timeout(Duration::from_secs(2), unit.next()).await.is_ok() {} };
+    timeout(PATIENCE, silence)
+        .await
+        .expect("the watchdog is fed without end");
+    // As systemd does.
+    unit.main.signal(Signal::ABORT);
+    assert_eq!(unit.end().await.0, Some(137));
+    free(&testbed).await;
+}
+
+#[tokio::test]
+async fn an_orderly_stop_feeds_the_watchdog_for_a_slow_worker() {
+    let testbed = one_node().await;
+    let mut unit = Unit::with(&testbed, &[], "lead --kill-after=10ms", WITH_HUNG_WORKER);
+    unit.main.line().await;
+    unit.main.signal(Signal::TERM);
+    for _ in 0..30 {
+        unit.until("WATCHDOG=1").await;
+    }
+    unit.main.close_input();
+    assert_eq!(unit.end().await.0, Some(143));
+}
+
+#[tokio::test]
+async fn an_overdue_password_file_is_named_despite_quiet_and_in_the_status() {
+    let testbed = crate::secured(1, "right").await;
+    let _leader = holder(&testbed.urls(), "job").await;
+    let file = testbed.folder().join("mistyped\nSTOPPING=1");
+    let nodes = format!("QUORLOCK_NODES={}", testbed.urls()[0].replace(":right@", ""));
+    let password = format!("QUORLOCK_PASSWORD_FILE={}", file.display());
+    let mut unit = Unit::with(
+        &testbed,
+        &[&nodes, &password],
+        "lead -q --connect-timeout=2s",
+        SERVICE,
+    );
+    let ready = unit.until("READY=1").await;
+    assert!(
+        ready.contains("mistyped") && ready.lines().count() == 2,
+        "{ready}"
+    );
+    assert!(unit.main.said().await.contains("mistyped"));
+    std::fs::write(&file, "right").unwrap();
+    unit.until("STATUS=standing by").await;
 }

@@ -20,7 +20,7 @@ use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
 use crate::holding::release::Releaser;
-use crate::holding::supervise::Times;
+use crate::holding::times::Times;
 use crate::output::event::{Event, EventLevel};
 use crate::output::format::json_line;
 use crate::output::out;

@@ -27,19 +27,24 @@ mod wait;
 mod window;
 
 use crate::args::Command;
+use crate::connect::password_files::LateFiles;
 use crate::exit::Failure;
 use crate::exit::end::{End, exit_as_pid_1_on};
 use crate::output::report::Report;
 use crate::process::signals::{END, is_ignored};
 
 /// Runs a subcommand, and returns how the process should terminate.
-pub(crate) async fn execute(command: Command, report: &Report) -> Result<End, Failure> {
+pub(crate) async fn execute(
+    command: Command,
+    late_files: &LateFiles,
+    report: &Report,
+) -> Result<End, Failure> {
     if !handles_signals(&command) {
         exit_as_pid_1_on(END.into_iter().filter(|signal| !is_ignored(*signal)))?;
     }
     match command {
-        Command::Run(run) => run::run(run, report).await,
-        Command::Lead(lead) => lead::lead(lead, report).await,
+        Command::Run(run) => run::run(run, late_files, report).await,
+        Command::Lead(lead) => lead::lead(lead, late_files, report).await,
         Command::Leader(leader) => leader::leader(leader, report).await.map(End::Code),
         Command::Hold(hold) => hold::hold(hold, report).await,
         Command::Acquire(acquire) => detached::acquire(acquire, report).await,

@@ -4,19 +4,28 @@
 //! only if that wait fails.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use futures_util::stream::{self, StreamExt};
 use quorlock::CredentialsProvider;
+use tokio::time::sleep;
 
-use crate::args::Command;
+use crate::args::{Command, Nodes};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
+use crate::process::systemd::Obstacles;
+
+/// How often a file is checked, once it is overdue.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The password files that could not be used at the start.
+#[derive(Clone)]
 pub(crate) struct LateFiles {
     /// Each file, with the option that names it.
     files: Vec<(&'static str, PathBuf)>,
+    connect_timeout: Duration,
     /// How the subcommand ends without a quorum, unless it fails. `None` if it passes on a child process's exit code.
     end_in_outage: Option<End>,
 }
@@ -24,13 +33,15 @@ pub(crate) struct LateFiles {
 impl LateFiles {
     /// Finds the files, and warns of each.
     pub(crate) fn find(command: &Command, report: &Report) -> LateFiles {
+        let nodes = match command {
+            Command::Bench(bench) if bench.testbed.is_none() => Some(&bench.nodes),
+            other => other.guarded_nodes(),
+        };
         let mut files = Vec::new();
-        for (option, file) in needed_files(command) {
-            if let Err(reason) = CredentialsProvider::check_file(file) {
-                report.event(&Event::Log {
-                    weight: EventLevel::Warning,
-                    text: &format!("{option} cannot be used yet: {reason}; waiting for the file"),
-                });
+        for (option, file) in nodes.into_iter().flat_map(needed_files) {
+            if let Some(text) = &problem(option, file) {
+                let weight = EventLevel::Warning;
+                report.event(&Event::Log { weight, text });
                 files.push((option, file.to_owned()));
             }
         }
@@ -39,7 +50,49 @@ impl LateFiles {
             Command::Top(_) => Some(End::Code(exit::OK)),
             _ => Some(End::Code(exit::NO_QUORUM)),
         };
-        LateFiles { files, end_in_outage }
+        let connect_timeout = nodes.map_or(Duration::ZERO, |nodes| nodes.connect_timeout);
+        LateFiles {
+            files,
+            connect_timeout,
+            end_in_outage,
+        }
+    }
+
+    /// Names the files that are overdue, if `--quiet` has hidden the first warning. A mistyped path must not cause a silent wait.
+    pub(crate) async fn warn_if_overdue(self, report: Report) {
+        // A subcommand that gives up at the connect timeout names the file in its error.
+        sleep(self.connect_timeout.saturating_add(CHECK_INTERVAL)).await;
+        if report.is_quiet()
+            && let Some(text) = &self.problems()
+        {
+            let weight = EventLevel::Warning;
+            report.print(&Event::Log { weight, text });
+        }
+    }
+
+    /// Follows the files' problems from the connect timeout on, until no problem is left.
+    pub(crate) fn obstacles(&self) -> Obstacles {
+        let next_change = |(files, known, mut delay): (LateFiles, Option<String>, Duration)| async move {
+            loop {
+                sleep(delay).await;
+                delay = CHECK_INTERVAL;
+                let problems = files.problems();
+                if problems != known {
+                    return Some((problems.clone(), (files, problems, delay)));
+                }
+                problems?;
+            }
+        };
+        stream::unfold((self.clone(), None, self.connect_timeout), next_change).boxed()
+    }
+
+    fn problems(&self) -> Option<String> {
+        let problems = Vec::from_iter(
+            self.files
+                .iter()
+                .filter_map(|(option, file)| problem(option, file)),
+        );
+        (!problems.is_empty()).then(|| problems.join("; "))
     }
 
     /// Turns a subcommand's lack of a quorum into a usage error, if one of the files still cannot be used.
@@ -58,14 +111,14 @@ impl LateFiles {
     }
 }
 
-fn needed_files(command: &Command) -> Vec<(&'static str, &Path)> {
-    let nodes = match command {
-        Command::Bench(bench) if bench.testbed.is_none() => Some(&bench.nodes),
-        other => other.guarded_nodes(),
-    };
-    let Some(nodes) = nodes else {
-        return Vec::new();
-    };
+fn problem(option: &str, file: &Path) -> Option<String> {
+    let reason = CredentialsProvider::check_file(file).err()?;
+    Some(format!(
+        "{option} cannot be used yet: {reason}; waiting for the file"
+    ))
+}
+
+fn needed_files(nodes: &Nodes) -> Vec<(&'static str, &Path)> {
     let has_sentinels = nodes
         .node
         .iter()

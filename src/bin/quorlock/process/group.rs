@@ -6,6 +6,14 @@ use std::fs;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group, test_kill_process_group};
 
+/// Which of a command's processes are signalled and awaited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    All,
+    /// Those in the command's session. A daemon has a session of its own, whereas `timeout` only makes a process group.
+    Session,
+}
+
 /// A command and all processes that it has started.
 #[derive(Debug)]
 pub(crate) struct ProcessTree {
@@ -18,6 +26,9 @@ pub(crate) struct ProcessTree {
     reaper: i32,
     /// The command's start time, in clock ticks since boot.
     start_time: u64,
+    /// The command's session. `None` without `/proc`.
+    session: Option<i32>,
+    reach: Reach,
     /// The pid and start time of each process found by the last scan. These processes are still recognised
     /// after their parents have exited.
     known: BTreeSet<(i32, u64)>,
@@ -32,6 +43,7 @@ struct Process {
     pid: i32,
     parent: i32,
     group: i32,
+    session: i32,
     /// The start time, in clock ticks since boot. Pids are reused, but pid and start time together identify a
     /// process.
     start_time: u64,
@@ -50,9 +62,16 @@ impl ProcessTree {
             parent: Process::read(parent.as_raw_pid()),
             reaper: reaper.try_into().unwrap_or_default(),
             start_time: command.map_or(u64::MAX, |command| command.start_time),
+            session: command.map(|command| command.session),
+            reach: Reach::All,
             known: BTreeSet::new(),
             terminated_groups: BTreeSet::new(),
         }
+    }
+
+    /// Sets which processes all other methods count as the command's.
+    pub(crate) fn set_reach(&mut self, reach: Reach) {
+        self.reach = reach;
     }
 
     /// Returns whether any of the command's processes is still running. Without `/proc`, only the process
@@ -139,7 +158,7 @@ impl ProcessTree {
         members
     }
 
-    /// Returns all of the command's processes, including zombies, and remembers them for the next scan.
+    /// Returns the command's processes within reach, including zombies. Remembers all its processes for the next scan.
     fn scan(&mut self) -> Vec<Process> {
         // Only ESRCH means that the group is gone. EPERM means that the group exists but belongs to another
         // user.
@@ -158,6 +177,9 @@ impl ProcessTree {
             next += 1;
         }
         self.known = members.iter().map(Process::id).collect();
+        if self.reach == Reach::Session {
+            members.retain(|member| self.session.is_none_or(|session| session == member.session));
+        }
         members
     }
 
@@ -235,6 +257,7 @@ impl Process {
             pid,
             parent: fields.get(1)?.parse().ok()?,
             group: fields.get(2)?.parse().ok()?,
+            session: fields.get(3)?.parse().ok()?,
             start_time: fields.get(19)?.parse().ok()?,
             // The state field describes only the main thread. Other threads may still run, so check the
             // thread count as well.

@@ -44,8 +44,8 @@ pub(crate) struct Job {
     has_seen_ctrl_c: bool,
     /// Whether the processes that the command left behind have been sent SIGTERM.
     is_terminating: bool,
-    /// The signals forwarded to the command so far, without duplicates.
-    forwarded: Vec<Signal>,
+    has_group_had_term: bool,
+    has_forwarded_interrupt: bool,
     /// SIGCHLD: a child process has exited or stopped.
     child_signals: unix::Signal,
     /// SIGCONT and SIGWINCH.
@@ -105,7 +105,8 @@ impl Job {
             ctrl_c_detector,
             has_seen_ctrl_c: false,
             is_terminating: false,
-            forwarded: Vec::new(),
+            has_group_had_term: false,
+            has_forwarded_interrupt: false,
             recipient,
             reaper,
             terminal,
@@ -133,9 +134,7 @@ impl Job {
     /// Forwards a signal that this process received to the command or its process group, as `--signal`
     /// selects.
     pub(crate) fn forward(&mut self, signal: Signal) {
-        if !self.forwarded.contains(&signal) {
-            self.forwarded.push(signal);
-        }
+        self.has_forwarded_interrupt |= signal == Signal::INT;
         let is_permitted = match self.recipient {
             // Drop SIGTSTP once the command has exited: nothing would resume the processes that it left
             // behind.
@@ -157,7 +156,8 @@ impl Job {
     }
 
     /// Sends `signal` to the whole group. Returns `false` if all its processes belong to another user.
-    fn signal(&self, signal: Signal) -> bool {
+    fn signal(&mut self, signal: Signal) -> bool {
+        self.has_group_had_term |= signal == Signal::TERM;
         self.processes.signal_group(signal)
     }
 
@@ -165,24 +165,18 @@ impl Job {
         &mut self.processes
     }
 
-    /// Returns whether the reaped command was killed by a signal, timed out or got Ctrl-C. Such a command may not have
-    /// waited for its child processes.
-    pub(crate) fn was_cut_short(&self, ended: Ended, timeout_codes: &[i32]) -> bool {
-        match ended {
-            Ended::Signal(_) => true,
-            Ended::Code(code) => timeout_codes.contains(&code) || self.has_seen_ctrl_c,
-        }
-    }
-
-    /// Returns whether SIGTERM has been forwarded to the command.
-    pub(crate) fn was_terminated(&self) -> bool {
-        self.forwarded.contains(&Signal::TERM)
+    /// Returns whether the reaped command got Ctrl-C from the terminal.
+    pub(crate) fn has_seen_ctrl_c(&self) -> bool {
+        self.has_seen_ctrl_c
     }
 
     /// Sends SIGTERM to the processes that the reaped command left behind, unless they were already sent
     /// SIGTERM.
     pub(crate) fn terminate_rest(&mut self) {
-        if !self.was_terminated() || self.recipient == Recipient::Command {
+        if self.is_terminating {
+            return;
+        }
+        if !self.has_group_had_term {
             self.signal(Signal::TERM);
         }
         self.is_terminating = true;
@@ -319,8 +313,8 @@ impl Job {
 
     /// Reaps the command after it has exited, and records whether it got Ctrl-C from the terminal.
     pub(crate) fn reap(&mut self) {
-        self.has_seen_ctrl_c |= self.ctrl_c_detector.take().is_some_and(CtrlCDetector::end)
-            && !self.forwarded.contains(&Signal::INT);
+        self.has_seen_ctrl_c |=
+            self.ctrl_c_detector.take().is_some_and(CtrlCDetector::end) && !self.has_forwarded_interrupt;
         // Reap only once, because another child may reuse the pid afterwards.
         if let Some(_awaited) = self.awaited.take() {
             let _ = waitid(

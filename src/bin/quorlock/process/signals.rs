@@ -135,8 +135,13 @@ impl Signals {
         self.unread_interrupt
     }
 
+    /// Returns the signals that have been consumed so far.
+    pub(crate) fn received(&self) -> &[Signal] {
+        &self.received
+    }
+
     /// Consumes and records all pending signals, without waiting.
-    fn drain(&mut self) {
+    pub(crate) fn drain(&mut self) {
         while let Some(signal) = self.next().now_or_never() {
             self.note_interrupt(signal);
         }

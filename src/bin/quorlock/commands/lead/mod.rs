@@ -17,11 +17,14 @@ use crate::args::variables::PERIOD;
 use crate::args::{Lead, Supervised, Wait};
 use crate::connect::locking;
 use crate::connect::nodes;
+use crate::connect::password_files::LateFiles;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::not_acquired;
+use crate::holding::ending::Subcommand;
 use crate::holding::release::Releaser;
-use crate::holding::supervise::{Outcome, Times, start, supervise};
+use crate::holding::supervise::{Outcome, Supervision, start};
+use crate::holding::times::Times;
 use crate::holding::{nested, ready};
 use crate::output::event::{Event, EventLevel};
 use crate::output::http;
@@ -39,7 +42,7 @@ const YIELD_DELAY: Duration = Duration::from_secs(2);
 /// A candidate that is not elected within this time tells systemd that it is ready. Otherwise the service does so itself.
 const STANDBY_DELAY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failure> {
+pub(crate) async fn lead(arguments: Lead, late_files: &LateFiles, report: &Report) -> Result<End, Failure> {
     let (name, job) = (&arguments.election, &arguments.job);
     let times = Times::new(arguments.times.ttl, job.kill_after, None)?;
     command::check_exists(&job.command)?;
@@ -59,7 +62,7 @@ pub(crate) async fn lead(arguments: Lead, report: &Report) -> Result<End, Failur
         None => None,
     };
     let mut signals = Signals::for_command()?;
-    let systemd = Systemd::start(true);
+    let systemd = Systemd::start(true, late_files.obstacles());
     let redlock = match signals.or(nodes::connect_to_any(builder)).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
@@ -150,23 +153,17 @@ impl Candidate<'_> {
             };
             self.lease.send_replace(Some(lease.clone()));
             self.report.event(&Event::Started { pid: job.pid() });
-            // Only the code of `timeout` itself. A service's wrapper exits with 137 after a crash, and the take-over must not wait then.
-            let timeout_codes = [124];
-            let on_exit = || {
-                self.systemd.enter(Phase::Busy);
-                self.lease.send_replace(None);
-            };
-            let outcome = supervise(
-                &mut job,
-                &timeout_codes,
-                on_exit,
+            let supervision = Supervision {
+                subcommand: Subcommand::Lead,
                 lease,
                 times,
-                signals,
-                self.report,
-            )
-            .await;
-            on_exit();
+                systemd: &self.systemd,
+                report: self.report,
+            };
+            let end_term = || drop(self.lease.send_replace(None));
+            let outcome = supervision.run(&mut job, signals, end_term).await;
+            end_term();
+            self.systemd.enter(Phase::Busy);
             match outcome {
                 Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {
                     let was_asked_to_stop = lease.is_held();

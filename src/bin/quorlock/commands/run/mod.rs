@@ -13,11 +13,14 @@ use crate::args::Run;
 use crate::args::variables::PERIOD;
 use crate::connect::locking;
 use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
+use crate::connect::password_files::LateFiles;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::acquire;
+use crate::holding::ending::Subcommand;
 use crate::holding::release::{Releaser, SHORT_CLEAN_UP_TIMEOUT};
-use crate::holding::supervise::{Outcome, Times, start, supervise};
+use crate::holding::supervise::{Outcome, Supervision, start};
+use crate::holding::times::Times;
 use crate::output::event::Event;
 use crate::output::report::Report;
 use crate::process::command;
@@ -26,7 +29,7 @@ use crate::process::signals::Signals;
 use crate::process::systemd::{Phase, Systemd};
 use once::ScheduledRun;
 
-pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure> {
+pub(crate) async fn run(arguments: Run, late_files: &LateFiles, report: &Report) -> Result<End, Failure> {
     let times = Times::new(
         arguments.lock.times.ttl,
         arguments.job.kill_after,
@@ -55,7 +58,7 @@ pub(crate) async fn run(arguments: Run, report: &Report) -> Result<End, Failure>
     }
     let mut signals = Signals::for_command()?;
     let on_nodes = async |urls: &[String], signals: &mut Signals| {
-        let systemd = Systemd::start(false);
+        let systemd = Systemd::start(false, late_files.obstacles());
         let end = with_nodes(&arguments, urls, times, scheduled, &systemd, signals, report).await;
         let is_success = matches!(end, Ok(End::Code(exit::OK)) | Err(Failure { code: exit::OK, .. }));
         systemd.finish(is_success).await;
@@ -236,18 +239,13 @@ impl HeldLock<'_> {
         let min_hold = arguments.min_hold.min(lease.ttl());
         lease.min_hold(min_hold).map_err(Failure::usage)?;
         self.report.event(&Event::Started { pid: job.pid() });
-        // The codes of `timeout`: its own, and those that report INT, KILL and TERM.
-        let timeout_codes = [124, 130, 137, 143];
-        let on_exit = || self.systemd.enter(Phase::Busy);
-        Ok(supervise(
-            &mut job,
-            &timeout_codes,
-            on_exit,
+        let supervision = Supervision {
+            subcommand: Subcommand::Run,
             lease,
-            self.times,
-            signals,
-            self.report,
-        )
-        .await)
+            times: self.times,
+            systemd: self.systemd,
+            report: self.report,
+        };
+        Ok(supervision.run(&mut job, signals, || {}).await)
     }
 }

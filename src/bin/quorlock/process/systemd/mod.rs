@@ -13,12 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, process};
 
+use futures_util::stream::{BoxStream, StreamExt};
 use sd_notify::NotifyState;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::output::report::escape_control_characters;
 pub(crate) use relay::Phase;
 use relay::Relay;
 use socket::{Notification, Socket};
@@ -31,6 +33,9 @@ const EXEC_PID: &str = "SYSTEMD_EXEC_PID";
 /// How long the last notifications may delay the exit, if systemd does not read them.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Each item is a new obstacle, or `None` once the obstacle is gone.
+pub(crate) type Obstacles = BoxStream<'static, Option<String>>;
+
 /// The link to the service manager. It does nothing if systemd's variables are not set.
 #[derive(Debug)]
 pub(crate) struct Systemd {
@@ -40,8 +45,9 @@ pub(crate) struct Systemd {
 }
 
 impl Systemd {
-    /// Starts to serve systemd. `outlives_command` says that the unit may go on after the command has stopped.
-    pub(crate) fn start(outlives_command: bool) -> Systemd {
+    /// Starts to serve systemd. `outlives_command` says that the unit may go on after the command has stopped. `obstacles` yields
+    /// what keeps this process from connecting, for the unit's status.
+    pub(crate) fn start(outlives_command: bool, obstacles: Obstacles) -> Systemd {
         let (phase, phases) = watch::channel(Phase::Acquiring);
         // `sd_notify` cannot reach an abstract socket.
         let is_managed = env::var_os(NOTIFY_SOCKET).is_some_and(|socket| Path::new(&socket).is_absolute());
@@ -54,7 +60,7 @@ impl Systemd {
         let socket = bound.map(Arc::new);
         let mut relay = Relay::new(outlives_command, sd_notify::watchdog_enabled(), Instant::now());
         relay.is_main_process = is_main_process();
-        let task = is_managed.then(|| tokio::spawn(serve(relay, socket.clone(), phases)));
+        let task = is_managed.then(|| tokio::spawn(serve(relay, socket.clone(), phases, obstacles)));
         Systemd {
             phase,
             socket,
@@ -114,7 +120,13 @@ fn names_this_process(variable: &str) -> bool {
 }
 
 /// Sends all notifications, one after the other, until `phases` is closed and no notification is left.
-async fn serve(mut relay: Relay, socket: Option<Arc<Socket>>, mut phases: watch::Receiver<Phase>) {
+async fn serve(
+    mut relay: Relay,
+    socket: Option<Arc<Socket>>,
+    mut phases: watch::Receiver<Phase>,
+    obstacles: Obstacles,
+) {
+    let mut obstacles = obstacles.fuse();
     let mut until_closed = phases.clone();
     loop {
         let next_tick = relay.next_tick();
@@ -123,6 +135,7 @@ async fn serve(mut relay: Relay, socket: Option<Arc<Socket>>, mut phases: watch:
             Ok(()) = phases.changed() => relay.enter(*phases.borrow_and_update(), Instant::now()),
             () = sleep_until(next_tick.unwrap_or_else(Instant::now)), if next_tick.is_some() => relay.tick(Instant::now()),
             Notification { text, sender } = receive(socket.as_deref()) => relay.pass_on(&text, sender, Instant::now()),
+            Some(obstacle) = obstacles.next() => relay.set_obstacle(obstacle.as_deref().map(escape_control_characters)),
             () = closed(&mut until_closed) => return,
         };
         for message in messages {

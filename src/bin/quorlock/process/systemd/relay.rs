@@ -28,6 +28,8 @@ pub(crate) enum Phase {
     Running { pid: u32 },
     /// The command has ended: this process releases, or campaigns again.
     Busy,
+    /// The command has ended, but a leftover process ignores SIGTERM. The watchdog must expire, so that systemd ends that process.
+    Hung,
     /// `run` succeeds without its command. systemd would fail a unit that exits before it is ready.
     Skipped,
 }
@@ -38,6 +40,8 @@ pub(super) struct Relay {
     /// A step of a service's script must not extend the limits of the whole unit.
     pub(super) is_main_process: bool,
     phase: Phase,
+    /// What keeps this process from connecting, in one line.
+    obstacle: Option<String>,
     /// The pid of the latest command. Its last message may be read after its end.
     command: Option<u32>,
     watchdog_period: Option<Duration>,
@@ -54,6 +58,7 @@ impl Relay {
             outlives_command,
             is_main_process: true,
             phase: Phase::Acquiring,
+            obstacle: None,
             command: None,
             watchdog_period,
             has_started_watchdog: false,
@@ -68,18 +73,38 @@ impl Relay {
         match phase {
             Phase::StandingBy => {
                 self.has_started_watchdog = true;
-                vec![format!("{READY}\nSTATUS=standing by")]
+                vec![format!("{READY}\n{}", self.status())]
             }
             Phase::Running { pid } => {
                 // An earlier term's command may have started the watchdog, too.
                 self.has_started_watchdog |= self.command.is_some();
                 self.command = Some(pid);
                 self.feeds_until = self.has_started_watchdog.then_some(now + START_TIMEOUT);
-                Vec::from_iter(self.outlives_command.then(|| "STATUS=leading".to_owned()))
+                let had_obstacle = self.obstacle.take().is_some();
+                Vec::from_iter((self.outlives_command || had_obstacle).then(|| self.status()))
             }
             Phase::Skipped => vec![format!("{READY}\nSTATUS=skipped")],
-            Phase::Acquiring | Phase::Busy => Vec::new(),
+            Phase::Acquiring | Phase::Busy | Phase::Hung => Vec::new(),
         }
+    }
+
+    /// Shows or clears what keeps this process from connecting. Once a command has started, the status belongs to that command.
+    pub(super) fn set_obstacle(&mut self, obstacle: Option<String>) -> Vec<String> {
+        if self.command.is_some() {
+            return Vec::new();
+        }
+        self.obstacle = obstacle;
+        vec![self.status()]
+    }
+
+    fn status(&self) -> String {
+        let text = match (&self.obstacle, self.phase) {
+            (Some(obstacle), _) => obstacle,
+            (None, Phase::StandingBy) => "standing by",
+            (None, Phase::Running { .. }) if self.outlives_command => "leading",
+            (None, _) => "",
+        };
+        format!("STATUS={text}")
     }
 
     /// Returns when to call [`Relay::tick`].
@@ -152,6 +177,7 @@ impl Relay {
             .checked_add(self.watchdog_period? / FEEDS_PER_PERIOD)?;
         match self.phase {
             Phase::Running { .. } => (due <= self.feeds_until?).then_some(due),
+            Phase::Hung => None,
             _ => Some(due),
         }
     }

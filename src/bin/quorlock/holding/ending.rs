@@ -1,0 +1,165 @@
+//! Decides what follows the end of a command or of its lease. It does no input or output, and reads no clock.
+//!
+//! `docs/reference/tool/running.md` has the same table.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::process::group::Reach;
+use crate::process::job::Ended;
+use crate::process::signals::STOP;
+
+/// The subcommand that runs the command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subcommand {
+    Run,
+    Lead,
+}
+
+impl Subcommand {
+    /// Returns the exit codes which suggest that `timeout` has ended the command.
+    fn timeout_codes(self) -> &'static [i32] {
+        match self {
+            // The code of `timeout` itself, and those that report INT, KILL and TERM.
+            Subcommand::Run => &[124, 130, 137, 143],
+            // A service's wrapper exits with 137 after a crash, and the take-over must not wait then.
+            Subcommand::Lead => &[124],
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CommandState {
+    Running,
+    /// The command has ended while its lease was held, and may have left processes behind.
+    Ended(Ended),
+    /// The leftover processes that the release waited for have ended, too.
+    Gone(Ended),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LeaseState {
+    Held,
+    /// The lease is still valid, but has only the time left to stop the command.
+    Expiring,
+    /// The lease has ended, an operator has broken it, or the reaper has taken it for lost.
+    Lost,
+}
+
+/// All that the decision depends on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Facts<'a> {
+    pub(super) subcommand: Subcommand,
+    pub(super) kill_after: Duration,
+    pub(super) command: CommandState,
+    /// The signals that this process has received.
+    pub(super) signals: &'a [Signal],
+    /// Ctrl-C goes to the command alone while the command has the terminal.
+    pub(super) has_seen_ctrl_c: bool,
+    pub(super) lease: LeaseState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// The command goes on, and feeds systemd's watchdog itself.
+    KeepRunning,
+    /// The lock is released at once, and no process gets a signal.
+    Release(Ended),
+    /// The lease is renewed until the leftover processes have ended. They get no SIGKILL.
+    AwaitLeftovers(LeftoverPlan),
+    /// All processes get SIGTERM at once, and SIGKILL after `kill_after`. The release waits for all of them.
+    StopAll,
+}
+
+/// How to treat the processes that a command has left behind. The times count from the command's end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LeftoverPlan {
+    /// Which processes are signalled and awaited.
+    pub(super) reach: Reach,
+    pub(super) terminate_after: Duration,
+    /// How long systemd's watchdog is fed. `None`: without a limit.
+    pub(super) feed_for: Option<Duration>,
+}
+
+pub(super) fn decide(facts: Facts<'_>) -> Decision {
+    let ended = match (facts.command, facts.lease) {
+        (_, LeaseState::Lost) | (CommandState::Running, LeaseState::Expiring) => return Decision::StopAll,
+        (CommandState::Running, LeaseState::Held) => return Decision::KeepRunning,
+        (CommandState::Gone(ended), _) => return Decision::Release(ended),
+        (CommandState::Ended(ended), _) => ended,
+    };
+    let is_told_to_stop = facts.has_seen_ctrl_c || STOP.iter().any(|signal| facts.signals.contains(signal));
+    // The leftover processes may be handling the signal that has ended the command, so SIGTERM comes later.
+    let grace = facts.kill_after;
+    let (reach, terminate_after) = match ended {
+        _ if facts.signals.contains(&Signal::TERM) => (Reach::All, Duration::ZERO),
+        _ if is_told_to_stop => (Reach::All, grace),
+        Ended::Signal(_) => (Reach::All, grace),
+        // A script may just pass on the code of a step, and its daemons must live.
+        Ended::Code(code) if facts.subcommand.timeout_codes().contains(&code) => (Reach::Session, grace),
+        Ended::Code(_) => return Decision::Release(ended),
+    };
+    if facts.lease == LeaseState::Expiring {
+        return Decision::StopAll;
+    }
+    Decision::AwaitLeftovers(LeftoverPlan {
+        reach,
+        terminate_after,
+        // An orderly stop has its own limit. After a crash, only the watchdog ends a process that hangs.
+        feed_for: (!is_told_to_stop).then_some(terminate_after + grace),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(ended: Ended, signals: &[Signal]) -> Facts<'_> {
+        Facts {
+            subcommand: Subcommand::Run,
+            kill_after: Duration::from_secs(5),
+            command: CommandState::Ended(ended),
+            signals,
+            has_seen_ctrl_c: false,
+            lease: LeaseState::Held,
+        }
+    }
+
+    #[test]
+    fn leftovers_get_their_signal_and_the_watchdog_its_time() {
+        for (ended, signals, reach, terminate_after, feed_for) in [
+            (Ended::Code(124), &[][..], Reach::Session, 5, Some(10)),
+            (Ended::Signal(9), &[], Reach::All, 5, Some(10)),
+            (Ended::Signal(9), &[Signal::HUP], Reach::All, 5, Some(10)),
+            (Ended::Code(124), &[Signal::INT], Reach::All, 5, None),
+            (Ended::Signal(6), &[Signal::ABORT], Reach::All, 5, None),
+            (Ended::Code(0), &[Signal::INT, Signal::TERM], Reach::All, 0, None),
+        ] {
+            let plan = LeftoverPlan {
+                reach,
+                terminate_after: Duration::from_secs(terminate_after),
+                feed_for: feed_for.map(Duration::from_secs),
+            };
+            let facts = after(ended, signals);
+            assert_eq!(decide(facts), Decision::AwaitLeftovers(plan), "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn an_expiring_lease_suffices_only_for_finished_work() {
+        for (code, lease, expected) in [
+            (0, LeaseState::Expiring, Decision::Release(Ended::Code(0))),
+            (0, LeaseState::Lost, Decision::StopAll),
+            (124, LeaseState::Expiring, Decision::StopAll),
+        ] {
+            assert_eq!(
+                decide(Facts {
+                    lease,
+                    ..after(Ended::Code(code), &[])
+                }),
+                expected
+            );
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Carries out a [`LeftoverPlan`], each step at its time. A signal may change the plan meanwhile.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::ending::{LeftoverPlan, Subcommand};
+use crate::output::event::{Event, EventLevel};
+use crate::output::report::Report;
+use crate::process::job::Job;
+use crate::process::systemd::{Phase, Systemd};
+
+/// The wait for the processes that a command has left behind.
+pub(super) struct LeftoverWait {
+    began: Instant,
+    /// When to tell the user of the processes. `None` once that is done.
+    notice_after: Option<Duration>,
+}
+
+impl LeftoverWait {
+    pub(super) fn begin(notice_after: Duration) -> LeftoverWait {
+        LeftoverWait {
+            began: Instant::now(),
+            notice_after: Some(notice_after),
+        }
+    }
+
+    /// Takes the steps that are due, and returns the time of the next step. `notify` gets the pids for the notice.
+    pub(super) fn advance(
+        &mut self,
+        plan: LeftoverPlan,
+        job: &mut Job,
+        systemd: &Systemd,
+        notify: impl FnOnce(&[i32]),
+    ) -> Option<Instant> {
+        job.processes().set_reach(plan.reach);
+        let waited = self.began.elapsed();
+        if self.notice_after.take_if(|time| *time <= waited).is_some() {
+            notify(&job.processes().running());
+        }
+        if plan.terminate_after <= waited {
+            job.terminate_rest();
+        }
+        let is_fed = plan.feed_for.is_none_or(|time| waited < time);
+        systemd.enter(if is_fed { Phase::Busy } else { Phase::Hung });
+        let steps = [self.notice_after, Some(plan.terminate_after), plan.feed_for];
+        let next = steps.into_iter().flatten().filter(|time| *time > waited).min()?;
+        Some(self.began + next)
+    }
+}
+
+/// Prints also with `--quiet`, because these processes may block the lock for ever.
+pub(super) fn print_notice(pids: &[i32], resource: &str, subcommand: Subcommand, report: &Report) {
+    let limit = match subcommand {
+        Subcommand::Run => "--max-hold limits that time",
+        Subcommand::Lead => {
+            "systemd's WatchdogSec limits that time after a crash, as --max-hold does for `run`"
+        }
+    };
+    report.print(&Event::Log {
+        weight: EventLevel::Notice,
+        text: &format!(
+            "the command has ended, but {resource} stays locked until its other processes have exited: pids {pids:?}; {limit}"
+        ),
+    });
+}

@@ -1,0 +1,206 @@
+//! The table of running.md: what becomes of a leftover process and of the lock, for each way in which a command ends.
+
+use common::{tell, unique};
+use futures_util::future::join_all;
+use quorlock::testbed::Testbed;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::one_node;
+use crate::support::{Running, alive, with};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Ending {
+    Code(i32),
+    Killed,
+    ToolGotTerm,
+    LeaseLost,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fate {
+    /// The process gets no signal, and outlasts the lock.
+    Continues,
+    /// The process ends on TERM before the release.
+    Terminated,
+    /// The process gets TERM but no KILL, and the release waits.
+    KeepsLock,
+    /// The process gets KILL, unless it has ended on TERM by then.
+    Killed,
+}
+
+/// A leftover process: what starts it, and what it does on TERM.
+type Leftover = (&'static str, &'static str);
+
+const WORKER: Leftover = ("", "exit");
+const WORKER_IN_OWN_GROUP: Leftover = ("timeout 1h", "exit");
+const IGNORES_TERM: Leftover = ("", ":");
+const DAEMON: Leftover = ("setsid", "exit");
+const LEFTOVERS: [Leftover; 4] = [WORKER, WORKER_IN_OWN_GROUP, IGNORES_TERM, DAEMON];
+
+// The fates of the `LEFTOVERS`.
+const LEFT_ALONE: [Fate; 4] = [Fate::Continues; 4];
+const SESSION_AWAITED: [Fate; 4] = [
+    Fate::Terminated,
+    Fate::Terminated,
+    Fate::KeepsLock,
+    Fate::Continues,
+];
+const ALL_AWAITED: [Fate; 4] = [
+    Fate::Terminated,
+    Fate::Terminated,
+    Fate::KeepsLock,
+    Fate::Terminated,
+];
+const ALL_STOPPED: [Fate; 4] = [Fate::Killed; 4];
+
+/// Each ending, with the fates under `run` and under `lead`.
+const TABLE: [(Ending, [Fate; 4], [Fate; 4]); 9] = [
+    (Ending::Code(0), LEFT_ALONE, LEFT_ALONE),
+    (Ending::Code(1), LEFT_ALONE, LEFT_ALONE),
+    (Ending::Code(124), SESSION_AWAITED, SESSION_AWAITED),
+    (Ending::Code(130), SESSION_AWAITED, LEFT_ALONE),
+    (Ending::Code(137), SESSION_AWAITED, LEFT_ALONE),
+    (Ending::Code(143), SESSION_AWAITED, LEFT_ALONE),
+    (Ending::Killed, ALL_AWAITED, ALL_AWAITED),
+    (Ending::ToolGotTerm, ALL_AWAITED, ALL_AWAITED),
+    (Ending::LeaseLost, ALL_STOPPED, ALL_STOPPED),
+];
+
+struct Job<'a> {
+    testbed: &'a Testbed,
+    tool: Running,
+    key: String,
+    pids: Vec<u32>,
+}
+
+impl<'a> Job<'a> {
+    /// Starts a command that executes the lines of its input, and lets it start the leftovers.
+    async fn start(testbed: &'a Testbed, subcommand: &str, leftovers: &[Leftover]) -> Job<'a> {
+        let name = unique("job");
+        let arguments = [
+            subcommand,
+            "--json",
+            "--ttl=12s",
+            "--kill-after=100ms",
+            &name,
+            "--",
+            "sh",
+        ];
+        let mut command = with(&testbed.urls(), &arguments);
+        command.env("FOLDER", testbed.folder());
+        let mut tool = Running::start(command);
+        tool.event("started").await;
+        let mut pids = Vec::new();
+        for (wrapper, on_term) in leftovers {
+            // The loop ends with the testbed, also if the test fails.
+            let script = format!(
+                r#"trap "echo TERM; {on_term}" TERM; echo $$; while [ -d "$FOLDER" ]; do sleep 0.2; done"#
+            );
+            tool.send_line(&format!("{wrapper} sh -c '{script}' 2>/dev/null &"))
+                .await;
+            pids.push(tool.line().await.parse().unwrap());
+        }
+        let key = format!("quorlock:{name}");
+        Job {
+            testbed,
+            tool,
+            key,
+            pids,
+        }
+    }
+
+    async fn cause(&mut self, ending: Ending) {
+        match ending {
+            Ending::Code(code) => self.tool.send_line(&format!("exit {code}")).await,
+            Ending::Killed => self.tool.send_line("kill -KILL $$").await,
+            Ending::ToolGotTerm => self.tool.signal(Signal::TERM),
+            Ending::LeaseLost => drop(tell(&self.testbed.nodes()[0], &["SET", &self.key, "rival"]).await),
+        }
+    }
+
+    async fn assert_lock_is_kept(&mut self) {
+        assert_eq!(self.tool.line().await, "TERM");
+        while !self.tool.said().await.contains("--max-hold") {}
+        let keys = tell(&self.testbed.nodes()[0], &["EXISTS", &self.key]).await;
+        assert_eq!(keys.as_int(), Some(1));
+        assert!(self.pids.iter().copied().all(alive));
+    }
+
+    fn kill_first_leftover(&self) {
+        kill_process(
+            Pid::from_raw(self.pids[0].try_into().unwrap()).unwrap(),
+            Signal::KILL,
+        )
+        .unwrap();
+    }
+}
+
+async fn assert_cell(testbed: &Testbed, subcommand: &str, ending: Ending, cell: Option<(Leftover, Fate)>) {
+    let what = format!("{subcommand}, {ending:?}, {cell:?}");
+    let (leftover, fate) = cell.unzip();
+    let mut job = Job::start(testbed, subcommand, leftover.as_slice()).await;
+    job.cause(ending).await;
+    if fate == Some(Fate::KeepsLock) {
+        job.assert_lock_is_kept().await;
+        job.kill_first_leftover();
+    }
+    let last_event = if ending == Ending::LeaseLost {
+        "stopped"
+    } else {
+        "released"
+    };
+    job.tool.event(last_event).await;
+    let continues = fate == Some(Fate::Continues);
+    assert_eq!(job.pids.iter().copied().any(alive), continues, "{what}");
+    if continues {
+        job.kill_first_leftover();
+        assert_eq!(job.tool.rest().await, "", "{what}");
+    } else if fate == Some(Fate::Terminated) {
+        assert_eq!(job.tool.line().await, "TERM", "{what}");
+    }
+    let code = match ending {
+        Ending::Code(code) => code,
+        Ending::Killed => 137,
+        Ending::ToolGotTerm => 143,
+        Ending::LeaseLost if subcommand == "run" => 79,
+        Ending::LeaseLost => {
+            // The candidate leads again once its rival is gone.
+            tell(&testbed.nodes()[0], &["DEL", &job.key]).await;
+            job.tool.event("started").await;
+            return;
+        }
+    };
+    assert_eq!(job.tool.end().await.0, Some(code), "{what}");
+}
+
+async fn assert_row(testbed: &Testbed, subcommand: &str, ending: Ending, fates: [Fate; 4]) {
+    let cells = LEFTOVERS.into_iter().zip(fates).map(Some).chain([None]);
+    join_all(cells.map(|cell| assert_cell(testbed, subcommand, ending, cell))).await;
+}
+
+#[tokio::test]
+async fn run_follows_the_table() {
+    let testbed = one_node().await;
+    for (ending, fates, _) in TABLE {
+        assert_row(&testbed, "run", ending, fates).await;
+    }
+}
+
+#[tokio::test]
+async fn lead_follows_the_table() {
+    let testbed = one_node().await;
+    for (ending, _, fates) in TABLE {
+        assert_row(&testbed, "lead", ending, fates).await;
+    }
+}
+
+#[tokio::test]
+async fn a_loss_during_the_wait_ends_the_daemon_too() {
+    let testbed = one_node().await;
+    let mut job = Job::start(&testbed, "run", &[IGNORES_TERM, DAEMON]).await;
+    job.cause(Ending::Code(124)).await;
+    job.assert_lock_is_kept().await;
+    job.cause(Ending::LeaseLost).await;
+    job.tool.event("stopped").await;
+    assert!(!job.pids.iter().copied().any(alive));
+}
