@@ -195,6 +195,17 @@ async fn lead_follows_the_table() {
 }
 
 #[tokio::test]
+async fn a_worker_gets_term_although_its_parent_has_become_a_daemon() {
+    let testbed = one_node().await;
+    let wrapper =
+        r#"sh -c 'timeout 1h "$@" & exec setsid sh -c "while [ -d $FOLDER ]; do sleep 0.2; done"' sh"#;
+    let mut job = Job::start(&testbed, "run", &[(wrapper, "exit")]).await;
+    job.cause(Ending::Code(124)).await;
+    assert_eq!(job.tool.line().await, "TERM");
+    job.tool.event("released").await;
+}
+
+#[tokio::test]
 async fn a_loss_during_the_wait_ends_the_daemon_too() {
     let testbed = one_node().await;
     let mut job = Job::start(&testbed, "run", &[IGNORES_TERM, DAEMON]).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use quorlock::CredentialsProvider;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::args::{Command, Nodes};
 use crate::exit::end::End;
@@ -17,7 +17,7 @@ use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::systemd::Obstacles;
 
-/// How often a file is checked, once it is overdue.
+/// How often an unusable file is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The password files that could not be used at the start.
@@ -60,30 +60,31 @@ impl LateFiles {
 
     /// Names the files that are overdue, if `--quiet` has hidden the first warning. A mistyped path must not cause a silent wait.
     pub(crate) async fn warn_if_overdue(self, report: Report) {
+        if !report.is_quiet() || self.obstacles().next().await.is_none() {
+            return;
+        }
         // A subcommand that gives up at the connect timeout names the file in its error.
-        sleep(self.connect_timeout.saturating_add(CHECK_INTERVAL)).await;
-        if report.is_quiet()
-            && let Some(text) = &self.problems()
-        {
+        sleep(CHECK_INTERVAL).await;
+        if let Some(text) = &self.problems() {
             let weight = EventLevel::Warning;
             report.print(&Event::Log { weight, text });
         }
     }
 
-    /// Follows the files' problems from the connect timeout on, until no problem is left.
+    /// Yields each change of the files' problems from the connect timeout on. Ends once all files have been usable.
     pub(crate) fn obstacles(&self) -> Obstacles {
-        let next_change = |(files, known, mut delay): (LateFiles, Option<String>, Duration)| async move {
+        let started = Instant::now();
+        let next_change = move |(files, known): (LateFiles, Option<String>)| async move {
             loop {
-                sleep(delay).await;
-                delay = CHECK_INTERVAL;
                 let problems = files.problems();
-                if problems != known {
-                    return Some((problems.clone(), (files, problems, delay)));
+                if problems != known && started.elapsed() >= files.connect_timeout {
+                    return Some((problems.clone(), (files, problems)));
                 }
                 problems?;
+                sleep(CHECK_INTERVAL).await;
             }
         };
-        stream::unfold((self.clone(), None, self.connect_timeout), next_change).boxed()
+        stream::unfold((self.clone(), None), next_change).boxed()
     }
 
     fn problems(&self) -> Option<String> {

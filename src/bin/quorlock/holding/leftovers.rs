@@ -60,7 +60,7 @@ pub(super) fn print_notice(pids: &[i32], resource: &str, subcommand: Subcommand,
     report.print(&Event::Log {
         weight: EventLevel::Notice,
         text: &format!(
-            "the command has ended, but {resource} stays locked until its other processes have exited: pids {pids:?}; {limit}"
+            "the command has ended, but {resource} stays locked until its other processes have exited on TERM: pids {pids:?}; {limit}"
         ),
     });
 }

@@ -156,7 +156,13 @@ impl Supervision<'_> {
             };
             match wakeup {
                 Wakeup::Job(Change::Resumed) => job.resume(),
-                Wakeup::Signal(signal) => job.forward(signal),
+                Wakeup::Signal(signal) => {
+                    // The signal itself may widen the set of processes that get it.
+                    if let Decision::AwaitLeftovers(plan) = self.decide(command, &wakeup, job, signals) {
+                        job.processes().set_reach(plan.reach);
+                    }
+                    job.forward(signal);
+                }
                 Wakeup::Timer => deadline.follow_renewal(job, lease, self.report),
                 _ => {}
             }
@@ -171,24 +177,15 @@ impl Supervision<'_> {
                     wakeup = Wakeup::Stalled;
                 }
                 job.reap();
-                signals.drain();
+                // A pending request to stop must not be overlooked. Otherwise the loop goes on, and forwards the pending signals.
+                if matches!(self.decide(command, &wakeup, job, signals), Decision::Release(_)) {
+                    signals.drain();
+                }
                 self.systemd.enter(Phase::Busy);
                 on_exit();
             }
 
-            let facts = Facts {
-                subcommand: self.subcommand,
-                kill_after: times.kill_after,
-                command,
-                signals: signals.received(),
-                has_seen_ctrl_c: job.has_seen_ctrl_c(),
-                lease: match wakeup {
-                    Wakeup::Expiring(_) if lease.is_held() => LeaseState::Expiring,
-                    Wakeup::Expiring(_) | Wakeup::Broken | Wakeup::Stalled => LeaseState::Lost,
-                    Wakeup::Signal(_) | Wakeup::Job(_) | Wakeup::Timer => LeaseState::Held,
-                },
-            };
-            match decide(facts) {
+            match self.decide(command, &wakeup, job, signals) {
                 Decision::KeepRunning => {}
                 Decision::Release(ended) => return Outcome::Ended(job.finish(ended)),
                 Decision::AwaitLeftovers(plan) => {
@@ -204,6 +201,21 @@ impl Supervision<'_> {
                 }
             }
         }
+    }
+
+    fn decide(self, command: CommandState, wakeup: &Wakeup, job: &Job, signals: &Signals) -> Decision {
+        decide(Facts {
+            subcommand: self.subcommand,
+            kill_after: self.times.kill_after,
+            command,
+            signals: signals.received(),
+            has_seen_ctrl_c: job.has_seen_ctrl_c(),
+            lease: match wakeup {
+                Wakeup::Expiring(_) if self.lease.is_held() => LeaseState::Expiring,
+                Wakeup::Expiring(_) | Wakeup::Broken | Wakeup::Stalled => LeaseState::Lost,
+                Wakeup::Signal(_) | Wakeup::Job(_) | Wakeup::Timer => LeaseState::Held,
+            },
+        })
     }
 
     fn report_loss(self, cause: &Wakeup, paused: Option<Duration>) {

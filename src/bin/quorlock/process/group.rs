@@ -150,9 +150,15 @@ impl ProcessTree {
     /// groups.
     fn orphans(&mut self) -> Vec<Process> {
         let mut members = self.scan();
+        // A parent that is out of reach passes no signal on.
+        let pids = BTreeSet::from_iter(members.iter().map(|member| member.pid));
+        let is_orphan = |member: &Process| match self.reach {
+            Reach::All => self.is_adopted(member),
+            Reach::Session => !pids.contains(&member.parent),
+        };
         let orphans = members
             .iter()
-            .filter(|member| self.is_adopted(member) && !self.is_in_group(member));
+            .filter(|member| is_orphan(member) && !self.is_in_group(member));
         let groups: BTreeSet<i32> = orphans.map(|orphan| orphan.group).collect();
         members.retain(|member| groups.contains(&member.group));
         members

@@ -90,7 +90,8 @@ impl Relay {
 
     /// Shows or clears what keeps this process from connecting. Once a command has started, the status belongs to that command.
     pub(super) fn set_obstacle(&mut self, obstacle: Option<String>) -> Vec<String> {
-        if self.command.is_some() {
+        // A step of a service's script must not overwrite the status of the whole unit.
+        if self.command.is_some() || !(self.is_main_process || self.outlives_command) {
             return Vec::new();
         }
         self.obstacle = obstacle;
@@ -166,6 +167,8 @@ impl Relay {
             Some("MAINPID" | "MAINPIDFD" | "MAINPIDFDID" | "BARRIER") => false,
             // systemd would end a unit that has only lost its term, or one of its command's children.
             Some("STOPPING") => !self.outlives_command && sender == self.command,
+            // A leftover process must not keep the watchdog from expiring.
+            Some("WATCHDOG" | "WATCHDOG_USEC" | "EXTEND_TIMEOUT_USEC") => self.phase != Phase::Hung,
             // The sender may be a service behind a wrapper script.
             _ => true,
         }
@@ -233,5 +236,17 @@ mod tests {
                 assert_eq!(Vec::from_iter(ticks.flatten()), vec![FEED; expected], "{said}");
             }
         }
+    }
+
+    #[test]
+    fn a_hung_leftover_cannot_feed_the_watchdog() {
+        let now = Instant::now();
+        let mut relay = Relay::new(true, Some(Duration::from_secs(2)), now);
+        relay.enter(Phase::Hung, now);
+        assert_eq!(relay.next_tick(), None);
+        assert_eq!(
+            relay.pass_on("WATCHDOG=1\nSTATUS=busy", None, now),
+            ["STATUS=busy"]
+        );
     }
 }
