@@ -19,6 +19,8 @@ use super::{SharedLedger, Simulation};
 const TTL: u64 = 30_000;
 /// By then, the clients have connected, and hold their older leases.
 const LOAD_BEGINS: u64 = 6_000;
+/// The longest round trip between a client and a node.
+const DISTANT: u64 = 70;
 const CROWD: u64 = 50;
 /// One seed in this many has a crowd of clients, which is costly.
 const SEEDS_PER_CROWD: u64 = 4;
@@ -27,7 +29,7 @@ const SLOWEST_REPLY: u64 = 2_000;
 
 pub(super) const OVERLOAD: Simulation = Simulation {
     scenario,
-    seeds: (4, 5),
+    seeds: (4, 7),
     events: &["one client", "crowd", "calls shed", "lease kept"],
     rare_events: &[],
 };
@@ -124,6 +126,7 @@ fn scenario(seed: u64, ledger: SharedLedger) {
         world.note("refusing", "node 0");
     }
     let calls = Rc::new(RefCell::new(Vec::new()));
+    let mut has_distant_node = false;
     for _ in 0..load.clients {
         let arrivals = load.arrivals(&mut rng);
         let load = load.clone();
@@ -133,12 +136,13 @@ fn scenario(seed: u64, ledger: SharedLedger) {
             let ended = serve(&host, &redlock, &load, arrivals).await;
             calls.borrow_mut().extend(ended);
         });
-        let latencies = (0..nodes).map(|_| Latency::Constant([1, 1, 10, 70][rng.usize(..4)]));
-        process.routes.latencies = latencies.collect();
+        let round_trips = Vec::from_iter((0..nodes).map(|_| [1, 1, 10, DISTANT][rng.usize(..4)]));
+        has_distant_node |= round_trips.contains(&DISTANT);
+        process.routes.latencies = round_trips.into_iter().map(Latency::Constant).collect();
     }
     world.pass_until(5 * TTL, |world| world.processes.is_empty());
     assert!(world.processes.is_empty(), "a client hangs");
-    check(&world, &load, &calls.borrow());
+    check(&world, &load, has_distant_node, &calls.borrow());
 }
 
 /// Makes the calls, while it holds an older lease.
@@ -178,7 +182,7 @@ async fn serve(host: &Host, redlock: &Redlock, load: &Load, arrivals: Vec<u64>) 
     calls
 }
 
-fn check(world: &World, load: &Load, calls: &[Call]) {
+fn check(world: &World, load: &Load, has_distant_node: bool, calls: &[Call]) {
     let count =
         |is_counted: &dyn Fn(&Call) -> bool| calls.iter().filter(|call| is_counted(call)).count() as u64;
     let violation = |text: String| world.ledger.borrow_mut().violations.push(text);
@@ -207,7 +211,14 @@ fn check(world: &World, load: &Load, calls: &[Call]) {
     let served = count(&|call| call.outcome == "released" && load.spike.contains(&call.ended));
     let percent = 100 * 1_000 * served / load.capacity / (load.spike.end - load.spike.start);
     world.note("rate in the spike", format_args!("{percent} % of the capacity"));
-    if percent < 80 {
+    // "Limits" in docs/design/overload.md: a node that is distant and slow idles between the batches of a single client, which then uses
+    // only about 70 % of the capacity. Near nodes have short gaps, and other clients fill the gaps.
+    let least_percent = if has_distant_node && load.clients == 1 {
+        70
+    } else {
+        80
+    };
+    if percent < least_percent {
         violation(format!(
             "the rate has fallen: at {:?}: {percent} % of the capacity",
             load.spike
