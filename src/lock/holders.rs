@@ -7,10 +7,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use super::reads;
+use super::reads::{Reads, Source};
 use crate::node::{ClientId, ClientInfo, Holder, OwnerToken};
 use crate::protocol::quorum::quorum;
 use crate::request::context::Context;
@@ -143,16 +142,22 @@ impl Clients {
     /// Queries all nodes, and caches the first description that arrives. Caches its absence only if a quorum has answered.
     async fn fetch(&self, client: ClientId) {
         let nodes = &self.context.nodes();
-        let read = |node: usize| {
-            reads::from_node(&self.context, nodes, node, self.lookup_timeout(), move || {
-                nodes[node].client_info(client)
-            })
+        let source = Source {
+            context: &self.context,
+            nodes,
+            timeout: self.lookup_timeout(),
+            may_be_shed: true,
         };
-        let mut answers: FuturesUnordered<_> = (0..nodes.len()).map(read).collect();
+        let mut answers = Reads::new(
+            source,
+            0..nodes.len(),
+            |_| None,
+            |node| nodes[node].client_info(client),
+        );
         let mut info = None;
         let mut answered = 0;
         while info.is_none()
-            && let Some(answer) = answers.next().await
+            && let Some((_, answer)) = answers.take_next().await
         {
             answered += usize::from(answer.is_ok());
             info = answer.ok().flatten().map(Arc::new);

@@ -1,11 +1,14 @@
 //! What all users' reads share: they wait for admission (O1), and outlast a freeze of this process (H9).
 //!
 //! After a freeze, timeouts have passed, replies are old, the heartbeat has expired, and the servers may have closed the connections.
-//! None of that is an outage, and a read is safe to repeat.
+//! None of that is an outage, and a read is safe to repeat. But a busy process looks frozen, too, so an answer that is still good is kept.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use crate::node::{Fault, NodeState};
@@ -13,6 +16,7 @@ use crate::request::admission::{Demand, Lane, Shed};
 use crate::request::context::Context;
 use crate::request::health::{self, Health};
 use crate::request::{NodeHealth, Nodes};
+use crate::sys::clock::Moment;
 use crate::sys::timer::timeout;
 
 /// How often a pending read looks at the clock.
@@ -23,60 +27,212 @@ const SHORTEST_FREEZE: Duration = Duration::from_millis(500);
 /// keeps freezing, and on a server that keeps closing connections.
 pub(super) const MAX_REPETITIONS: usize = 3;
 
-/// Awaits `work`. Returns `None` as soon as the process turns out to have been frozen or suspended meanwhile.
-pub(super) async fn unless_frozen<W: Future>(context: &Context, work: W) -> Option<W::Output> {
-    let mut work = pin!(work);
-    loop {
-        let before = context.clock.now();
-        let output = timeout(&context.runtime, CLOCK_CHECK_INTERVAL, &mut work).await;
-        if context.clock.now().since(before) > SHORTEST_FREEZE {
-            return None;
-        }
-        if output.is_some() {
-            return output;
-        }
-    }
+/// Notices that the process has stood still: it was frozen, suspended or very busy.
+pub(super) struct FreezeWatch<'a> {
+    context: &'a Context,
+    last_look: Moment,
+    /// When the latest freeze ended.
+    pub(super) thawed: Option<Moment>,
 }
 
-/// Awaits `read`, and starts it anew after a freeze.
-pub(super) async fn across_freezes<R: Future>(context: &Context, read: impl Fn() -> R) -> R::Output {
-    for _ in 0..MAX_REPETITIONS {
-        // Boxed, because these calls nest, and each layer would multiply the size of the future.
-        if let Some(output) = unless_frozen(context, Box::pin(read())).await {
-            return output;
+impl<'a> FreezeWatch<'a> {
+    pub(super) fn start(context: &'a Context) -> Self {
+        FreezeWatch {
+            context,
+            last_look: context.clock.now(),
+            thawed: None,
         }
     }
-    Box::pin(read()).await
-}
 
-/// Reads from one node within `limit`. Repeats the read after a freeze, and once the node has recovered from a brief fault.
-pub(super) async fn from_node<T, R>(
-    context: &Context,
-    nodes: &Nodes,
-    node: usize,
-    limit: Duration,
-    read: impl Fn() -> R,
-) -> Result<T, Fault>
-where
-    R: Future<Output = Result<T, Fault>>,
-{
-    across_freezes(context, || async {
-        let started = Instant::now();
-        let time_left = || limit.saturating_sub(started.elapsed());
-        let mut repetitions = 0;
+    /// Awaits `work`, and looks at the clock meanwhile.
+    pub(super) async fn during<W: Future>(&mut self, work: W) -> W::Output {
+        let mut work = pin!(work);
         loop {
-            let fault = match timeout(&context.runtime, time_left(), read()).await {
-                Some(Ok(value)) => return Ok(value),
-                Some(Err(fault)) => fault,
-                None => return Err(Fault::Timeout { after: limit }),
-            };
-            if repetitions == MAX_REPETITIONS || !recovers(context, nodes, node, &fault, time_left()).await {
-                return Err(fault);
+            let output = timeout(&self.context.runtime, CLOCK_CHECK_INTERVAL, &mut work).await;
+            self.look();
+            if let Some(output) = output {
+                return output;
             }
-            repetitions += 1;
         }
-    })
-    .await
+    }
+
+    fn look(&mut self) -> Moment {
+        let now = self.context.clock.now();
+        if now.since(self.last_look) > SHORTEST_FREEZE {
+            self.thawed = Some(now);
+        }
+        self.last_look = now;
+        now
+    }
+}
+
+/// The nodes to read from, and the terms of the read.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub(super) context: &'a Context,
+    pub(super) nodes: &'a Nodes,
+    pub(super) timeout: Duration,
+    /// Whether a repetition fails if it is not admitted in time (O4).
+    pub(super) may_be_shed: bool,
+}
+
+/// One node's latest answer.
+pub(super) struct Answer<T> {
+    pub(super) result: Result<T, Fault>,
+    pub(super) sent: Moment,
+    repetitions: usize,
+    /// The rest of the read's time, if the node has got over the fault in `result`.
+    time_for_retry: Option<Duration>,
+}
+
+type Read<'a, T> = dyn Fn(usize) -> BoxFuture<'a, Result<T, Fault>> + Send + Sync + 'a;
+
+/// The same read on several nodes. No other layer repeats a read.
+pub(super) struct Reads<'a, T> {
+    source: Source<'a>,
+    read: Arc<Read<'a, T>>,
+    /// Returns the shortest TTL that a value reports.
+    ttl_of: fn(&T) -> Option<Duration>,
+    pending: FuturesUnordered<BoxFuture<'a, (usize, Answer<T>)>>,
+    /// By the node's number.
+    answers: Vec<Option<Answer<T>>>,
+    freezes: FreezeWatch<'a>,
+}
+
+impl<'a, T: Send + 'a> Reads<'a, T> {
+    /// Prepares the reads from the nodes with these numbers. The caller has obtained their admission.
+    pub(super) fn new(
+        source: Source<'a>,
+        numbers: impl IntoIterator<Item = usize>,
+        ttl_of: fn(&T) -> Option<Duration>,
+        read: impl Fn(usize) -> BoxFuture<'a, Result<T, Fault>> + Send + Sync + 'a,
+    ) -> Self {
+        let reads = Reads {
+            source,
+            read: Arc::new(read),
+            ttl_of,
+            pending: FuturesUnordered::new(),
+            answers: source.nodes.iter().map(|_| None).collect(),
+            freezes: FreezeWatch::start(source.context),
+        };
+        for node in numbers {
+            reads.ask(node, 0, source.timeout);
+        }
+        reads
+    }
+
+    /// Waits for a further answer, and returns its node. Earlier answers may be withdrawn meanwhile, and come again. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<usize> {
+        loop {
+            let (node, answer) = self.freezes.during(self.pending.next()).await?;
+            self.answers[node] = Some(answer);
+            self.repeat_where_needed();
+            if self.answers[node].is_some() {
+                return Some(node);
+            }
+        }
+    }
+
+    /// As `next`, but hands the answer over, so that this node is not read again. Cancel safe.
+    pub(super) async fn take_next(&mut self) -> Option<(usize, Result<T, Fault>)> {
+        let node = self.next().await?;
+        Some((node, self.answers[node].take()?.result))
+    }
+
+    /// Waits until each node has an answer that stands.
+    pub(super) async fn settle(&mut self) {
+        self.repeat_where_needed();
+        while self.next().await.is_some() {}
+    }
+
+    /// Waits for all answers, and returns them in the order of their nodes.
+    pub(super) async fn all(mut self) -> Vec<Result<T, Fault>> {
+        self.settle().await;
+        self.answers
+            .into_iter()
+            .flatten()
+            .map(|answer| answer.result)
+            .collect()
+    }
+
+    pub(super) fn answer(&self, node: usize) -> Option<&Answer<T>> {
+        self.answers[node].as_ref()
+    }
+
+    /// Returns how many nodes have yet to answer.
+    pub(super) fn pending(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Withdraws the answers that a brief fault or a freeze has spoilt, and asks those nodes again. Returns whether there were any.
+    pub(super) fn repeat_where_needed(&mut self) -> bool {
+        let now = self.freezes.look();
+        let pending_before = self.pending();
+        for node in 0..self.answers.len() {
+            if let Some(answer) = &self.answers[node]
+                && answer.repetitions < MAX_REPETITIONS
+                && let Some(limit) = self.time_for_repetition(answer, now)
+            {
+                self.ask(node, answer.repetitions + 1, limit);
+                self.answers[node] = None;
+            }
+        }
+        self.pending() > pending_before
+    }
+
+    /// Returns `None` if the answer stands.
+    fn time_for_repetition(&self, answer: &Answer<T>, now: Moment) -> Option<Duration> {
+        // Without a freeze, an old answer comes from a slow node, and the next one would be as old.
+        if self.freezes.thawed <= Some(answer.sent) {
+            return answer.time_for_retry;
+        }
+        let age = now.since(answer.sent);
+        let is_spoilt = match &answer.result {
+            Ok(value) => (self.ttl_of)(value).is_some_and(|ttl| age > ttl),
+            Err(fault) => matches!(fault, Fault::Timeout { .. }) || answer.time_for_retry.is_some(),
+        };
+        (is_spoilt || age >= self.source.timeout).then_some(self.source.timeout)
+    }
+
+    fn ask(&self, node: usize, repetitions: usize, limit: Duration) {
+        let source = self.source;
+        let Source { context, nodes, .. } = source;
+        let read = self.read.clone();
+        let asking = async move {
+            let admitted = match repetitions {
+                0 => Ok(()),
+                // Boxed, so that this rare case does not make every read's future larger.
+                _ => Box::pin(admit_within(context, source.may_be_shed.then_some(limit))).await,
+            };
+            let sent = context.clock.now();
+            let time_left = || limit.saturating_sub(context.clock.now().since(sent));
+            let result = match admitted {
+                Ok(()) => timeout(&context.runtime, limit, read(node))
+                    .await
+                    .unwrap_or(Err(Fault::Timeout {
+                        after: source.timeout,
+                    })),
+                Err(shed) => Err(shed),
+            };
+            let mut time_for_retry = None;
+            if repetitions < MAX_REPETITIONS
+                && let Some(fault) = result.as_ref().err().cloned()
+                && Box::pin(recovers(context, nodes, node, &fault, time_left())).await
+            {
+                time_for_retry = Some(time_left());
+            }
+            (
+                node,
+                Answer {
+                    result,
+                    sent,
+                    repetitions,
+                    time_for_retry,
+                },
+            )
+        };
+        self.pending.push(asking.boxed());
+    }
 }
 
 /// Returns whether the node gets over `fault` within `limit`. Waits only while the node is recovering.
@@ -97,28 +253,30 @@ async fn recovers(context: &Context, nodes: &Nodes, node: usize, fault: &Fault, 
 
 /// Waits for the admission of a user's read, for as long as the read itself may take (O4).
 pub(super) async fn admit(context: &Context) -> Result<(), Fault> {
-    let demand = demand(context, Some(Instant::now() + context.read_timeout));
-    context.admission.admit(demand).await.map_err(|shed| match shed {
-        Shed::Overload => Fault::Overloaded,
-        Shed::Outage => Fault::Timeout {
-            after: context.read_timeout,
-        },
-    })
+    admit_within(context, Some(context.read_timeout)).await
 }
 
 /// Waits for the admission of a read that is never shed.
 pub(super) async fn await_admission(context: &Context) {
-    let admitted = context.admission.admit(demand(context, None)).await;
+    let admitted = admit_within(context, None).await;
     debug_assert!(admitted.is_ok());
 }
 
-fn demand(context: &Context, until: Option<Instant>) -> Demand {
-    Demand {
+async fn admit_within(context: &Context, limit: Option<Duration>) -> Result<(), Fault> {
+    let started = Instant::now();
+    let demand = Demand {
         lane: Lane::Reads,
         // The key, and its queue or the node's incarnation.
         requests: 2,
-        started: Instant::now(),
-        until,
+        started,
+        until: limit.map(|limit| started + limit),
         request_timeout: context.read_timeout,
+    };
+    match context.admission.admit(demand).await {
+        Ok(_) => Ok(()),
+        Err(Shed::Overload) => Err(Fault::Overloaded),
+        Err(Shed::Outage) => Err(Fault::Timeout {
+            after: context.read_timeout,
+        }),
     }
 }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, join_all};
-use futures_util::stream::FuturesUnordered;
 
 use super::inspection::{Inspection, NodeInspection};
+use super::waiters::with_queues;
 use crate::lock::holders::Clients;
-use crate::lock::reads;
+use crate::lock::reads::{self, Reads, Source};
 use crate::node::inspection::WaiterKind;
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Fault, KeyState, KeyValue, OwnerToken, ReleaseNotice, Reply};
@@ -49,15 +49,21 @@ impl Inspector {
     pub(super) async fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
         let keys: Arc<[Arc<str>]> = Arc::from([key]);
         let members = 0..self.nodes.members().len();
-        let read_all = || {
-            join_all(
-                members
-                    .clone()
-                    .map(|node| self.read_with_queues(node, keys.clone())),
-            )
+        let read = |node| self.read_once(node, keys.clone()).boxed();
+        let source = Source {
+            may_be_shed: true,
+            ..self.source()
         };
-        // Answers from before and after a freeze would not show one state of the lock.
-        let answers = reads::across_freezes(&self.context, read_all).await;
+        let mut reads = Reads::new(
+            source,
+            members.clone(),
+            |states: &Vec<_>| shortest_ttl(states),
+            read,
+        );
+        let queues = join_all(members.map(|node| self.read_queues(node, &keys)));
+        let ((), queues) = tokio::join!(reads.settle(), queues);
+        let answers = reads.all().await.into_iter().zip(queues);
+        let answers = Vec::from_iter(answers.map(|(states, queues)| Ok(with_queues(states?, queues))));
         self.with_clients(Inspection::new(resource, self.on_each_node(&answers, 0)))
             .await
     }
@@ -187,22 +193,37 @@ impl Inspector {
         Ok(states)
     }
 
-    /// Reads one lock from each member, and yields each answer with its node's number. A node that may have lost a holder's key, for
+    /// Reads one lock from each member. A node that may have lost a holder's key, for
     /// example in a restart, gives a fault, unless its value `is_trusted`. `guard` is the length of the restart guard.
-    pub(super) fn read_each(
-        &self,
-        key: &Arc<str>,
+    pub(super) fn read_each<'a>(
+        &'a self,
+        key: &'a Arc<str>,
         guard: Option<Duration>,
         is_trusted: fn(&KeyValue) -> bool,
-    ) -> FuturesUnordered<impl Future<Output = (usize, Result<Vec<KeyState>, Fault>)>> {
-        let read = move |node: usize| self.read_unless_lost(node, key, guard, is_trusted);
+        may_be_shed: bool,
+    ) -> Reads<'a, Vec<KeyState>> {
+        let read = move |node| self.read_unless_lost(node, key, guard, is_trusted).boxed();
         // Both requests are repeated together, because the check vouches only for a read of the same incarnation.
-        let limit = 2 * self.context.read_timeout;
-        let numbered = |node| {
-            reads::from_node(&self.context, &self.nodes, node, limit, move || read(node))
-                .map(move |answer| (node, answer))
+        let source = Source {
+            timeout: 2 * self.context.read_timeout,
+            may_be_shed,
+            ..self.source()
         };
-        (0..self.nodes.members().len()).map(numbered).collect()
+        Reads::new(
+            source,
+            0..self.nodes.members().len(),
+            |states: &Vec<_>| shortest_ttl(states),
+            read,
+        )
+    }
+
+    fn source(&self) -> Source<'_> {
+        Source {
+            context: &self.context,
+            nodes: &self.nodes,
+            timeout: self.context.read_timeout,
+            may_be_shed: false,
+        }
     }
 
     /// Reads one lock from one node. Fails if the node may have lost a holder's key, unless its value `is_trusted`.
@@ -239,21 +260,26 @@ impl Inspector {
     }
 
     /// Runs a read of one node within the read timeout, and repeats it if necessary (H9).
-    pub(super) async fn read_node<T, R>(&self, node: usize, read: impl Fn() -> R) -> Result<T, Fault>
+    pub(super) async fn read_node<T: Send, R>(
+        &self,
+        node: usize,
+        read: impl Fn() -> R + Sync,
+    ) -> Result<T, Fault>
     where
-        R: Future<Output = Result<T, Fault>>,
+        R: Future<Output = Result<T, Fault>> + Send,
     {
-        reads::from_node(&self.context, &self.nodes, node, self.context.read_timeout, read).await
+        let reads = Reads::new(self.source(), [node], |_| None, |_| read().boxed());
+        reads.all().await.remove(0)
     }
 
     /// Reads the page of a scan at `cursor`. Fails unless a later page comes over the same `connection` as the first, because a
     /// restart of the server invalidates the cursor.
-    pub(super) async fn read_page<T>(
+    pub(super) async fn read_page<T: Send>(
         &self,
         node: usize,
         cursor: u64,
         connection: &mut Option<u64>,
-        read: impl Fn() -> BoxFuture<'static, Result<T, Fault>>,
+        read: impl Fn() -> BoxFuture<'static, Result<T, Fault>> + Sync,
     ) -> Result<T, Fault> {
         let read = || async {
             let used = self.nodes[node].delivery().connection;
@@ -275,6 +301,15 @@ impl Inspector {
             after: self.context.read_timeout,
         }))
     }
+}
+
+/// Returns the time until the first of these keys, or of their entries, expires.
+pub(super) fn shortest_ttl(states: &[KeyState]) -> Option<Duration> {
+    let ttl = |state: &KeyState| match &state.value {
+        KeyValue::Group(entries) => entries.iter().map(|entry| entry.remaining).min(),
+        _ => state.remaining,
+    };
+    states.iter().filter_map(ttl).min()
 }
 
 fn deletion_reply(is_deleted: bool) -> Reply {

@@ -7,19 +7,19 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::stream::StreamExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
-use crate::lock::reads::{self, across_freezes};
+use crate::lock::reads::{self, Reads};
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Fault, Holder, KeyState, KeyValue, LockEvent, OwnerToken};
 use crate::options::{MAX_TTL, TERM_SUFFIX};
 use crate::protocol::format::later_format;
 use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
+use crate::sys::clock::Moment;
 use crate::sys::mutex;
 
 /// Longest time between two reads. Polling is needed because pub/sub messages can be lost, and none is published for a
@@ -125,9 +125,9 @@ impl Observer {
             // regardless, or a steady stream of messages could keep a stale state published.
             let is_fresh = published.is_some_and(|at| at.elapsed() < 2 * MAX_READ_INTERVAL);
             let read = if is_fresh {
-                self.read_unless(&changes).await
+                self.read_unless(&changes, false).await
             } else {
-                Some(self.read().await)
+                Some(self.read(false).await)
             };
             // Discard the result if the node set has changed during the read.
             let is_current = self.inspector.context.set.version() == self.inspector.nodes.version();
@@ -170,49 +170,46 @@ impl Observer {
     /// Reads the state for a user, once the nodes have room.
     pub(crate) async fn admit_and_read(&self) -> ElectionState {
         match reads::admit(&self.inspector.context).await {
-            Ok(()) => self.read().await,
+            // Boxed, so that the future of a waiting call is small.
+            Ok(()) => Box::pin(self.read(true)).await,
             Err(_) => ElectionState::Unknown,
         }
     }
 
     /// Reads the state. Returns as soon as enough nodes have answered to determine it.
-    async fn read(&self) -> ElectionState {
-        self.read_unless(&Notify::new())
+    async fn read(&self, may_be_shed: bool) -> ElectionState {
+        self.read_unless(&Notify::new(), may_be_shed)
             .await
             .unwrap_or(ElectionState::Unknown)
     }
 
     /// Like [`Self::read`], but returns `None` if a quorum has answered inconclusively and a pub/sub message then
     /// reports a change. Starting again is faster than waiting for the remaining nodes, which may be hung.
-    async fn read_unless(&self, changes: &Notify) -> Option<ElectionState> {
-        // Answers from before a freeze would show a leader that has expired.
-        across_freezes(&self.inspector.context, || self.read_once(changes)).await
-    }
-
-    async fn read_once(&self, changes: &Notify) -> Option<ElectionState> {
+    async fn read_unless(&self, changes: &Notify, may_be_shed: bool) -> Option<ElectionState> {
         let nodes = self.inspector.nodes.members().len();
-        let sent = Instant::now();
         // A leader's key counts on a restarted node, too, because the leader repairs its keys.
         let has_key = |value: &KeyValue| *value != KeyValue::Free;
-        let mut reads = self.inspector.read_each(&self.key, self.guard, has_key);
-        // A node that has not answered yet counts as timed out.
-        let mut answers = vec![
-            Err(Fault::Timeout {
-                after: Duration::ZERO
-            });
-            nodes
-        ];
-        for answered in 0..nodes {
-            let (node, answer) = tokio::select! {
+        let mut reads = self
+            .inspector
+            .read_each(&self.key, self.guard, has_key, may_be_shed);
+        while reads.pending() > 0 {
+            let has_quorum = nodes - reads.pending() >= quorum(nodes);
+            tokio::select! {
                 biased;
-                read = reads.next() => read?,
-                () = changes.notified(), if answered >= quorum(nodes) => return None,
-            };
-            answers[node] = answer;
-            let lock = Inspection::new(self.resource.clone(), self.inspector.on_each_node(&answers, 0));
+                _ = reads.next() => {}
+                () = changes.notified(), if has_quorum => return None,
+            }
+            let lock = self.inspection(&reads);
             match (lock.status, lock.owner()) {
                 (LockStatus::Unknown, _) => {}
-                (LockStatus::Held, Some(owner)) => return Some(self.held_by(owner, &lock, sent).await),
+                (LockStatus::Held, Some(owner)) => {
+                    let until = self.first_expiry(owner, &reads);
+                    let state = self.held_by(owner, &lock, until).await;
+                    // The process may have been frozen while it looked the leader up.
+                    if !reads.repeat_where_needed() {
+                        return Some(state);
+                    }
+                }
                 (LockStatus::Held, None) => return Some(without_term(&lock)),
                 _ => return Some(ElectionState::Vacant),
             }
@@ -220,8 +217,36 @@ impl Observer {
         Some(ElectionState::Unknown)
     }
 
+    /// Combines the answers so far. A node that has not answered yet counts as timed out.
+    fn inspection(&self, reads: &Reads<'_, Vec<KeyState>>) -> Inspection {
+        let answers = (0..self.inspector.nodes.members().len()).map(|node| match reads.answer(node) {
+            Some(answer) => answer.result.clone(),
+            None => Err(Fault::Timeout {
+                after: Duration::ZERO,
+            }),
+        });
+        Inspection::new(
+            self.resource.clone(),
+            self.inspector.on_each_node(&Vec::from_iter(answers), 0),
+        )
+    }
+
+    /// The read stops as soon as a quorum of nodes has this owner's key, so the first expiry ends that quorum.
+    fn first_expiry(&self, owner: OwnerToken, reads: &Reads<'_, Vec<KeyState>>) -> Moment {
+        let mut first = self.inspector.context.clock.now() + MAX_TTL;
+        for answer in (0..self.inspector.nodes.members().len()).filter_map(|node| reads.answer(node)) {
+            if let Ok(states) = &answer.result
+                && states[0].value == KeyValue::Owner(owner)
+                && let Some(remaining) = states[0].remaining
+            {
+                first = first.min(answer.sent + remaining.min(MAX_TTL));
+            }
+        }
+        first
+    }
+
     /// Returns the state of an election whose lock is held.
-    async fn held_by(&self, owner: OwnerToken, lock: &Inspection, sent: Instant) -> ElectionState {
+    async fn held_by(&self, owner: OwnerToken, lock: &Inspection, until: Moment) -> ElectionState {
         let keys: Vec<&KeyState> = lock
             .states()
             .filter(|state| state.value == KeyValue::Owner(owner))
@@ -244,16 +269,11 @@ impl Observer {
         {
             return ElectionState::Unknown;
         }
-        // The read stopped as soon as a quorum of nodes had this owner's key, so the first expiry ends that quorum.
-        let remaining = keys
-            .iter()
-            .filter_map(|state| state.remaining)
-            .fold(MAX_TTL, Duration::min);
         let leader = Leader {
             holder: self.inspector.clients.find(owner).await,
             term,
             note: lock.note.clone().or_else(|| last?.1.note),
-            until: (sent + remaining).into_std(),
+            until: self.inspector.context.clock.instant(until).into_std(),
         };
         *mutex::lock(&self.last) = Some((owner, leader.clone()));
         ElectionState::Led(leader)

@@ -16,8 +16,19 @@ use crate::sys::timer::timeout;
 /// How long a count of waiters waits for the remaining nodes, once a quorum has answered.
 const GRACE: Duration = Duration::from_millis(50);
 
+/// Adds each lock's queue to its state. A queue that could not be read counts as empty.
+pub(super) fn with_queues(
+    mut states: Vec<KeyState>,
+    queues: Result<Vec<StoredQueue>, Fault>,
+) -> Vec<KeyState> {
+    for (state, queue) in states.iter_mut().zip(queues.unwrap_or_default()) {
+        state.queue = queue;
+    }
+    states
+}
+
 impl Inspector {
-    /// As [`Self::read`], with each lock's queue. A queue that cannot be read counts as empty.
+    /// As [`Self::read`], with each lock's queue.
     pub(super) async fn read_with_queues(
         &self,
         node: usize,
@@ -25,14 +36,14 @@ impl Inspector {
     ) -> Result<Vec<KeyState>, Fault> {
         let queues = self.read_queues(node, &keys);
         let (states, queues) = tokio::join!(self.read(node, keys.clone()), queues);
-        let mut states = states?;
-        for (state, queue) in states.iter_mut().zip(queues.unwrap_or_default()) {
-            state.queue = queue;
-        }
-        Ok(states)
+        Ok(with_queues(states?, queues))
     }
 
-    async fn read_queues(&self, node: usize, keys: &[Arc<str>]) -> Result<Vec<StoredQueue>, Fault> {
+    pub(super) async fn read_queues(
+        &self,
+        node: usize,
+        keys: &[Arc<str>],
+    ) -> Result<Vec<StoredQueue>, Fault> {
         self.read_node(node, || self.nodes[node].admin().queues(keys))
             .await
     }

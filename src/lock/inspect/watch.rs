@@ -6,12 +6,11 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
-use futures_util::stream::StreamExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::inspector::Inspector;
+use super::inspector::{Inspector, shortest_ttl};
 use crate::lock::reads;
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Fault, KeyState, KeyValue};
@@ -64,8 +63,8 @@ impl Reading {
 
     /// Returns whether the answers of the other nodes could change nothing.
     pub(super) fn is_decided(&self) -> bool {
-        let is_in_doubt = |holder: &KeyValue| self.may_be_held_by(holder) && !self.is_held_by(holder);
-        self.has_quorum() && !self.holders.keys().any(is_in_doubt)
+        let is_undecided = |holder: &KeyValue| self.may_be_held_by(holder) && !self.is_held_by(holder);
+        self.has_quorum() && !self.holders.keys().any(is_undecided)
     }
 
     /// Returns whether the watchers can learn from this reading: it has a quorum of answers, or will never have one.
@@ -206,7 +205,7 @@ impl Reader {
         let mut reading = self.begin_reading();
         let was_subscribed = self.is_subscribed();
         // Not even a key is trusted: another client may have set it where a node has lost the holder's key.
-        let mut reads = self.inspector.read_each(&self.key, self.guard, |_| false);
+        let mut reads = self.inspector.read_each(&self.key, self.guard, |_| false, false);
         let mut due = Instant::now() + LONGEST_PAUSE;
         let mut poll_at = None;
         loop {
@@ -216,9 +215,9 @@ impl Reader {
                 biased;
                 // The answers of nodes that have left the set mean nothing.
                 () = context.set.changed_since(nodes) => return,
-                Some((node, answer)) = reads.next() => {
+                Some((node, answer)) = reads.take_next() => {
                     reading.record(nodes.members()[node].name(), &answer);
-                    reading.is_complete = reads.is_empty();
+                    reading.is_complete = reads.pending() == 0;
                     due = due.min(Instant::now() + first_expiry(&answer) + SETTLING_TIME);
                     let must_poll = !was_subscribed || !reading.expects_announcement();
                     poll_at = must_poll.then(|| Instant::now() + POLL_INTERVAL);
@@ -291,10 +290,6 @@ fn delay_after_announcement() -> Duration {
 
 /// Returns the time until the key expires, or the first of its readers or permits.
 fn first_expiry(answer: &Result<Vec<KeyState>, Fault>) -> Duration {
-    let expiry = |state: &KeyState| match &state.value {
-        KeyValue::Group(entries) => entries.iter().map(|entry| entry.remaining).min(),
-        _ => state.remaining,
-    };
-    let expiries = answer.iter().flatten().filter_map(expiry);
-    expiries.fold(LONGEST_PAUSE, Duration::min)
+    let ttl = answer.as_deref().ok().and_then(shortest_ttl);
+    ttl.map_or(LONGEST_PAUSE, |ttl| ttl.min(LONGEST_PAUSE))
 }

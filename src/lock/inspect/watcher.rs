@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::inspector::Inspector;
 use super::watch::{Reading, Watch};
 use crate::error::WaitError;
-use crate::lock::reads::{MAX_REPETITIONS, unless_frozen};
+use crate::lock::reads::{FreezeWatch, MAX_REPETITIONS};
 use crate::node::{Holder, KeyValue};
 use crate::options::Wait;
 use crate::protocol::quorum::quorum;
@@ -37,6 +37,7 @@ impl Watch {
         &self,
         resource: Arc<str>,
         inspector: &Inspector,
+        started: Instant,
         wait: Wait,
         outage_limit: Duration,
     ) -> Result<WaitOutcome, WaitError> {
@@ -55,7 +56,7 @@ impl Watch {
         };
         match wait {
             Wait::Try | Wait::Within(Duration::ZERO) => watcher.end_with_read(watcher.first_read),
-            Wait::Within(limit) => watcher.deadline = Instant::now().checked_add(limit),
+            Wait::Within(limit) => watcher.deadline = started.checked_add(limit),
             Wait::Forever => watcher.outage_limit = Some(outage_limit),
         }
         watcher.run().await
@@ -79,7 +80,7 @@ struct Watcher<'a> {
     /// How long an outage may last, for a call without a time limit.
     outage_limit: Option<Duration>,
     outage_since: Option<Instant>,
-    /// How often a freeze of the process has spoilt the last read.
+    /// How often a freeze of the process has given the last read more time.
     freezes: usize,
 }
 
@@ -88,7 +89,7 @@ impl Watcher<'_> {
         loop {
             let wakeup = self.next_wakeup().await?;
             let is_time_up = wakeup == Wakeup::TimeIsUp;
-            if wakeup == Wakeup::Thawed || (is_time_up && self.last_read.is_none()) {
+            if is_time_up && self.last_read.is_none() {
                 // A release or an outage may have gone unannounced, so the answer needs a new read.
                 self.end_with_read(self.watch.ask());
                 continue;
@@ -125,18 +126,25 @@ impl Watcher<'_> {
         if self.last_read.is_none() || self.freezes >= MAX_REPETITIONS {
             return next.await;
         }
-        if let Some(wakeup) = unless_frozen(context, next).await {
-            return wakeup;
+        let mut watch = FreezeWatch::start(context);
+        let wakeup = watch.during(next).await?;
+        if watch.thawed.is_none() {
+            return Ok(wakeup);
         }
         self.freezes += 1;
+        self.start_overtime();
         Ok(Wakeup::Thawed)
     }
 
     /// Makes the read with this number the last.
     fn end_with_read(&mut self, number: u64) {
+        self.last_read = Some(number);
+        self.start_overtime();
+    }
+
+    fn start_overtime(&mut self) {
         // The last read may have to wait for a read that is in flight.
         let overtime = self.inspector.context.read_timeout * 5 / 2;
-        self.last_read = Some(number);
         self.deadline = Some(Instant::now() + overtime);
     }
 

@@ -37,6 +37,8 @@ const OFFER_LIFE: Duration = Duration::from_millis(10);
 /// The bounds of the time between two looks at the nodes, by a call whose time is up.
 const MIN_VERDICT_DELAY: Duration = Duration::from_millis(10);
 const MAX_VERDICT_DELAY: Duration = Duration::from_millis(500);
+/// A backlog that is younger may be a burst, so no call's time runs out in it.
+const LONGEST_BURST: Duration = Duration::from_secs(2);
 /// An episode of overload has ended when no call was shed for this long.
 const END_OF_EPISODE: Duration = Duration::from_secs(30);
 
@@ -96,8 +98,19 @@ struct State {
     /// As of the time when room was last handed out.
     room: Room,
     last_shed: Option<Instant>,
+    backlog_began: Option<Instant>,
     /// Set once the client or its runtime has ended. Every call is admitted then, and finds that out for itself.
     has_ended: bool,
+}
+
+impl State {
+    /// Returns when the backlog began that a call joins now. Shedding can empty the backlog of an overload that goes on.
+    fn start_of_backlog(&mut self) -> Instant {
+        if self.backlog.is_empty() && self.last_shed.is_none_or(|last| last.elapsed() >= LONGEST_BURST) {
+            self.backlog_began = None;
+        }
+        *self.backlog_began.get_or_insert_with(Instant::now)
+    }
 }
 
 impl AdmissionControl {
@@ -158,7 +171,7 @@ impl AdmissionControl {
         lock(&self.state).room.quorum_replied >= Some(time)
     }
 
-    fn join(self: &Arc<Self>, demand: Demand) -> Option<WaitingCall<'_>> {
+    fn join(self: &Arc<Self>, mut demand: Demand) -> Option<WaitingCall<'_>> {
         let mut state = lock(&self.state);
         if demand.counts_towards_bound() {
             // An outage is no overload, however many calls wait.
@@ -166,6 +179,11 @@ impl AdmissionControl {
                 return None;
             }
             state.counted += 1;
+        }
+        let end_of_burst = state.start_of_backlog() + LONGEST_BURST.min(demand.request_timeout);
+        // Nodes that grant no locks serve no burst either.
+        if demand.shed_by(state.room) == Shed::Overload {
+            demand.until = demand.until.map(|until| until.max(end_of_burst));
         }
         let place = state.backlog.new_place(demand.started);
         self.enqueue(state, &demand, place, Waker::noop());

@@ -30,6 +30,7 @@
 //! | `replay.rs` | checks that runs repeat |
 
 mod admission;
+mod bursts;
 mod busy;
 mod changes;
 mod clock;

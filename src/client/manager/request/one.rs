@@ -40,15 +40,15 @@ impl LockRequest<One> {
     ///
     /// A future that is kept but not polled, as after `select!` on `&mut future`, is passed over until it is polled again.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
+        let started = Instant::now();
         match self.scope() {
             // Boxed, so that the future of a call without a scope is small.
-            Some(scope) => Box::pin(self.acquire_in(scope)).await,
-            None => self.acquire_unscoped().await,
+            Some(scope) => Box::pin(self.acquire_in(scope, started)).await,
+            None => self.acquire_unscoped(started).await,
         }
     }
 
-    async fn acquire_in(&self, scope: ScopeLeases) -> Result<Lease, AcquireError> {
-        let started = Instant::now();
+    async fn acquire_in(&self, scope: ScopeLeases, started: Instant) -> Result<Lease, AcquireError> {
         let partition = self.redlock.partitions.connected(&self.resources.0).await;
         let acquiring = Box::pin(scope.acquire(vec![self.prepared(partition, started)?]));
         let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
@@ -61,16 +61,18 @@ impl LockRequest<One> {
     }
 
     /// Acquires the lock, ignoring any re-entrant scope: a lease that the caller already holds is never reused.
-    pub(crate) async fn acquire_unscoped(&self) -> Result<Lease, AcquireError> {
-        let acquiring = self.admitted().await?;
+    pub(crate) async fn acquire_unscoped(&self, started: Instant) -> Result<Lease, AcquireError> {
+        let acquiring = self.admitted(started).await?;
         let lease = self.redlock.acquires.of_one.run(acquiring).await??;
         self.store_note(std::slice::from_ref(&lease)).await;
         Ok(lease)
     }
 
     /// Waits until the partition is connected and the call is admitted. Returns the rest of the call.
-    async fn admitted(&self) -> Result<BoxFuture<'static, Result<Lease, AcquireError>>, AcquireError> {
-        let started = Instant::now();
+    async fn admitted(
+        &self,
+        started: Instant,
+    ) -> Result<BoxFuture<'static, Result<Lease, AcquireError>>, AcquireError> {
         let is_queued = self.options.wait != Wait::Try;
         let partition = self.redlock.partitions.connected(&self.resources.0).await;
         let demand = {
@@ -295,11 +297,11 @@ impl LockRequest<One> {
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
+        let started = Instant::now();
         // If the occurrence is the current period, a wrong clock may have chosen it, and that is checked below. A
         // caller that names any other period does so on purpose.
         let now = self.redlock.context.clock.wall_time();
         let is_current = occurrence.start() <= Some(now) && Some(now) < occurrence.end();
-        let started = is_current.then_some(now);
         let partition = self.redlock.partitions.connected(&self.resources.0).await;
         let settings = self
             .settings(partition)
@@ -314,15 +316,16 @@ impl LockRequest<One> {
         // Apply the minimum hold only once the work is known to run. If the work is already done, the lock is released
         // at once.
         let min_hold = std::mem::take(&mut self.options.min_hold);
-        let lease = self.acquire_unscoped().await.map_err(RunError::Acquire)?;
+        let lease = self.acquire_unscoped(started).await.map_err(RunError::Acquire)?;
         let once = async {
             let standing = lease
                 .begin_with_retries(&occurrence)
                 .await
                 .map_err(RunError::PeriodUnknown)?;
-            let doubts = match started {
-                Some(started) => lease.doubts(&occurrence, started, standing).await,
-                None => Vec::new(),
+            let doubts = if is_current {
+                lease.doubts(&occurrence, now, standing).await
+            } else {
+                Vec::new()
             };
             for doubt in doubts {
                 tracing::warn!(
@@ -427,6 +430,7 @@ impl LockRequest<One> {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn wait_for_release(self) -> Result<WaitOutcome, WaitError> {
+        let started = Instant::now();
         let resource = self.resources.0.clone();
         let key = options::key(&self.redlock.prefix, &resource)?;
         let partition = self.redlock.partitions.connected(&resource).await;
@@ -434,7 +438,9 @@ impl LockRequest<One> {
         let inspector = self.redlock.inspector(partition);
         let watch = partition.watches.of((key, settings.guard), inspector.clone());
         let limit = outage_limit(settings.ttl, partition.context.set.fails_over);
-        watch.wait(resource, &inspector, self.options.wait, limit).await
+        watch
+            .wait(resource, &inspector, started, self.options.wait, limit)
+            .await
     }
 }
 
