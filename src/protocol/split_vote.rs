@@ -5,7 +5,7 @@ use std::time::Duration;
 /// How often the winner of the tie-break asks again outside of the overtime.
 const MAX_REPEATS: u32 = 3;
 /// The scheduling delays of a busy host.
-const MIN_PATIENCE: Duration = Duration::from_millis(50);
+const SCHEDULING_MARGIN: Duration = Duration::from_millis(50);
 /// A refusal takes two round trips if the script follows a plain `SET` (A10). The third one is a margin.
 const ROUND_TRIPS_TO_REPLY: u32 = 3;
 const MIN_PAUSE: Duration = Duration::from_millis(1);
@@ -26,7 +26,7 @@ pub(crate) enum Phase {
 
 /// What the nodes that have not replied could change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Prospect {
+pub(crate) enum RoundStatus {
     /// Nothing: the attempt has won, a quorum names a holder, or no quorum can reply.
     Decided,
     /// They are needed for a quorum of replies, without which no contender knows its rivals.
@@ -59,15 +59,15 @@ pub(crate) enum Step {
     End,
 }
 
-/// Returns the next step. `are_replies_late` tells whether the [`patience`] with the silent nodes is used up.
-pub(crate) fn next_step(prospect: Prospect, role: Role, phase: Phase, are_replies_late: bool) -> Step {
-    let depends_on_replies = match prospect {
-        Prospect::Decided => return Step::End,
-        Prospect::NeedsReplies => return Step::AwaitReply,
-        Prospect::MayWin => true,
+/// Returns the next step. `are_replies_late` tells whether the silent nodes have taken longer than [`late_after`].
+pub(crate) fn next_step(status: RoundStatus, role: Role, phase: Phase, are_replies_late: bool) -> Step {
+    let depends_on_replies = match status {
+        RoundStatus::Decided => return Step::End,
+        RoundStatus::NeedsReplies => return Step::AwaitReply,
+        RoundStatus::MayWin => true,
         // Only the caller's answer must tell a holder from a split vote.
-        Prospect::MayShowHolder => phase != Phase::Waiting,
-        Prospect::Split => false,
+        RoundStatus::MayShowHolder => phase != Phase::Waiting,
+        RoundStatus::Split => false,
     };
     match (depends_on_replies, role, phase) {
         (true, Role::WithoutTieBreak, _) | (true, _, Phase::Over) => Step::AwaitReply,
@@ -85,8 +85,8 @@ pub(crate) fn next_step(prospect: Prospect, role: Role, phase: Phase, are_replie
 }
 
 /// Returns after how long the reply of a node with this round trip is late.
-pub(crate) fn patience(round_trip: Duration) -> Duration {
-    MIN_PATIENCE + ROUND_TRIPS_TO_REPLY * round_trip
+pub(crate) fn late_after(round_trip: Duration) -> Duration {
+    SCHEDULING_MARGIN + ROUND_TRIPS_TO_REPLY * round_trip
 }
 
 /// Returns the time between two requests of a contender that has asked again this often. The losers' deletions take half a
@@ -107,17 +107,17 @@ pub(crate) fn backoff(round_trip: Duration, elapsed: Duration, random: f64) -> D
 
 #[cfg(test)]
 mod tests {
-    use super::Prospect::*;
     use super::Role::*;
+    use super::RoundStatus::*;
     use super::Step::*;
     use super::*;
 
     const WINNER: Role = Winner { repeats: 0 };
     const TIRED_WINNER: Role = Winner { repeats: MAX_REPEATS };
 
-    /// The prospect, the role, whether replies are late, and the step while waiting, in the overtime, and after it.
+    /// The status, the role, whether replies are late, and the step while waiting, in the overtime, and after it.
     #[rustfmt::skip]
-    const CASES: &[(Prospect, Role, bool, [Step; 3])] = &[
+    const CASES: &[(RoundStatus, Role, bool, [Step; 3])] = &[
         (Decided,       WINNER,          false, [End,              End,              End]),
         (NeedsReplies,  Loser,           true,  [AwaitReply,       AwaitReply,       AwaitReply]),
         (MayWin,        WINNER,          false, [AwaitTimelyReply, AwaitTimelyReply, AwaitReply]),
@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn each_case_has_its_step() {
-        for &(prospect, role, is_late, expected) in CASES {
+        for &(status, role, is_late, expected) in CASES {
             let phases = [Phase::Waiting, Phase::Overtime, Phase::Over];
-            let steps = phases.map(|phase| next_step(prospect, role, phase, is_late));
-            assert_eq!(steps, expected, "{prospect:?}, {role:?}, late: {is_late}");
+            let steps = phases.map(|phase| next_step(status, role, phase, is_late));
+            assert_eq!(steps, expected, "{status:?}, {role:?}, late: {is_late}");
         }
     }
 }

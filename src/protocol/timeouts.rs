@@ -114,9 +114,9 @@ pub(crate) const IDLE_SERVER_DELAY: Duration = Duration::from_millis(100);
 /// How long a DNS look-up runs alone. The system repeats a lost query only after 5 s, which is the whole default connect timeout.
 pub(crate) const LOOK_UP_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a reconnect waits for DNS before it dials the last address (T8). The name may have moved since the connection ended.
-pub(crate) const LOOK_UP_PATIENCE: Duration = Duration::from_millis(100);
+pub(crate) const LOOK_UP_WAIT: Duration = Duration::from_millis(100);
 /// The same while the node is connected. Short, because requests wait for the replacement, and the name is being watched anyway.
-pub(crate) const REPLACEMENT_LOOK_UP_PATIENCE: Duration = Duration::from_millis(10);
+pub(crate) const REPLACEMENT_LOOK_UP_WAIT: Duration = Duration::from_millis(10);
 /// How long the finding counts that a node's name leads to another node's server (T9). It is renewed twice in each heartbeat period.
 pub(crate) const EXCHANGE_PERIOD: Duration = Duration::from_secs(10);
 /// How long a TLS handshake may take before the client checks whether the port speaks plain text. Such a port never replies.

@@ -221,7 +221,7 @@ impl Rules {
     fn voter(self, state: &State, client: usize) -> Option<(u8, u8)> {
         let (epoch, fresh) = state.clients[client].confirmed?;
         let decided = Decided {
-            is_admitted: true,
+            is_eligible: true,
             is_fresh: fresh > 0,
             ..Decided::default()
         };

@@ -6,7 +6,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use crate::protocol::node::admission::{Admission, VoteKind};
+use crate::protocol::node::eligibility::{Eligibility, VoteKind};
 use crate::protocol::node::event::{ConnectionId, Event, Probed};
 use crate::protocol::node::fault::ListConflict;
 use crate::protocol::node::machine::NodeMachine;
@@ -18,7 +18,7 @@ const NOW: Uptime = Uptime(TICK);
 /// What the last heartbeat has decided about a node.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Decided {
-    pub(crate) is_admitted: bool,
+    pub(crate) is_eligible: bool,
     pub(crate) is_fresh: bool,
     /// Another client may hold a lease on the node's previous server.
     pub(crate) is_replaced: bool,
@@ -43,7 +43,7 @@ impl Decided {
     }
 
     fn index(self) -> usize {
-        usize::from(self.is_admitted)
+        usize::from(self.is_eligible)
             | usize::from(self.is_fresh) << 1
             | usize::from(self.is_replaced) << 2
             | usize::from(self.is_in_use) << 3
@@ -52,7 +52,7 @@ impl Decided {
 
     fn from_index(index: usize) -> Decided {
         Decided {
-            is_admitted: index & 1 != 0,
+            is_eligible: index & 1 != 0,
             is_fresh: index & 2 != 0,
             is_replaced: index & 4 != 0,
             is_in_use: index & 8 != 0,
@@ -74,17 +74,17 @@ impl Decided {
             agreed: None,
             unshared: Default::default(),
         };
-        let admission = Admission {
-            is_registered: self.is_admitted,
+        let eligibility = Eligibility {
+            is_registered: self.is_eligible,
             fresh_until: until(self.is_fresh),
             replaced_until: until(self.is_replaced),
             in_use_until: until(self.is_in_use),
             conflict: self.is_in_conflict.then(|| Arc::new(conflict)),
-            ..Admission::pending()
+            ..Eligibility::pending()
         };
         let mut machine = NodeMachine::new(true, || 0);
         machine.handle(connected(1), NOW);
-        machine.handle(Event::HeartbeatSucceeded(1.into(), admission), NOW);
+        machine.handle(Event::HeartbeatSucceeded(1.into(), eligibility), NOW);
         machine
     }
 }
@@ -93,7 +93,7 @@ impl Decided {
 pub(crate) fn new_incarnation_voids_votes() -> bool {
     static VOIDS: LazyLock<bool> = LazyLock::new(|| {
         let voting = Decided {
-            is_admitted: true,
+            is_eligible: true,
             is_fresh: true,
             ..Decided::default()
         };
@@ -126,7 +126,7 @@ fn counted_votes(machine: &NodeMachine) -> [bool; 2] {
         VoteKind::Grant { ttl, is_guarded },
         VoteKind::Renewal { ttl, is_guarded },
     ]
-    .map(|vote| machine.admission().rejects(vote, NOW).is_none())
+    .map(|vote| machine.eligibility().rejects(vote, NOW).is_none())
 }
 
 /// Returns a deadline that is still ahead, or one that has just passed.

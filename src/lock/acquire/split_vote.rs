@@ -11,7 +11,7 @@ use super::Acquire;
 use crate::node::OwnerToken;
 use crate::protocol::group::Barrier;
 use crate::protocol::quorum::{Verdict, quorum};
-use crate::protocol::split_vote::{Phase, Prospect, Role, Step, next_step, patience, pause};
+use crate::protocol::split_vote::{Phase, Role, RoundStatus, Step, late_after, next_step, pause};
 use crate::protocol::tie_break::{self, wins_tie_break};
 use crate::request::claim::PendingClaim;
 use crate::request::round::{Round, has_returned_node};
@@ -37,7 +37,7 @@ impl Acquire {
     /// Cancel safe: keys that were set are deleted when `claim` is dropped.
     pub(super) async fn verdict(&self, claim: &mut PendingClaim) -> Verdict {
         claim.round.settle(|tally| tally.responsive().is_some()).await;
-        if prospect(&claim.round) != Prospect::Decided {
+        if round_status(&claim.round) != RoundStatus::Decided {
             // Boxed, so that this rare case does not make every attempt's future larger.
             Box::pin(self.resolve_split(claim)).await;
         }
@@ -53,7 +53,7 @@ impl Acquire {
             let until_late = self
                 .replies_are_late_at(round)
                 .saturating_duration_since(Instant::now());
-            match next_step(prospect(round), role, phase, until_late.is_zero()) {
+            match next_step(round_status(round), role, phase, until_late.is_zero()) {
                 Step::End => return,
                 Step::AwaitReply => round.await_answer().await,
                 Step::AwaitTimelyReply => {
@@ -106,7 +106,7 @@ impl Acquire {
         let nodes = round.nodes();
         let late_at = |number: usize| {
             let round_trip = nodes[number].round_trip().unwrap_or(round.round_trip());
-            round.asked_at(number) + patience(round_trip)
+            round.asked_at(number) + late_after(round_trip)
         };
         let awaited = round.silent().filter(|number| !nodes.is_unresponsive(*number));
         let usual = awaited.map(late_at).max().unwrap_or(round.started);
@@ -143,7 +143,7 @@ async fn ask_again(round: &mut Round, repeats: u32, longest_pause: Duration) -> 
     round.sleep_until(Instant::now() + pause.min(longest_pause)).await;
     // A slow node may have replied meanwhile.
     round.settle(|_| true).await;
-    if prospect(round) == Prospect::Decided {
+    if round_status(round) == RoundStatus::Decided {
         return false;
     }
     // With only the rest of the timeout, a slow node would grant the lock after this contender has given up.
@@ -159,15 +159,15 @@ fn mark_unresponsive(round: &Round) {
     }
 }
 
-fn prospect(round: &Round) -> Prospect {
+fn round_status(round: &Round) -> RoundStatus {
     let tally = round.tally();
     match (tally.verdict(), tally.responsive()) {
-        (Verdict::Won, _) | (_, Some(false)) => Prospect::Decided,
-        (_, None) => Prospect::NeedsReplies,
-        (Verdict::Pending, _) => Prospect::MayWin,
-        (Verdict::Lost, _) if shows_holder(round) => Prospect::Decided,
-        (Verdict::Lost, _) if may_show_holder(round) => Prospect::MayShowHolder,
-        (Verdict::Lost, _) => Prospect::Split,
+        (Verdict::Won, _) | (_, Some(false)) => RoundStatus::Decided,
+        (_, None) => RoundStatus::NeedsReplies,
+        (Verdict::Pending, _) => RoundStatus::MayWin,
+        (Verdict::Lost, _) if shows_holder(round) => RoundStatus::Decided,
+        (Verdict::Lost, _) if may_show_holder(round) => RoundStatus::MayShowHolder,
+        (Verdict::Lost, _) => RoundStatus::Split,
     }
 }
 

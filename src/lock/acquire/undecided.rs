@@ -18,7 +18,7 @@ use crate::lock::waiting::Attempt;
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{KeyState, KeyValue, OwnerToken, Reply};
 use crate::protocol::quorum::quorum;
-use crate::protocol::split_vote::{Phase, backoff, patience, pause};
+use crate::protocol::split_vote::{Phase, backoff, late_after, pause};
 use crate::request::round::wait_for_returning_node;
 use crate::request::{Nodes, Voter};
 use crate::sys::timer::sleep_until;
@@ -85,7 +85,7 @@ impl Acquire {
     async fn yield_to_winner(&self, split: &AttemptFailure) -> Result<(), AttemptFailure> {
         let began = Instant::now();
         let elapsed = self.retry.deadline.overtime_used();
-        let groups_until = began + patience(self.round_trip(split.round_trip)) + elapsed;
+        let groups_until = began + late_after(self.round_trip(split.round_trip)) + elapsed;
         let agreed = self.read_until_agreed(split, groups_until).await;
         let content = agreed.map_err(|votes| AttemptFailure::after(FailureKind::Held, &votes))?;
         if content == Content::Nothing {

@@ -1,6 +1,6 @@
 //! The inputs and outputs of the node state machine.
 
-use super::admission::Admission;
+use super::eligibility::Eligibility;
 use super::fault::Fault;
 use super::uptime::Uptime;
 use crate::protocol::set::incarnation::IncarnationId;
@@ -54,7 +54,7 @@ pub(crate) enum Event {
     /// incarnation is unchanged.
     RolledBack(IncarnationId),
     /// A heartbeat has decided which votes count from the server with this incarnation.
-    HeartbeatSucceeded(IncarnationId, Admission),
+    HeartbeatSucceeded(IncarnationId, Eligibility),
     /// A heartbeat over this connection has failed or timed out.
     HeartbeatFailed(ConnectionId, Fault),
     /// The server has replied to a heartbeat, but could not store the client's registration.

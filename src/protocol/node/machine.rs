@@ -17,8 +17,8 @@
 //!
 //! Being connected is not enough to vote. A server that restarts, or a replica that is promoted, may lack locks that are still held.
 //! So each server stores an *incarnation*, a random ID that changes whenever its keys may have been lost. A node votes only while a
-//! recent heartbeat has *admitted* its incarnation. The heartbeat stores the client's node list on the servers, and checks that no other
-//! client sees a different incarnation at the same address. An admission lasts one *heartbeat period*, 5 s by default.
+//! recent heartbeat has made its incarnation *eligible*. The heartbeat stores the client's node list on the servers, and checks that no
+//! other client sees a different incarnation at the same address. Eligibility lasts one *heartbeat period*, 5 s by default.
 //!
 //! # A fail-over, step by step
 //!
@@ -29,22 +29,22 @@
 //!    * the old master was demoted, and rejects a write ([`Event::ServerChanged`]);
 //!    * a majority names the new master ([`Event::MasterChanged`]);
 //!    * the client is partitioned from the majority, together with the old master. Heartbeats fail ([`Event::HeartbeatFailed`]), and
-//!      the admission expires. So the old master stops voting within one heartbeat period, although it still accepts writes.
+//!      its eligibility expires. So the old master stops voting within one heartbeat period, although it still accepts writes.
 //! 3. The machine ends in `disconnect`: requests fail fast, and the other nodes decide without this one. Only a hung connection may skip
 //!    this step, if its replacement reaches the new master first.
 //! 4. [`Action::Connect`] looks up the master that a majority names, connects, and probes it. Attempts fail, with a back-off, until there
 //!    is such a majority. The replicated incarnation names the old master's `run_id`, so the probe writes a new incarnation (G3).
 //!    If the old master proves that nothing was lost, the incarnation continues instead, and the node votes again at once (G11).
-//! 5. `use_connection` sees the new incarnation. It discards the old admission, and raises [`NodeMachine::epoch`], which voids the old
+//! 5. `use_connection` sees the new incarnation. It discards the old eligibility, and raises [`NodeMachine::epoch`], which voids the old
 //!    master's votes in attempts that are still being counted (M7). It then asks for a heartbeat.
-//! 6. That heartbeat admits the new incarnation, and the node is up. The admission carries the *restart guard*, which the lock script
-//!    enforces by the server's clock: no new locks for one heartbeat period plus the longest allowed TTL, 35 s by default, from when a client
-//!    first saw the new master. By then, every client has left the old master, and every lock that it granted has expired (M2).
+//! 6. That heartbeat makes the new incarnation eligible, and the node is up. The eligibility carries the *restart guard*, which the lock
+//!    script enforces by the server's clock: no new locks for one heartbeat period plus the longest allowed TTL, 35 s by default, from when
+//!    a client first saw the new master. By then, every client has left the old master, and every lock that it granted has expired (M2).
 //! 7. Renewals count sooner, after one heartbeat period. They are safe because no other client can get the lock during the guard.
 //!
 //! Marks such as (G2) name the rules in `docs/design/`.
 
-use super::admission::Admission;
+use super::eligibility::Eligibility;
 use super::event::{Action, ConnectionId, Event, Notice, Probed};
 use super::fault::Fault;
 use super::retry::{Outcome, RetryHistory};
@@ -75,16 +75,16 @@ pub(crate) struct NodeMachine {
     /// Returns a random number, which spreads the reconnects of many clients.
     jitter: fn() -> u32,
     phase: Phase,
-    /// What users are told. A new connection changes it only once its incarnation is admitted.
+    /// What users are told. A new connection changes it only once its incarnation is eligible.
     status: NodeState,
-    /// The incarnation behind the latest connection. `admission` and `epoch` refer to it.
+    /// The incarnation behind the latest connection. `eligibility` and `epoch` refer to it.
     incarnation: Option<IncarnationId>,
-    admission: Admission,
+    eligibility: Eligibility,
     epoch: u64,
     /// An incarnation that was rolled back. The next probe must replace it.
     rejected_incarnation: Option<IncarnationId>,
     retries: RetryHistory,
-    /// Whether a healthy connection was closed, and its successor has neither failed nor been admitted yet.
+    /// Whether a healthy connection was closed, and its successor has neither failed nor become eligible yet.
     is_reconnecting: bool,
     outage: Outage,
 }
@@ -164,7 +164,7 @@ impl NodeMachine {
             }),
             status: NodeState::Connecting,
             incarnation: None,
-            admission: Admission::pending(),
+            eligibility: Eligibility::pending(),
             epoch: 0,
             rejected_incarnation: None,
             retries: RetryHistory::default(),
@@ -187,7 +187,7 @@ impl NodeMachine {
             Event::NamesExchanged => {
                 // The server will vote as another node, so its votes as this node must be void first.
                 self.incarnation = None;
-                self.admission = Admission::pending();
+                self.eligibility = Eligibility::pending();
                 self.epoch += 1;
                 let fault = Fault::disconnected("the node's host name was exchanged with another node's");
                 self.close(fault, now, &mut actions);
@@ -205,7 +205,9 @@ impl NodeMachine {
             }
             Event::SlotMoved(id) => self.mark_stale(id, Fault::slot_moving()),
             Event::RolledBack(incarnation) => self.on_rolled_back(incarnation),
-            Event::HeartbeatSucceeded(incarnation, admission) => self.admit(incarnation, admission, now),
+            Event::HeartbeatSucceeded(incarnation, eligibility) => {
+                self.set_eligibility(incarnation, eligibility, now)
+            }
             Event::HeartbeatFailed(id, fault) => self.on_heartbeat_failed(id, fault, now),
             Event::RegistrationFailed(fault) => self.on_registration_failed(&fault),
             Event::Timeout => self.on_timeout(now, &mut actions),
@@ -258,8 +260,8 @@ impl NodeMachine {
         }
     }
 
-    pub(crate) fn admission(&self) -> &Admission {
-        &self.admission
+    pub(crate) fn eligibility(&self) -> &Eligibility {
+        &self.eligibility
     }
 
     /// Returns a counter that rises whenever the node's earlier votes become void.
@@ -287,7 +289,7 @@ impl NodeMachine {
             return true;
         }
         self.connection()
-            .is_some_and(|connection| connection.stale.is_some() || self.admission.needs_heartbeat(now))
+            .is_some_and(|connection| connection.stale.is_some() || self.eligibility.needs_heartbeat(now))
     }
 
     fn connection(&self) -> Option<&Connection> {
@@ -330,20 +332,20 @@ impl NodeMachine {
         self.use_connection(probed, follows_hang, now, actions);
     }
 
-    /// Switches to a new connection. If it leads to the incarnation that is already admitted, the node votes again at once.
+    /// Switches to a new connection. If it leads to the incarnation that is already eligible, the node votes again at once.
     fn use_connection(&mut self, probed: Probed, follows_hang: bool, now: Uptime, actions: &mut Vec<Action>) {
         // A rollback may have been reported while this connection was being probed.
         let is_rejected = self.rejected_incarnation == Some(probed.incarnation);
-        let is_admitted =
-            self.incarnation == Some(probed.incarnation) && self.admission.is_registered && !is_rejected;
+        let is_eligible =
+            self.incarnation == Some(probed.incarnation) && self.eligibility.is_registered && !is_rejected;
         self.incarnation = Some(probed.incarnation);
-        if is_admitted {
+        if is_eligible {
             self.is_reconnecting = false;
             self.status = NodeState::Up {
                 warnings: probed.warnings.clone(),
             };
         } else {
-            self.admission = Admission::pending();
+            self.eligibility = Eligibility::pending();
             self.epoch += 1;
         }
         self.phase = Phase::Connected(Connection {
@@ -358,9 +360,9 @@ impl NodeMachine {
             stale: is_rejected.then(Fault::server_changed),
         });
         actions.push(Action::UseConnection {
-            keeps_queue: is_admitted,
+            keeps_queue: is_eligible,
         });
-        if !is_admitted || self.is_recovering(now) {
+        if !is_eligible || self.is_recovering(now) {
             actions.push(Action::StartHeartbeat);
         }
     }
@@ -485,7 +487,7 @@ impl NodeMachine {
         actions.push(Action::Disconnect(fault.clone()));
         if !self.is_reconnecting {
             offline.reusable_probe = None;
-            // Admissions of other nodes may be waiting for this node's reply (M6).
+            // The eligibility of other nodes may be waiting for this node's reply (M6).
             if !offline.has_started_heartbeat {
                 offline.has_started_heartbeat = true;
                 actions.push(Action::StartHeartbeat);
@@ -551,29 +553,29 @@ impl NodeMachine {
     }
 
     /// Adopts a heartbeat's decision, unless the connection has changed to another incarnation since the heartbeat began.
-    fn admit(&mut self, incarnation: IncarnationId, admission: Admission, now: Uptime) {
+    fn set_eligibility(&mut self, incarnation: IncarnationId, eligibility: Eligibility, now: Uptime) {
         let Phase::Connected(connection) = &self.phase else {
             return;
         };
         if connection.probed.incarnation != incarnation {
             return;
         }
-        if admission.voids_votes_of(&self.admission, now) {
+        if eligibility.voids_votes_of(&self.eligibility, now) {
             self.epoch += 1;
         }
-        self.is_reconnecting &= admission.awaits_other_nodes;
-        self.admission = admission;
+        self.is_reconnecting &= eligibility.awaits_other_nodes;
+        self.eligibility = eligibility;
         self.status = NodeState::Up {
             warnings: connection.probed.warnings.clone(),
         };
     }
 
-    /// An admitted node stays up without a new registration. Its votes stop counting when its admission expires (M3).
+    /// An eligible node stays up without a new registration. Its votes stop counting when its eligibility expires (M3).
     fn on_registration_failed(&mut self, fault: &Fault) {
         if matches!(fault, Fault::UnknownFormat { .. }) {
-            self.admission.unreadable = Some(fault.clone());
+            self.eligibility.unreadable = Some(fault.clone());
         }
-        if !self.admission.is_registered && self.connection().is_some() {
+        if !self.eligibility.is_registered && self.connection().is_some() {
             self.is_reconnecting = false;
             self.status = NodeState::Down(fault.clone());
         }

@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `machine.rs` | the state machine: connecting, suspicion, heartbeats and fail-over |
 //! | `event.rs` | the machine's inputs and outputs |
-//! | `admission.rs` | which votes of a connected node count |
+//! | `eligibility.rs` | which votes of a connected node count |
 //! | `retry.rs` | the delay between connection attempts |
 //! | `fault/` | every reason why a node may fail to vote |
 //! | `uptime.rs` | the machine's time type |
 
-pub(crate) mod admission;
+pub(crate) mod eligibility;
 pub(crate) mod event;
 pub(crate) mod fault;
 pub(crate) mod machine;

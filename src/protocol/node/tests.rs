@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use super::admission::Admission;
+use super::eligibility::Eligibility;
 use super::event::{Action, ConnectionId, Event, Notice, Probed};
 use super::fault::{Fault, Unfit};
 use super::machine::{NodeMachine, NodeState};
@@ -53,7 +53,7 @@ impl Node {
         let mut node = Node::new(has_discovery);
         node.connect(1);
         node.send(Event::Replied { served_locks: true });
-        node.admit(1);
+        node.make_eligible(1);
         node
     }
 
@@ -76,16 +76,16 @@ impl Node {
         self.send(Event::Connected(probed))
     }
 
-    fn admission(&self) -> Admission {
-        Admission {
+    fn eligibility(&self) -> Eligibility {
+        Eligibility {
             is_registered: true,
             fresh_until: Some(self.now + PERIOD),
-            ..Admission::pending()
+            ..Eligibility::pending()
         }
     }
 
-    fn admit(&mut self, number: u128) {
-        self.send(Event::HeartbeatSucceeded(incarnation(number), self.admission()));
+    fn make_eligible(&mut self, number: u128) {
+        self.send(Event::HeartbeatSucceeded(incarnation(number), self.eligibility()));
     }
 
     fn timer(&self) -> Option<Duration> {
@@ -100,7 +100,11 @@ impl Node {
 
     fn votes(&self) -> bool {
         self.machine.offline_fault().is_none()
-            && self.machine.admission().rejects_grants(true, self.now).is_none()
+            && self
+                .machine
+                .eligibility()
+                .rejects_grants(true, self.now)
+                .is_none()
     }
 
     fn is_recovering(&self) -> bool {
@@ -122,7 +126,7 @@ fn first_connection_votes_after_a_heartbeat() {
     );
     assert_eq!(node.machine.status(), &NodeState::Connecting);
     assert!(!node.votes());
-    node.admit(1);
+    node.make_eligible(1);
     assert_eq!(node.machine.status(), &up());
     assert_eq!(node.machine.incarnation(), Some(incarnation(1)));
     assert!(node.votes() && !node.is_recovering() && node.timer().is_none());
@@ -140,9 +144,9 @@ fn fail_over_voids_votes_and_needs_a_new_admission() {
     assert_eq!(node.connect(2)[0], Action::UseConnection { keeps_queue: false });
     assert_eq!(node.machine.epoch(), epoch + 1);
     // A late heartbeat reply from the old master must not make the new master's votes count.
-    node.admit(1);
+    node.make_eligible(1);
     assert!(!node.votes() && node.is_recovering());
-    node.admit(2);
+    node.make_eligible(2);
     assert!(node.votes() && !node.is_recovering());
 }
 
@@ -424,7 +428,7 @@ fn failed_first_heartbeat_takes_the_node_down() {
     let unknown = Fault::UnknownFormat { key: "key".into() };
     node.send(Event::HeartbeatFailed(node.connection, unknown.clone()));
     assert_eq!(node.machine.status(), &NodeState::Down(unknown.clone()));
-    assert_eq!(node.machine.admission().unreadable, Some(unknown));
+    assert_eq!(node.machine.eligibility().unreadable, Some(unknown));
     assert_eq!(node.timer(), None);
     node.send(Event::HeartbeatFailed(node.connection, Fault::ReadOnly));
     assert_eq!(node.timer(), Some(Duration::ZERO));
@@ -434,11 +438,11 @@ fn failed_first_heartbeat_takes_the_node_down() {
 fn worse_admission_voids_votes() {
     let mut node = Node::voting(false);
     let epoch = node.machine.epoch();
-    node.admit(1);
+    node.make_eligible(1);
     assert_eq!(node.machine.epoch(), epoch);
-    let disputed = Admission {
+    let disputed = Eligibility {
         replaced_until: Some(node.now + PERIOD),
-        ..node.admission()
+        ..node.eligibility()
     };
     node.send(Event::HeartbeatSucceeded(incarnation(1), disputed));
     assert_eq!(node.machine.epoch(), epoch + 1);
@@ -447,10 +451,10 @@ fn worse_admission_voids_votes() {
 #[test]
 fn recovery_lasts_while_other_nodes_are_awaited() {
     let mut node = Node::voting(false);
-    let waiting = Admission {
+    let waiting = Eligibility {
         is_registered: false,
         awaits_other_nodes: true,
-        ..node.admission()
+        ..node.eligibility()
     };
     node.send(Event::HeartbeatSucceeded(incarnation(1), waiting.clone()));
     assert!(!node.is_recovering());
@@ -478,8 +482,8 @@ fn stopped_node_ignores_events() {
 struct Sockets {
     is_connecting: bool,
     is_connected: bool,
-    /// The incarnation that a heartbeat has admitted, unless a later connection found another one.
-    admitted: Option<u128>,
+    /// The incarnation that a heartbeat has made eligible, unless a later connection found another one.
+    eligible: Option<u128>,
 }
 
 /// Follows every sequence of `depth` events that a driver can produce, and returns how many states it has checked.
@@ -490,7 +494,7 @@ fn explore(node: &Node, sockets: Sockets, depth: u32) -> usize {
         "the node would stay down"
     );
     if node.votes() {
-        assert_eq!(sockets.admitted.map(incarnation), node.machine.incarnation());
+        assert_eq!(sockets.eligible.map(incarnation), node.machine.incarnation());
     }
     if depth == 0 {
         return 1;
@@ -501,7 +505,7 @@ fn explore(node: &Node, sockets: Sockets, depth: u32) -> usize {
         let actions = match choice {
             0 | 1 if sockets.is_connecting => {
                 after.is_connecting = false;
-                after.admitted = sockets.admitted.filter(|admitted| *admitted == choice);
+                after.eligible = sockets.eligible.filter(|eligible| *eligible == choice);
                 next.connect(choice)
             }
             2 if sockets.is_connecting => {
@@ -512,7 +516,7 @@ fn explore(node: &Node, sockets: Sockets, depth: u32) -> usize {
             4 if sockets.is_connected => next.send(Event::ReplyOverdue),
             5 if sockets.is_connected => next.send(Event::Replied { served_locks: true }),
             6 if sockets.is_connected => {
-                after.admitted = None;
+                after.eligible = None;
                 let probed = next.probe(2);
                 next.send(Event::AddressChanged(probed))
             }
@@ -520,13 +524,13 @@ fn explore(node: &Node, sockets: Sockets, depth: u32) -> usize {
             8 => next.send(Event::HeartbeatFailed(node.connection, broken())),
             9 => {
                 if sockets.is_connected && node.machine.incarnation() == Some(incarnation(1)) {
-                    after.admitted = Some(1);
+                    after.eligible = Some(1);
                 }
-                next.send(Event::HeartbeatSucceeded(incarnation(1), node.admission()))
+                next.send(Event::HeartbeatSucceeded(incarnation(1), node.eligibility()))
             }
             10 if node.timer().is_some() => next.expire(),
             11 if !sockets.is_connected => {
-                after.admitted = sockets.admitted.filter(|admitted| *admitted == 1);
+                after.eligible = sockets.eligible.filter(|eligible| *eligible == 1);
                 let probed = next.probe(1);
                 next.send(Event::Recovered(probed))
             }
@@ -560,7 +564,7 @@ fn invariants_hold_for_every_event_sequence() {
     let sockets = Sockets {
         is_connecting: true,
         is_connected: false,
-        admitted: None,
+        eligible: None,
     };
     assert!(explore(&Node::new(true), sockets, 7) > 100_000);
 }

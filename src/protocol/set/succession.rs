@@ -53,7 +53,7 @@ pub(crate) enum Role {
 
 /// Why a fail-over may have lost a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doubt {
+pub(crate) enum ProofFailure {
     OldMasterMissing,
     OldMasterWritable,
     OtherHistory,
@@ -62,15 +62,17 @@ pub(crate) enum Doubt {
     ClockAhead,
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for ProofFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Doubt::OldMasterMissing => "the old master has restarted, or cannot be reached",
-            Doubt::OldMasterWritable => "the old master still accepts writes",
-            Doubt::OtherHistory => "the old master has not continued its replication from the new one",
-            Doubt::OldMasterBehind => "the old master's replication lags",
-            Doubt::Evicted => "one of the two servers has evicted keys",
-            Doubt::ClockAhead => "the new master's clock may be more than 100 ms ahead of the old one's",
+            ProofFailure::OldMasterMissing => "the old master has restarted, or cannot be reached",
+            ProofFailure::OldMasterWritable => "the old master still accepts writes",
+            ProofFailure::OtherHistory => "the old master has not continued its replication from the new one",
+            ProofFailure::OldMasterBehind => "the old master's replication lags",
+            ProofFailure::Evicted => "one of the two servers has evicted keys",
+            ProofFailure::ClockAhead => {
+                "the new master's clock may be more than 100 ms ahead of the old one's"
+            }
         })
     }
 }
@@ -97,22 +99,22 @@ impl MasterRecord {
 
     /// Checks that `new` has all that `old` ever wrote, and that `old` votes no more (G11). Read `new` after the incarnation record was
     /// marked as unproven, and `old` after `new`.
-    pub(crate) fn prove(&self, old: &Replication, new: &Replication) -> Result<(), Doubt> {
+    pub(crate) fn prove(&self, old: &Replication, new: &Replication) -> Result<(), ProofFailure> {
         let continues_ours = matches!(&new.continues, Some((id, _)) if *id == self.replication_id);
         if old.run_id != self.run_id {
-            Err(Doubt::OldMasterMissing)
+            Err(ProofFailure::OldMasterMissing)
         } else if old.role != Role::ReadOnlyReplica {
-            Err(Doubt::OldMasterWritable)
+            Err(ProofFailure::OldMasterWritable)
         } else if new.role != Role::Master
             || !continues_ours
             || old.id != new.id
             || old.continues != new.continues
         {
-            Err(Doubt::OtherHistory)
+            Err(ProofFailure::OtherHistory)
         } else if old.has_evicted || new.has_evicted {
-            Err(Doubt::Evicted)
+            Err(ProofFailure::Evicted)
         } else if old.offset < new.offset {
-            Err(Doubt::OldMasterBehind)
+            Err(ProofFailure::OldMasterBehind)
         } else {
             Ok(())
         }
@@ -126,7 +128,7 @@ pub(crate) fn clock_lead(
     earlier: Option<ClockLead>,
     now: i64,
     guard_time: Duration,
-) -> Result<Option<ClockLead>, Doubt> {
+) -> Result<Option<ClockLead>, ProofFailure> {
     let own = if measured > HARMLESS_LEAD { measured } else { 0 };
     // The keys of the master before the old one may still exist.
     let inherited = earlier.filter(|earlier| now.saturating_sub(own) < earlier.until);
@@ -136,7 +138,7 @@ pub(crate) fn clock_lead(
             micros,
             until: after(now, guard_time),
         })),
-        _ => Err(Doubt::ClockAhead),
+        _ => Err(ProofFailure::ClockAhead),
     }
 }
 
@@ -266,7 +268,7 @@ mod tests {
             (0, lead(3_000, 1_000_000), Ok(None)),
             (4_000, lead(3_000, 1_000_000), Ok(lead(7_000, 2_000_000))),
             (MAX_LEAD, None, Ok(lead(MAX_LEAD, 2_000_000))),
-            (MAX_LEAD, lead(3_000, 1_000_001), Err(Doubt::ClockAhead)),
+            (MAX_LEAD, lead(3_000, 1_000_001), Err(ProofFailure::ClockAhead)),
         ] {
             assert_eq!(
                 clock_lead(measured, earlier, 1_000_000, SECOND),

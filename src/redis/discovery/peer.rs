@@ -13,7 +13,7 @@ use super::question::{Answer, Question, malformed};
 use super::slot_map::{self, Masters, SlotMap, own_id};
 use crate::node::{Fault, Unfit};
 use crate::protocol::set::poll::Master;
-use crate::protocol::timeouts::{DISCOVERY_REUSE_DELAY, LOOK_UP_PATIENCE};
+use crate::protocol::timeouts::{DISCOVERY_REUSE_DELAY, LOOK_UP_WAIT};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, HostAndPort, shown};
 use crate::redis::wire::fault::ErrKind;
@@ -69,7 +69,7 @@ impl Server {
         Stage::Credentials.enter();
         let config = self.node.for_discovery_peer(&self.address).await?;
         let addresses = self.addresses.get_or_init(|| Addresses::new(&config));
-        let choice = addresses.resolve(LOOK_UP_PATIENCE).await?;
+        let choice = addresses.resolve(LOOK_UP_WAIT).await?;
         let explain = |fault| {
             let fault = advice::at_mapping(choice.fallback.as_deref(), fault);
             advice::at_mapping(advice::mapping(&self.node, &self.address).as_deref(), fault)

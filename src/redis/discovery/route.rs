@@ -13,7 +13,7 @@ use super::advice;
 use super::poll::DiscoveryPeers;
 use crate::node::Fault;
 use crate::protocol::set::poll::Master;
-use crate::protocol::timeouts::{LOOK_UP_PATIENCE, REPLACEMENT_LOOK_UP_PATIENCE};
+use crate::protocol::timeouts::{LOOK_UP_WAIT, REPLACEMENT_LOOK_UP_WAIT};
 use crate::redis::config::credentials::{Credentials, CredentialsProvider};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::Addresses;
@@ -50,19 +50,19 @@ impl Route {
         addresses: &Addresses,
         peers: Option<&DiscoveryPeers>,
     ) -> Result<Route, Fault> {
-        let patience = match addresses.current() {
-            Some(_) => REPLACEMENT_LOOK_UP_PATIENCE,
-            None => LOOK_UP_PATIENCE,
+        let max_wait = match addresses.current() {
+            Some(_) => REPLACEMENT_LOOK_UP_WAIT,
+            None => LOOK_UP_WAIT,
         };
         let Some(peers) = peers else {
-            let choice = addresses.resolve(patience).await?;
+            let choice = addresses.resolve(max_wait).await?;
             let mut route = Route::to(node, choice.peer, None).await?;
             route.fallback = choice.fallback;
             return Ok(route);
         };
         let route = Route::to(node, None, Some(peers.master().await?)).await?;
         let addresses = peers.master_addresses(&route.config);
-        let route = route.resolved_by(addresses, patience).await?;
+        let route = route.resolved_by(addresses, max_wait).await?;
         *lock(&peers.credentials) = route.config.password.as_ref().map(|password| Credentials {
             username: route.config.username.clone(),
             ..Credentials::password(password)
@@ -89,12 +89,12 @@ impl Route {
     pub(crate) async fn to_master(node: &NodeConfig, master: Master) -> Result<Route, Fault> {
         let route = Route::to(node, None, Some(master)).await?;
         let addresses = Arc::new(Addresses::new(&route.config));
-        route.resolved_by(addresses, LOOK_UP_PATIENCE).await
+        route.resolved_by(addresses, LOOK_UP_WAIT).await
     }
 
     /// Completes the route to a master with its socket address.
-    async fn resolved_by(mut self, addresses: Arc<Addresses>, patience: Duration) -> Result<Route, Fault> {
-        let choice = addresses.resolve(patience).await;
+    async fn resolved_by(mut self, addresses: Arc<Addresses>, max_wait: Duration) -> Result<Route, Fault> {
+        let choice = addresses.resolve(max_wait).await;
         let choice = choice.map_err(|fault| self.explain(fault))?;
         self.peer = choice.peer.or_else(|| self.configured_address());
         self.fallback = choice.fallback;

@@ -11,12 +11,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::availability::{Guarded, log_guarded};
 use super::membership::{Decision, HeartbeatAnswer, HeartbeatStart};
-use super::patience::Patience;
 use super::register::{Mode, Registered, Registration};
-use super::{Heartbeat, MAX_ATTEMPTS, Roster, register, succession, sweep};
+use super::time_limits::TimeLimits;
+use super::{Heartbeat, MAX_ATTEMPTS, Targets, register, succession, sweep};
 use crate::node::{Fault, Swap};
 use crate::options::DEFAULT_GUARD_WINDOW;
-use crate::protocol::node::admission::Admission;
+use crate::protocol::node::eligibility::Eligibility;
 use crate::protocol::node::event::Event;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::acceptor::Acceptor;
@@ -41,31 +41,31 @@ const MAX_TIMES_CUT_SHORT: u32 = 2;
 
 /// The nodes of one heartbeat, as they were when it began.
 struct Recipients {
-    roster: Arc<Roster>,
-    /// The connection of each node, in the order of `roster.nodes`. `None` if the node is not connected.
+    targets: Arc<Targets>,
+    /// The connection of each node, in the order of `targets.nodes`. `None` if the node is not connected.
     links: Vec<Option<Arc<Link>>>,
-    patience: Patience,
+    time_limits: TimeLimits,
 }
 
 impl Recipients {
     fn get(&self, number: usize) -> Option<(&NodeHandle, &Arc<Link>)> {
-        Some((&self.roster.nodes[number], self.links[number].as_ref()?))
+        Some((&self.targets.nodes[number], self.links[number].as_ref()?))
     }
 }
 
 impl Heartbeat {
     /// Runs one heartbeat. Returns whether it must be repeated soon, because other clients' concurrent writes kept a node from
     /// storing this client's registration.
-    pub(super) async fn beat(&self, set: &Weak<NodeSet>, patience: Patience) -> bool {
+    pub(super) async fn beat(&self, set: &Weak<NodeSet>, time_limits: TimeLimits) -> bool {
         let started = self.uptime.now();
-        let roster = self.roster();
-        let links = roster.nodes.iter().map(|node| node.pipeline.link()).collect();
+        let targets = self.targets();
+        let links = targets.nodes.iter().map(|node| node.pipeline.link()).collect();
         let recipients = Recipients {
-            roster,
+            targets,
             links,
-            patience,
+            time_limits,
         };
-        let roster = &recipients.roster;
+        let targets = &recipients.targets;
         let mut connected = Vec::new();
         for (number, link) in recipients.links.iter().enumerate() {
             if let Some(link) = link {
@@ -74,8 +74,8 @@ impl Heartbeat {
         }
         let start = {
             let mut membership = lock(&self.membership);
-            let addresses = roster.nodes.iter().map(|node| node.address().clone());
-            membership.set_nodes(addresses, roster.agreed.clone());
+            let addresses = targets.nodes.iter().map(|node| node.address().clone());
+            membership.set_nodes(addresses, targets.agreed.clone());
             membership.begin(started, connected.iter().copied())
         };
         let Some(mut answers) = self.register_everywhere(&recipients, &start, set).await else {
@@ -89,17 +89,17 @@ impl Heartbeat {
         let decisions =
             lock(&self.membership).decide(started, self.uptime.now(), &start.view, &connected, &answers);
         let must_retry = decisions.len() < answers.len();
-        self.window.admit();
-        if answers.len() >= quorum(roster.nodes.len()) && !self.has_beaten.swap(true, Relaxed) {
+        self.window.apply();
+        if answers.len() >= quorum(targets.nodes.len()) && !self.has_beaten.swap(true, Relaxed) {
             self.warn_about_ttl();
         }
         self.report_decisions(&recipients, decisions);
-        if let Some(view) = &roster.agreed
+        if let Some(view) = &targets.agreed
             && self.rules.participation.registers()
         {
             let installs = answers
                 .iter()
-                .map(|answer| self.install_view(view, &roster.nodes[answer.number], answer));
+                .map(|answer| self.install_view(view, &targets.nodes[answer.number], answer));
             join_all(installs).await;
         }
         for answer in answers.iter().filter(|answer| answer.registered.is_declared_new) {
@@ -140,7 +140,7 @@ impl Heartbeat {
             if let Some(set) = set.upgrade() {
                 set.learn_from(&stored_views(&answers));
             }
-            if !Arc::ptr_eq(&recipients.roster, &self.roster()) {
+            if !Arc::ptr_eq(&recipients.targets, &self.targets()) {
                 return None;
             }
             // A node that has failed is not asked again within this heartbeat.
@@ -181,14 +181,14 @@ impl Heartbeat {
         recipients: &Recipients,
         timed_out: &SetOnce<Duration>,
     ) -> Vec<T> {
-        let (roster, quorum) = (&recipients.roster, quorum(recipients.roster.nodes.len()));
+        let (targets, quorum) = (&recipients.targets, quorum(recipients.targets.nodes.len()));
         let is_hasty = self.connect_grace <= FIRST_HEARTBEAT_DELAY
             && !self.has_beaten.load(Relaxed)
             && self.times_cut_short.load(Relaxed) < MAX_TIMES_CUT_SHORT;
         let (started, mut answers, mut others_took) = (Instant::now(), Vec::new(), Duration::ZERO);
         while !requests.is_empty() {
             let is_needed = answers.len() < quorum && answers.len() + requests.len() >= quorum;
-            let limit = recipients.patience.timeout(started, is_needed, others_took);
+            let limit = recipients.time_limits.timeout(started, is_needed, others_took);
             let mut wakes_at = started + limit;
             if is_hasty && !answers.is_empty() {
                 wakes_at = wakes_at.min(Instant::now() + FIRST_HEARTBEAT_DELAY.max(2 * started.elapsed()));
@@ -206,7 +206,7 @@ impl Heartbeat {
                 break;
             }
             // Nodes that have connected since this heartbeat began count, too.
-            let connected = roster.nodes.iter().filter(|node| node.is_connected()).count();
+            let connected = targets.nodes.iter().filter(|node| node.is_connected()).count();
             if connected >= quorum + requests.len() {
                 self.times_cut_short.fetch_add(1, Relaxed);
                 self.trigger();
@@ -217,7 +217,7 @@ impl Heartbeat {
     }
 
     fn may_hold_leases(&self) -> bool {
-        self.uptime.clock.has_leases() && lock(&self.membership).is_admitted_anywhere()
+        self.uptime.clock.has_leases() && lock(&self.membership).is_eligible_anywhere()
     }
 
     /// Sends the heartbeat to one node. Returns `None` if the node is not connected or has failed, or if its data or its
@@ -407,12 +407,12 @@ impl Heartbeat {
     fn report_decisions(&self, recipients: &Recipients, decisions: Vec<(usize, Decision)>) {
         let mut newly_guarded = Vec::new();
         for (number, decision) in decisions {
-            let node = &recipients.roster.nodes[number];
+            let node = &recipients.targets.nodes[number];
             let event = match decision {
-                Decision::Admit(incarnation, mut admission) => {
-                    admission.conflict = admission.conflict.or(recipients.roster.conflict.clone());
-                    newly_guarded.extend(self.newly_guarded(node, &admission));
-                    Event::HeartbeatSucceeded(incarnation, admission)
+                Decision::SetEligibility(incarnation, mut eligibility) => {
+                    eligibility.conflict = eligibility.conflict.or(recipients.targets.conflict.clone());
+                    newly_guarded.extend(self.newly_guarded(node, &eligibility));
+                    Event::HeartbeatSucceeded(incarnation, eligibility)
                 }
                 Decision::OutOfMemory => Event::RegistrationFailed(Fault::OutOfMemory),
             };
@@ -422,16 +422,16 @@ impl Heartbeat {
     }
 
     /// Returns the log entry for a node in its restart guard. Returns it only once for each server process and incarnation.
-    fn newly_guarded(&self, node: &NodeHandle, admission: &Admission) -> Option<Guarded> {
+    fn newly_guarded(&self, node: &NodeHandle, eligibility: &Eligibility) -> Option<Guarded> {
         let link = node.pipeline.link()?;
-        let fault = link.guard_fault(&admission.guard, self.rules.guard(self.window.seen()));
+        let fault = link.guard_fault(&eligibility.guard, self.rules.guard(self.window.seen()));
         // Clients with the default window may be at work while a longer window still keeps this client waiting.
         let grants_others = link
-            .guard_fault(&admission.guard, Some(DEFAULT_GUARD_WINDOW))
+            .guard_fault(&eligibility.guard, Some(DEFAULT_GUARD_WINDOW))
             .is_none();
         if fault.is_none()
             || grants_others
-            || admission.replaced_until.is_some()
+            || eligibility.replaced_until.is_some()
             || link.incarnation().has_predecessor()
         {
             self.was_used.store(true, Relaxed);

@@ -24,8 +24,8 @@ impl Heartbeat {
 
     /// Removes this client's own registrations from all nodes. Where that fails, a later heartbeat of any client makes them shared.
     pub(crate) async fn leave(self: Arc<Self>) {
-        let roster = self.roster();
-        let nodes = &roster.nodes;
+        let targets = self.targets();
+        let nodes = &targets.nodes;
         if self.uptime.clock.may_have_leases() {
             // Sharing only saves space for a minute, which is not worth waiting for a slow node.
             self.depart(nodes, Departure::Share, quorum(nodes.len())).await;
@@ -82,8 +82,8 @@ impl Heartbeat {
 
     /// Returns the client's view, with the incarnation that it last saw at each address.
     fn own_view(&self) -> View {
-        let roster = self.roster();
-        let nodes = roster.nodes.iter();
+        let targets = self.targets();
+        let nodes = targets.nodes.iter();
         View::new(nodes.map(|node| (node.pipeline.incarnation(), node.address().clone())))
     }
 

@@ -10,7 +10,7 @@
 //! | `beat.rs` | the I/O of one heartbeat on all nodes |
 //! | `edits.rs` | operators' changes to what heartbeats have stored |
 //! | `membership/` | decides from the replies, without I/O |
-//! | `patience.rs` | how long a heartbeat waits for slow nodes |
+//! | `time_limits.rs` | how long a heartbeat waits for slow nodes |
 //! | `register.rs` | the commands that a heartbeat sends to one node |
 //! | `succession.rs` | stores what the proof of a planned fail-over needs |
 //! | `sweep.rs` | removes expired copies of completion marks |
@@ -20,11 +20,11 @@ mod availability;
 mod beat;
 mod edits;
 mod membership;
-mod patience;
 pub(crate) mod register;
 mod schedule;
 mod succession;
 mod sweep;
+mod time_limits;
 
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
@@ -53,7 +53,7 @@ const MAX_ATTEMPTS: u32 = 4;
 
 /// The heartbeats of one client on one node set.
 pub(super) struct Heartbeat {
-    roster: Mutex<Arc<Roster>>,
+    targets: Mutex<Arc<Targets>>,
     client: Arc<LocalClient>,
     rules: Rules,
     /// How long the first heartbeat waits for the remaining nodes once a quorum has connected.
@@ -80,9 +80,9 @@ pub(super) struct Heartbeat {
     membership: Mutex<Membership>,
 }
 
-/// The nodes that heartbeats go to. A change of the node set replaces the roster.
+/// The nodes that heartbeats go to. A change of the node set replaces the targets.
 #[derive(Default)]
-pub(super) struct Roster {
+pub(super) struct Targets {
     pub(super) nodes: Vec<NodeHandle>,
     /// The node list that resulted from the last change of the node set. `None` while the client uses its configured list.
     pub(super) agreed: Option<Arc<AgreedView>>,
@@ -100,7 +100,7 @@ impl Heartbeat {
         schedule_origin: Option<Instant>,
     ) -> Heartbeat {
         Heartbeat {
-            roster: Mutex::default(),
+            targets: Mutex::default(),
             client: Arc::new(settings.client.clone()),
             rules: settings.rules,
             connect_grace: settings.grace,
@@ -123,8 +123,8 @@ impl Heartbeat {
         self.triggered.notify_one();
     }
 
-    pub(super) fn set_roster(&self, roster: Roster) {
-        *lock(&self.roster) = Arc::new(roster);
+    pub(super) fn set_targets(&self, targets: Targets) {
+        *lock(&self.targets) = Arc::new(targets);
         self.trigger();
     }
 
@@ -132,8 +132,8 @@ impl Heartbeat {
         self.rules.participation == Participation::Observer
     }
 
-    fn roster(&self) -> Arc<Roster> {
-        lock(&self.roster).clone()
+    fn targets(&self) -> Arc<Targets> {
+        lock(&self.targets).clone()
     }
 
     /// Returns the heartbeat period: how long a node's votes count after a successful heartbeat.
@@ -164,7 +164,7 @@ impl Heartbeat {
             },
             locks: self.uptime.clock.leases(),
             has_held_lock: self.uptime.clock.leases_so_far() > 0,
-            further_nodes: self.roster().further_nodes.clone(),
+            further_nodes: self.targets().further_nodes.clone(),
         }
     }
 }

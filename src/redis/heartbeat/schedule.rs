@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Heartbeat;
 use super::availability::Availability;
-use super::patience::Patience;
+use super::time_limits::TimeLimits;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MIN_HEARTBEAT_TIMEOUT};
@@ -32,22 +32,22 @@ impl Heartbeat {
         let mut previous = None;
         loop {
             let started = Instant::now();
-            let patience = Patience::new(self.period(), started, previous.replace(started));
+            let time_limits = TimeLimits::new(self.period(), started, previous.replace(started));
             let in_progress = self.in_progress.lock().await;
             // Leases outlive a shutdown. While they do, keep registering, so that no client with other nodes takes the same
             // locks.
             let is_needed = !self.closed.is_cancelled() || clock.has_leases();
-            let must_retry = is_needed && self.beat(&set, patience).await;
+            let must_retry = is_needed && self.beat(&set, time_limits).await;
             drop(in_progress);
-            let roster = self.roster();
+            let targets = self.targets();
             let guard = self.rules.guard(self.window.seen());
-            for node in &roster.nodes {
+            for node in &targets.nodes {
                 node.pipeline.record_metrics(guard);
             }
-            // During a change of the set, the roster has the nodes of two lists, and its majority means nothing.
-            let is_changing = roster.agreed.as_ref().is_some_and(|view| view.target.is_some());
+            // During a change of the set, the targets are the nodes of two lists, and their majority means nothing.
+            let is_changing = targets.agreed.as_ref().is_some_and(|view| view.target.is_some());
             if is_needed && !self.only_observes() && !is_changing {
-                availability.update(&roster.nodes, guard);
+                availability.update(&targets.nodes, guard);
             }
             tokio::select! {
                 biased;
@@ -78,7 +78,7 @@ impl Heartbeat {
         let is_idle = || {
             !clock.may_have_leases()
                 && clock.leases_so_far() == leases_before
-                && self.roster().nodes.iter().all(is_healthy_master)
+                && self.targets().nodes.iter().all(is_healthy_master)
         };
         if was_smooth && self.period() == MAX_HEARTBEAT_PERIOD && !self.only_observes() {
             let due = started + Duration::from_millis(fastrand::u64(IDLE_INTERVAL_MILLIS));
@@ -121,14 +121,14 @@ impl Heartbeat {
         let started = Instant::now();
         let mut deadline: Option<Instant> = None;
         loop {
-            let roster = self.roster();
-            if roster.nodes.iter().all(NodeHandle::has_connected_or_failed) {
+            let targets = self.targets();
+            if targets.nodes.iter().all(NodeHandle::has_connected_or_failed) {
                 return;
             }
-            let connected = roster.nodes.iter().filter(|node| node.is_connected()).count();
+            let connected = targets.nodes.iter().filter(|node| node.is_connected()).count();
             if connected > 0 {
                 let mut wait = FIRST_HEARTBEAT_DELAY;
-                if connected >= quorum(roster.nodes.len()) {
+                if connected >= quorum(targets.nodes.len()) {
                     // On a slow network or machine, the nodes also connect further apart.
                     wait = wait.min(self.connect_grace.max(started.elapsed() / 2));
                 }

@@ -21,7 +21,7 @@ use crate::redis::connection::link::time::{ServerTime, UptimeClock};
 use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::discovery::cluster::Cluster;
 use crate::redis::discovery::poll::DiscoveryPeers;
-use crate::redis::heartbeat::{Heartbeat, Roster};
+use crate::redis::heartbeat::{Heartbeat, Targets};
 use crate::redis::scripts::client_info::{self, FurtherNodes};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::hedge::ConnectHedge;
@@ -198,7 +198,7 @@ impl Connector for RedisConnector {
             nodes.extend(existing.or_else(|| self.start_node(address)));
         }
         let lacks_members = nodes.len() < addresses.len() && view.target.is_none();
-        self.heartbeat.set_roster(Roster {
+        self.heartbeat.set_targets(Targets {
             nodes: nodes.iter().map(|node| node.handle.clone()).collect(),
             agreed: (view.version() > 0).then(|| view.clone()),
             conflict: lacks_members.then(|| ListConflict::with_agreed(&self.book.own_list(), view)),
@@ -219,7 +219,7 @@ impl Connector for RedisConnector {
     }
 
     fn window(&self) -> Option<Window> {
-        self.heartbeat.window.admitted()
+        self.heartbeat.window.applied()
     }
 
     fn fails_over(&self) -> bool {

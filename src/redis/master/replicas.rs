@@ -105,9 +105,9 @@ impl Worker {
         let endpoint = &self.endpoint;
         let open = || Progress::default().within(endpoint.timeout, connect_to_same_process(endpoint, link));
         // The replies may take as long as the callers of the votes wait.
-        let patience = self.wanted.within + REPLICA_WAIT_MARGIN;
+        let hedge_after = self.wanted.within + REPLICA_WAIT_MARGIN;
         self.connection
-            .ask(vec![self.key.write(), wait], patience, open, parse_count)
+            .ask(vec![self.key.write(), wait], hedge_after, open, parse_count)
             .await
     }
 }

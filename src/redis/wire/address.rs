@@ -109,8 +109,8 @@ impl Addresses {
         self.find_within(None).await.map_err(Fault::disconnected)
     }
 
-    /// As `find`, but gives up once the look-up is older than `patience`. So a look-up that is known to hang delays nobody.
-    async fn find_within(&self, patience: Option<Duration>) -> Result<Vec<SocketAddr>, String> {
+    /// As `find`, but gives up once the look-up is older than `max_wait`. So a look-up that is known to hang delays nobody.
+    async fn find_within(&self, max_wait: Option<Duration>) -> Result<Vec<SocketAddr>, String> {
         let Some(name) = &self.name else {
             return Ok(Vec::new());
         };
@@ -122,8 +122,8 @@ impl Addresses {
                 None => latest.insert((self.start_look_up(name), Instant::now())).clone(),
             }
         };
-        let found = match patience {
-            Some(patience) => timeout_at(started + patience, look_up).await,
+        let found = match max_wait {
+            Some(max_wait) => timeout_at(started + max_wait, look_up).await,
             None => Ok(look_up.await),
         };
         let found = found.unwrap_or_else(|_| Err("DNS has not answered yet".into()));
@@ -167,13 +167,13 @@ impl Addresses {
         *lock(&self.last_used)
     }
 
-    /// Resolves the host name, and chooses one of its addresses. If the look-up fails or outlasts `patience`, falls back on the address
+    /// Resolves the host name, and chooses one of its addresses. If the look-up fails or outlasts `max_wait`, falls back on the address
     /// of the last working connection, unless the name is known to have left that address.
-    pub(crate) async fn resolve(&self, patience: Duration) -> Result<Choice, Fault> {
+    pub(crate) async fn resolve(&self, max_wait: Duration) -> Result<Choice, Fault> {
         let last_used = self
             .last_used()
             .filter(|address| lock(&self.last_found).contains(address));
-        match (self.find_within(last_used.map(|_| patience)).await, last_used) {
+        match (self.find_within(last_used.map(|_| max_wait)).await, last_used) {
             (Ok(found), _) => Ok(Choice {
                 peer: self.choose(found).await?,
                 fallback: None,
@@ -199,9 +199,9 @@ impl Addresses {
     }
 
     /// Returns whether the host name still resolves to the connected address, `peer`. Also `true` if there is no host name,
-    /// or if the look-up fails or outlasts `patience`.
-    pub(crate) async fn still_leads_to(&self, peer: Option<SocketAddr>, patience: Duration) -> bool {
-        match (peer, self.find_within(Some(patience)).await) {
+    /// or if the look-up fails or outlasts `max_wait`.
+    pub(crate) async fn still_leads_to(&self, peer: Option<SocketAddr>, max_wait: Duration) -> bool {
+        match (peer, self.find_within(Some(max_wait)).await) {
             (Some(peer), Ok(found)) => found.is_empty() || found.contains(&peer),
             _ => true,
         }

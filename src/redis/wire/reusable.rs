@@ -56,11 +56,11 @@ impl ReusableConnection {
     }
 
     /// Sends the commands over the existing connection. If there is none, or that fails, `parse` rejects the replies, or they take longer
-    /// than `patience`, also sends them over a new connection. The commands must be safe to execute twice. The caller applies a timeout.
+    /// than `hedge_after`, also sends them over a new connection. The commands must be safe to execute twice. The caller applies a timeout.
     pub(crate) async fn ask<T, F>(
         &self,
         commands: Vec<BytesMut>,
-        patience: Duration,
+        hedge_after: Duration,
         open: impl Fn() -> F,
         parse: impl Fn(Replies) -> Result<T, Fault>,
     ) -> Result<T, Fault>
@@ -95,7 +95,7 @@ impl ReusableConnection {
                 return reuse(newer).await;
             }
             // A new connection needs at least twice as many round trips.
-            let dials = hedge_dials(2 * patience, || async { exchange(open().await?).await });
+            let dials = hedge_dials(2 * hedge_after, || async { exchange(open().await?).await });
             let (connection, answer) = Handshakes::default().track(dials).await?;
             *lock(&self.kept) = Some(SharedConnection::new(connection));
             Ok(answer)
@@ -104,7 +104,7 @@ impl ReusableConnection {
             return anew.await;
         };
         let mut reused = pin!(reuse(connection));
-        match timeout(patience, &mut reused).await {
+        match timeout(hedge_after, &mut reused).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_)) => anew.await,
             Err(_) => {

@@ -50,7 +50,7 @@ impl Search<'_> {
         state.registrations.retain(|other| Some(other.view) != old);
         // A new client reads first. It does not register beside a conflict, nor while its list waits to join.
         let known = &state.clients[client];
-        if (known.is_in_conflict || !known.is_admitted_anywhere()) && !self.may_hold(state, client) {
+        if (known.is_in_conflict || !known.is_eligible_anywhere()) && !self.may_hold(state, client) {
             for address in reached.iter() {
                 self.read(state, client, address, view);
             }
@@ -62,7 +62,7 @@ impl Search<'_> {
             }
         }
         state.clients[client].to_visit = reached;
-        if self.world.omits(Omitted::Admission) {
+        if self.world.omits(Omitted::Eligibility) {
             self.decide(state, client, view, true);
         }
         if !self.world.has_slow_beats {
@@ -111,7 +111,7 @@ impl Search<'_> {
 
     fn may_hold(&self, state: &State, client: usize) -> bool {
         state.holds(client)
-            && state.clients[client].is_admitted_anywhere()
+            && state.clients[client].is_eligible_anywhere()
             && !self.world.omits(Omitted::HoldersRegister)
     }
 
@@ -197,7 +197,7 @@ impl Search<'_> {
     }
 
     /// Writes the set records, and notes the guards.
-    fn decide(&mut self, state: &mut State, client: usize, view: ViewNumber, admits: bool) {
+    fn decide(&mut self, state: &mut State, client: usize, view: ViewNumber, makes_eligible: bool) {
         let known = &mut state.clients[client];
         known.is_in_conflict = known.conflict > 0;
         for (address, verdict) in self.verdicts(state, client, view) {
@@ -207,7 +207,7 @@ impl Search<'_> {
             (link.locks_in, link.renewals_in) = (verdict.locks_in, verdict.renewals_in);
             link.heals_in = verdict.heals_in;
             link.evictions = verdict.evictions;
-            node.is_admitted |= admits;
+            node.is_eligible |= makes_eligible;
         }
     }
 }

@@ -20,7 +20,7 @@ impl Search<'_> {
                 state.changed(|next| next.end_lease(client)),
             ));
         }
-        if known.to_visit != Set::EMPTY && !world.omits(Omitted::Admission) {
+        if known.to_visit != Set::EMPTY && !world.omits(Omitted::Eligibility) {
             return;
         }
         let quorum = world.lists[client].len() / 2 + 1;
@@ -60,7 +60,7 @@ impl Search<'_> {
             return false;
         };
         let decided = Decided {
-            is_admitted: node.is_admitted,
+            is_eligible: node.is_eligible,
             is_fresh: node.fresh > 0,
             is_replaced: node.replaced > 0,
             is_in_use: node.in_use > 0 && !world.omits(Omitted::DisputeInRenewals),

@@ -38,7 +38,7 @@ pub(crate) enum Omitted {
     /// A holder that finds a conflict does not register (M5).
     HoldersRegister,
     /// A new id counts before the view with it is registered (M6).
-    Admission,
+    Eligibility,
     /// A client with a new id replaces its old view, under which its lease was confirmed (M6).
     OldViewStays,
     /// A vote still counts after its client has learnt that the node has another incarnation (M7).

@@ -67,7 +67,7 @@ pub(crate) struct Registration {
 pub(crate) struct KnownNode {
     /// The id in the client's view, and whether its votes count (M6).
     pub(crate) id: Option<u8>,
-    pub(crate) is_admitted: bool,
+    pub(crate) is_eligible: bool,
     /// The dispute: for how long the node counts for no new locks, and for no renewals (M4).
     pub(crate) replaced: Ticks,
     pub(crate) in_use: Ticks,
@@ -104,8 +104,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn is_admitted_anywhere(&self) -> bool {
-        self.nodes.iter().any(|node| node.is_admitted)
+    pub(crate) fn is_eligible_anywhere(&self) -> bool {
+        self.nodes.iter().any(|node| node.is_eligible)
     }
 }
 

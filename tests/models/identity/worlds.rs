@@ -275,14 +275,14 @@ pub(crate) fn weaker() -> Vec<World> {
             .without(Omitted::EvictionCount),
         moved("M3").without(Omitted::BeatsEnd),
         mixed("M4, conflicts").without(Omitted::Conflict),
-        lied("M4, doubts").without(Omitted::Dispute),
-        lied("M4, doubts in renewals").without(Omitted::DisputeInRenewals),
+        lied("M4, disputes").without(Omitted::Dispute),
+        lied("M4, disputes in renewals").without(Omitted::DisputeInRenewals),
         mixed("M4, a detached lease stays registered").without(Omitted::RegistrationStays),
         late("M5").without(Omitted::HoldersRegister),
         mixed("M6, registering first")
             .served(2)
             .slow_beats()
-            .without(Omitted::Admission),
+            .without(Omitted::Eligibility),
         same("M6, the old view stays")
             .led_back()
             .without(Omitted::OldViewStays),

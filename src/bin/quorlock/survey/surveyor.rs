@@ -18,7 +18,7 @@ use crate::exit::Failure;
 use crate::output::format::{counted, short};
 
 /// How long a snapshot waits for a listing of the locks. Prometheus gives up a scrape after ten seconds.
-const LISTING_PATIENCE: Duration = Duration::from_secs(5);
+const LISTING_WAIT: Duration = Duration::from_secs(5);
 /// The pause between two runs of the `doctor` checks.
 const DOCTOR_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -164,7 +164,7 @@ impl Surveyor {
     }
 
     /// Returns a snapshot of the nodes and their locks, using cached results that are recent enough. A listing that outlasts
-    /// [`LISTING_PATIENCE`] goes on in the background, and the snapshot has the previous listing's locks.
+    /// [`LISTING_WAIT`] goes on in the background, and the snapshot has the previous listing's locks.
     pub(crate) async fn survey(self: &Arc<Self>) -> Survey {
         let (nodes, ()) = tokio::join!(self.nodes(), self.refresh_locks());
         let latest = self.locks.borrow();
@@ -235,7 +235,7 @@ impl Surveyor {
     async fn list_locks(self: Arc<Self>) {
         let progress = ScanProgress::default();
         let mut listing = Listing::start(&self.redlock);
-        if timeout(LISTING_PATIENCE, progress.track(listing.finish()))
+        if timeout(LISTING_WAIT, progress.track(listing.finish()))
             .await
             .is_err()
         {

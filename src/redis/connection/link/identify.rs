@@ -219,8 +219,8 @@ async fn decide_fail_over(
                 tracing::info!(target: LOG_TARGET, node, "the fail-over has lost nothing: the node needs no restart guard");
                 Some(unproven.proven(clock_lead))
             }
-            Outcome::Unproven(doubt) => {
-                tracing::info!(target: LOG_TARGET, node, cause = %doubt, "the fail-over may have lost locks: the node gets a restart guard");
+            Outcome::Unproven(cause) => {
+                tracing::info!(target: LOG_TARGET, node, %cause, "the fail-over may have lost locks: the node gets a restart guard");
                 let id = unproven.id.successor(random_uuid().as_u128());
                 Some(Record::new(id, since, unproven.process().clone(), durability))
             }

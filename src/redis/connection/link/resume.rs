@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::endpoint::Endpoint;
 use super::{Link, Opened, succession};
 use crate::node::Fault;
-use crate::protocol::timeouts::{LOOK_UP_PATIENCE, MAX_RECONNECT_DELAY};
+use crate::protocol::timeouts::{LOOK_UP_WAIT, MAX_RECONNECT_DELAY};
 use crate::redis::wire::socket::Connection;
 
 impl Link {
@@ -48,7 +48,7 @@ impl Link {
             && master.as_ref() == self.master()
             && self
                 .addresses(endpoint)
-                .still_leads_to(self.peer, LOOK_UP_PATIENCE)
+                .still_leads_to(self.peer, LOOK_UP_WAIT)
                 .await;
         if !is_unchanged {
             return Err(Fault::server_changed());

@@ -14,7 +14,7 @@ use crate::options::{MASTER_SUFFIX, RECORD_SUFFIX, SET_SUFFIX};
 use crate::protocol::set::incarnation::{ClockLead, IncarnationId, Process, Record};
 use crate::protocol::set::poll::Master;
 use crate::protocol::set::record::MembershipRecord;
-use crate::protocol::set::succession::{Doubt, HARMLESS_LEAD, MasterRecord, Replication, clock_lead};
+use crate::protocol::set::succession::{HARMLESS_LEAD, MasterRecord, ProofFailure, Replication, clock_lead};
 use crate::protocol::timeouts::{MIN_PROOF_DELAY, PROOF_PERIOD, PROOF_TIMEOUT};
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::replication::{cluster_epochs, replicas, replication};
@@ -28,7 +28,7 @@ const CLOCK_SAMPLES: usize = 4;
 
 pub(super) enum Outcome {
     Proven(Option<ClockLead>),
-    Unproven(Doubt),
+    Unproven(ProofFailure),
     /// Another client has replaced the unproven record.
     Decided,
 }
@@ -128,7 +128,7 @@ pub(super) async fn seek_proof(
         }
         match attempt(connection, endpoint, record, stored).await? {
             Ok(lead) => return Ok(Outcome::Proven(lead)),
-            Err(doubt) if Instant::now() >= end => return Ok(Outcome::Unproven(doubt)),
+            Err(cause) if Instant::now() >= end => return Ok(Outcome::Unproven(cause)),
             Err(_) => sleep(delay.min(end.saturating_duration_since(Instant::now()))).await,
         }
         delay *= 2;
@@ -141,26 +141,26 @@ async fn attempt(
     endpoint: &Endpoint,
     record: &Record,
     stored: Stored,
-) -> Result<Result<Option<ClockLead>, Doubt>, Fault> {
+) -> Result<Result<Option<ClockLead>, ProofFailure>, Fault> {
     let info = read_info(connection).await?;
     let new = replication(&info).filter(|new| new.run_id == record.process().run_id);
     let master = stored.master.filter(|master| master.incarnation == record.id);
     // A client with a fixed address connects to no other server. It leaves the proof to the clients of the group.
     let (Some(new), Some(master), Some(_)) = (new, master, &endpoint.discovery) else {
-        return Ok(Err(Doubt::OldMasterMissing));
+        return Ok(Err(ProofFailure::OldMasterMissing));
     };
     // The whole probe must fit into the connect timeout.
     let limit = PROOF_TIMEOUT.min(endpoint.timeout / 4);
     // Tracked apart, because these connections are not the stage of the attempt to connect to the new master.
     let search = Progress::default().track(find_old_master(endpoint, &info, &master));
     let Ok(Some((mut old_connection, old))) = timeout(limit, search).await else {
-        return Ok(Err(Doubt::OldMasterMissing));
+        return Ok(Err(ProofFailure::OldMasterMissing));
     };
-    if let Err(doubt) = master.prove(&old, &new) {
-        return Ok(Err(doubt));
+    if let Err(cause) = master.prove(&old, &new) {
+        return Ok(Err(cause));
     }
     let Some((lead, now)) = measure_lead(&mut old_connection, connection, limit).await? else {
-        return Ok(Err(Doubt::OldMasterMissing));
+        return Ok(Err(ProofFailure::OldMasterMissing));
     };
     let window = stored.membership.and_then(|membership| membership.window);
     let longest = window.map_or(Duration::ZERO, |window| window.longest);

@@ -14,7 +14,7 @@ use crate::sys::mutex::lock;
 #[derive(Default)]
 pub(crate) struct StoredWindow {
     seen: Mutex<Option<Window>>,
-    admitted: Mutex<Option<Window>>,
+    applied: Mutex<Option<Window>>,
     changes: ChangeCount,
 }
 
@@ -26,8 +26,8 @@ impl StoredWindow {
 
     /// Returns the guard window that applies to requests. It changes only at the end of a heartbeat, after the client has renewed
     /// its registrations with a lifetime that suits the new window.
-    pub(crate) fn admitted(&self) -> Option<Window> {
-        *lock(&self.admitted)
+    pub(crate) fn applied(&self) -> Option<Window> {
+        *lock(&self.applied)
     }
 
     /// Records the guard window that a heartbeat has read from the nodes. Returns whether it has changed.
@@ -40,8 +40,8 @@ impl StoredWindow {
     }
 
     /// Applies the guard window that was read last to requests. Called at the end of a heartbeat.
-    pub(crate) fn admit(&self) {
-        *lock(&self.admitted) = self.seen();
+    pub(crate) fn apply(&self) {
+        *lock(&self.applied) = self.seen();
     }
 
     /// Returns a counter that rises whenever [`seen`](Self::seen) changes.

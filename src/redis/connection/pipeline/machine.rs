@@ -201,7 +201,7 @@ impl Pipeline {
     /// Fails if the last heartbeat found data in an unknown format. That data might describe a change to other nodes, and
     /// then this node's keys would not show who holds a lock.
     pub(crate) fn check_readable(&self) -> Result<(), Fault> {
-        match &self.state().node.admission().unreadable {
+        match &self.state().node.eligibility().unreadable {
             Some(fault) => Err(fault.clone()),
             None => Ok(()),
         }
@@ -242,7 +242,7 @@ impl Pipeline {
         let state = self.state();
         state.link()?;
         let now = self.time.uptime(Instant::now());
-        match state.node.admission().rejects_grants(own_window.is_some(), now) {
+        match state.node.eligibility().rejects_grants(own_window.is_some(), now) {
             Some(fault) => Some(state.prefer_guard_fault(fault, own_window)),
             None => state.guard_fault(own_window),
         }

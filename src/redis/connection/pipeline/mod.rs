@@ -40,7 +40,7 @@ use tokio_util::bytes::BytesMut;
 use super::link::Link;
 use super::link::time::ServerTime;
 use crate::node::Fault;
-use crate::protocol::node::admission::VoteKind;
+use crate::protocol::node::eligibility::VoteKind;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::scripts::Script;
 use crate::redis::scripts::lock::Parking;
@@ -110,7 +110,7 @@ impl Pipeline {
             drop(state);
             return responder.answer(Err(fault));
         }
-        let admission = state.node.admission();
+        let eligibility = state.node.eligibility();
         let mut rejection = None;
         let mut deadline = 0;
         let mut guard = None;
@@ -118,11 +118,11 @@ impl Pipeline {
             let uptime = self.time.uptime(responder.made);
             let mut timeout = responder.timeout;
             if let Some(vote) = vote_of(operation) {
-                rejection = admission.rejects(vote, uptime);
-                timeout = admission.limit_timeout(vote, timeout, uptime);
+                rejection = eligibility.rejects(vote, uptime);
+                timeout = eligibility.limit_timeout(vote, timeout, uptime);
             }
             deadline = self.time.deadline(uptime, timeout);
-            guard = Some(admission.guard.clone());
+            guard = Some(eligibility.guard.clone());
         }
         let mut route = Route::Script;
         if let Operation::Acquire(Acquire { guard: window, .. }) = operation {
@@ -165,7 +165,7 @@ impl Pipeline {
             || !state.link().is_some_and(has_table)
         {
             Parking::Forbidden
-        } else if state.node.admission().guard.may_evict || self.votes.holds_back_grant(responder) {
+        } else if state.node.eligibility().guard.may_evict || self.votes.holds_back_grant(responder) {
             Parking::Unsuitable
         } else {
             Parking::Allowed

@@ -126,12 +126,13 @@ impl State {
 
     /// Returns an error if the node is in its restart guard.
     pub(super) fn guard_fault(&self, own_window: Option<Duration>) -> Option<Fault> {
-        self.link()?.guard_fault(&self.node.admission().guard, own_window)
+        self.link()?
+            .guard_fault(&self.node.eligibility().guard, own_window)
     }
 
     /// Combines `fault` with the node's restart guard, so that the error tells the whole wait.
     pub(super) fn prefer_guard_fault(&self, fault: Fault, own_window: Option<Duration>) -> Fault {
-        if self.node.admission().fresh_until.is_none() {
+        if self.node.eligibility().fresh_until.is_none() {
             // No heartbeat has read the guard yet.
             return fault;
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::register::{OtherView, Registered};
 use crate::node::ListConflict;
-use crate::protocol::node::admission::Admission;
+use crate::protocol::node::eligibility::Eligibility;
 use crate::protocol::node::uptime::Uptime;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::AgreedView;
@@ -65,7 +65,7 @@ struct Member {
     /// The incarnation that this client registers for this node in its heartbeats.
     seen: Option<IncarnationId>,
     /// The incarnation whose votes count. Set once this client has registered that incarnation on all voting nodes.
-    admitted: Option<IncarnationId>,
+    eligible: Option<IncarnationId>,
     last_reply: Option<Uptime>,
     dispute: Option<Dispute>,
     last_registration: Option<LastRegistration>,
@@ -110,7 +110,7 @@ pub(super) struct HeartbeatStart {
 }
 
 pub(super) enum Decision {
-    Admit(IncarnationId, Admission),
+    SetEligibility(IncarnationId, Eligibility),
     /// The server is at its memory limit, and cannot store the client's first registration, so its votes do not count.
     OutOfMemory,
 }
@@ -179,7 +179,7 @@ impl Membership {
         }
         for member in &mut self.members {
             if member.seen.is_none() {
-                member.admitted = None;
+                member.eligible = None;
             }
         }
         let mut view = View::new(
@@ -195,7 +195,7 @@ impl Membership {
         self.last_started = Some(now);
         HeartbeatStart {
             view,
-            must_read_first: self.conflict.is_some() || !self.is_admitted_anywhere(),
+            must_read_first: self.conflict.is_some() || !self.is_eligible_anywhere(),
             was_paused: std::mem::take(&mut self.was_paused) || is_late,
         }
     }
@@ -221,8 +221,8 @@ impl Membership {
     }
 
     /// Returns whether the votes of at least one node count.
-    pub(super) fn is_admitted_anywhere(&self) -> bool {
-        self.members.iter().any(|member| member.admitted.is_some())
+    pub(super) fn is_eligible_anywhere(&self) -> bool {
+        self.members.iter().any(|member| member.eligible.is_some())
     }
 
     pub(super) fn compatible(&self) -> Vec<String> {
@@ -406,14 +406,14 @@ impl Membership {
             if should_be_registered && !registered.is_final() {
                 continue;
             }
-            if registered.is_full && member.admitted != Some(incarnation) {
+            if registered.is_full && member.eligible != Some(incarnation) {
                 decisions.push((answer.number, Decision::OutOfMemory));
                 continue;
             }
             // A new or restarted server votes only once this client has registered the server's incarnation on every voting node,
             // so that other clients can see which server it uses (M6).
             if conflict.is_none() && has_all_replies && (registered.added || !registers) {
-                member.admitted = Some(incarnation);
+                member.eligible = Some(incarnation);
             }
             for (other, disputed_addresses) in &disputing_views {
                 if disputed_addresses.contains(&member.address) {
@@ -423,8 +423,8 @@ impl Membership {
             let dispute = member
                 .dispute
                 .filter(|dispute| dispute.incarnation == incarnation);
-            let is_registered = member.admitted == Some(incarnation);
-            let admission = Admission {
+            let is_registered = member.eligible == Some(incarnation);
+            let eligibility = Eligibility {
                 is_registered,
                 awaits_other_nodes: !self.rules.is_guarded && !has_all_replies && !is_registered,
                 // Counted from the start of the heartbeat, because the check that this server is still the master may be that old.
@@ -436,7 +436,7 @@ impl Membership {
                 replaced_until: dispute.map(|dispute| dispute.replaced_until),
                 in_use_until: dispute.map(|dispute| dispute.in_use_until),
             };
-            decisions.push((answer.number, Decision::Admit(incarnation, admission)));
+            decisions.push((answer.number, Decision::SetEligibility(incarnation, eligibility)));
         }
         decisions
     }
@@ -445,7 +445,7 @@ impl Membership {
     fn has_all_replies(&self, now: Uptime, connected: &[(usize, IncarnationId)]) -> bool {
         connected.iter().all(|(number, incarnation)| {
             let member = &self.members[*number];
-            let votes = member.admitted == Some(*incarnation) && !member.has_expired(now, self.period());
+            let votes = member.eligible == Some(*incarnation) && !member.has_expired(now, self.period());
             !votes || member.last_reply == Some(now)
         })
     }

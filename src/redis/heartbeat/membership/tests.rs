@@ -32,11 +32,11 @@ impl Client {
     }
 
     /// Returns a client for which the votes of all nodes count.
-    fn admitted() -> Client {
+    fn eligible() -> Client {
         let mut client = Client::new();
-        let admissions = client.beat([0, 1, 2].map(answer));
+        let eligibilities = client.beat([0, 1, 2].map(answer));
         assert!(
-            admissions
+            eligibilities
                 .iter()
                 .all(|(_, it)| rejection(it, client.now).is_none())
         );
@@ -44,7 +44,7 @@ impl Client {
     }
 
     /// Runs a heartbeat in which all nodes are connected, but only `answers` arrive. Returns whether each node's votes count.
-    fn beat(&mut self, answers: impl IntoIterator<Item = HeartbeatAnswer>) -> Vec<(usize, Admission)> {
+    fn beat(&mut self, answers: impl IntoIterator<Item = HeartbeatAnswer>) -> Vec<(usize, Eligibility)> {
         let mut answers = Vec::from_iter(answers);
         let mut connected: Vec<(usize, IncarnationId)> =
             (0..3).map(|number| (number, incarnation(number))).collect();
@@ -63,16 +63,16 @@ impl Client {
         {
             self.set_records[answer.number] = Some(record);
         }
-        let admission = |(number, decision)| match decision {
-            Decision::Admit(_, admission) => Some((number, admission)),
+        let eligibility = |(number, decision)| match decision {
+            Decision::SetEligibility(_, eligibility) => Some((number, eligibility)),
             Decision::OutOfMemory => None,
         };
-        decisions.into_iter().filter_map(admission).collect()
+        decisions.into_iter().filter_map(eligibility).collect()
     }
 
-    fn beat_after(&mut self, pause: Duration, answer: HeartbeatAnswer) -> Option<Admission> {
+    fn beat_after(&mut self, pause: Duration, answer: HeartbeatAnswer) -> Option<Eligibility> {
         self.now = self.now + pause;
-        self.beat([answer]).pop().map(|(_, admission)| admission)
+        self.beat([answer]).pop().map(|(_, eligibility)| eligibility)
     }
 
     /// Asserts that the node's grants are rejected for the reason `why` until the other client's registration expires, ten
@@ -131,8 +131,8 @@ fn beside(mut answer: HeartbeatAnswer, list: &[(usize, &str)]) -> HeartbeatAnswe
     answer
 }
 
-fn rejection(admission: &Admission, now: Uptime) -> Option<&'static str> {
-    admission.rejects_grants(true, now).map(|fault| match fault {
+fn rejection(eligibility: &Eligibility, now: Uptime) -> Option<&'static str> {
+    eligibility.rejects_grants(true, now).map(|fault| match fault {
         crate::node::Fault::OtherNodes(_) => "other nodes",
         crate::node::Fault::Replaced { .. } => "replaced",
         crate::node::Fault::Unsettled { .. } => "unsettled",
@@ -143,7 +143,7 @@ fn rejection(admission: &Admission, now: Uptime) -> Option<&'static str> {
 
 #[test]
 fn conflict_lasts_while_its_node_is_silent() {
-    let mut client = Client::admitted();
+    let mut client = Client::eligible();
     let other = [(0, "a"), (1, "b"), (2, "c"), (3, "d"), (4, "e")];
     let met = client.beat_after(SECOND, beside(answer(0), &other)).unwrap();
     assert_eq!(rejection(&met, client.now), Some("other nodes"));
@@ -170,18 +170,20 @@ fn late_node_can_make_a_compatible_view_conflict() {
 
 #[test]
 fn dispute_lasts_until_the_other_view_expires() {
-    let mut client = Client::admitted();
+    let mut client = Client::eligible();
     let other = [(7, "a"), (1, "b"), (2, "c")];
     client.now = client.now + SECOND;
     let met = client.beat([answer(0), beside(answer(1), &other)]);
-    let of = |admissions: &[(usize, Admission)], number: usize| rejection(&admissions[number].1, client.now);
+    let of = |eligibilities: &[(usize, Eligibility)], number: usize| {
+        rejection(&eligibilities[number].1, client.now)
+    };
     assert_eq!((of(&met, 0), of(&met, 1)), (Some("replaced"), None));
     client.assert_rejected_until_list_expires(0, "replaced");
 }
 
 #[test]
 fn dispute_ends_with_its_incarnation() {
-    let mut client = Client::admitted();
+    let mut client = Client::eligible();
     let other = [(7, "a"), (1, "b"), (2, "c")];
     client.now = client.now + SECOND;
     client.beat([answer(0), beside(answer(1), &other)]);
@@ -216,7 +218,7 @@ fn only_the_first_client_waits_for_silent_nodes() {
 
 #[test]
 fn unreachable_incarnation_leaves_the_view() {
-    let mut client = Client::admitted();
+    let mut client = Client::eligible();
     for (pause, known) in [(PERIOD, 3), (SECOND, 1)] {
         client.now = client.now + pause;
         let start = client
@@ -228,7 +230,7 @@ fn unreachable_incarnation_leaves_the_view() {
 
 #[test]
 fn new_incarnation_waits_for_all_voting_nodes() {
-    let mut client = Client::admitted();
+    let mut client = Client::eligible();
     let new = || HeartbeatAnswer {
         incarnation: incarnation(7),
         ..answer(0)
@@ -253,9 +255,9 @@ fn full_node_keeps_only_its_old_admission() {
         ..answer(0)
     };
     assert!(Client::new().beat_after(SECOND, full()).is_none());
-    let mut client = Client::admitted();
-    let admission = client.beat_after(SECOND, full()).unwrap();
-    assert_eq!(rejection(&admission, client.now), None);
+    let mut client = Client::eligible();
+    let eligibility = client.beat_after(SECOND, full()).unwrap();
+    assert_eq!(rejection(&eligibility, client.now), None);
 }
 
 #[test]
@@ -280,7 +282,7 @@ fn lost_registration_reveals_a_rollback() {
 
 #[test]
 fn view_keeps_its_incarnations_during_an_exchange() {
-    let mut client = Client::admitted();
+    let mut client = Client::eligible();
     let mut view = |connected: &[(usize, usize)]| {
         let connected = connected
             .iter()
@@ -301,7 +303,7 @@ fn view_keeps_its_incarnations_during_an_exchange() {
 #[test]
 fn conflict_shows_how_the_lists_differ() {
     let message = |list: &[(usize, &str)]| {
-        let mut client = Client::admitted();
+        let mut client = Client::eligible();
         client.beat([beside(answer(0), list)]);
         client.membership.conflict.unwrap().details.to_string()
     };

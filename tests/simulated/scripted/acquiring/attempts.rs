@@ -428,11 +428,11 @@ async fn forever_waits_for_holder_but_not_outage() {
         }))
     });
     let outage = redlock(&nodes, Redlock::builder().guard_window(ms(60_000)));
-    for (ttl, patience) in [(ms(1_000), ms(10_000)), (ms(60_000), ms(60_000))] {
+    for (ttl, wait_time) in [(ms(1_000), ms(10_000)), (ms(60_000), ms(60_000))] {
         let started = Instant::now();
         let error = outage.lock("job").ttl(ttl).forever().acquire().await.unwrap_err();
         assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
-        assert!(started.elapsed() >= patience && started.elapsed() < patience + ms(1_000));
+        assert!(started.elapsed() >= wait_time && started.elapsed() < wait_time + ms(1_000));
     }
 
     // The holder stays much longer than an outage may last. With two of five nodes down, a single "held" decides an attempt.

@@ -167,8 +167,8 @@ async fn an_outage_is_shared_by_all_waiters() {
             "{outcome:?}"
         );
     }
-    let patience = started.elapsed();
-    assert!(patience >= ms(20_000) && patience < ms(40_000), "{patience:?}");
+    let wait_time = started.elapsed();
+    assert!(wait_time >= ms(20_000) && wait_time < ms(40_000), "{wait_time:?}");
 }
 
 #[tokio::test(start_paused = true)]

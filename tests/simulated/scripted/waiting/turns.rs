@@ -199,9 +199,9 @@ async fn a_waiter_that_gives_up_leaves_no_other_asleep() {
             let change = move |wanted, held| idle.lock().unwrap().change(wanted, held);
             lives.spawn(async move {
                 for _ in 0..20 {
-                    let patience = ms(random.u64(0..400));
+                    let cancel_after = ms(random.u64(0..400));
                     change(1, 0);
-                    let outcome = timeout(patience, manager.lock("job").acquire()).await;
+                    let outcome = timeout(cancel_after, manager.lock("job").acquire()).await;
                     if let Ok(lease) = outcome {
                         let lease = lease.unwrap();
                         change(-1, 1);

@@ -165,7 +165,7 @@ impl Workload {
                 limit => request.within(ms(limit)).acquire().await,
             }
         };
-        let patience = if rng.u8(..8) == 0 {
+        let cancel_after = if rng.u8(..8) == 0 {
             rng.u64(0..=60)
         } else {
             LONG * 10
@@ -175,7 +175,7 @@ impl Workload {
             tokio::select! {
                 biased;
                 outcome = &mut acquiring => Some(outcome),
-                () = sleep(ms(patience)) => None,
+                () = sleep(ms(cancel_after)) => None,
             }
         };
         match outcome {

@@ -42,13 +42,13 @@ impl Workload {
             request = request.max_hold(ms(rng.u64(ttl / 2..=ttl * 3)));
         }
         let limit = if calm { bound } else { rng.u64(0..=4_000) };
-        let patience = if rng.u8(..8) == 0 {
+        let cancel_after = if rng.u8(..8) == 0 {
             rng.u64(0..=600)
         } else {
             LONG * 10
         };
         let began = self.outside.now();
-        let set = match timeout(ms(patience), request.clone().within(ms(limit)).acquire()).await {
+        let set = match timeout(ms(cancel_after), request.clone().within(ms(limit)).acquire()).await {
             Ok(Ok(set)) => set,
             Ok(Err(error)) if calm => {
                 return self.violated(format!("I7: no {resources:?} in {bound} ms: {error}"));

@@ -19,16 +19,16 @@ const OLDEST_HEARTBEAT: u32 = 85;
 
 /// The time limits of one heartbeat.
 #[derive(Clone, Copy)]
-pub(super) struct Patience {
+pub(super) struct TimeLimits {
     period: Duration,
     /// Until when the other nodes' votes allow waiting for a minority.
     spare_until: Instant,
 }
 
-impl Patience {
-    pub(super) fn new(period: Duration, started: Instant, previous: Option<Instant>) -> Patience {
+impl TimeLimits {
+    pub(super) fn new(period: Duration, started: Instant, previous: Option<Instant>) -> TimeLimits {
         let longest = started + period * LONGEST_HEARTBEAT / 100;
-        Patience {
+        TimeLimits {
             period,
             spare_until: previous.map_or(started, |previous| {
                 longest.min(previous + period * OLDEST_HEARTBEAT / 100)

@@ -20,7 +20,7 @@ pub(crate) enum VoteKind {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Admission {
+pub(crate) struct Eligibility {
     /// Whether the client has registered its view, with this node's present incarnation.
     pub(crate) is_registered: bool,
     /// Whether the registration only lacks the replies of other connected nodes, so that a caller may wait for it.
@@ -46,10 +46,10 @@ pub(crate) struct Admission {
     pub(crate) in_use_until: Option<Uptime>,
 }
 
-impl Admission {
+impl Eligibility {
     /// Returns the state of a node whose present data no heartbeat has checked yet. None of its votes counts.
-    pub(crate) fn pending() -> Admission {
-        Admission {
+    pub(crate) fn pending() -> Eligibility {
+        Eligibility {
             is_registered: false,
             awaits_other_nodes: false,
             fresh_until: None,
@@ -137,7 +137,7 @@ impl Admission {
 
     /// Returns whether votes that were cast under `before` must be discarded, because the node has since evicted keys,
     /// or its grants or renewals have stopped counting.
-    pub(crate) fn voids_votes_of(&self, before: &Admission, now: Uptime) -> bool {
+    pub(crate) fn voids_votes_of(&self, before: &Eligibility, now: Uptime) -> bool {
         let stops_grants =
             self.rejects_grants(true, now).is_some() && before.rejects_grants(true, now).is_none();
         let stops_renewals = self.rejects_renewals(now).is_some() && before.rejects_renewals(now).is_none();
@@ -162,18 +162,18 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const NOW: Uptime = Uptime(Duration::from_secs(100));
 
-    fn registered() -> Admission {
-        Admission {
+    fn registered() -> Eligibility {
+        Eligibility {
             is_registered: true,
             fresh_until: Some(NOW + 10 * SECOND),
-            ..Admission::pending()
+            ..Eligibility::pending()
         }
     }
 
-    fn changed(change: impl FnOnce(&mut Admission)) -> Admission {
-        let mut admission = registered();
-        change(&mut admission);
-        admission
+    fn changed(change: impl FnOnce(&mut Eligibility)) -> Eligibility {
+        let mut eligibility = registered();
+        change(&mut eligibility);
+        eligibility
     }
 
     fn grant(is_guarded: bool) -> VoteKind {
@@ -201,12 +201,12 @@ mod tests {
         })
     }
 
-    fn with_window(shortest: Duration) -> Admission {
+    fn with_window(shortest: Duration) -> Eligibility {
         let window = Some(Window {
             shortest,
             longest: SECOND,
         });
-        changed(|admission| Arc::make_mut(&mut admission.guard).window = window)
+        changed(|eligibility| Arc::make_mut(&mut eligibility.guard).window = window)
     }
 
     #[test]
@@ -220,7 +220,7 @@ mod tests {
         let cases = [
             (registered(), Fault::Unregistered, [false; 4]),
             (
-                Admission::pending(),
+                Eligibility::pending(),
                 Fault::Unregistered,
                 [true, true, true, false],
             ),
@@ -268,13 +268,13 @@ mod tests {
                 [true, true, false, false],
             ),
         ];
-        for (admission, fault, is_hit) in cases {
+        for (eligibility, fault, is_hit) in cases {
             let votes = [grant(true), grant(false), renewal(true), renewal(false)];
-            let rejections = votes.map(|vote| admission.rejects(vote, NOW));
+            let rejections = votes.map(|vote| eligibility.rejects(vote, NOW));
             assert_eq!(
                 rejections,
                 is_hit.map(|is_hit| is_hit.then(|| fault.clone())),
-                "{admission:?}"
+                "{eligibility:?}"
             );
         }
     }
@@ -305,8 +305,12 @@ mod tests {
             (renewal(true), Duration::ZERO, Duration::ZERO),
         ];
         for (vote, fresh_for, expected) in cases {
-            let admission = changed(|it| it.fresh_until = Some(NOW + fresh_for));
-            assert_eq!(admission.limit_timeout(vote, timeout, NOW), expected, "{vote:?}");
+            let eligibility = changed(|it| it.fresh_until = Some(NOW + fresh_for));
+            assert_eq!(
+                eligibility.limit_timeout(vote, timeout, NOW),
+                expected,
+                "{vote:?}"
+            );
         }
     }
 
@@ -315,7 +319,7 @@ mod tests {
         let later = NOW + 10 * SECOND;
         assert!(registered().needs_heartbeat(later));
         assert!(!registered().needs_heartbeat(NOW));
-        assert!(!Admission::pending().needs_heartbeat(later));
+        assert!(!Eligibility::pending().needs_heartbeat(later));
         let unreadable = changed(|it| it.unreadable = Some(Fault::UnknownFormat { key: "key".into() }));
         assert!(!unreadable.needs_heartbeat(later));
     }
