@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 
 use super::inspection::{Inspection, NodeInspection};
-use super::waiters::with_queues;
 use crate::lock::holders::Clients;
 use crate::lock::reads::{self, Reads, Source};
+use crate::node::inspection::StoredQueue;
 use crate::node::inspection::WaiterKind;
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Fault, KeyState, KeyValue, OwnerToken, ReleaseNotice, Reply};
@@ -310,6 +310,17 @@ pub(super) fn shortest_ttl(states: &[KeyState]) -> Option<Duration> {
         _ => state.remaining,
     };
     states.iter().filter_map(ttl).min()
+}
+
+/// Adds each lock's queue to its state. A queue that could not be read counts as empty.
+pub(super) fn with_queues(
+    mut states: Vec<KeyState>,
+    queues: Result<Vec<StoredQueue>, Fault>,
+) -> Vec<KeyState> {
+    for (state, queue) in states.iter_mut().zip(queues.unwrap_or_default()) {
+        state.queue = queue;
+    }
+    states
 }
 
 fn deletion_reply(is_deleted: bool) -> Reply {

@@ -7,7 +7,7 @@ use futures_util::future::ready;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::inspection::Waiter;
-use super::inspector::Inspector;
+use super::inspector::{Inspector, with_queues};
 use crate::node::inspection::StoredQueue;
 use crate::node::{Fault, Holder, KeyState};
 use crate::protocol::quorum::quorum;
@@ -15,17 +15,6 @@ use crate::sys::timer::timeout;
 
 /// How long a count of waiters waits for the remaining nodes, once a quorum has answered.
 const GRACE: Duration = Duration::from_millis(50);
-
-/// Adds each lock's queue to its state. A queue that could not be read counts as empty.
-pub(super) fn with_queues(
-    mut states: Vec<KeyState>,
-    queues: Result<Vec<StoredQueue>, Fault>,
-) -> Vec<KeyState> {
-    for (state, queue) in states.iter_mut().zip(queues.unwrap_or_default()) {
-        state.queue = queue;
-    }
-    states
-}
 
 impl Inspector {
     /// As [`Self::read`], with each lock's queue.
