@@ -49,6 +49,10 @@ impl Deadline {
         self.started
     }
 
+    pub(crate) fn is_single_attempt(&self) -> bool {
+        self.wait == Wait::Try
+    }
+
     pub(crate) fn waits_forever(&self) -> bool {
         self.wait == Wait::Forever
     }

@@ -2,44 +2,34 @@
 
 use tokio::time::Instant;
 
-use super::{Acquire, log_failure};
+use super::Acquire;
+use super::answer::log_failure;
 use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Fault, NodeState};
 use crate::request::Voter;
-use crate::request::admission::{Demand, Lane, Shed};
+use crate::request::admission::{Admission, Demand, Lane, Shed};
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::spans;
 
 impl Acquire {
-    /// Returns the admission that this new call must wait for, if any. The caller can drop the acquire meanwhile, which is many times
-    /// larger than a waiting call.
-    pub(crate) fn try_admit(&mut self, is_queued: bool) -> Option<Demand> {
-        self.is_admitted = self.context.admission.try_admit(1);
-        // A task behind this client's holder or waiters sends nothing yet.
-        if self.is_admitted || (is_queued && self.queues.is_busy(&self.queue_id)) {
-            return None;
-        }
-        Some(self.demand(1))
-    }
-
     /// Ends a new call that was not admitted, and logs that.
-    pub(crate) fn shed(self, shed: Shed, pending: OutcomeGuard) -> AcquireError {
+    pub(super) fn shed(self, shed: Shed, pending: OutcomeGuard) -> AcquireError {
         let span = spans::acquire(&self.resource, self.settings.label);
         let _entered = span.enter();
-        let error = self.failed(self.not_admitted(shed));
+        let error = self.error(self.not_admitted(shed), None);
         pending.ended(error.kind());
         log_failure(&error);
         error
     }
 
-    /// Waits until an attempt for this many resources may be sent.
-    pub(super) async fn admit(&self, resources: u16) -> Result<(), AttemptFailure> {
-        if self.is_admitted {
-            return Ok(());
+    /// Waits until an attempt for this many resources may be sent, unless the call has an `earlier` admission left.
+    pub(super) async fn admit(&self, earlier: Option<Admission>, resources: u16) -> Result<Admission, Shed> {
+        match earlier {
+            Some(admission) => Ok(admission),
+            None => self.context.admission.admit(self.demand(resources)).await,
         }
-        self.admit_again(resources).await
     }
 
     /// Waits until the attempt that has `failed` may be repeated. Attempts that have waited for the nodes would otherwise all be sent
@@ -48,19 +38,13 @@ impl Acquire {
         &self,
         failed: &AttemptFailure,
         resources: u16,
-    ) -> Result<(), AttemptFailure> {
-        match failed.kind {
-            FailureKind::NoQuorum => self.admit_again(resources).await,
-            _ => Ok(()),
-        }
+    ) -> Result<Admission, AttemptFailure> {
+        let earlier = (failed.kind != FailureKind::NoQuorum).then(Admission::for_further_step);
+        let admitted = self.admit(earlier, resources).await;
+        admitted.map_err(|shed| self.not_admitted(shed))
     }
 
-    async fn admit_again(&self, resources: u16) -> Result<(), AttemptFailure> {
-        let outcome = self.context.admission.admit(self.demand(resources)).await;
-        outcome.map_err(|shed| self.not_admitted(shed))
-    }
-
-    fn demand(&self, requests: u16) -> Demand {
+    pub(super) fn demand(&self, requests: u16) -> Demand {
         let (lane, started) = if self.retry.is_contended() {
             // Old waiters that poll must not keep a younger one from its turn on another lock.
             (Lane::Waiters, Instant::now())
@@ -76,7 +60,7 @@ impl Acquire {
         }
     }
 
-    fn not_admitted(&self, shed: Shed) -> AttemptFailure {
+    pub(super) fn not_admitted(&self, shed: Shed) -> AttemptFailure {
         let nodes = self.context.nodes();
         let votes = nodes.iter().map(|node| NodeVote {
             node: node.name().clone(),

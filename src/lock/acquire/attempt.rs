@@ -20,6 +20,7 @@ use crate::protocol::expiry::Expiries;
 use crate::protocol::group::{Barrier, distance};
 use crate::protocol::quorum::{Verdict, Vote};
 use crate::protocol::token::FencingToken;
+use crate::request::admission::Admission;
 use crate::request::claim::PendingClaim;
 use crate::request::round::{Round, may_retry, wait_for_emptied};
 use crate::sys::clock::Moment;
@@ -34,11 +35,10 @@ const NEW_HOLD: Duration = Duration::from_millis(40);
 
 impl Acquire {
     /// Tries to acquire the lock, or any permit of the semaphore, without waiting for a holder.
-    pub(super) async fn attempt(&self, attempt: Attempt) -> Result<Lease, AttemptFailure> {
-        self.admit(1).await?;
+    pub(super) async fn attempt(&self, _: Admission, attempt: Attempt) -> Result<Lease, AttemptFailure> {
         match self.settings.kind.limit() {
             Some(limit) => Box::pin(self.search_permit(limit, attempt)).await,
-            None => self.attempt_with_retry(None, attempt.queue).await,
+            None => self.retry_if_transient(None, attempt.queue).await,
         }
     }
 
@@ -49,7 +49,7 @@ impl Acquire {
         let mut skipped = 0;
         loop {
             let search = self.queues.search(&self.queue_id, wanted);
-            let outcome = self.attempt_with_retry(Some(search.permit), attempt.queue).await;
+            let outcome = self.retry_if_transient(Some(search.permit), attempt.queue).await;
             let barrier = outcome.as_ref().err().and_then(|failure| failure.votes.barrier());
             let Some(Barrier::Permit {
                 next_free: Some(next),
@@ -66,7 +66,7 @@ impl Acquire {
     }
 
     /// Makes an attempt, and a second one if the first failed for a transient reason.
-    pub(super) async fn attempt_with_retry(
+    async fn retry_if_transient(
         &self,
         permit: Option<u16>,
         queue: Option<QueueChange>,
@@ -75,11 +75,11 @@ impl Acquire {
             Some(number) => self.context.owner().with_permit(number),
             None => self.context.owner(),
         };
-        match self.attempt_as(new_owner(), queue).await {
+        match self.run_and_log(new_owner(), queue).await {
             // Boxed, so that the future of a successful attempt is small.
             Err(failure) if Box::pin(self.is_transient(&failure)).await => {
                 self.admit_retry(&failure, 1).await?;
-                self.attempt_as(new_owner(), queue).await
+                self.run_and_log(new_owner(), queue).await
             }
             outcome => outcome,
         }
@@ -110,7 +110,7 @@ impl Acquire {
     }
 
     /// Makes one attempt with this owner token, and logs it. The requests are sent when the future is first polled.
-    pub(super) async fn attempt_as(
+    pub(super) async fn run_and_log(
         &self,
         owner: OwnerToken,
         queue: Option<QueueChange>,

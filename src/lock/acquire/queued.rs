@@ -5,7 +5,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Acquire;
-use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{Attempt, Refusal, Ticket};
@@ -15,106 +14,91 @@ use crate::protocol::quorum::Vote;
 use crate::request::reservation::Reservation;
 use crate::sys::metrics::GaugeGuard;
 
+/// A call's next step.
+pub(super) enum Next {
+    Attempt(Attempt),
+    /// The attempt that decides the answer. It bypasses the nodes' queue.
+    LastAttempt,
+    Wait,
+    GiveUp(Box<AttemptFailure>),
+}
+
+/// What a call holds while it waits. A single attempt holds none of it.
+#[derive(Default)]
+pub(super) struct Waiter {
+    gauge: Option<GaugeGuard>,
+    reservation: Option<Box<Reservation>>,
+    ticket: Option<Ticket>,
+}
+
+impl Waiter {
+    pub(super) fn ticket(&self) -> Option<&Ticket> {
+        self.ticket.as_ref()
+    }
+
+    /// Leaves the queue with the lock.
+    pub(super) fn leave_with(self, lease: &Lease, was_last_attempt: bool) {
+        drop(self.reservation);
+        if let Some(ticket) = self.ticket {
+            if was_last_attempt {
+                ticket.share_win(held_by(lease));
+            }
+            ticket.served();
+        }
+    }
+}
+
 impl Acquire {
-    /// Makes attempts until one succeeds, or the time is up.
-    pub(super) async fn queued(&mut self) -> Result<Lease, AcquireError> {
+    /// Returns whether the call must first wait for this client's holder or waiters.
+    pub(super) fn is_behind_own_tasks(&self) -> bool {
+        !self.retry.deadline.is_single_attempt() && self.queues.is_busy(&self.queue_id)
+    }
+
+    pub(super) fn first_step(&mut self, waiter: &mut Waiter) -> Next {
+        if self.retry.deadline.is_single_attempt() {
+            self.retry.deadline.end_wait_if_due();
+            return Next::LastAttempt;
+        }
         // Readers and permits can be granted concurrently, so they skip the queue unless somebody is known to be waiting.
-        if self.settings.kind != Kind::Exclusive && !self.queues.is_busy(&self.queue_id) {
-            let attempt = self.queues.attempt_without_place(&self.queue_id, &self.retry);
-            match Box::pin(self.attempt_in_order(attempt)).await {
-                Ok(lease) => return Ok(lease),
-                Err(failure) if failure.is_inconclusive() => self.contended(),
-                Err(failure) => drop(self.record_failure(failure)?),
-            }
-            self.is_admitted = false;
+        if self.settings.kind != Kind::Exclusive && !self.is_behind_own_tasks() {
+            return self.fit_to_settings(self.queues.attempt_without_place(&self.queue_id, &self.retry));
         }
-        let (ticket, first) = self.queues.join(&self.queue_id, &self.retry);
-        let mut failed = None;
-        if let Some(attempt) = first {
-            match self.attempt_in_order(attempt).await {
-                Ok(lease) => {
-                    ticket.served();
-                    return Ok(lease);
-                }
-                Err(failure) => failed = Some(failure),
-            }
-        }
-        // Boxed, so that the future of an uncontended acquire is small.
-        let lease = Box::pin(self.wait_in_queue(&ticket, failed)).await?;
-        ticket.served();
-        Ok(lease)
+        self.join_queue(waiter)
     }
 
-    /// Goes on after a first attempt that has `failed`, or that the queue has not allowed.
-    async fn wait_in_queue(
-        &mut self,
-        ticket: &Ticket,
-        failed: Option<AttemptFailure>,
-    ) -> Result<Lease, AcquireError> {
-        let mut reservation = None;
-        match failed {
-            Some(failure) => self.refused(ticket, failure, &mut reservation)?,
-            None => self.contended(),
-        }
-        let _waiter = GaugeGuard::waiter(self.settings.label);
-        // A call that was admitted at its very limit goes straight to its final attempt.
-        self.is_admitted &= self.retry.attempts() == 0 && self.retry.deadline.has_reached_limit();
-        // Attempts are boxed, so that a waiter's future is small between them.
-        while let Some(attempt) = ticket.next_attempt(self.retry.deadline.limit()).await {
-            if let Some(shared) = ticket.failure_since(self.retry.deadline.started()) {
-                self.retry.learn(shared.unreachable_since);
-            }
-            if attempt.permit.is_some() {
-                self.retry.reset_backoff();
-            }
-            match Box::pin(self.attempt_in_order(attempt)).await {
-                Ok(lease) => return Ok(lease),
-                Err(failure) => self.refused(ticket, failure, &mut reservation)?,
-            }
-        }
-        Box::pin(self.final_attempt(ticket)).await
-    }
-
-    fn attempt_in_order(&self, mut attempt: Attempt) -> impl Future<Output = Result<Lease, AttemptFailure>> {
-        // A writer in the nodes' queue may be waiting for the reader in which this one is nested.
-        attempt.queue.take_if(|_| self.settings.overtakes);
-        if let Some(QueueChange::Wait { parks_for, .. }) = &mut attempt.queue {
-            parks_for.take_if(|_| !self.settings.may_park() || self.context.nodes().lists().is_joint());
-        }
-        self.attempt(attempt)
-    }
-
-    /// Records a failed attempt. Returns the caller's error if the acquire gives up.
-    fn refused(
-        &mut self,
-        ticket: &Ticket,
-        failure: AttemptFailure,
-        reservation: &mut Option<Box<Reservation>>,
-    ) -> Result<(), AcquireError> {
-        if failure.kind == FailureKind::Shed {
-            return Err(self.failed(ticket.explain(failure, &self.retry)));
-        }
-        if failure.is_held() {
+    fn join_queue(&mut self, waiter: &mut Waiter) -> Next {
+        let (ticket, attempt) = self.queues.join(&self.queue_id, &self.retry);
+        waiter.ticket = Some(ticket);
+        let Some(attempt) = attempt else {
             self.contended();
+            return Next::Wait;
+        };
+        self.fit_to_settings(attempt)
+    }
+
+    /// Waits until the queue allows an attempt, or the time is up.
+    pub(super) async fn wait_in_queue(&mut self, waiter: &mut Waiter) -> Next {
+        let Some(ticket) = &waiter.ticket else {
+            return self.join_queue(waiter);
+        };
+        waiter
+            .gauge
+            .get_or_insert_with(|| GaugeGuard::waiter(self.settings.label));
+        let Some(attempt) = ticket.next_attempt(self.retry.deadline.limit()).await else {
+            // Boxed, so that a waiter's future is small.
+            return Box::pin(self.end_wait(ticket)).await;
+        };
+        if let Some(shared) = ticket.failure_since(self.retry.deadline.started()) {
+            self.retry.learn(shared.unreachable_since);
         }
-        let gives_up = self.next_attempt(&failure).is_none();
-        ticket.share(&failure, &self.retry);
-        // If the time is up and the lock may be free, a final attempt follows.
-        if gives_up && !(self.retry.deadline.has_reached_limit() && failure.is_inconclusive()) {
-            return Err(self.failed(failure));
+        if attempt.permit.is_some() {
+            self.retry.reset_backoff();
         }
-        let refusal = Refusal::of(&failure, |holder| self.clients.uses_queue(holder));
-        if refusal.must_reserve {
-            // Keep new readers out, so that they cannot starve this writer (B7).
-            let new = || Reservation::new(&self.context, &self.cleanup, self.key.clone(), &self.settings);
-            reservation.get_or_insert_with(|| Box::new(new())).renew();
-        }
-        ticket.refused(&failure, &refusal, &self.retry);
-        Ok(())
+        self.fit_to_settings(attempt)
     }
 
     /// Ends a wait whose time is up, with a recent failure of the queue or with an attempt of its own.
-    async fn final_attempt(&mut self, ticket: &Ticket) -> Result<Lease, AcquireError> {
+    async fn end_wait(&mut self, ticket: &Ticket) -> Next {
         self.retry.deadline.end_wait_if_due();
         let began = Instant::now();
         let overtime = self
@@ -122,22 +106,64 @@ impl Acquire {
             .deadline
             .overtime_left(began, self.round_trip(Duration::ZERO));
         if let Some(shared) = ticket.time_out(&self.retry, overtime).await {
-            return Err(self.failed(ticket.explain(shared.failure_now(), &self.retry)));
+            return Next::GiveUp(Box::new(shared.failure_now()));
         }
         if began.elapsed() >= overtime {
             // The other task's split vote was this task's, too.
             self.retry.deadline.begin_overtime(began);
         }
-        let failure = match self.last_attempt().await {
-            Ok(lease) => {
-                ticket.share_win(held_by(&lease));
-                return Ok(lease);
+        Next::LastAttempt
+    }
+
+    fn fit_to_settings(&self, mut attempt: Attempt) -> Next {
+        // A writer in the nodes' queue may be waiting for the reader in which this one is nested.
+        attempt.queue.take_if(|_| self.settings.overtakes);
+        if let Some(QueueChange::Wait { parks_for, .. }) = &mut attempt.queue {
+            parks_for.take_if(|_| !self.settings.may_park() || self.context.nodes().lists().is_joint());
+        }
+        Next::Attempt(attempt)
+    }
+
+    /// Records a failed attempt, and decides whether the call goes on.
+    pub(super) fn after_failure(&mut self, waiter: &mut Waiter, failure: AttemptFailure) -> Next {
+        if failure.kind == FailureKind::Shed {
+            return Next::GiveUp(Box::new(failure));
+        }
+        let Some(ticket) = &waiter.ticket else {
+            if failure.is_inconclusive() {
+                self.contended();
+            } else if self.count_failure(&failure).is_none() {
+                return Next::GiveUp(Box::new(failure));
             }
-            Err(failure) => failure,
+            return Next::Wait;
         };
-        self.count_last_attempt(&failure);
+        let gives_up = self.count_failure(&failure).is_none();
         ticket.share(&failure, &self.retry);
-        Err(self.failed(ticket.explain(failure, &self.retry)))
+        // If the time is up and the lock may be free, a last attempt follows.
+        if gives_up && !(self.retry.deadline.has_reached_limit() && failure.is_inconclusive()) {
+            return Next::GiveUp(Box::new(failure));
+        }
+        let refusal = Refusal::of(&failure, |holder| self.clients.uses_queue(holder));
+        if refusal.must_reserve {
+            // Keep new readers out, so that they cannot starve this writer (B7).
+            let new = || Reservation::new(&self.context, &self.cleanup, self.key.clone(), &self.settings);
+            waiter.reservation.get_or_insert_with(|| Box::new(new())).renew();
+        }
+        ticket.refused(&failure, &refusal, &self.retry);
+        Next::Wait
+    }
+
+    /// Counts the last attempt, and passes its failure to the other waiters whose time is up.
+    pub(super) fn after_last_failure(&mut self, waiter: &Waiter, failure: AttemptFailure) -> Next {
+        if failure.kind != FailureKind::Shed {
+            self.retry.next_attempt(failure.quorum_reachable(), 0);
+        }
+        match &waiter.ticket {
+            Some(ticket) => ticket.share(&failure, &self.retry),
+            None if failure.is_held() => self.contended(),
+            None => {}
+        }
+        Next::GiveUp(Box::new(failure))
     }
 }
 

@@ -12,12 +12,14 @@ use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use super::{Acquire, log_acquired, report};
+use super::Acquire;
+use super::answer::{log_acquired, report};
 use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{Attempt, Retry};
 use crate::options::LockSettings;
+use crate::request::admission::Admission;
 use crate::request::context::Context;
 use crate::request::{Nodes, begin_in_one_call, in_one_call};
 use crate::sys::metrics::OutcomeGuard;
@@ -171,47 +173,55 @@ impl AcquireAll {
 
     /// Makes one attempt for all missing resources. If the time is up, a split vote must not be the result (W3).
     async fn attempt(&mut self) -> Result<(), PartFailure> {
+        let mut further_step = None;
         loop {
             self.retry.deadline.end_wait_if_due();
-            let Err((number, failure)) = self.attempt_with_retry().await else {
+            for part in &mut self.parts {
+                part.retry = self.retry.clone();
+            }
+            let admission = match further_step {
+                Some(admission) => admission,
+                None => self.admit().await?,
+            };
+            let Err((number, failure)) = self.retry_if_transient(admission).await else {
                 return Ok(());
             };
             let part = &mut self.parts[number];
-            let outcome = part.await_outcome(failure).await;
+            let outcome = part.resolve_last_split(failure).await;
             self.retry = part.retry.clone();
-            outcome.map_err(|failure| (number, failure))?;
-            for part in &mut self.parts {
-                part.is_admitted = true;
-            }
+            further_step = Some(outcome.map_err(|failure| (number, failure))?);
         }
     }
 
-    /// Makes one attempt for all missing resources, and a second one if the first failed for a transient reason.
-    async fn attempt_with_retry(&mut self) -> Result<(), PartFailure> {
-        for part in &mut self.parts {
-            part.retry = self.retry.clone();
+    /// Waits until each partition has room for its missing resources.
+    async fn admit(&self) -> Result<Admission, PartFailure> {
+        let admit = async |(number, resources): (usize, u16)| {
+            let part = &self.parts[number];
+            let admitted = part.admit(None, resources).await;
+            admitted.map_err(|shed| (number, part.not_admitted(shed)))
+        };
+        let partitions = self.missing_by_partition();
+        let mut admission = admit(partitions[0]).await?;
+        // There and back, because the room of the earlier partitions may be gone after the wait for a later one.
+        for &partition in partitions[1..].iter().chain(partitions.iter().rev().skip(1)) {
+            admission = admit(partition).await?;
         }
+        Ok(admission)
+    }
+
+    /// Makes one attempt for all missing resources, and a second one if the first failed for a transient reason.
+    async fn retry_if_transient(&mut self, admission: Admission) -> Result<(), PartFailure> {
         // A single resource may be a semaphore, for which `Acquire::attempt` has to search for a free permit.
         if let [part] = &self.parts[..] {
-            let lease = part
-                .attempt(Attempt::default())
-                .await
-                .map_err(|failure| (0, failure))?;
-            self.held.insert(0, lease);
+            let outcome = part.attempt(admission, Attempt::default()).await;
+            self.held.insert(0, outcome.map_err(|failure| (0, failure))?);
             return Ok(());
         }
-        let partitions = self.missing_by_partition();
-        // There and back, because the room of the earlier partitions may be gone after the wait for a later one.
-        for &(part, resources) in partitions.iter().chain(partitions.iter().rev().skip(1)) {
-            let admitted = self.parts[part].admit(resources).await;
-            admitted.map_err(|shed| (part, shed))?;
-        }
-        let won = match self.joint_attempt().await {
+        let won = match self.joint_attempt(admission).await {
             Err((part, failure)) if self.parts[part].is_transient(&failure).await => {
                 let resources = self.missing().count() as u16;
                 let admitted = self.parts[part].admit_retry(&failure, resources).await;
-                admitted.map_err(|shed| (part, shed))?;
-                self.joint_attempt().await
+                self.joint_attempt(admitted.map_err(|shed| (part, shed))?).await
             }
             outcome => outcome,
         };
@@ -220,13 +230,13 @@ impl AcquireAll {
     }
 
     /// Asks for all missing resources in one call to each node (C1). The first failure ends the attempt and deletes its keys.
-    async fn joint_attempt(&self) -> Result<Vec<(usize, Lease)>, PartFailure> {
+    async fn joint_attempt(&self, _: Admission) -> Result<Vec<(usize, Lease)>, PartFailure> {
         let owner = self.context.owner();
         let mut attempts: FuturesUnordered<_> = self
             .missing()
             .map(|part| {
                 self.parts[part]
-                    .attempt_as(owner, None)
+                    .run_and_log(owner, None)
                     .map(move |outcome| (part, outcome))
             })
             .collect();
@@ -255,7 +265,7 @@ impl AcquireAll {
         let acquired = tokio::select! {
             biased;
             Some(()) = renewals.next() => None,
-            lease = part.queued() => Some(lease?),
+            lease = part.call(None) => Some(lease?),
         };
         drop(renewals);
         self.retry = part.retry.clone();
@@ -263,7 +273,7 @@ impl AcquireAll {
             Some(lease) => {
                 // The grant shows that a quorum is reachable again.
                 self.retry.learn(None);
-                self.retry.is_behind_holder = false;
+                self.retry.last_failure = None;
                 self.held.insert(number, lease);
             }
             None => self.release_from(0),

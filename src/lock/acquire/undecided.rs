@@ -13,12 +13,11 @@ use tokio::time::Instant;
 use super::Acquire;
 use crate::lock::deadline::SHORTEST_OVERTIME;
 use crate::lock::failure::{AttemptFailure, FailureKind};
-use crate::lock::lease::Lease;
-use crate::lock::waiting::Attempt;
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{KeyState, KeyValue, OwnerToken, Reply};
 use crate::protocol::quorum::quorum;
 use crate::protocol::split_vote::{Phase, backoff, late_after, pause};
+use crate::request::admission::Admission;
 use crate::request::round::wait_for_returning_node;
 use crate::request::{Nodes, Voter};
 use crate::sys::timer::sleep_until;
@@ -43,20 +42,11 @@ impl Content {
 }
 
 impl Acquire {
-    /// Makes attempts until the lock is granted or held, or until a split vote has outlasted the overtime.
-    pub(super) async fn last_attempt(&mut self) -> Result<Lease, AttemptFailure> {
-        self.retry.deadline.end_wait_if_due();
-        loop {
-            match self.attempt(Attempt::default()).await {
-                Ok(lease) => return Ok(lease),
-                // Boxed, so that the future of a successful attempt is small.
-                Err(failure) => Box::pin(self.await_outcome(failure)).await?,
-            }
-        }
-    }
-
-    /// Waits until another attempt is worthwhile, or returns the attempt's final failure.
-    pub(super) async fn await_outcome(&mut self, failure: AttemptFailure) -> Result<(), AttemptFailure> {
+    /// After a split vote, waits until another attempt is worthwhile. Otherwise returns the call's final failure.
+    pub(super) async fn resolve_last_split(
+        &mut self,
+        failure: AttemptFailure,
+    ) -> Result<Admission, AttemptFailure> {
         if !failure.kind.is_split() {
             return Err(failure);
         }
@@ -75,10 +65,8 @@ impl Acquire {
             },
             Phase::Over => self.await_connecting_node(&failure).await?,
         }
-        // The next attempt is a further step of the one that was split (O1).
-        self.is_admitted = true;
         self.retry.rivals.meet(&failure.votes, failure.began);
-        Ok(())
+        Ok(Admission::for_further_step())
     }
 
     /// Waits until a quorum of the nodes agrees. Fails if that quorum shows a holder.

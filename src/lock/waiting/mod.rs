@@ -31,4 +31,4 @@ mod ticket;
 pub(crate) use queue::{Attempt, NodeMessage, Refusal, TICK};
 pub(crate) use registry::{LocalQueues, QueueId};
 pub(crate) use retry::{Retry, outage_limit};
-pub(crate) use ticket::Ticket;
+pub(crate) use ticket::{HoldersSeen, Ticket};

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::lock::deadline::Deadline;
+use crate::lock::failure::FailureKind;
 use crate::lock::rivals::Rivals;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::FAIL_OVER_TIMEOUT;
@@ -50,8 +51,8 @@ pub(crate) struct Retry {
     outage_limit: Duration,
     out_of_reach_since: Option<Instant>,
     is_contended: bool,
-    /// Whether the latest attempt has found the lock held.
-    pub(crate) is_behind_holder: bool,
+    /// How the latest attempt that was sent has failed.
+    pub(crate) last_failure: Option<FailureKind>,
 }
 
 impl Retry {
@@ -71,7 +72,7 @@ impl Retry {
             outage_limit,
             out_of_reach_since: None,
             is_contended: false,
-            is_behind_holder: false,
+            last_failure: None,
         }
     }
 

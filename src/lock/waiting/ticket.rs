@@ -14,6 +14,7 @@ use super::registry::{LocalQueues, QueueId};
 use super::retry::Retry;
 use crate::lock::failure::{AttemptFailure, FailureKind, SharedFailure};
 use crate::node::Entry;
+use crate::node::votes::Votes;
 use crate::sys::timer::{sleep_until, timeout};
 
 /// How often a task outside the client's runtime looks at the queue without being woken.
@@ -27,6 +28,15 @@ pub(crate) struct Ticket {
     shared: Arc<SharedQueue>,
     position: Position,
     is_served: bool,
+}
+
+/// The signs that a task has waited behind a holder.
+#[derive(Default)]
+pub(crate) struct HoldersSeen {
+    /// The votes of any waiter's attempt that has found the lock held.
+    pub(crate) refusal: Option<Votes>,
+    /// Whether another task of this client has had the lock.
+    pub(crate) was_held_here: bool,
 }
 
 impl LocalQueues {
@@ -152,28 +162,22 @@ impl Ticket {
             .read(|state| state.failure.clone().filter(|shared| shared.at >= since))
     }
 
-    /// Returns what a task reports for its last `failure`. If the attempt was shed, that is the holder which the task has waited for (O4).
-    pub(crate) fn explain(&self, mut failure: AttemptFailure, retry: &Retry) -> AttemptFailure {
-        if failure.kind != FailureKind::Shed || !retry.is_contended() {
-            return failure;
-        }
-        let started = retry.deadline.started();
-        let now = Instant::now();
+    /// Returns what the queue knows of the holders that a task has waited for since it `started`.
+    pub(crate) fn holders_since(&self, started: Instant) -> HoldersSeen {
         self.shared.read(|state| {
+            let mut seen = HoldersSeen {
+                refusal: None,
+                was_held_here: state.queue.is_held_here(Instant::now()) || state.last_served >= Some(started),
+            };
             if let Some(shared) = &state.failure
                 && shared.failure.kind == FailureKind::Held
             {
-                let held = shared.failure_now();
+                let votes = shared.failure_now().votes;
                 let is_outdated = state.queue.has_heard_of_release_since(shared.at)
-                    || held.votes.longest_remaining() == Some(Duration::ZERO);
-                if shared.at >= started || !is_outdated {
-                    return held;
-                }
+                    || votes.longest_remaining() == Some(Duration::ZERO);
+                seen.refusal = (shared.at >= started || !is_outdated).then_some(votes);
             }
-            if state.queue.is_held_here(now) || state.last_served >= Some(started) {
-                failure.kind = FailureKind::Held;
-            }
-            failure
+            seen
         })
     }
 

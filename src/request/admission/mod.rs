@@ -69,6 +69,16 @@ impl Demand {
     }
 }
 
+/// The right to send one attempt or read.
+pub(crate) struct Admission(());
+
+impl Admission {
+    /// The further steps of an attempt, such as the retries of a split vote, do not wait again (O1).
+    pub(crate) fn for_further_step() -> Admission {
+        Admission(())
+    }
+}
+
 /// Why a call was not admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shed {
@@ -135,10 +145,10 @@ impl AdmissionControl {
     }
 
     /// Admits a call with this many requests, if there is room and no other call waits.
-    pub(crate) fn try_admit(&self, requests: u16) -> bool {
+    pub(crate) fn try_admit(&self, requests: u16) -> Option<Admission> {
         let mut state = lock(&self.state);
         if state.has_ended || !state.backlog.is_empty() {
-            return state.has_ended;
+            return state.has_ended.then_some(Admission(()));
         }
         if state.credit <= 0 {
             let room = self.room(None);
@@ -147,13 +157,13 @@ impl AdmissionControl {
         }
         let has_room = state.credit > 0;
         state.credit -= requests as isize;
-        has_room
+        has_room.then_some(Admission(()))
     }
 
     /// Waits until the call is admitted. Fails at once if too many calls wait already (O5). Cancel safe.
-    pub(crate) async fn admit(self: &Arc<Self>, demand: Demand) -> Result<(), Shed> {
-        if self.try_admit(demand.requests) {
-            return Ok(());
+    pub(crate) async fn admit(self: &Arc<Self>, demand: Demand) -> Result<Admission, Shed> {
+        if let Some(admission) = self.try_admit(demand.requests) {
+            return Ok(admission);
         }
         let outcome = match self.join(demand) {
             // Boxed, so that the future of a call that need not wait is small.
@@ -163,7 +173,7 @@ impl AdmissionControl {
         if outcome == Err(Shed::Overload) {
             self.warn_once_per_episode();
         }
-        outcome
+        outcome.map(Admission)
     }
 
     /// Returns whether the calls that wait are held up by busy nodes, as opposed to an outage.

@@ -142,7 +142,6 @@ impl<R> LockRequest<R> {
                 outage_limit(settings.ttl, fails_over),
                 self.options.head_start,
             ),
-            is_admitted: false,
             caller: Span::current(),
         })
     }

@@ -14,11 +14,10 @@ use crate::lock::inspect::WaitOutcome;
 use crate::lock::lease::scoped::{run_and_release, run_under};
 use crate::lock::lease::{Lease, LeaseHandle};
 use crate::lock::waiting::outage_limit;
-use crate::options::{self, ConfigError, Wait};
+use crate::options::{self, ConfigError};
 use crate::protocol::group::Kind;
 use crate::schedule::occurrence::{Occurrence, Standing};
 use crate::schedule::period::Period;
-use crate::sys::metrics::OutcomeGuard;
 
 const LOG_TARGET: &str = "quorlock::manager::request::one";
 
@@ -62,34 +61,11 @@ impl LockRequest<One> {
 
     /// Acquires the lock, ignoring any re-entrant scope: a lease that the caller already holds is never reused.
     pub(crate) async fn acquire_unscoped(&self, started: Instant) -> Result<Lease, AcquireError> {
-        let acquiring = self.admitted(started).await?;
-        let lease = self.redlock.acquires.of_one.run(acquiring).await??;
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+        let call = Acquire::start(|| self.prepared(partition, started)).await?;
+        let lease = self.redlock.acquires.of_one.run(call).await??;
         self.store_note(std::slice::from_ref(&lease)).await;
         Ok(lease)
-    }
-
-    /// Waits until the partition is connected and the call is admitted. Returns the rest of the call.
-    async fn admitted(
-        &self,
-        started: Instant,
-    ) -> Result<BoxFuture<'static, Result<Lease, AcquireError>>, AcquireError> {
-        let is_queued = self.options.wait != Wait::Try;
-        let partition = self.redlock.partitions.connected(&self.resources.0).await;
-        let demand = {
-            let mut acquire = self.prepared(partition, started)?;
-            match acquire.try_admit(is_queued) {
-                Some(demand) => demand,
-                None => return Ok(acquire.run(is_queued, None)),
-            }
-        };
-        let pending = OutcomeGuard::acquire(self.options.label);
-        let admitted = partition.context.admission.admit(demand).await;
-        let mut acquire = self.prepared(partition, started)?;
-        if let Err(shed) = admitted {
-            return Err(acquire.shed(shed, pending));
-        }
-        acquire.is_admitted = true;
-        Ok(acquire.run(is_queued, Some(pending)))
     }
 
     /// Acquires the lock in a single attempt. The result normally arrives after one round trip. Split votes and slow nodes delay it as

@@ -1,0 +1,163 @@
+//! Chooses the error of a call that has given up, and logs each call's outcome.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Acquire, LOG_TARGET};
+use crate::error::AcquireError;
+use crate::lock::failure::{AttemptFailure, FailureKind};
+use crate::lock::lease::Lease;
+use crate::lock::waiting::{HoldersSeen, Ticket};
+use crate::node::{Holder, OwnerToken};
+use crate::protocol::group::Barrier;
+use crate::sys::metrics::OutcomeGuard;
+use crate::sys::millis;
+use crate::sys::spans::Span;
+
+/// All that the caller's error depends on, beside the last failure.
+struct FailedCall {
+    resource: Arc<str>,
+    attempts: u32,
+    waited: Duration,
+    /// How the call's latest attempt that was sent has failed.
+    last_sent: Option<FailureKind>,
+    holders_seen: HoldersSeen,
+    were_nodes_used: bool,
+}
+
+impl Acquire {
+    /// Converts the last failure into the caller's error. `ticket` is the call's place in the local queue.
+    pub(super) fn error(&self, failure: AttemptFailure, ticket: Option<&Ticket>) -> AcquireError {
+        let retry = &self.retry;
+        let call = FailedCall {
+            resource: self.resource.clone(),
+            attempts: retry.attempts(),
+            waited: retry.waited(),
+            last_sent: retry.last_failure,
+            holders_seen: match ticket {
+                Some(ticket) if retry.is_contended() => ticket.holders_since(retry.deadline.started()),
+                _ => HoldersSeen::default(),
+            },
+            were_nodes_used: self.context.set.connector.was_used(),
+        };
+        choose_error(call, failure, |token| self.holder(token))
+    }
+
+    fn holder(&self, token: OwnerToken) -> Option<Holder> {
+        let mut holder = self.clients.holder(token)?;
+        if cfg!(debug_assertions) && holder.is_this_client {
+            holder.taken_at = self.queues.holder_location(&self.key);
+        }
+        Some(holder)
+    }
+}
+
+/// Reads no state and no clock. `describe` adds the details of the holder that the error names.
+fn choose_error(
+    call: FailedCall,
+    failure: AttemptFailure,
+    describe: impl FnOnce(OwnerToken) -> Option<Holder>,
+) -> AcquireError {
+    let FailedCall {
+        resource,
+        attempts,
+        waited,
+        holders_seen,
+        ..
+    } = call;
+    // A call that was shed behind a holder reports that holder, and not the overload (O4).
+    let is_behind_holder = holders_seen.refusal.is_some()
+        || holders_seen.was_held_here
+        || call.last_sent == Some(FailureKind::Held);
+    let kind = failure.kind;
+    let mut votes = match holders_seen.refusal {
+        Some(refusal) if kind == FailureKind::Shed => refusal,
+        _ => failure.votes,
+    };
+    if let (FailureKind::NoQuorum, Some(conflict)) = (kind, votes.conflict()) {
+        return AcquireError::OtherNodes {
+            resource,
+            attempts,
+            waited,
+            conflict,
+        };
+    }
+    // Name a holder only if that is meaningful. A waiting writer holds nothing, and a full semaphore has many holders.
+    let holder = match votes.barrier() {
+        None | Some(Barrier::Readers) => votes.holder(),
+        Some(Barrier::Reservation | Barrier::Permit { .. }) => None,
+        Some(Barrier::TooManyReaders) => return AcquireError::TooManyReaders { resource },
+        Some(barrier @ (Barrier::Semaphore | Barrier::Lock)) => {
+            let is_semaphore = barrier == Barrier::Semaphore;
+            return AcquireError::OtherKind {
+                resource,
+                is_semaphore,
+            };
+        }
+    };
+    votes.was_used = call.were_nodes_used;
+    match kind {
+        FailureKind::Shed if !is_behind_holder => AcquireError::Overloaded {
+            resource,
+            attempts,
+            waited,
+        },
+        FailureKind::Held | FailureKind::BlockedByOwnReader | FailureKind::Shed => AcquireError::Held {
+            resource,
+            attempts,
+            waited,
+            holder: holder.and_then(describe),
+            votes,
+        },
+        FailureKind::Split | FailureKind::Undecided | FailureKind::BlockedByOwnKeys => {
+            AcquireError::Undecided {
+                resource,
+                attempts,
+                waited,
+                votes,
+            }
+        }
+        FailureKind::NoQuorum | FailureKind::OwnKeysRemain => AcquireError::NoQuorum {
+            resource,
+            attempts,
+            waited,
+            votes,
+        },
+        FailureKind::TooLate | FailureKind::ClocksJumped => AcquireError::TooLate {
+            resource,
+            attempts,
+            waited,
+            votes,
+        },
+    }
+}
+
+/// Logs and counts the outcome of an acquire. Call it in the acquire's span.
+pub(super) fn report<T>(
+    pending: OutcomeGuard,
+    outcome: Result<T, AcquireError>,
+    log: fn(&T),
+) -> Result<T, AcquireError> {
+    pending.ended(outcome.as_ref().map_or_else(AcquireError::kind, |_| "acquired"));
+    outcome.inspect(log).inspect_err(log_failure)
+}
+
+pub(super) fn log_acquired(lease: &Lease) {
+    let (attempts, wait_ms) = (lease.attempts(), millis(lease.waited()));
+    Span::current()
+        .record("outcome", "acquired")
+        .record("attempts", attempts)
+        .record("wait_ms", wait_ms);
+    let token = lease.shared().token.map(u64::from);
+    tracing::debug!(target: LOG_TARGET, token, attempts, wait_ms, "acquired");
+}
+
+pub(super) fn log_failure(error: &AcquireError) {
+    let span = Span::current();
+    span.record("outcome", error.kind());
+    if let Some((attempts, waited)) = error.took() {
+        span.record("attempts", attempts)
+            .record("wait_ms", millis(waited));
+    }
+    tracing::debug!(target: LOG_TARGET, outcome = error.kind(), cause = %error, "not acquired");
+}

@@ -1,0 +1,88 @@
+//! The way of one call, from its admission to its answer.
+
+use futures_util::future::{BoxFuture, FutureExt};
+
+use super::Acquire;
+use super::answer::{log_acquired, report};
+use super::queued::{Next, Waiter};
+use crate::error::AcquireError;
+use crate::lock::lease::Lease;
+use crate::options::ConfigError;
+use crate::request::admission::Admission;
+use crate::sys::metrics::OutcomeGuard;
+use crate::sys::spans::{self, Instrument};
+
+type RunningCall = BoxFuture<'static, Result<Lease, AcquireError>>;
+
+impl Acquire {
+    /// Makes attempts until one succeeds, or the call gives up. `admission` is that of the first attempt, if the call has it already.
+    pub(super) async fn call(&mut self, mut admission: Option<Admission>) -> Result<Lease, AcquireError> {
+        let mut waiter = Waiter::default();
+        let mut next = self.first_step(&mut waiter);
+        // The rare steps are boxed, so that the future of an uncontended call is small.
+        loop {
+            let (plan, is_last) = match next {
+                Next::Attempt(plan) => (plan, false),
+                Next::LastAttempt => (Default::default(), true),
+                Next::Wait => {
+                    // An admission does not outlast a wait. A call that is at its limit does not wait any more.
+                    admission.take_if(|_| !self.retry.deadline.has_reached_limit());
+                    next = Box::pin(self.wait_in_queue(&mut waiter)).await;
+                    continue;
+                }
+                Next::GiveUp(failure) => return Err(self.error(*failure, waiter.ticket())),
+            };
+            let outcome = match self.admit(admission.take(), 1).await {
+                Ok(admission) => self.attempt(admission, plan).await,
+                Err(shed) => Err(self.not_admitted(shed)),
+            };
+            next = match outcome {
+                Ok(lease) => {
+                    waiter.leave_with(&lease, is_last);
+                    return Ok(lease);
+                }
+                Err(failure) if is_last => match Box::pin(self.resolve_last_split(failure)).await {
+                    Ok(further_step) => {
+                        admission = Some(further_step);
+                        Next::LastAttempt
+                    }
+                    Err(failure) => self.after_last_failure(&waiter, failure),
+                },
+                Err(failure) => self.after_failure(&mut waiter, failure),
+            };
+        }
+    }
+
+    /// Lets a new call wait for its first admission, and returns the rest of the call. An acquire is many times larger than a waiting
+    /// call, so it is dropped for that wait, and `prepare` makes it anew.
+    pub(crate) async fn start(
+        prepare: impl Fn() -> Result<Acquire, ConfigError>,
+    ) -> Result<RunningCall, AcquireError> {
+        let (control, demand, pending) = {
+            let acquire = prepare()?;
+            let admission = acquire.context.admission.try_admit(1);
+            // A task behind this client's holder or waiters sends nothing yet.
+            if admission.is_some() || acquire.is_behind_own_tasks() {
+                return Ok(acquire.call_and_log(admission, None));
+            }
+            let pending = OutcomeGuard::acquire(acquire.settings.label);
+            (acquire.context.admission.clone(), acquire.demand(1), pending)
+        };
+        let admitted = control.admit(demand).await;
+        let acquire = prepare()?;
+        match admitted {
+            Ok(admission) => Ok(acquire.call_and_log(Some(admission), Some(pending))),
+            Err(shed) => Err(acquire.shed(shed, pending)),
+        }
+    }
+
+    /// `pending` times a call that has waited for its admission.
+    fn call_and_log(mut self, admission: Option<Admission>, pending: Option<OutcomeGuard>) -> RunningCall {
+        let span = spans::acquire(&self.resource, self.settings.label);
+        let call = async move {
+            let pending = pending.unwrap_or_else(|| OutcomeGuard::acquire(self.settings.label));
+            report(pending, self.call(admission).await, log_acquired)
+        };
+        call.instrument(span).boxed()
+    }
+}
