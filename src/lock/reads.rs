@@ -76,6 +76,23 @@ pub(super) struct Source<'a> {
     pub(super) may_be_shed: bool,
 }
 
+impl Source<'_> {
+    /// Returns the time that the read has left of its `limit`. A caller with a time limit waits for half of that time at most.
+    async fn admit_repetition(self, limit: Duration) -> Result<Duration, Fault> {
+        let admitting = await_admission(self.context);
+        if !self.may_be_shed {
+            admitting.await;
+            return Ok(limit);
+        }
+        let started = Instant::now();
+        match timeout(&self.context.runtime, limit / 2, admitting).await {
+            Some(()) => Ok(limit - started.elapsed().min(limit / 2)),
+            None if self.context.admission.has_quorum_replied_since(started) => Err(Fault::Overloaded),
+            None => Err(Fault::Timeout { after: self.timeout }),
+        }
+    }
+}
+
 /// One node's latest answer.
 pub(super) struct Answer<T> {
     pub(super) result: Result<T, Fault>,
@@ -96,7 +113,7 @@ pub(super) struct Reads<'a, T> {
     pending: FuturesUnordered<BoxFuture<'a, (usize, Answer<T>)>>,
     /// By the node's number.
     answers: Vec<Option<Answer<T>>>,
-    freezes: FreezeWatch<'a>,
+    pub(super) freezes: FreezeWatch<'a>,
 }
 
 impl<'a, T: Send + 'a> Reads<'a, T> {
@@ -183,15 +200,17 @@ impl<'a, T: Send + 'a> Reads<'a, T> {
     /// Returns `None` if the answer stands.
     fn time_for_repetition(&self, answer: &Answer<T>, now: Moment) -> Option<Duration> {
         // Without a freeze, an old answer comes from a slow node, and the next one would be as old.
-        if self.freezes.thawed <= Some(answer.sent) {
+        let Some(thawed) = self.freezes.thawed.filter(|thawed| *thawed > answer.sent) else {
             return answer.time_for_retry;
-        }
-        let age = now.since(answer.sent);
-        let is_spoilt = match &answer.result {
-            Ok(value) => (self.ttl_of)(value).is_some_and(|ttl| age > ttl),
-            Err(fault) => matches!(fault, Fault::Timeout { .. }) || answer.time_for_retry.is_some(),
         };
-        (is_spoilt || age >= self.source.timeout).then_some(self.source.timeout)
+        let timeout = self.source.timeout;
+        let is_spoilt = match &answer.result {
+            Ok(value) => (self.ttl_of)(value).is_some_and(|ttl| now.since(answer.sent) > ttl),
+            // A node that hangs gets one timeout after the freeze, and not two.
+            Err(Fault::Timeout { .. }) => return timeout.checked_sub(now.since(thawed)),
+            Err(_) => answer.time_for_retry.is_some(),
+        };
+        (is_spoilt || thawed.since(answer.sent) >= timeout).then_some(timeout)
     }
 
     fn ask(&self, node: usize, repetitions: usize, limit: Duration) {
@@ -200,18 +219,21 @@ impl<'a, T: Send + 'a> Reads<'a, T> {
         let read = self.read.clone();
         let asking = async move {
             let admitted = match repetitions {
-                0 => Ok(()),
+                0 => Ok(limit),
                 // Boxed, so that this rare case does not make every read's future larger.
-                _ => Box::pin(admit_within(context, source.may_be_shed.then_some(limit))).await,
+                _ => Box::pin(source.admit_repetition(limit)).await,
             };
+            let limit = admitted.clone().unwrap_or_default();
             let sent = context.clock.now();
             let time_left = || limit.saturating_sub(context.clock.now().since(sent));
             let result = match admitted {
-                Ok(()) => timeout(&context.runtime, limit, read(node))
-                    .await
-                    .unwrap_or(Err(Fault::Timeout {
-                        after: source.timeout,
-                    })),
+                Ok(limit) => {
+                    timeout(&context.runtime, limit, read(node))
+                        .await
+                        .unwrap_or(Err(Fault::Timeout {
+                            after: source.timeout,
+                        }))
+                }
                 Err(shed) => Err(shed),
             };
             let mut time_for_retry = None;

@@ -60,9 +60,12 @@ impl Inspector {
             |states: &Vec<_>| shortest_ttl(states),
             read,
         );
-        let queues = join_all(members.map(|node| self.read_queues(node, &keys)));
-        let ((), queues) = tokio::join!(reads.settle(), queues);
-        let answers = reads.all().await.into_iter().zip(queues);
+        let read_queues = |node: usize| self.nodes[node].admin().queues(&keys);
+        let mut queues = Reads::new(source, members, |_| None, read_queues);
+        tokio::join!(reads.settle(), queues.settle());
+        // The read that has ended first may have been outdated by a freeze since.
+        let (answers, queues) = tokio::join!(reads.all(), queues.all());
+        let answers = answers.into_iter().zip(queues);
         let answers = Vec::from_iter(answers.map(|(states, queues)| Ok(with_queues(states?, queues))));
         self.with_clients(Inspection::new(resource, self.on_each_node(&answers, 0)))
             .await

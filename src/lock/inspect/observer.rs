@@ -204,7 +204,7 @@ impl Observer {
                 (LockStatus::Unknown, _) => {}
                 (LockStatus::Held, Some(owner)) => {
                     let until = self.first_expiry(owner, &reads);
-                    let state = self.held_by(owner, &lock, until).await;
+                    let state = reads.freezes.during(self.held_by(owner, &lock, until)).await;
                     // The process may have been frozen while it looked the leader up.
                     if !reads.repeat_where_needed() {
                         return Some(state);

@@ -28,11 +28,7 @@ impl Inspector {
         Ok(with_queues(states?, queues))
     }
 
-    pub(super) async fn read_queues(
-        &self,
-        node: usize,
-        keys: &[Arc<str>],
-    ) -> Result<Vec<StoredQueue>, Fault> {
+    async fn read_queues(&self, node: usize, keys: &[Arc<str>]) -> Result<Vec<StoredQueue>, Fault> {
         self.read_node(node, || self.nodes[node].admin().queues(keys))
             .await
     }

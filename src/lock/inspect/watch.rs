@@ -202,7 +202,8 @@ impl Reader {
     /// some nodes have not answered: they may hang.
     async fn read_and_wait(&self) {
         let Inspector { nodes, context, .. } = &self.inspector;
-        let mut reading = self.begin_reading();
+        let unanswered = self.begin_reading();
+        let mut reading = unanswered.clone();
         let was_subscribed = self.is_subscribed();
         // Not even a key is trusted: another client may have set it where a node has lost the holder's key.
         let mut reads = self.inspector.read_each(&self.key, self.guard, |_| false, false);
@@ -215,10 +216,16 @@ impl Reader {
                 biased;
                 // The answers of nodes that have left the set mean nothing.
                 () = context.set.changed_since(nodes) => return,
-                Some((node, answer)) = reads.take_next() => {
-                    reading.record(nodes.members()[node].name(), &answer);
+                Some(_) = reads.next() => {
+                    // After a freeze, earlier answers may have been withdrawn.
+                    reading.clone_from(&unanswered);
+                    for (number, node) in nodes.members().iter().enumerate() {
+                        if let Some(answer) = reads.answer(number) {
+                            reading.record(node.name(), &answer.result);
+                            due = due.min(Instant::now() + first_expiry(&answer.result) + SETTLING_TIME);
+                        }
+                    }
                     reading.is_complete = reads.pending() == 0;
-                    due = due.min(Instant::now() + first_expiry(&answer) + SETTLING_TIME);
                     let must_poll = !was_subscribed || !reading.expects_announcement();
                     poll_at = must_poll.then(|| Instant::now() + POLL_INTERVAL);
                     if reading.is_reportable() && context.set.version() == nodes.version() {

@@ -39,6 +39,8 @@ const MIN_VERDICT_DELAY: Duration = Duration::from_millis(10);
 const MAX_VERDICT_DELAY: Duration = Duration::from_millis(500);
 /// A backlog that is younger may be a burst, so no call's time runs out in it.
 const LONGEST_BURST: Duration = Duration::from_secs(2);
+/// If no call has waited for this long, the nodes have caught up, and the next backlog may be a burst again.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(250);
 /// An episode of overload has ended when no call was shed for this long.
 const END_OF_EPISODE: Duration = Duration::from_secs(30);
 
@@ -109,6 +111,7 @@ struct State {
     room: Room,
     last_shed: Option<Instant>,
     backlog_began: Option<Instant>,
+    backlog_ended: Option<Instant>,
     /// Set once the client or its runtime has ended. Every call is admitted then, and finds that out for itself.
     has_ended: bool,
 }
@@ -116,7 +119,9 @@ struct State {
 impl State {
     /// Returns when the backlog began that a call joins now. Shedding can empty the backlog of an overload that goes on.
     fn start_of_backlog(&mut self) -> Instant {
-        if self.backlog.is_empty() && self.last_shed.is_none_or(|last| last.elapsed() >= LONGEST_BURST) {
+        let is_older = |time: Option<Instant>, age| time.is_none_or(|time| time.elapsed() >= age);
+        let has_paused = self.driver.is_none() && is_older(self.backlog_ended, SHORTEST_PAUSE);
+        if self.backlog.is_empty() && (has_paused || is_older(self.last_shed, LONGEST_BURST)) {
             self.backlog_began = None;
         }
         *self.backlog_began.get_or_insert_with(Instant::now)
@@ -347,6 +352,7 @@ impl Driver {
         let mut state = lock(&self.control.state);
         if state.backlog.is_empty() {
             state.driver = None;
+            state.backlog_ended = Some(Instant::now());
             return Poll::Ready(());
         }
         let room = self.control.room(Some(waker));

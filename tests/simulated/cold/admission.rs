@@ -316,3 +316,21 @@ fn a_node_that_becomes_slow_still_serves_a_steady_load() {
     world.nodes[0].slowness.reply_delay = 500;
     finish(world);
 }
+
+#[test]
+fn a_burst_soon_after_an_overload_is_served() {
+    run(async |_, builder| {
+        let redlock = builder.connect().await.unwrap();
+        assert!(
+            burst(&redlock, 2_000, 20)
+                .await
+                .unwrap()
+                .contains_key("overloaded")
+        );
+        sleep(ms(1_000)).await;
+        assert_eq!(
+            burst(&redlock, 200, 20).await.unwrap(),
+            [("acquired", 200)].into()
+        );
+    });
+}

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use quorlock::{ElectionState, LockStatus, Redlock, WaitError, WaitOutcome};
 use tokio::time::{sleep, timeout};
 
+use super::latency::Latency;
 use super::process::{Host, ms};
 use super::world::World;
 
@@ -198,4 +199,23 @@ fn a_read_waits_for_no_node_that_is_down_or_has_never_answered() {
         let durations = durations.take();
         assert!(matches!(durations[..], [..20, ..20]), "{durations:?}");
     }
+}
+
+#[test]
+fn a_watcher_mixes_no_answers_from_before_and_after_a_freeze() {
+    let mut world = World::with_three_nodes(0, Rc::default());
+    let verdict = start(&mut world, async |_, redlock| {
+        let outcome = redlock.lock("led").within(ms(0)).wait_for_release().await;
+        judge(matches!(outcome, Ok(WaitOutcome::Free)), outcome)
+    });
+    world.nodes[2].down_until = u64::MAX;
+    world.processes[1].routes.latencies = [1, 100, 1].map(Latency::Constant).into();
+    // Only the near node has answered. The leader stays frozen, so its lock expires.
+    world.pass(CONNECTED + 20);
+    world.processes[0].is_frozen = true;
+    world.processes[1].is_frozen = true;
+    world.pass(FREEZE);
+    world.processes[1].thaw(world.now, false);
+    world.pass(3_000);
+    assert_eq!(*verdict.borrow(), Ok(()));
 }
