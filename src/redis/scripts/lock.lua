@@ -43,7 +43,7 @@ for i = 1, #ARGV - 1 do
     local requests = require('request')
     request = requests.decode(key, channel_suffix, bytes, letter, token, text, start)
     answer, announcement = requests.execute(request)
-    if request.latest then now = require('call').micros() end
+    if request.latest and not now then now = require('call').micros() end
   end
 
   -- Announce a success (announcement.rs). If the user may not publish, the request still succeeds.

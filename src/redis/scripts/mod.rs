@@ -41,6 +41,8 @@ pub(crate) const LOCK: &str = with_modules!(
     "wake_ups",
     "turns",
     "owner",
+    "counter_key",
+    "raise",
     "permits",
     "share",
     "group",

@@ -19,8 +19,9 @@ macro_rules! with_modules {
             loaded = loaded or { _ = nil, _ = nil, _ = nil, _ = nil, _ = nil }
             local module = loaded[name]
             if module then return module end
-            loaded[name] = require(name, true)
-            return loaded[name] end\n",
+            module = require(name, true)
+            loaded[name] = module
+            return module end\n",
             include_str!($script)
         )
     };

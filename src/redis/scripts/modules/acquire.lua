@@ -1,7 +1,5 @@
 -- Grants a lock, or says who holds it: the operations a, s and m. share.lua has their forms for a group.
 
-local try = redis.pcall
-
 -- Returns the refusal for a key that holds no group. `holder` is the reply to GET. The refusal includes the holder's token, so that
 -- contenders can resolve a split vote (W3).
 local function held_by(key, holder, why)
@@ -10,23 +8,18 @@ local function held_by(key, holder, why)
     local left = require('owner').life_of_foreign_lock(key, holder)
     return left and { left, '' } or holder.err
   end
-  local left = try('PTTL', key)
-  return require('call').failed(left) or { left, #holder == TOKEN_WIDTH and holder or '', why }
-end
-
--- Returns the new fencing counter, DONE if the request has none, or an error's text.
-local function count(request)
-  local DONE = 0
-  if request.operation == 's' then return DONE end
-  return require('counter').count(request, request.operation == 'a')
+  local left = redis.pcall('PTTL', key)
+  if type(left) == 'table' then return left.err end
+  return { left, #holder == TOKEN_WIDTH and holder or '', why }
 end
 
 -- Returns the request's answer. `queue_refusal` is the answer for a lock that is free, but kept for older waiters (W2).
 return function(request, queue_refusal, passes_reservations)
-  local MISSING, TOKEN_WIDTH = -2, 36
+  local DONE, MISSING, TOKEN_WIDTH = 0, -2, 36
+  local try = redis.pcall
   local too_early = require('guards').restart_guard(request)
   if too_early then return too_early end
-  if request.is_shared then return require('share')(request, queue_refusal, passes_reservations, held_by, count) end
+  if request.is_shared then return require('share')(request, queue_refusal, passes_reservations, held_by) end
 
   -- B3: a writer gets a key that is free, or that holds only reservations.
   local key, token, ttl = request.key, request.token, request.text
@@ -44,7 +37,7 @@ return function(request, queue_refusal, passes_reservations)
     set = try('SET', key, token, 'PX', ttl)
   end
   if set and set.err then return set.err end
-  local counted = count(request)
+  local counted = request.operation == 's' and DONE or require('counter').count(request)
   -- A grant without its counter is undone (F1).
   if set and type(counted) == 'string' then try('DEL', key) end
   return counted

@@ -10,6 +10,7 @@
 
 local micros, stamp, record = require('call').micros, ARGV[#ARGV], redis.pcall('GET', KEYS[#ARGV])
 local OTHER_INCARNATION, INCARNATION_WIDTH, ID_WIDTH, VERSION_WIDTH = -4, 34, 16, 8
+if record and record.err then record = false end
 
 -- A9: after `latest`, the client has timed out, and may already have sent the deletion that cleans up. Returns the refusal, or false.
 local function deadline(request)
@@ -24,11 +25,14 @@ local function restart_guard(request)
 end
 
 -- No request changes the record, so one check of M1 and N2 serves the whole call. `run_id` keeps its leading space.
-local sent_view, run_id = stamp:match(' (%d+)(.*)$', INCARNATION_WIDTH + 1)
-local refusal_of_call
+local incarnation, sent_view, run_id, refusal_of_call = stamp, nil, nil, nil
+if #stamp > INCARNATION_WIDTH then
+  incarnation = stamp:sub(1, INCARNATION_WIDTH)
+  sent_view, run_id = stamp:match(' (%d+)(.*)$', INCARNATION_WIDTH + 1)
+end
 
 -- M1: the incarnation changes if the server may have lost keys. G12: after a planned fail-over, only the run ID changes.
-local is_same_incarnation = type(record) == 'string' and record:sub(1, INCARNATION_WIDTH) == stamp:sub(1, INCARNATION_WIDTH)
+local is_same_incarnation = record and record:sub(1, INCARNATION_WIDTH) == incarnation
 if not is_same_incarnation or run_id and not record:find(run_id, INCARNATION_WIDTH + 1, true) then refusal_of_call = OTHER_INCARNATION end
 
 -- N2: the node refuses a call if its own view is later, or belongs to another set. A call without a view counts as view '0'.

@@ -21,13 +21,18 @@ end
 return function(request, is_done, queue_key, stored)
   local parked_key = request.removes_parked and request.key .. '#parked#views'
   local parked = parked_key and redis.pcall('GET', parked_key)
+  if parked and parked.err then parked = nil end
   -- P6: this comes first, because it must not depend on the key or the queue.
-  if type(parked) == 'string' and parked:find(request.token, 1, true) then redis.pcall('DEL', parked_key) parked = nil end
+  if parked and parked:find(request.token, 1, true) then redis.pcall('DEL', parked_key) parked = nil end
 
   local queue, change = queues.decode(queue_key, stored), request.change
-  local entry = request.entry_start and queues.decode_entry(request.bytes, request.entry_start)
+  local id = request.entry_start and struct.unpack('<c17', request.bytes, request.entry_start)
   -- A node that has refused the holder still has its entry. Apart from that, a late or repeated deletion changes nothing.
-  if not queue or not is_done and (not entry or change == 'b') then return end
+  if not queue or not is_done and (not id or change == 'b') then return end
+  local index = id and queues.find(queue, id)
+  if not is_done and not index then return end
+  -- Most holders have left the queue with their grant, so their entries need no decoding.
+  local entry = id and (index or change ~= 'l') and queues.decode_entry(request.bytes, request.entry_start)
   -- Waiters may be asleep until an expiry that is gone. A failed attempt has an announcement if others may have taken it for the holder.
   local has_changed_expiry = request.operation == 'k' or request.operation == 'b' and request.text ~= ''
   if change == 'b' then
@@ -37,14 +42,12 @@ return function(request, is_done, queue_key, stored)
     queues.write(queue)
     return
   end
-  local index = entry and queues.find(queue, entry.id)
-  if not is_done and not index then return end
   local needs_backups = entry and change_entry(change, entry, queue, index) or change == 'y' or has_changed_expiry
 
   local least, woken, delay = queue.turns ~= '' and require('turns').drop_late(queue) or 0, 0, nil
   local wakes = queue.length > 0 and change ~= 'y' and (change ~= 'c' or least > 0)
   local hands_over = wakes and request.executes_parked
-  local granted_ms = hands_over and type(parked) == 'string' and require('parked')(request, parked_key, parked, queue)
+  local granted_ms = hands_over and parked and require('parked')(request, parked_key, parked, queue)
   if wakes and not granted_ms then woken, delay = require('turns').start(request, queue, least, queues.MOST_WAITERS) end
   if queue.length > woken and (granted_ms or woken > 0 or needs_backups) then
     -- P5: each waiter asks within LONGEST_PAUSE of schedule.rs, and so learns of a later expiry in time.

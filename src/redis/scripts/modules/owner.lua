@@ -71,7 +71,7 @@ end
 local function fence(request)
   local refusal, group = check_owner(request)
   if refusal then return refusal end
-  local raised = require('counter').raise(request) or MISSING
+  local raised = require('raise')(request) or MISSING
   -- Other readers or permits may have raised the counter further. That is harmless, so reply with the requested value (B6).
   if group and type(raised) == 'number' and raised > 0 then return request.least end
   return raised

@@ -4,7 +4,7 @@
 return function(release, parked_key, value, queue)
   local ENTRY_WIDTH = 39
   local call, guards, queues = require('call'), require('guards'), require('queue')
-  local head = type(guards.record) == 'string' and '1' .. queue.entries:sub(1, ENTRY_WIDTH) .. guards.record .. '\0'
+  local head = guards.record and '1' .. queue.entries:sub(1, ENTRY_WIDTH) .. guards.record .. '\0'
   if not head or value:sub(1, #head) ~= head then return false end
   -- A value that is too short raises an error, which must not fail the release.
   local is_readable, nonce, letter, token, text, start = pcall(struct.unpack, '<c16c1c36s', value, #head + 1)

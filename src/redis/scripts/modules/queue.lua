@@ -5,6 +5,8 @@
 -- A queue must never fail a request. So errors of commands are ignored, and fields that are no numbers get defaults.
 
 local ENTRY_WIDTH, MOST_WAITERS = 39, 1024
+-- The functions call each other through the module's table, because Lua allocates an object for each local that a function captures.
+local queues
 
 -- `id` is a blank, the client (10) and the client's number for its entry (6). `turn` is the length of its turns, in 10 ms.
 -- `kind` is "w", "r" or "p". `inbox` is "+" if PUBLISH counts the client.
@@ -16,7 +18,8 @@ end
 
 -- Returns the queue for the reply to GET. Returns nothing if the value may not be read, or has another format.
 local function decode(key, value)
-  if not value then value = '1;' elseif type(value) ~= 'string' then return end
+  if not value then return { key = key, turns = '', entries = '', length = 0, is_changed = false } end
+  if value.err then return end
   local turns, start = value:match('^1([ %x]*);()')
   local entries = turns and value:sub(start)
   if not entries or #entries % ENTRY_WIDTH ~= 0 then return end
@@ -34,7 +37,7 @@ local function write(queue, renews)
   return type(reply) ~= 'table' or not reply.err
 end
 
-local function entry_at(queue, index) return decode_entry(queue.entries, index * ENTRY_WIDTH + 1) end
+local function entry_at(queue, index) return queues.decode_entry(queue.entries, index * ENTRY_WIDTH + 1) end
 
 -- Returns the client, the client's number and the arrival of the entry at this index. That costs half as much as `entry_at`.
 local function head_at(entries, index)
@@ -53,8 +56,8 @@ local function count_older(queue, entry)
   -- Most new entries are the youngest, so the search begins at that end.
   local low, high, middle = 0, queue.length, queue.length - 1
   while low < high do
-    local _, _, arrival = head_at(queue.entries, middle)
-    local is_older = arrival < entry.arrival or arrival == entry.arrival and entry_at(queue, middle).text < entry.text
+    local _, _, arrival = queues.head_at(queue.entries, middle)
+    local is_older = arrival < entry.arrival or arrival == entry.arrival and queues.entry_at(queue, middle).text < entry.text
     if is_older then low = middle + 1 else high = middle end
     middle = math.floor((low + high) / 2)
   end
@@ -68,20 +71,24 @@ end
 
 -- Removes the entry that has this index and ID, and its turn. With a `count`, removes that many entries, but no further turns.
 local function remove(queue, index, id, count)
-  end_turn(queue, id)
+  queues.end_turn(queue, id)
   queue.entries = queue.entries:sub(1, index * ENTRY_WIDTH) .. queue.entries:sub((index + (count or 1)) * ENTRY_WIDTH + 1)
   queue.length, queue.is_changed = #queue.entries / ENTRY_WIDTH, true
 end
 
 -- Puts the entry in the place of its earlier version, and ends its turn. Returns its index, and whether the queue had room.
 local function put(queue, entry)
-  local index = find(queue, entry.id)
+  if queue.length == 0 then
+    queue.entries, queue.length, queue.is_changed = entry.text, 1, true
+    return 0, true
+  end
+  local index = queues.find(queue, entry.id)
   if index and queue.entries:find(entry.text, 1, true) then
-    end_turn(queue, entry.id)
+    queues.end_turn(queue, entry.id)
     return index, index < MOST_WAITERS
   end
-  if index then remove(queue, index, entry.id) end
-  index = count_older(queue, entry)
+  if index then queues.remove(queue, index, entry.id) end
+  index = queues.count_older(queue, entry)
   if index >= MOST_WAITERS then return index, false end
   local younger = queue.entries:sub(index * ENTRY_WIDTH + 1, (MOST_WAITERS - 1) * ENTRY_WIDTH)
   queue.entries = queue.entries:sub(1, index * ENTRY_WIDTH) .. entry.text .. younger
@@ -92,9 +99,10 @@ end
 -- W2: returns whether the entry at this index must leave the lock to older entries. A permit needs the lock's `group`.
 local function must_yield(queue, index, entry, group)
   if entry.kind == 'p' then return require('permits').are_kept(queue, index, entry, group) end
-  if entry.kind == 'r' then return (find(queue, 'w') or index) < index end
+  if entry.kind == 'r' then return (queues.find(queue, 'w') or index) < index end
   return index > 0
 end
 
-return { decode_entry = decode_entry, decode = decode, write = write, find = find, entry_at = entry_at, head_at = head_at,
+queues = { decode_entry = decode_entry, decode = decode, write = write, find = find, entry_at = entry_at, head_at = head_at,
   count_older = count_older, end_turn = end_turn, remove = remove, put = put, must_yield = must_yield, MOST_WAITERS = MOST_WAITERS }
+return queues

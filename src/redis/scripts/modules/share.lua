@@ -1,8 +1,8 @@
--- B3: adds the owner's entry to a group of readers or permits, or extends that entry. `held_by` and `count` are those of acquire.lua.
+-- B3: adds the owner's entry to a group of readers or permits, or extends that entry. `held_by` is that of acquire.lua.
 
 local call, try = require('call'), redis.pcall
 
-return function(request, queue_refusal, passes_reservations, held_by, count)
+return function(request, queue_refusal, passes_reservations, held_by)
   local groups, key, token = require('group'), request.key, request.token
   local ttl, share, overtakes = request.text:match('^(%d+) ([^!]+)(!?)$')
   local holder, is_permit = try('GET', key), share:find('/')
@@ -20,7 +20,8 @@ return function(request, queue_refusal, passes_reservations, held_by, count)
     if refusal then return refusal end
     group = groups.with_entry(group, token, share, call.millis() + ttl)
   end
-  local counted = count(request)
+  local DONE = 0
+  local counted = request.operation == 's' and DONE or require('counter').count(request)
   if type(counted) == 'string' then return counted end
   return groups.write(key, group) or other_limit and { counted, other_limit } or counted
 end

@@ -8,13 +8,13 @@ return function(request)
   local answer = not stored and acquire(request)
   if answer and (type(answer) ~= 'table' or type(answer[2]) ~= 'string') then return answer end
 
-  local call, queues = require('call'), require('queue')
+  local queues = require('queue')
   local queue = queues.decode(queue_key, stored)
   if not queue then return acquire(request) end
   local entry, enqueues = queues.decode_entry(request.bytes, request.entry_start), request.change ~= 'o'
 
   -- If the entry does not know ("?") whether PUBLISH counts its client on this node ("+"), find that out (W5).
-  local subscribers = enqueues and entry.inbox == '?' and call.tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
+  local subscribers = enqueues and entry.inbox == '?' and require('call').tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
   local is_counted = subscribers and type(subscribers) == 'number' and subscribers > 0
   if is_counted then entry = queues.decode_entry(entry.text:gsub('%?$', '+'), 1) end
   local index, has_entry = (enqueues and queues.put or queues.count_older)(queue, entry)
@@ -23,13 +23,15 @@ return function(request)
   local queue_refusal = queues.must_yield(queue, index, entry, group) and { 0, '' }
   -- A younger writer waits for this reader, so its reservation must not keep this reader out (B7).
   local passes_reservations = not queue_refusal and entry.kind == 'r' and queues.find(queue, 'w')
-  if stored or queue_refusal then answer = acquire(request, queue_refusal, passes_reservations) end
-
-  if type(answer) ~= 'table' or type(answer[2]) ~= 'string' then
-    if has_entry then queues.remove(queue, index, entry.id) end
-    queues.write(queue)
-    return answer
+  if stored or queue_refusal then
+    answer = acquire(request, queue_refusal, passes_reservations)
+    if type(answer) ~= 'table' or type(answer[2]) ~= 'string' then
+      if has_entry then queues.remove(queue, index, entry.id) end
+      queues.write(queue)
+      return answer
+    end
   end
+
   local is_free = answer == queue_refusal
   -- A free lock is left to the turns, which also wake the waiters behind a dead one.
   if request.sweeps and not is_free then
@@ -41,8 +43,9 @@ return function(request)
   if is_free and not is_written then return acquire(request) end
   if is_free then
     -- The lock is kept for older waiters, so the refusal has the ms until the first turn ends, and no holder.
+    local turns = require('turns').decode(queue, require('call').millis())
     local soonest
-    for _, turn in pairs(require('turns').decode(queue, call.millis())) do soonest = math.min(soonest or turn.left, turn.left) end
+    for _, turn in pairs(turns) do soonest = math.min(soonest or turn.left, turn.left) end
     answer = { soonest or 0, '' }
   end
   local is_stored = has_entry and is_written
