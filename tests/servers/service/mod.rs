@@ -2,6 +2,7 @@
 
 mod blocked;
 mod calls;
+mod early_writes;
 mod logs;
 mod restarts;
 mod shutdown;
