@@ -13,6 +13,7 @@ use crate::error::ReleaseOutcome;
 use crate::node::Fault;
 use crate::node::votes::Votes;
 use crate::protocol::quorum::{HoldVerdict, Tallies, quorum};
+use crate::request::cleanup::can_enter_runtime;
 use crate::request::cleanup::{DeletionListener, Leftover, SentLatch, deletion_answered};
 use crate::request::key::{NextStep, NodeId};
 use crate::request::operation::Request;
@@ -47,7 +48,7 @@ impl Release {
     pub(super) fn send(key: Box<GivenUpKey>) -> Release {
         let round = key
             .requester
-            .round(key.request.clone(), key.requester.release_timeout);
+            .awaited_round(key.request.clone(), key.requester.release_timeout);
         // The release exists before anything is sent, so that it cleans up if a user's node panics.
         let mut release = Release {
             round,
@@ -82,6 +83,10 @@ impl Release {
 impl Drop for Release {
     /// Does something only if the release was cancelled.
     fn drop(&mut self) {
+        // The process may exit before its runtime runs again. The end of a batch writes what is queued (T2).
+        if self.key.is_some() && self.round.outstanding.request().may_wait_for_batch && can_enter_runtime() {
+            self.round.nodes().iter().for_each(|node| drop(node.batch()));
+        }
         self.finish();
     }
 }

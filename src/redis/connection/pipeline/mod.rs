@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `mod.rs` | accepts requests |
 //! | `send.rs` | writes a batch, as a script call and plain commands |
+//! | `batching.rs` | which requests wait for others, to share a write |
 //! | `window.rs` | how many batches may be in flight |
 //! | `scripted_cells.rs` | the locks that go straight to the script |
 //! | `serve.rs` | the driver's loop: reads replies, sends the queue, and notices silence |
@@ -20,6 +21,7 @@
 //! | `votes.rs` | holds a vote back for replicas, or after a fail-over |
 
 mod abandoned;
+mod batching;
 mod call;
 mod machine;
 mod replies;
@@ -148,13 +150,15 @@ impl Pipeline {
             responder,
         };
         // A release that hands the lock to a local waiter is queued, so that it shares a batch with that waiter's acquire.
-        if state.is_idle() && !request.hands_lock_over() {
-            self.send(&mut state, vec![request], false);
-        } else {
-            state.enqueue(request);
-            if state.queue.len() >= EARLY_BATCH_SIZE && state.in_flight.is_empty() && state.may_send() {
-                self.send_queued(&mut state);
-            }
+        let is_deferred = state.batching.defers(request.request()) || request.hands_lock_over();
+        if !is_deferred && state.is_idle() {
+            return self.send(&mut state, vec![request], false);
+        }
+        state.enqueue(request);
+        let is_urgent = !is_deferred && state.batching.is_by_choice();
+        let is_full_enough = state.queue.len() >= EARLY_BATCH_SIZE && state.in_flight.is_empty();
+        if (is_urgent && state.has_room_for_single()) || (is_full_enough && state.may_send()) {
+            self.send_queued(&mut state);
         }
     }
 
@@ -293,7 +297,9 @@ impl Drop for Batch<'_> {
             self.0.send_queued(&mut state);
         }
         // One caller's batch is no sign that other tasks are about to send.
-        state.is_batching = !state.queue.is_empty();
+        if state.queue.is_empty() {
+            state.batching.last_size = 1;
+        }
     }
 }
 

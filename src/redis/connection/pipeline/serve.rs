@@ -65,6 +65,7 @@ impl Pipeline {
         if !state.driver.will_wake(cx.waker()) {
             state.driver = cx.waker().clone();
         }
+        state.batching.driver_thread = Some(std::thread::current().id());
         if !state.needless.is_empty() {
             let needless = std::mem::take(&mut state.needless);
             drop(state);
