@@ -253,7 +253,7 @@ fn commands(mut bytes: &[u8]) -> Vec<Words> {
     let mut commands = Vec::new();
     while let Ok(Some((Value::List(words), length))) = resp::decode(bytes) {
         let texts = words.into_iter().filter_map(|word| match word {
-            Value::Text(text) => Some(text),
+            Value::Text(text) => Some(text.into_vec()),
             _ => None,
         });
         commands.push(texts.collect());

@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn clock_offset_uses_midpoint() {
         let sent = SystemTime::UNIX_EPOCH + Duration::from_secs(100);
-        let text = |text: &str| Value::Text(text.into());
+        let text = |text: &str| Value::Text(text.as_bytes().into());
         let time = Value::List(vec![text("101"), text("5000")]);
         let clock = read_clock(&time, sent, Duration::from_millis(10)).unwrap();
         assert_eq!((clock.ahead, clock.uncertainty), (1_000_000, 5_001));
@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn parses_delays_and_subscribers() {
-        let text = |text: &str| Value::Text(text.into());
+        let text = |text: &str| Value::Text(text.as_bytes().into());
         let event = Value::List(vec![
             text("aof-write"),
             Value::Integer(1),

@@ -112,10 +112,10 @@ impl AttemptFailure {
     }
 
     /// Returns a failure that no round of acquires has shown, for example one that happened while the rest of a multi-lock was acquired.
-    pub(crate) fn after(kind: FailureKind, votes: &Votes) -> AttemptFailure {
+    pub(crate) fn after(kind: FailureKind, votes: Votes) -> AttemptFailure {
         AttemptFailure {
             kind,
-            votes: votes.clone(),
+            votes,
             began: Instant::now(),
             round_trip: Duration::ZERO,
             parked_for: Duration::ZERO,
@@ -126,8 +126,8 @@ impl AttemptFailure {
     /// Converts the error of a renewal that an acquire depended on. `granted` are the votes with which the lease was acquired.
     pub(crate) fn of_renewal(error: ExtendError, granted: &Votes) -> AttemptFailure {
         match error {
-            ExtendError::NoQuorum { votes } => AttemptFailure::after(FailureKind::NoQuorum, &votes),
-            _ => AttemptFailure::after(FailureKind::TooLate, granted),
+            ExtendError::NoQuorum { votes } => AttemptFailure::after(FailureKind::NoQuorum, votes),
+            _ => AttemptFailure::after(FailureKind::TooLate, granted.clone()),
         }
     }
 

@@ -6,6 +6,8 @@
 //! granted less and reached at least the token while it held the attempt's key. Any later quorum contains a certified node, and
 //! therefore yields a larger token.
 
+use smallvec::{SmallVec, smallvec};
+
 use super::quorum::Lists;
 use super::token::FencingToken;
 
@@ -39,7 +41,7 @@ pub(crate) enum CertifyStep {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Certification {
     lists: Lists,
-    seen: Vec<Seen>,
+    seen: SmallVec<[Seen; 5]>,
     /// The candidate token. `None` until a quorum has granted the lock.
     token: Option<FencingToken>,
 }
@@ -48,7 +50,7 @@ impl Certification {
     pub(crate) fn new(lists: Lists) -> Self {
         Certification {
             lists,
-            seen: vec![Seen::Nothing; lists.nodes()],
+            seen: smallvec![Seen::Nothing; lists.nodes()],
             token: None,
         }
     }

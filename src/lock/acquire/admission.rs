@@ -73,7 +73,7 @@ impl Acquire {
             Shed::Overload => FailureKind::Shed,
             Shed::Outage => FailureKind::NoQuorum,
         };
-        AttemptFailure::after(kind, &Votes::of_lists(votes.collect(), nodes.lists()))
+        AttemptFailure::after(kind, Votes::of_lists(votes.collect(), nodes.lists()))
     }
 
     /// Returns how an attempt would fail on this node, as far as that is known without a request.

@@ -169,7 +169,7 @@ impl Acquire {
 
 /// Returns the failure of an attempt that meets this lease.
 fn held_by(lease: &Lease) -> AttemptFailure {
-    let mut failure = AttemptFailure::after(FailureKind::Held, lease.votes());
+    let mut failure = AttemptFailure::after(FailureKind::Held, lease.votes().clone());
     for (node, vote) in lease.votes().iter().enumerate() {
         if vote.vote() == Some(Vote::Yes) {
             let refusal = Reply::Held {

@@ -341,7 +341,7 @@ pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -
         .position(|lease| is_over || !lease.borrow().is_held())?;
     Some((
         late,
-        AttemptFailure::after(FailureKind::TooLate, leases[late].borrow().votes()),
+        AttemptFailure::after(FailureKind::TooLate, leases[late].borrow().votes().clone()),
     ))
 }
 

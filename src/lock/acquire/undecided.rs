@@ -75,7 +75,7 @@ impl Acquire {
         let elapsed = self.retry.deadline.overtime_used();
         let groups_until = began + late_after(self.round_trip(split.round_trip)) + elapsed;
         let agreed = self.read_until_agreed(split, groups_until).await;
-        let content = agreed.map_err(|votes| AttemptFailure::after(FailureKind::Held, &votes))?;
+        let content = agreed.map_err(|votes| AttemptFailure::after(FailureKind::Held, votes))?;
         if content == Content::Nothing {
             let backoff = backoff(split.round_trip, elapsed, fastrand::f64());
             sleep_until(&self.context.runtime, began + backoff).await;

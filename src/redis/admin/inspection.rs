@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     fn text(text: &str) -> Value {
-        Value::Text(text.into())
+        Value::Text(text.as_bytes().into())
     }
 
     #[test]

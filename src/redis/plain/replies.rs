@@ -71,8 +71,10 @@ pub(crate) fn judge<'a>(
         let keys = values.as_mut().and_then(|values| values.split_off(..1 + counts));
         results.push(match set {
             Value::Nil | Value::Error(_) => PlainResult::NotSet,
-            Value::Text(status) if status == b"OK" => grant(&item, target, node.as_ref(), keys, cell)
-                .map_or(PlainResult::Void, PlainResult::Granted),
+            Value::Text(status) if status.as_slice() == b"OK" => {
+                grant(&item, target, node.as_ref(), keys, cell)
+                    .map_or(PlainResult::Void, PlainResult::Granted)
+            }
             _ => return Err(malformed()),
         });
     }
@@ -125,7 +127,7 @@ fn grant(
         return None;
     };
     // If the key was deleted before the cell moved, another attempt may have certified the same token (F1).
-    let is_still_ours = owner == commands::owner(item, target);
+    let is_still_ours = owner.as_slice() == commands::owner(item, target);
     let is_current_view = node.view.is_none_or(|view| view == item.request.view.id.0);
     let has_evicted = may_have_evicted(item, node.evictions);
     let is_in_time = (item.earliest(target)..=item.latest).contains(&node.time);

@@ -3,6 +3,7 @@
 //! A command is an array of bulk strings, called *words* here. The decoder is strict, and limits the size, the number
 //! of entries and the nesting of a reply, so that a faulty server cannot exhaust the client's memory or stack.
 
+use smallvec::SmallVec;
 use tokio_util::bytes::BytesMut;
 
 use super::fault;
@@ -27,8 +28,8 @@ pub enum Value {
     Nil,
     /// A number.
     Integer(i64),
-    /// A status or a string.
-    Text(Vec<u8>),
+    /// A status or a string. An owner token needs no allocation.
+    Text(SmallVec<[u8; 36]>),
     /// An error's text.
     Error(String),
     /// A list.
@@ -237,7 +238,7 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Invalid("a reply of too many entries"));
         }
         match self.bytes.get(self.position).ok_or(DecodeError::Incomplete)? {
-            b'+' => Ok(Value::Text(self.line()?.to_vec())),
+            b'+' => Ok(Value::Text(SmallVec::from_slice(self.line()?))),
             b'-' => Ok(Value::Error(String::from_utf8_lossy(self.line()?).into_owned())),
             b':' => Ok(Value::Integer(self.number()?)),
             b'$' => match self.length(MAX_STRING_BYTES)? {
@@ -288,7 +289,7 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Invalid("a string of another length than announced"));
         }
         self.position += length + 2;
-        Ok(Value::Text(text[..length].to_vec()))
+        Ok(Value::Text(SmallVec::from_slice(&text[..length])))
     }
 
     /// Consumes a line that has a number.
@@ -344,7 +345,7 @@ mod tests {
     }
 
     fn text(text: &str) -> Value {
-        Value::Text(text.into())
+        Value::Text(text.as_bytes().into())
     }
 
     #[test]

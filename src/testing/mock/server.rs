@@ -113,9 +113,9 @@ pub fn value(answer: Resp) -> Value {
     match answer {
         Resp::Nil => Value::Nil,
         Resp::Integer(number) => Value::Integer(number),
-        Resp::Status(text) => Value::Text(text.into()),
+        Resp::Status(text) => Value::Text(text.as_bytes().into()),
         Resp::Error(error) => Value::Error(error.into()),
-        Resp::Bulk(bytes) => Value::Text(bytes.to_vec()),
+        Resp::Bulk(bytes) => Value::Text(bytes[..].into()),
         Resp::Array(items) => Value::List(items.into_iter().map(value).collect()),
     }
 }

@@ -56,7 +56,7 @@ async fn serve(
             other => vec![other],
         };
         match &parts[..] {
-            [Value::Text(kind), channel, Value::Text(text)] if kind == b"message" => {
+            [Value::Text(kind), channel, Value::Text(text)] if kind.as_slice() == b"message" => {
                 let _ = messages.send(Message {
                     channel: channel.as_str().unwrap_or_default().into(),
                     value: text.as_slice().into(),
