@@ -1,4 +1,4 @@
-//! The chart: the rate and the waiting time under each contended load, side by side.
+//! The chart: the rate and the waiting time under the main contended loads, side by side.
 
 use std::path::Path;
 
@@ -17,9 +17,11 @@ const PANELS: [(&str, Figure, i32); 2] = [
     ("wait in ms, 99th percentile; less is better", P99, 520),
 ];
 const LONGEST_BAR: f64 = 230.0;
-const BAR_HEIGHT: i32 = 16;
-const LOAD_HEIGHT: i32 = 64;
+const BAR_HEIGHT: i32 = 20;
+const LOAD_HEIGHT: i32 = 78;
 const TOP: i32 = 42;
+/// The canvas has room for this many loads. The page's table has all.
+const ROWS: i32 = 5;
 
 pub(crate) fn draw(folder: &Path, contenders: &[ContenderKind], all: &[Series]) -> Drawn {
     std::fs::create_dir_all(folder)?;
@@ -31,7 +33,7 @@ pub(crate) fn draw(folder: &Path, contenders: &[ContenderKind], all: &[Series]) 
         write(&area, heading, (left, TOP - 18))?;
     }
     let is_measured = |load: &Load| all.iter().any(|series| series.load == *load);
-    for (place, load) in (0..).zip(CONTENDED.into_iter().filter(is_measured)) {
+    for (place, load) in (0..ROWS).zip(CONTENDED.into_iter().filter(is_measured)) {
         let top = TOP + place * LOAD_HEIGHT;
         write(&area, &load.to_string(), (15, top + 3 * BAR_HEIGHT / 2))?;
         for (_, figure, left) in PANELS {
