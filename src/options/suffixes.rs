@@ -1,6 +1,6 @@
 //! The suffixes of the auxiliary keys that quorlock stores beside locks. A lock's key must not end in one of them.
 
-/// Suffix of a lock's fencing counter. `src/redis/scripts/modules/counter.lua` has the same text.
+/// Suffix of a lock's fencing counter. `counter.lua` and `raise.lua` in `src/redis/scripts/modules/` have the same text.
 pub(crate) const COUNTER_SUFFIX: &str = "#fence";
 /// Follows the key prefix to name a node's table of fencing counters. It contains the table's format number, and ends in `#views`,
 /// which older versions reserve. `src/redis/scripts/modules/counter.lua` has the same text.

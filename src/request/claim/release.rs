@@ -67,8 +67,19 @@ impl Release {
             // Boxed, so that this rare case does not make every release's future larger.
             HoldVerdict::Unclear | HoldVerdict::Pending => (Box::pin(follow_redirection(round)).await, None),
         };
+        // Nodes that are down may have decided the outcome before the others' deletions have left.
+        if outcome != ReleaseOutcome::Released {
+            self.flush();
+        }
         self.finish();
         ReleaseResult { outcome, denial }
+    }
+
+    /// Writes the deletions that wait for a batch, because the process may exit before its runtime runs again (T2).
+    fn flush(&self) {
+        if self.round.outstanding.request().may_wait_for_batch && can_enter_runtime() {
+            self.round.nodes().iter().for_each(|node| drop(node.batch()));
+        }
     }
 
     /// Judges the answers so far, and arranges for the others to be judged when they arrive.
@@ -83,9 +94,8 @@ impl Release {
 impl Drop for Release {
     /// Does something only if the release was cancelled.
     fn drop(&mut self) {
-        // The process may exit before its runtime runs again. The end of a batch writes what is queued (T2).
-        if self.key.is_some() && self.round.outstanding.request().may_wait_for_batch && can_enter_runtime() {
-            self.round.nodes().iter().for_each(|node| drop(node.batch()));
+        if self.key.is_some() {
+            self.flush();
         }
         self.finish();
     }

@@ -97,6 +97,17 @@ fn a_cancelled_release_is_sent_at_once() {
 }
 
 #[test]
+fn a_release_is_sent_although_its_runtime_ends_first() {
+    let mut program = Program::start();
+    let mut release = pin!(program.lock("job").release());
+    program
+        .runtime
+        .block_on(async { assert!(release.as_mut().now_or_never().is_none()) });
+    program.runtime = Builder::new_current_thread().build().unwrap();
+    program.assert_freed();
+}
+
+#[test]
 fn a_cancelled_acquire_is_undone_at_once() {
     let program = Program::start();
     let _earlier = program.lock("earlier");

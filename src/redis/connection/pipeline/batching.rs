@@ -1,13 +1,16 @@
 //! Decides whether a request waits for other tasks' requests, although the connection could take it at once (T2).
 
 use std::thread::{self, ThreadId};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::window::MIN_BATCHES;
 use crate::node::OwnerToken;
 use crate::request::Request;
 
-/// After this many locks in a row without an overlap, the client has only one caller, for whom a wait is pure loss.
-const LONE_LOCKS: u8 = 8;
+/// How long after two locks have overlapped the client counts as busy. In a quieter client, a request would wait for nothing.
+const BUSY_FOR: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct Batching {
@@ -17,30 +20,33 @@ pub(super) struct Batching {
     pub(super) driver_thread: Option<ThreadId>,
     /// The owner of the latest acquire, until its release.
     latest_owner: Option<OwnerToken>,
-    /// Counts down from `LONE_LOCKS` after two locks have overlapped.
-    locks_left: u8,
+    busy_until: Option<Instant>,
+    has_deferred: bool,
 }
 
 impl Batching {
     /// Takes note of a new request, and returns whether the request waits.
-    pub(super) fn defers(&mut self, request: &Request) -> bool {
-        if request.deletion().is_some() {
-            self.latest_owner.take_if(|owner| Some(*owner) == request.owner());
-        } else if request.may_wait_for_batch {
-            self.locks_left = match self.latest_owner {
-                Some(_) => LONE_LOCKS,
-                None => self.locks_left.saturating_sub(1),
-            };
-            self.latest_owner = request.owner();
+    pub(super) fn defers(&mut self, request: &Request, now: Instant) -> bool {
+        // Another client may be parked behind a release that hands over, and the lock would be idle meanwhile.
+        let is_deferred = request.may_wait_for_batch
+            && !request.hands_over()
+            && Some(now) < self.busy_until
+            && self.driver_thread == Some(thread::current().id());
+        self.has_deferred |= is_deferred;
+        if let Some(deletion) = request.deletion() {
+            self.latest_owner.take_if(|owner| *owner == deletion.owner);
+        } else if let Some(acquire) = request.acquire().filter(|_| request.may_wait_for_batch) {
+            let earlier = self.latest_owner.replace(acquire.owner);
+            if earlier.is_some_and(|owner| owner != acquire.owner) {
+                self.busy_until = Some(now + BUSY_FOR);
+            }
         }
-        request.may_wait_for_batch
-            && self.locks_left > 0
-            && self.driver_thread == Some(thread::current().id())
+        is_deferred
     }
 
-    /// Returns whether batches form only because requests are deferred. Other requests must then not wait for the next batch.
+    /// Returns whether batches may form only because requests are deferred. Other requests must then not wait for the next batch.
     pub(super) fn is_by_choice(&self) -> bool {
         // More requests than this would fill the connection's window, and form a batch behind it.
-        self.locks_left > 0 && self.last_size <= MIN_BATCHES + 1
+        self.has_deferred && self.last_size <= MIN_BATCHES + 1
     }
 }

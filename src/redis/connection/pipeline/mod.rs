@@ -32,6 +32,7 @@ mod state;
 pub(crate) mod votes;
 mod window;
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
@@ -48,6 +49,7 @@ use crate::redis::scripts::Script;
 use crate::redis::scripts::lock::Parking;
 use crate::redis::scripts::table::TableAccess;
 use crate::redis::wire::resp::Value;
+use crate::request::cleanup::can_enter_runtime;
 use crate::request::{Acquire, Load, Operation, Responder};
 use crate::sys::changes::ChangeCount;
 use crate::sys::metrics::NodeMeter;
@@ -150,16 +152,38 @@ impl Pipeline {
             responder,
         };
         // A release that hands the lock to a local waiter is queued, so that it shares a batch with that waiter's acquire.
-        let is_deferred = state.batching.defers(request.request()) || request.hands_lock_over();
+        let is_deferred =
+            state.batching.defers(request.request(), request.responder.made) || request.hands_lock_over();
         if !is_deferred && state.is_idle() {
             return self.send(&mut state, vec![request], false);
         }
         state.enqueue(request);
-        let is_urgent = !is_deferred && state.batching.is_by_choice();
+        let is_urgent = !is_deferred
+            && state.batching.is_by_choice()
+            && state.has_room_for_single()
+            && !state.queue.iter().any(PendingRequest::hands_lock_over);
         let is_full_enough = state.queue.len() >= EARLY_BATCH_SIZE && state.in_flight.is_empty();
-        if (is_urgent && state.has_room_for_single()) || (is_full_enough && state.may_send()) {
+        if is_urgent || (is_full_enough && state.may_send()) {
             self.send_queued(&mut state);
         }
+    }
+
+    /// Writes the queued deletions of a connection that ends with its runtime. A release may have been waiting for a batch.
+    pub(crate) fn flush_deletions(&self) {
+        let mut state = self.state();
+        if !can_enter_runtime() || !state.batching.is_by_choice() {
+            return;
+        }
+        // An acquire would leave a key that nobody deletes.
+        let (deletions, others): (VecDeque<_>, _) = state
+            .queue
+            .drain(..)
+            .partition(|pending| pending.request().deletion().is_some());
+        state.queue = deletions;
+        if state.link().is_some() {
+            self.send_queued(&mut state);
+        }
+        state.queue.extend(others);
     }
 
     fn parking(&self, state: &State, responder: &Responder) -> Parking {
