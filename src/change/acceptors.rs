@@ -222,7 +222,8 @@ impl Acceptors {
     pub(super) fn node(&self, address: &str) -> Result<&Arc<dyn Voter>, Fault> {
         let node = self.nodes.iter().find(|node| **node.name() == *address);
         node.ok_or_else(|| Fault::Disconnected {
-            reason: "unknown to this client: give it the URL, or let it follow changes (--follow-changes)"
+            reason: "unknown to this client: unless its servers were started from another set's snapshots, \
+                     give it the URL, or let it follow changes (--follow-changes)"
                 .into(),
         })
     }

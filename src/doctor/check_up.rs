@@ -140,7 +140,8 @@ impl RedlockBuilder {
                 .iter()
                 .map(|node| {
                     examined.remove(&node.name).unwrap_or(Err(Fault::Disconnected {
-                        reason: "unknown to this client: give it the URL, or let it follow changes (--follow-changes)".into(),
+                        reason: "unknown to this client: unless its servers were started from another set's snapshots, \
+                                 give it the URL, or let it follow changes (--follow-changes)".into(),
                     }))
                 })
                 .collect();

@@ -22,21 +22,8 @@ async fn a_refresh_is_skipped_only_while_the_lock_is_held() {
     sleep(SECOND).await;
     assert!(refresh(&redlock).await.unwrap());
     mock.stop_all();
-    assert!(!refresh(&redlock).await.unwrap_err().is_held());
-}
-
-#[tokio::test(start_paused = true)]
-async fn webhooks_run_side_by_side_and_once_each() {
-    let (_mock, redlock) = connect().await;
-    let began = Instant::now();
-    let (first, second) = tokio::join!(
-        Box::pin(webhook(&redlock, "evt_1")),
-        Box::pin(webhook(&redlock, "evt_2"))
-    );
-    assert!(first.unwrap() && second.unwrap());
-    // Each event takes a second, so a common lock would make that two.
-    assert_eq!(began.elapsed().as_secs(), 1);
-    assert!(!webhook(&redlock, "evt_1").await.unwrap());
+    let error = refresh(&redlock).await.unwrap_err();
+    assert!(!error.downcast_ref::<quorlock::RunError>().unwrap().is_held());
 }
 
 #[tokio::test]

@@ -25,12 +25,12 @@ async fn work_for(time: Duration) -> anyhow::Result<()> {
 async fn a_held_lock_is_skipped_and_an_outage_is_an_error() {
     let (mock, redlock) = mocked().await;
     let rival = mock.hold("sweep");
-    assert!(!sweep(&redlock).await.unwrap());
+    assert!(!sweep(&redlock, work_for(SECOND)).await.unwrap());
     drop(rival);
     sleep(SECOND).await;
-    assert!(sweep(&redlock).await.unwrap());
+    assert!(sweep(&redlock, work_for(SECOND)).await.unwrap());
     mock.stop_all();
-    assert!(sweep(&redlock).await.is_err());
+    assert!(sweep(&redlock, work_for(SECOND)).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,12 +63,43 @@ async fn work_outlasts_the_ttl_but_not_max_hold() {
 #[tokio::test(start_paused = true)]
 async fn a_cool_down_lasts_an_hour_despite_calls_in_between() {
     let (_mock, redlock) = mocked().await;
-    assert!(remind(&redlock, 7).await.unwrap());
+    assert!(remind(&redlock, 7, work_for(SECOND)).await.unwrap());
     sleep(59 * MINUTE).await;
-    assert!(!remind(&redlock, 7).await.unwrap());
-    assert!(remind(&redlock, 8).await.unwrap());
+    assert!(!remind(&redlock, 7, work_for(SECOND)).await.unwrap());
+    assert!(remind(&redlock, 8, work_for(SECOND)).await.unwrap());
     sleep(2 * MINUTE).await;
-    assert!(remind(&redlock, 7).await.unwrap());
+    assert!(remind(&redlock, 7, work_for(SECOND)).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cool_down_skips_at_once_during_slow_work() {
+    let (mock, redlock) = mocked().await;
+    let second = async {
+        sleep(SECOND).await;
+        let began = Instant::now();
+        assert!(!remind(&redlock, 7, work_for(SECOND)).await.unwrap());
+        assert!(began.elapsed() < SECOND);
+    };
+    let (first, ()) = tokio::join!(Box::pin(remind(&redlock, 7, work_for(MINUTE))), Box::pin(second));
+    assert!(first.unwrap());
+    mock.stop_all();
+    assert!(remind(&redlock, 8, work_for(SECOND)).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_work_returns_its_error_and_starts_no_cool_down() {
+    let (_mock, redlock) = mocked().await;
+    let failing = || async { Err(anyhow::anyhow!("declined")) };
+    assert_eq!(
+        sweep(&redlock, failing()).await.unwrap_err().to_string(),
+        "declined"
+    );
+    assert_eq!(
+        remind(&redlock, 7, failing()).await.unwrap_err().to_string(),
+        "declined"
+    );
+    sleep(SECOND).await;
+    assert!(remind(&redlock, 7, work_for(SECOND)).await.unwrap());
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,5 +147,5 @@ async fn old_and_new_processes_exclude_each_other() {
     assert!(server.command(&old_lock).await.unwrap().is_nil());
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     assert!(!server.command(&old_lock).await.unwrap().is_nil());
-    assert!(!sweep(&redlock).await.unwrap());
+    assert!(!sweep(&redlock, work_for(SECOND)).await.unwrap());
 }

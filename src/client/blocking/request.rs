@@ -81,6 +81,9 @@ impl LockRequest<One> {
 
     /// Runs `work` as [`run`](Self::run) does, unless another holder has the lock. Does not wait: returns `None` then.
     ///
+    /// **If the work returns a `Result`, use [`try_run_unless_held`](Self::try_run_unless_held).** Here the work's error would be inside
+    /// the `Option`, which the compiler lets you drop without a warning.
+    ///
     /// # Errors
     /// As [`run`](Self::run), except [`AcquireError::Held`].
     pub fn run_unless_held<T>(self, work: impl FnOnce(&Lease) -> T) -> Result<Option<T>, RunError> {
@@ -207,6 +210,9 @@ impl LockRequest<Several> {
     }
 
     /// Runs `work` as `run` does, unless another holder has one of the locks. Does not wait: returns `None` then.
+    ///
+    /// **If the work returns a `Result`, use [`try_run_unless_held`](Self::try_run_unless_held).** Here the work's error would be inside
+    /// the `Option`, which the compiler lets you drop without a warning.
     ///
     /// # Errors
     /// As `run`, except [`AcquireError::Held`].

@@ -241,3 +241,14 @@ async fn key_without_expiry_blocks_until_it_is_deleted() {
     tell(node, &["DEL", "quorlock:job"]).await;
     ends(urls, "run -n job -- true", 0).await;
 }
+
+#[tokio::test]
+async fn longer_window_announces_its_pause() {
+    let testbed = empty_nodes().await;
+    let urls = testbed.urls();
+    let said = ends(&urls, "window 3m", 0).await;
+    assert!(said.contains("the restart guard is now longer"), "{said}");
+    ends(&urls, "status", 69).await;
+    let said = ends(&urls, "window 30s --force", 0).await;
+    assert!(!said.contains("now longer"), "{said}");
+}

@@ -4,7 +4,7 @@ use quorlock::testbed::{Data, Testbed};
 
 use super::{SETTINGS, addresses, hand_over, hold, succeed};
 use crate::recipes::sh;
-use crate::support::{Running, finish, text};
+use crate::support::{Running, ends, finish, text};
 
 /// Returns the block of commands under the heading that begins with `title`. Nobody is asked.
 fn recipe(title: &str, urls: &[String]) -> String {
@@ -98,4 +98,47 @@ async fn a_pinned_set_is_upgraded_by_a_rolling_restart() {
     assert_eq!(running.end().await.0, Some(0));
     assert_eq!(succeed(&urls, &[]).await["set"]["pinned"], true);
     hand_over(lease, &urls).await;
+}
+
+#[tokio::test]
+async fn copies_of_servers_become_a_set_of_their_own() {
+    let testbed = Testbed::start(6).await.unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let urls = testbed.urls();
+    let (originals, copies) = urls.split_at(3);
+    ends(originals, "window --force 5s", 0).await;
+    succeed(originals, &["change", "--yes", "--pin"]).await;
+    let runs = async |nodes: &[String], job: &str| {
+        let line =
+            format!("quorlock run --follow-changes --wait 1m --once-for key --remember 1h {job} -- echo ran");
+        let output = finish(sh(nodes, &folder, &line)).await;
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        text(&output.stdout) == "ran\n"
+    };
+    assert!(runs(originals, "earlier").await);
+    for (original, copy) in testbed.nodes().iter().zip(&testbed.nodes()[3..]) {
+        common::tell(original, &["SAVE"]).await;
+        copy.kill().await.unwrap();
+        let data = copy.folder().join("data");
+        std::fs::remove_dir_all(&data).unwrap();
+        let mut cp = std::process::Command::new("cp");
+        cp.arg("-R").arg(original.folder().join("data")).arg(data);
+        assert!(cp.status().unwrap().success());
+        copy.restart(Data::Keep).await.unwrap();
+    }
+    let said = ends(copies, "run job -- true", 78).await;
+    let (cause, _) = said.split_once("--follow-changes").expect(&said);
+    assert!(cause.contains("another set's snapshots"), "{said}");
+
+    let output = finish(sh(copies, &folder, &recipe("Clone", &urls))).await;
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert!(runs(copies, "billing").await);
+    assert!(runs(originals, "billing").await);
+
+    // A restored set needs no old server, and knows which jobs are done.
+    for original in &testbed.nodes()[..3] {
+        original.kill().await.unwrap();
+    }
+    assert!(!runs(copies, "earlier").await);
+    assert!(runs(copies, "later").await);
 }

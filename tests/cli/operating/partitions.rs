@@ -113,7 +113,7 @@ async fn status_and_doctor_report_lost_metadata_slots() {
     let urls = [format!("{}&partitions=2", cluster.url())];
     assert_eq!(json(&urls, &["init", "--yes"]).await["outcome"], "declared");
     assert_eq!(
-        outcome(&urls, &["window", "40s"]).await,
+        outcome(&urls, &["window", "--quiet", "40s"]).await,
         (0, "the set's guard window is 40s\n".to_owned())
     );
     // Each partition keeps two of its slots.

@@ -287,3 +287,15 @@ async fn one_of_several_readers_is_broken_by_its_owner() {
     printed(&["release", kept.trim()]).await;
     printed(&["run", "-n", "nightly", "--", "true"]).await;
 }
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn empty_list_of_locks_names_its_prefix_on_a_terminal() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let command = [env!("CARGO_BIN_EXE_quorlock"), "locks", "--key-prefix", "shop:"];
+    let mut terminal = Terminal::start(&command, |command| {
+        command.env("QUORLOCK_NODES", testbed.urls().join(","));
+    });
+    terminal.shows("no locks under the key prefix 'shop:'").await;
+    assert!(terminal.end().await.0.success());
+}

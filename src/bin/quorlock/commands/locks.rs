@@ -3,6 +3,7 @@
 //! `--holders` prints a count for each client instead. `--leaked` lists only keys that need an operator's attention.
 
 use std::collections::BTreeMap;
+use std::io::{IsTerminal, stdout};
 
 use quorlock::{ClientId, Holder, Inspection, Leak, LockStatus, ScanProgress};
 use serde_json::{Value, json};
@@ -89,7 +90,14 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
         } else {
             "no locks"
         };
-        out::print(report, || Value::Null, || format!("{what}\n"))?;
+        // Scripts may compare the bare answer.
+        let answer = if stdout().is_terminal() {
+            let prefix = &arguments.inspected.existing.key_prefix;
+            format!("{what} under the key prefix '{prefix}'\n")
+        } else {
+            format!("{what}\n")
+        };
+        out::print(report, || Value::Null, || answer)?;
     }
     Ok(exit::OK)
 }

@@ -16,6 +16,7 @@ use crate::args::Window;
 use crate::connect::locking::LIBRARY_DEFAULT_GUARD_WINDOW;
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
+use crate::output::event::{Event, EventLevel};
 use crate::output::format::millis;
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{out, scanning};
@@ -46,6 +47,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         None => nodes::REPORT_CONNECT_GRACE,
     };
     let redlock = nodes::connect_to_all(existing, None, grace).await?;
+    let previous = redlock.guard_window().unwrap_or(LIBRARY_DEFAULT_GUARD_WINDOW);
     let stored = match arguments.window {
         Some(window) if arguments.force => redlock.force_guard_window(window).await,
         Some(window) => redlock.set_guard_window(window).await,
@@ -77,8 +79,26 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         clients.retain(|_, client_window| *client_window != agreed);
     }
     stored.map_err(|error| failure(&error, &clients))?;
+    if let Some(window) = arguments.window
+        && window > previous
+        && !report.is_json()
+    {
+        announce_pause(window, report);
+    }
     out::print(report, || document(window, &clients), || text(window, &clients))?;
     Ok(exit::OK)
+}
+
+/// A longer window also applies to past restarts, so it can stop a node that already grants locks.
+fn announce_pause(window: Duration, report: &Report) {
+    let window = format_duration(window);
+    report.event(&Event::Log {
+        weight: EventLevel::Warning,
+        text: &format!(
+            "the restart guard is now longer: a node that was found new or restarted within about the last {window} grants no locks \
+             for the rest of that time. `quorlock status` shows any pause"
+        ),
+    });
 }
 
 fn failure(error: &WindowError, clients: &ClientWindows) -> Failure {

@@ -172,6 +172,9 @@ impl LockRequest<One> {
     /// Runs `work` as [`run`](Self::run) does, unless another holder has the lock. Does not wait: returns `None` then. An outage is an
     /// error, and never `None`.
     ///
+    /// **If the work returns a `Result`, use [`try_run_unless_held`](Self::try_run_unless_held).** Here the work's error would be inside
+    /// the `Option`, which the compiler lets you drop without a warning.
+    ///
     /// ```no_run
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
     /// if redlock.lock("sweep").run_unless_held(async |_| println!("sweeping")).await?.is_none() {

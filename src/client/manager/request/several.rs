@@ -123,6 +123,9 @@ impl LockRequest<Several> {
     /// Runs `work` as `run` does, unless another holder has one of the locks. Does not wait: returns `None` then. An outage is an
     /// error, and never `None`.
     ///
+    /// **If the work returns a `Result`, use [`try_run_unless_held`](Self::try_run_unless_held).** Here the work's error would be inside
+    /// the `Option`, which the compiler lets you drop without a warning.
+    ///
     /// # Errors
     /// As `run`, except [`AcquireError::Held`].
     ///

@@ -96,8 +96,9 @@ impl fmt::Display for ListConflict {
             }
             Some(view) => write!(
                 f,
-                "the set is now {view}. The difference: {}. Configure this client with these nodes, or let it follow changes (follow_changes, \
-             --follow-changes)",
+                "the set is now {view}. The difference: {}. If this client's servers were started from another set's snapshots, \
+                 following would take that set's locks: see 'Clone or restore servers' in the manual. Otherwise the set has changed. \
+                 Configure this client with these nodes, or let it follow changes (follow_changes, --follow-changes)",
                 self.difference()
             ),
             None => write!(

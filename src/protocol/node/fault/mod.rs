@@ -71,7 +71,7 @@ pub enum Fault {
     /// still held, so it grants no locks until those have expired: see
     /// [`restart_guard`](crate::RedlockBuilder::restart_guard).
     #[error(
-        "was started, emptied or added to this list of nodes {} ago, so it may have forgotten locks: \
+        "was started, emptied or added to this list of nodes (a client first noticed that {} ago), so it may have forgotten locks: \
          the node grants no locks for another {} (restart guard)",
         seconds(*ago),
         seconds(*remaining)

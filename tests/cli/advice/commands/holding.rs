@@ -68,7 +68,13 @@ async fn corrected_options_run_the_command() {
             "ran\n"
         );
     }
-    says(urls, "run --no-restart-guard x -- true", 0, "Keep it on").await;
+    says(
+        urls,
+        "run --no-restart-guard x -- true",
+        0,
+        "Keep it on if the lock protects data",
+    )
+    .await;
     assert!(!says(urls, "run x -- true", 0, "").await.contains("guard"));
 
     acquire(urls, "--permits 2 pool").await;

@@ -35,7 +35,8 @@ pub(super) fn advice(way_out: WayOut) -> &'static str {
             "If the new nodes or their data are lost for good, `quorlock members undo --force` returns to the old nodes"
         }
         WayOut::AskAllNodes => {
-            "Some nodes of the set were not contacted: repeat the command with --follow-changes"
+            "Some nodes of the set were not contacted. If your servers were started from another set's snapshots, see \
+             'Clone or restore servers' in the manual. Otherwise repeat the command with --follow-changes"
         }
         _ => {
             "If the missing nodes or their data are lost for good, `quorlock members change --force --to URL,...` \
