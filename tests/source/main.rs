@@ -5,6 +5,7 @@ mod filters;
 mod log_targets;
 mod messages;
 mod mutants;
+mod pictures;
 mod purity;
 
 use std::path::Path;
