@@ -135,20 +135,24 @@ fn a_parked_request_is_withdrawn_at_once() {
         }
     });
     program.runtime.block_on(async {
-        let is_parked = async || {
-            tell(program.node(), &["EXISTS", "quorlock:job#parked#views"])
+        let until_parked = async || {
+            while tell(program.node(), &["EXISTS", "quorlock:job#parked#views"])
                 .await
                 .as_int()
-                == Some(1)
+                != Some(1)
+            {}
+            // The node has answered all earlier requests by then. Any request would wait behind two that are in flight.
+            program.redlock.inspect("other").await.unwrap();
         };
         loop {
             let acquire = program.redlock.lock("job").watchdog(true).forever().acquire();
             tokio::select! {
+                biased;
                 lease = acquire => {
                     sleep(Duration::from_millis(10)).await;
                     let _ = lease.unwrap().release().await;
                 }
-                () = async { while !is_parked().await {} } => return,
+                () = until_parked() => return,
             }
         }
     });
