@@ -141,20 +141,20 @@ fn a_parked_request_is_withdrawn_at_once() {
                 .as_int()
                 != Some(1)
             {}
-            // The node has answered all earlier requests by then. Any request would wait behind two that are in flight.
-            program.redlock.inspect("other").await.unwrap();
         };
-        loop {
-            let acquire = program.redlock.lock("job").watchdog(true).forever().acquire();
+        let parked = loop {
+            let mut acquire = Box::pin(program.redlock.lock("job").watchdog(true).forever().acquire());
             tokio::select! {
-                biased;
-                lease = acquire => {
+                lease = &mut acquire => {
                     sleep(Duration::from_millis(10)).await;
                     let _ = lease.unwrap().release().await;
                 }
-                () = until_parked() => return,
+                () = until_parked() => break acquire,
             }
-        }
+        };
+        // Any request would wait behind two that are in flight, so let the node answer the earlier ones.
+        program.redlock.inspect("other").await.unwrap();
+        drop(parked);
     });
     // A grant to the stopped program would block the rival for the whole TTL.
     program.outside.block_on(async {
