@@ -294,7 +294,10 @@ async fn empty_list_of_locks_names_its_prefix_on_a_terminal() {
     let testbed = Testbed::start(1).await.unwrap();
     let command = [env!("CARGO_BIN_EXE_quorlock"), "locks", "--key-prefix", "shop:"];
     let mut terminal = Terminal::start(&command, |command| {
-        command.env("QUORLOCK_NODES", testbed.urls().join(","));
+        command.env(
+            "QUORLOCK_NODES",
+            format!("{}?restart_guard=off", testbed.urls()[0]),
+        );
     });
     terminal.shows("no locks under the key prefix 'shop:'").await;
     assert!(terminal.end().await.0.success());
