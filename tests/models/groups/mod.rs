@@ -92,8 +92,8 @@ fn weaker_rules_for_tokens_fail() {
         "local raised",
     );
     let uncounted = (
-        "count(request, request.operation == 'a')",
-        "count(request, not request.is_shared)",
+        "is_grant = request.operation == 'a'",
+        "is_grant = not request.is_shared",
     );
     for (shares, edit, rule) in [
         (["r", WRITER], None, NoCertification),
