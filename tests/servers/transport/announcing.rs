@@ -48,6 +48,11 @@ async fn stops_asking(testbed: &Testbed) {
         })
         .await;
     }
+    requests_end(testbed).await;
+}
+
+/// Waits until the nodes have executed the attempts that are on their way, and no others follow.
+async fn requests_end(testbed: &Testbed) {
     eventually("the waiter stops asking", async || {
         let before = asked(testbed).await;
         sleep(5 * MOMENT).await;
@@ -150,10 +155,16 @@ async fn stopped_waiters_do_not_block_others() {
     for _ in 0..20 {
         frozen.push(Box::pin(connect(&testbed).await.lock("job").forever().acquire()));
     }
+    let all_wait = async {
+        all_listen(&testbed, 20).await;
+        stops_asking(&testbed).await;
+    };
     tokio::select! {
         (outcome, ..) = select_all(&mut frozen) => panic!("a wait has ended: {outcome:?}"),
-        () = all_listen(&testbed, 20) => {}
+        () = all_wait => {}
     }
+    // An attempt that reached the nodes after the release would turn its frozen waiter into a frozen holder.
+    requests_end(&testbed).await;
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     let live = vec![holder, connect(&testbed).await, connect(&testbed).await];
     contend(live, turns()).await;

@@ -37,7 +37,9 @@ impl LockRequest<One> {
     /// # Cancel safety
     /// Cancel safe at any point: keys that were set on nodes are deleted in the background.
     ///
-    /// A future that is kept but not polled, as after `select!` on `&mut future`, is passed over until it is polled again.
+    /// A future that is kept but not polled, as after `select!` on `&mut future`, is passed over until it is polled again. But an
+    /// attempt that it has already sent may still be granted. That grant blocks the lock until the future is polled or dropped, for a
+    /// TTL at most.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
         let started = Instant::now();
         match self.scope() {
