@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::reads::{Reads, Source};
+use super::reads::{IfOverloaded, Reads, Source};
 use crate::node::{ClientId, ClientInfo, Holder, OwnerToken};
 use crate::protocol::quorum::quorum;
 use crate::request::context::Context;
@@ -146,7 +146,7 @@ impl Clients {
             context: &self.context,
             nodes,
             timeout: self.lookup_timeout(),
-            may_be_shed: true,
+            if_overloaded: IfOverloaded::Fail,
         };
         let mut answers = Reads::new(
             source,

@@ -72,15 +72,21 @@ pub(super) struct Source<'a> {
     pub(super) context: &'a Context,
     pub(super) nodes: &'a Nodes,
     pub(super) timeout: Duration,
-    /// Whether a repetition fails if it is not admitted in time (O4).
-    pub(super) may_be_shed: bool,
+    pub(super) if_overloaded: IfOverloaded,
+}
+
+/// What happens to a repeated read that is not admitted in time (O4).
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum IfOverloaded {
+    Fail,
+    Wait,
 }
 
 impl Source<'_> {
     /// Returns the time that the read has left of its `limit`. A caller with a time limit waits for half of that time at most.
     async fn admit_repetition(self, limit: Duration) -> Result<Duration, Fault> {
         let admitting = await_admission(self.context);
-        if !self.may_be_shed {
+        if self.if_overloaded == IfOverloaded::Wait {
             admitting.await;
             return Ok(limit);
         }

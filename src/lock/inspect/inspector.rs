@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, FutureExt, join_all};
 
 use super::inspection::{Inspection, NodeInspection};
 use crate::lock::holders::Clients;
-use crate::lock::reads::{self, Reads, Source};
+use crate::lock::reads::{self, IfOverloaded, Reads, Source};
 use crate::node::inspection::StoredQueue;
 use crate::node::inspection::WaiterKind;
 use crate::node::votes::{NodeVote, Votes};
@@ -51,7 +51,7 @@ impl Inspector {
         let members = 0..self.nodes.members().len();
         let read = |node| self.read_once(node, keys.clone()).boxed();
         let source = Source {
-            may_be_shed: true,
+            if_overloaded: IfOverloaded::Fail,
             ..self.source()
         };
         let mut reads = Reads::new(
@@ -203,13 +203,13 @@ impl Inspector {
         key: &'a Arc<str>,
         guard: Option<Duration>,
         is_trusted: fn(&KeyValue) -> bool,
-        may_be_shed: bool,
+        if_overloaded: IfOverloaded,
     ) -> Reads<'a, Vec<KeyState>> {
         let read = move |node| self.read_unless_lost(node, key, guard, is_trusted).boxed();
         // Both requests are repeated together, because the check vouches only for a read of the same incarnation.
         let source = Source {
             timeout: 2 * self.context.read_timeout,
-            may_be_shed,
+            if_overloaded,
             ..self.source()
         };
         Reads::new(
@@ -225,7 +225,7 @@ impl Inspector {
             context: &self.context,
             nodes: &self.nodes,
             timeout: self.context.read_timeout,
-            may_be_shed: false,
+            if_overloaded: IfOverloaded::Wait,
         }
     }
 

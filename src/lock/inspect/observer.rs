@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
-use crate::lock::reads::{self, Reads};
+use crate::lock::reads::{self, IfOverloaded, Reads};
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Fault, Holder, KeyState, KeyValue, LockEvent, OwnerToken};
 use crate::options::{MAX_TTL, TERM_SUFFIX};
@@ -125,9 +125,9 @@ impl Observer {
             // regardless, or a steady stream of messages could keep a stale state published.
             let is_fresh = published.is_some_and(|at| at.elapsed() < 2 * MAX_READ_INTERVAL);
             let read = if is_fresh {
-                self.read_unless(&changes, false).await
+                self.read_unless(&changes, IfOverloaded::Wait).await
             } else {
-                Some(self.read(false).await)
+                Some(self.read(IfOverloaded::Wait).await)
             };
             // Discard the result if the node set has changed during the read.
             let is_current = self.inspector.context.set.version() == self.inspector.nodes.version();
@@ -171,27 +171,27 @@ impl Observer {
     pub(crate) async fn admit_and_read(&self) -> ElectionState {
         match reads::admit(&self.inspector.context).await {
             // Boxed, so that the future of a waiting call is small.
-            Ok(()) => Box::pin(self.read(true)).await,
+            Ok(()) => Box::pin(self.read(IfOverloaded::Fail)).await,
             Err(_) => ElectionState::Unknown,
         }
     }
 
     /// Reads the state. Returns as soon as enough nodes have answered to determine it.
-    async fn read(&self, may_be_shed: bool) -> ElectionState {
-        self.read_unless(&Notify::new(), may_be_shed)
+    async fn read(&self, if_overloaded: IfOverloaded) -> ElectionState {
+        self.read_unless(&Notify::new(), if_overloaded)
             .await
             .unwrap_or(ElectionState::Unknown)
     }
 
     /// Like [`Self::read`], but returns `None` if a quorum has answered inconclusively and a pub/sub message then
     /// reports a change. Starting again is faster than waiting for the remaining nodes, which may be hung.
-    async fn read_unless(&self, changes: &Notify, may_be_shed: bool) -> Option<ElectionState> {
+    async fn read_unless(&self, changes: &Notify, if_overloaded: IfOverloaded) -> Option<ElectionState> {
         let nodes = self.inspector.nodes.members().len();
         // A leader's key counts on a restarted node, too, because the leader repairs its keys.
         let has_key = |value: &KeyValue| *value != KeyValue::Free;
         let mut reads = self
             .inspector
-            .read_each(&self.key, self.guard, has_key, may_be_shed);
+            .read_each(&self.key, self.guard, has_key, if_overloaded);
         while reads.pending() > 0 {
             let has_quorum = nodes - reads.pending() >= quorum(nodes);
             tokio::select! {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::inspector::{Inspector, shortest_ttl};
-use crate::lock::reads;
+use crate::lock::reads::{self, IfOverloaded};
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Fault, KeyState, KeyValue};
 use crate::options::WATCHERS_SUFFIX;
@@ -206,7 +206,9 @@ impl Reader {
         let mut reading = unanswered.clone();
         let was_subscribed = self.is_subscribed();
         // Not even a key is trusted: another client may have set it where a node has lost the holder's key.
-        let mut reads = self.inspector.read_each(&self.key, self.guard, |_| false, false);
+        let mut reads = self
+            .inspector
+            .read_each(&self.key, self.guard, |_| false, IfOverloaded::Wait);
         let mut due = Instant::now() + LONGEST_PAUSE;
         let mut poll_at = None;
         loop {
