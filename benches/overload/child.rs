@@ -8,24 +8,51 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::process::Command;
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::client::{Client, Library};
 use crate::common::Outcome;
 use crate::common::report::Report;
+use crate::common::stats::median;
 use crate::{arrivals, bursts, curve, leases, spike};
 
 /// The variable that holds a child's setting and measurement.
 const ORDER: &str = "QUORLOCK_BENCH_MEASUREMENT";
+/// On shared cores, single rounds can differ by half.
+const CAPACITY_ROUNDS: usize = 5;
 
 /// What the measurements on one set of nodes share.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Setting {
     pub(crate) urls: Vec<String>,
     pub(crate) quick: bool,
+    #[serde(skip)]
+    capacity: OnceCell<Option<f64>>,
 }
 
 impl Setting {
+    pub(crate) fn new(urls: Vec<String>, quick: bool) -> Setting {
+        Setting {
+            urls,
+            quick,
+            capacity: OnceCell::new(),
+        }
+    }
+
+    /// Returns the median capacity. It is measured once, so that all shares of it can be compared.
+    pub(crate) async fn capacity(&self, report: &mut Report) -> Option<f64> {
+        let measure = || async {
+            let mut rates = Vec::new();
+            for _ in 0..CAPACITY_ROUNDS {
+                rates.push(Measurement::Capacity.run::<f64>(self, report).await?);
+            }
+            eprintln!("capacities: {rates:.0?}");
+            Some(median(rates))
+        };
+        *self.capacity.get_or_init(measure).await
+    }
+
     /// Shortens a time in a quick run.
     pub(crate) fn time(&self, full: Duration) -> Duration {
         if self.quick { full / 25 } else { full }
@@ -42,7 +69,7 @@ impl Setting {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Measurement {
     Capacity,
-    Spike,
+    Spike { capacity: f64 },
     Burst { calls: u64 },
     Leases { are_dropped: bool },
     Steady { library: Library, rate: f64 },
@@ -76,7 +103,7 @@ impl Measurement {
 
     fn time_limit(self) -> Duration {
         match self {
-            Measurement::Spike => Duration::from_secs(50),
+            Measurement::Spike { .. } => Duration::from_secs(50),
             _ => Duration::from_secs(20),
         }
     }
@@ -95,7 +122,7 @@ pub(crate) async fn serve_if_child() -> Outcome {
     let client = Client::connect(library, &setting).await?;
     let figures = match measurement {
         Measurement::Capacity => json!(arrivals::capacity(&client, &setting).await?),
-        Measurement::Spike => json!(spike::measure(&client, &setting).await?),
+        Measurement::Spike { capacity } => json!(spike::measure(&client, &setting, capacity).await?),
         Measurement::Burst { calls } => json!(bursts::measure(&client, calls).await),
         Measurement::Leases { are_dropped } => json!(leases::measure(&client, &setting, are_dropped).await?),
         Measurement::Steady { rate, .. } => json!(curve::measure(&client, &setting, rate).await?),

@@ -26,7 +26,7 @@ pub(crate) async fn measure(client: &Arc<Client>, setting: &Setting, rate: f64) 
 }
 
 pub(crate) async fn add_table(setting: &Setting, charts: Option<&Path>, report: &mut Report) -> Outcome {
-    let Some(capacity) = Measurement::Capacity.run::<f64>(setting, report).await else {
+    let Some(capacity) = setting.capacity(report).await else {
         return Ok(());
     };
     let mut rows = Vec::new();

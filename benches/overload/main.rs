@@ -52,10 +52,7 @@ async fn main() -> Outcome {
                 .await?,
         );
     }
-    let setting = |testbed: &Testbed| Setting {
-        urls: testbed.urls(),
-        quick: arguments.quick,
-    };
+    let setting = |testbed: &Testbed| Setting::new(testbed.urls(), arguments.quick);
     let settings: Vec<_> = testbeds.iter().map(setting).collect();
     let mut report = Report::default();
     report.note("method", &describe(&testbeds[0], arguments.quick).await?);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::arrivals::{Sample, capacity, completion_rate, offer};
+use crate::arrivals::{Sample, completion_rate, offer};
 use crate::child::{Measurement, Setting};
 use crate::client::{Client, Failures};
 use crate::common::Outcome;
@@ -38,8 +38,7 @@ pub(crate) struct Figures {
     failures: Failures,
 }
 
-pub(crate) async fn measure(client: &Arc<Client>, setting: &Setting) -> Outcome<Figures> {
-    let capacity = capacity(client, setting).await?;
+pub(crate) async fn measure(client: &Arc<Client>, setting: &Setting, capacity: f64) -> Outcome<Figures> {
     let leases = try_join_all((0..OLDER_LEASES).map(|_| client.lease())).await?;
     let phase = |load: f64, time| offer(client, load * capacity, setting.time(time));
     phase(CALM_LOAD, BEFORE).await?;
@@ -63,7 +62,11 @@ pub(crate) async fn measure(client: &Arc<Client>, setting: &Setting) -> Outcome<
 pub(crate) async fn add_table(settings: &[Setting], report: &mut Report) {
     let mut rows = Vec::new();
     for setting in settings {
-        let Some(figures) = Measurement::Spike.run::<Figures>(setting, report).await else {
+        let Some(capacity) = setting.capacity(report).await else {
+            continue;
+        };
+        let spike = Measurement::Spike { capacity };
+        let Some(figures) = spike.run::<Figures>(setting, report).await else {
             continue;
         };
         if !figures.failures.is_empty() {
