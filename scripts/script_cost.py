@@ -156,6 +156,22 @@ def uncontended(node: Node, size: int) -> Iterator[tuple[str, float]]:
         yield operation.__name__ + (f", in a batch of {size}" if size > 1 else ", alone"), node.instructions() / REQUESTS
 
 
+def take(node: Node, key: str, owner: int) -> Reply:
+    """Acquires with plain commands (A10)."""
+    count = ["OVERFLOW", "SAT", "INCRBY", "u53", "459", "-" + "1" * 16, "INCRBY", "u53", "459", "1" * 16]
+    commands = [["SET", key, token(owner), "NX", "PX", "600000"], ["BITFIELD", TABLE, *count], ["MGET", RECORD, key, key + "#fence"]]
+    node.connection.send(*commands, ["TIME"])
+    granted, *_ = (node.connection.read() for _ in range(len(commands) + 1))
+    return granted
+
+
+def without_script(node: Node) -> tuple[str, float]:
+    node.instructions()
+    for owner in range(REQUESTS):
+        assert take(node, f"quorlock:plain-{owner}", owner) == b"OK"
+    return "acquire, alone, plain commands", node.instructions() / REQUESTS
+
+
 def free_lock(node: Node) -> tuple[str, float]:
     """A client that expects other waiters finds none (W10)."""
     node.instructions()
@@ -180,13 +196,6 @@ def contended(node: Node, is_plain: bool) -> tuple[str, float]:
     def wait(owner: int) -> Reply:
         return node.call([(key, acquire(owner) + b"e" + entry(owner))], "#fence", "#queue#views")[0]
 
-    def take(owner: int) -> Reply:
-        count = ["OVERFLOW", "SAT", "INCRBY", "u53", "459", "-" + "1" * 16, "INCRBY", "u53", "459", "1" * 16]
-        commands = [["SET", key, token(owner), "NX", "PX", "600000"], ["BITFIELD", TABLE, *count], ["MGET", RECORD, key, key + "#fence"]]
-        node.connection.send(*commands, ["TIME"])
-        granted, *_ = (node.connection.read() for _ in range(len(commands) + 1))
-        return granted
-
     inboxes = Connection(node.folder / "socket")
     for client in range(WAITERS + 1):
         inboxes.ask("SUBSCRIBE", f"quorlock:{client:010x}#client#free")
@@ -198,7 +207,7 @@ def contended(node: Node, is_plain: bool) -> tuple[str, float]:
         assert node.call([(key, release(holder) + leave)], "#queue#views") == [[GRANTED_OR_DONE, 990]]
         for _ in ("the woken waiter", "the next one", "the youngest"):
             inboxes.read()
-        assert take(holder + 1) == b"OK" if is_plain else isinstance(wait(holder + 1), int)
+        assert take(node, key, holder + 1) == b"OK" if is_plain else isinstance(wait(holder + 1), int)
         refusal = wait(holder + WAITERS + 1)
         assert isinstance(refusal, list) and refusal[:2] == [b"q", WAITERS - 1 + is_plain], refusal
     cost = node.instructions() / grants
@@ -229,7 +238,7 @@ def measure(script: str) -> dict[str, float]:
     with running(script) as node:
         node.connection.ask("SET", RECORD, STAMP + " " + "0" * 64)
         costs = dict([*uncontended(node, 1), *uncontended(node, BATCH), free_lock(node), contended(node, False), contended(node, True)])
-        return costs | dict(parked(node) if "#parked#views" in script else [])
+        return costs | dict(parked(node) if "#parked#views" in script else []) | dict([without_script(node)])
 
 
 def main() -> None:
