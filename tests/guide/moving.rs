@@ -103,6 +103,15 @@ async fn failed_work_returns_its_error_and_starts_no_cool_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn work_that_finds_another_lock_held_is_no_skipped_cool_down() {
+    let (_mock, redlock) = mocked().await;
+    let _mailer = redlock.lock("mailer").await.unwrap();
+    let work = async { redlock.lock("mailer").run(|_lease| work_for(SECOND)).await? };
+    let error = Box::pin(remind(&redlock, 7, work)).await.unwrap_err();
+    assert!(error.to_string().contains("mailer"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_long_min_hold_points_to_run_once() {
     let (_mock, redlock) = mocked().await;
     let request = || redlock.lock("reminder").min_hold(60 * MINUTE);
