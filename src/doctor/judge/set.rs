@@ -33,7 +33,7 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
         findings.push(Finding::warning(
             "restart_guard_off",
             "the restart guard is off: after a restart, a flush or a fail-over, a lock can have two holders",
-            "unless the servers are for development or tests, remove restart_guard=off from the URLs, and unset QUORLOCK_NO_RESTART_GUARD",
+            "if the locks protect data, remove restart_guard=off from the URLs, and unset QUORLOCK_NO_RESTART_GUARD",
         ));
     }
     // If a cluster has several partitions, report shared hosts only for the first partition that has any. The other partitions

@@ -247,8 +247,23 @@ async fn longer_window_announces_its_pause() {
     let testbed = empty_nodes().await;
     let urls = testbed.urls();
     let said = ends(&urls, "window 3m", 0).await;
-    assert!(said.contains("the restart guard is now longer"), "{said}");
+    assert!(
+        said.contains("this window also applies to past restarts"),
+        "{said}"
+    );
     ends(&urls, "status", 69).await;
     let said = ends(&urls, "window 30s --force", 0).await;
-    assert!(!said.contains("now longer"), "{said}");
+    assert!(!said.contains("shows any pause"), "{said}");
+}
+
+#[tokio::test]
+async fn first_stored_window_announces_its_pause_to_clients_with_a_shorter_one() {
+    let testbed = empty_nodes().await;
+    let urls = testbed.urls();
+    let short = Duration::from_secs(6);
+    let builder = Redlock::builder().urls(&urls).connect_timeout(PATIENCE);
+    let redlock = builder.ttl(short).guard_window(short).connect().await.unwrap();
+    redlock.ready().await.unwrap();
+    let said = ends(&urls, "window 30s", 0).await;
+    assert!(said.contains("shows any pause"), "{said}");
 }

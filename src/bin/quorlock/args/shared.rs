@@ -44,7 +44,7 @@ pub(crate) struct Nodes {
     #[arg(long, env = "QUORLOCK_FOLLOW_CHANGES")]
     pub(crate) follow_changes: bool,
     /// Use nodes that are new, restarted or emptied at once, although they may have forgotten locks that are still held. For
-    /// development and CI. The parameter restart_guard=off in the nodes' URLs does the same
+    /// development, CI, and locks that only save duplicate work. The parameter restart_guard=off in the nodes' URLs does the same
     #[arg(long, env = "QUORLOCK_NO_RESTART_GUARD")]
     pub(crate) no_restart_guard: bool,
     /// How long to wait until a quorum of nodes is connected. A longer --wait extends this time; a shorter one does not limit it

@@ -47,7 +47,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         None => nodes::REPORT_CONNECT_GRACE,
     };
     let redlock = nodes::connect_to_all(existing, None, grace).await?;
-    let previous = redlock.guard_window().unwrap_or(LIBRARY_DEFAULT_GUARD_WINDOW);
+    let stored_before = redlock.guard_window();
     let stored = match arguments.window {
         Some(window) if arguments.force => redlock.force_guard_window(window).await,
         Some(window) => redlock.set_guard_window(window).await,
@@ -72,6 +72,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
             "after the nodes restart, all clients may get no locks for {longest}: that is the TTL or guard window of {client}"
         );
     }
+    let previous = stored_before.unwrap_or_else(|| shortest_window(&clients));
     // List only the clients whose guard window differs from the one stored on the nodes. If none is stored, list all clients
     // unless they all use the same value.
     let agreed = window.or(clients.values().next().copied().flatten());
@@ -89,14 +90,20 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
     Ok(exit::OK)
 }
 
+/// Without a stored window, each client uses its own. A client that is not registered just now is assumed to use the default.
+fn shortest_window(clients: &ClientWindows) -> Duration {
+    let windows = clients.values().flatten().copied();
+    windows.fold(LIBRARY_DEFAULT_GUARD_WINDOW, Duration::min)
+}
+
 /// A longer window also applies to past restarts, so it can stop a node that already grants locks.
 fn announce_pause(window: Duration, report: &Report) {
     let window = format_duration(window);
     report.event(&Event::Log {
         weight: EventLevel::Warning,
         text: &format!(
-            "the restart guard is now longer: a node that was found new or restarted within about the last {window} grants no locks \
-             for the rest of that time. `quorlock status` shows any pause"
+            "this window also applies to past restarts: with the restart guard on, a node that was found new or restarted within \
+             about the last {window} may grant no locks for the rest of that time. `quorlock status` shows any pause"
         ),
     });
 }

@@ -35,7 +35,7 @@ use crate::redis::wire::{
 /// | `redis-sentinel://a:26379?sentinelServiceName=NAME&node=b:26379` | a [Sentinel group](crate::docs::deployments#a-sentinel-group); `rediss-sentinel://` for TLS |
 /// | `redis-cluster://a:6379?node=b:6379` | a [cluster](crate::docs::deployments#a-cluster), which is a whole set; `rediss-cluster://` for TLS |
 /// | `redis-cluster://a:6379?partitions=4` | the same, with the names spread over [partitions](crate::docs::deployments#partitions) |
-/// | `redis://localhost?restart_guard=off` | a disposable server, for development and tests: no [restart guard](crate::RedlockBuilder::restart_guard). Every form has this parameter; its other value is `on` |
+/// | `redis://localhost?restart_guard=off` | a server for tests, or for locks that only save duplicate work: no [restart guard](crate::RedlockBuilder::restart_guard). Every form has this parameter; its other value is `on` |
 ///
 /// Every form also accepts redis-rs's parameter `protocol` (`2`, `3`, `resp2` or `resp3`), which has no effect.
 /// Anything else is refused, such as an unknown scheme or parameter. `Debug` shows no credentials.
