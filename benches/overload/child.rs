@@ -42,7 +42,7 @@ impl Setting {
 
     /// Returns the median capacity. It is measured once, so that all shares of it can be compared.
     pub(crate) async fn capacity(&self, report: &mut Report) -> Option<f64> {
-        let measure = || async {
+        let measure = || async move {
             let mut rates = Vec::new();
             for _ in 0..CAPACITY_ROUNDS {
                 rates.push(Measurement::Capacity.run::<f64>(self, report).await?);
