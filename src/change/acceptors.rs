@@ -221,11 +221,7 @@ impl Acceptors {
     /// Returns the node at `address`. Fails if the proposer is not allowed to connect to it.
     pub(super) fn node(&self, address: &str) -> Result<&Arc<dyn Voter>, Fault> {
         let node = self.nodes.iter().find(|node| **node.name() == *address);
-        node.ok_or_else(|| Fault::Disconnected {
-            reason: "unknown to this client: unless its servers were started from another set's snapshots, \
-                     give it the URL, or let it follow changes (--follow-changes)"
-                .into(),
-        })
+        node.ok_or_else(Fault::unknown_node)
     }
 
     pub(super) async fn with_timeout<T>(

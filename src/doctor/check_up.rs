@@ -139,10 +139,9 @@ impl RedlockBuilder {
             servers = statuses
                 .iter()
                 .map(|node| {
-                    examined.remove(&node.name).unwrap_or(Err(Fault::Disconnected {
-                        reason: "unknown to this client: unless its servers were started from another set's snapshots, \
-                                 give it the URL, or let it follow changes (--follow-changes)".into(),
-                    }))
+                    examined
+                        .remove(&node.name)
+                        .unwrap_or_else(|| Err(Fault::unknown_node()))
                 })
                 .collect();
         }

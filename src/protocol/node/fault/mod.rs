@@ -274,6 +274,14 @@ impl Fault {
     /// Why a connection that has stopped replying is given up.
     pub(crate) const SILENT: &str = "no answer for too long";
 
+    /// The fault of a member of the set for which this client has no URL.
+    pub(crate) fn unknown_node() -> Fault {
+        Fault::disconnected(
+            "unknown to this client: unless its servers were started from another set's snapshots, \
+             give it the URL, or let it follow changes (--follow-changes)",
+        )
+    }
+
     pub(crate) fn disconnected(reason: impl Into<Arc<str>>) -> Fault {
         Fault::Disconnected {
             reason: reason.into(),
