@@ -45,7 +45,7 @@ impl Batching {
     }
 
     /// Returns whether batches may form only because requests are deferred. Other requests must then not wait for the next batch.
-    pub(super) fn is_by_choice(&self) -> bool {
+    pub(super) fn is_due_to_deferral(&self) -> bool {
         // More requests than this would fill the connection's window, and form a batch behind it.
         self.has_deferred && self.last_size <= MIN_BATCHES + 1
     }

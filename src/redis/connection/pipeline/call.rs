@@ -116,7 +116,7 @@ impl PendingRequest {
     }
 
     /// Returns whether this is a release that is followed at once by the next task's acquire (W1).
-    pub(super) fn hands_lock_over(&self) -> bool {
+    pub(super) fn precedes_local_waiter(&self) -> bool {
         matches!(self.request().queue_change(), Some(QueueChange::StoreNextHead(_)))
     }
 }

@@ -152,16 +152,16 @@ impl Pipeline {
             responder,
         };
         // A release that hands the lock to a local waiter is queued, so that it shares a batch with that waiter's acquire.
-        let is_deferred =
-            state.batching.defers(request.request(), request.responder.made) || request.hands_lock_over();
+        let is_deferred = state.batching.defers(request.request(), request.responder.made)
+            || request.precedes_local_waiter();
         if !is_deferred && state.is_idle() {
             return self.send(&mut state, vec![request], false);
         }
         state.enqueue(request);
         let is_urgent = !is_deferred
-            && state.batching.is_by_choice()
+            && state.batching.is_due_to_deferral()
             && state.has_room_for_single()
-            && !state.queue.iter().any(PendingRequest::hands_lock_over);
+            && !state.queue.iter().any(PendingRequest::precedes_local_waiter);
         let is_full_enough = state.queue.len() >= EARLY_BATCH_SIZE && state.in_flight.is_empty();
         if is_urgent || (is_full_enough && state.may_send()) {
             self.send_queued(&mut state);
@@ -171,7 +171,7 @@ impl Pipeline {
     /// Writes the queued deletions of a connection that ends with its runtime. A release may have been waiting for a batch.
     pub(crate) fn flush_deletions(&self) {
         let mut state = self.state();
-        if !can_enter_runtime() || !state.batching.is_by_choice() {
+        if !can_enter_runtime() || !state.batching.is_due_to_deferral() {
             return;
         }
         // An acquire would leave a key that nobody deletes.
