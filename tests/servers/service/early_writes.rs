@@ -50,6 +50,12 @@ impl Program {
         })
     }
 
+    /// Begins a call on the client's runtime, and stops that runtime before the call can end.
+    fn poll_once(&self, call: impl Future) {
+        self.runtime
+            .block_on(async { assert!(call.now_or_never().is_none()) });
+    }
+
     fn node(&self) -> &TestNode {
         &self.testbed.nodes()[0]
     }
@@ -90,9 +96,7 @@ fn a_dropped_lease_does_not_wait_behind_a_queued_acquire() {
 fn a_cancelled_release_is_sent_at_once() {
     let program = Program::start();
     let lease = program.lock("job");
-    program
-        .runtime
-        .block_on(async { assert!(lease.release().now_or_never().is_none()) });
+    program.poll_once(lease.release());
     program.assert_freed();
 }
 
@@ -100,9 +104,7 @@ fn a_cancelled_release_is_sent_at_once() {
 fn a_release_is_sent_although_its_runtime_ends_first() {
     let mut program = Program::start();
     let mut release = pin!(program.lock("job").release());
-    program
-        .runtime
-        .block_on(async { assert!(release.as_mut().now_or_never().is_none()) });
+    program.poll_once(release.as_mut());
     program.runtime = Builder::new_current_thread().build().unwrap();
     program.assert_freed();
 }
@@ -172,9 +174,7 @@ fn a_renewal_leaves_before_the_work_blocks() {
         .outside
         .block_on(tell(program.node(), &["EXPIRE", KEY, "100"]));
     let mut renewal = pin!(lease.extend());
-    program
-        .runtime
-        .block_on(async { assert!(renewal.as_mut().now_or_never().is_none()) });
+    program.poll_once(renewal.as_mut());
     program
         .outside
         .block_on(eventually("the key is renewed", async || {
@@ -186,9 +186,7 @@ fn a_renewal_leaves_before_the_work_blocks() {
 fn a_first_acquire_leaves_before_another_task_blocks() {
     let program = Program::start();
     let mut acquire = pin!(program.redlock.lock("job").acquire());
-    program
-        .runtime
-        .block_on(async { assert!(acquire.as_mut().now_or_never().is_none()) });
+    program.poll_once(acquire.as_mut());
     program.outside.block_on(program.until_key(true));
 }
 
