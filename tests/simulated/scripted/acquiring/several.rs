@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, join_all};
-use quorlock::simulation::{Action, Reply};
+use quorlock::simulation::{Action, OwnerToken, Reply};
 use quorlock::{AcquireError, Lease, LockRequest, LossReason, MultiLease, Several};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -260,4 +260,44 @@ async fn a_failed_joint_attempt_deletes_its_keys_in_one_call() {
         acquire.batch < first.batch && first.batch == second.batch,
         "{calls:?}"
     );
+}
+
+/// Gives two of five servers a dead client's key, so that a quorum for the resource needs all other servers.
+fn leave_stale_keys(servers: &[Arc<Server>], resource: &str) {
+    let key = format!("quorlock:{resource}");
+    let owner = OwnerToken::from(7).value();
+    for server in &servers[..2] {
+        server.with_keyspace(|keyspace| keyspace.execute(&["SET", &key, &owner, "PX", "600000"]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_is_reported_although_only_one_of_its_resources_shows_a_quorum() {
+    for (blocked, other) in [("a", "b"), ("b", "a")] {
+        let mut servers = servers(5);
+        leave_stale_keys(&servers, blocked);
+        let _holder = manager(&servers).lock_all(["a", "b"]).await.unwrap();
+        servers[4] = Server::new(4, || ms(100_000));
+
+        let rival = manager(&servers).lock_all(["a", "b"]);
+        let error = rival.try_acquire().await.unwrap_err();
+        assert!(
+            matches!(&error, AcquireError::Held { resource, .. } if &**resource == other),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn if_no_multi_lock_can_win_one_caller_is_told_to_retry() {
+    for seed in seeds(5, 20, 300) {
+        for blocked in ["a", "b"] {
+            let servers = scattered(seed, 100..=5_000, Some(4));
+            leave_stale_keys(&servers, blocked);
+            let attempts = (0..3).map(|_| manager(&servers).lock_all(["a", "b"]).try_acquire());
+            let outcomes = join_all(attempts).await;
+            let kinds = Vec::from_iter(outcomes.into_iter().map(|outcome| outcome.unwrap_err().kind()));
+            assert!(kinds.contains(&"undecided"), "seed {seed}: {kinds:?}");
+        }
+    }
 }
