@@ -1,11 +1,13 @@
 //! Names with several addresses.
 
+use std::net::SocketAddr;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 use quorlock::node::NodeState;
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{ConnectError, NodeConfig, Redlock, ReleaseOutcome};
+use tokio::net::TcpSocket;
 
 use crate::addresses::network::{builder, lead, one_port, open, swallow};
 use crate::addresses::with_own_hosts;
@@ -81,11 +83,16 @@ async fn name_resolving_to_two_servers_is_detected() {
     assert_eq!(several(&other.nodes()[0]).await, 1);
 }
 
-async fn connect_error_lists_all_addresses() {
-    // The sockets stay bound, so that no other test gets the port.
+/// Gives `refused.test` two addresses that refuse. Keep the sockets, so that no other test gets the port.
+async fn refusing_name() -> ([SocketAddr; 2], [TcpSocket; 2]) {
     let sockets = one_port(["127.0.0.2", "127.0.9.1"]).await;
     let addresses = sockets.each_ref().map(|socket| socket.local_addr().unwrap());
     lead("refused.test", &addresses);
+    (addresses, sockets)
+}
+
+async fn connect_error_lists_all_addresses() {
+    let (addresses, _sockets) = refusing_name().await;
     let builder = builder(format!("redis://refused.test:{}", addresses[0].port()));
     let refused = builder.connect_timeout(Duration::from_secs(1)).connect().await;
     let error = refused.unwrap_err();
@@ -97,9 +104,7 @@ async fn connect_error_lists_all_addresses() {
 }
 
 async fn two_refusing_addresses_fail_a_single_attempt_early() {
-    let sockets = one_port(["127.0.0.2", "127.0.9.1"]).await;
-    let addresses = sockets.each_ref().map(|socket| socket.local_addr().unwrap());
-    lead("refused.test", &addresses);
+    let (addresses, _sockets) = refusing_name().await;
     let builder = builder(format!("redis://refused.test:{}", addresses[0].port()));
     let error = builder
         .connect_timeout(PATIENCE)
@@ -115,9 +120,7 @@ async fn two_refusing_addresses_fail_a_single_attempt_early() {
 
 async fn a_group_that_may_fail_over_is_awaited() {
     const TIMEOUT: Duration = Duration::from_secs(2);
-    let sockets = one_port(["127.0.0.2", "127.0.9.1"]).await;
-    let addresses = sockets.each_ref().map(|socket| socket.local_addr().unwrap());
-    lead("refused.test", &addresses);
+    let (addresses, _sockets) = refusing_name().await;
     let refusing = format!("refused.test:{}", addresses[0].port());
     let testbed = Testbed::builder().nodes(1).sentinels(1).start().await.unwrap();
     let map = format!("{}={refusing}", testbed.nodes()[0].addr())

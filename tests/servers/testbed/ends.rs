@@ -9,7 +9,8 @@ use std::time::Duration;
 use quorlock::testbed::{Data, TestNode, Testbed, TestbedError};
 use tokio::time::timeout;
 
-use crate::testbed::{client, eventually, exists};
+use crate::testbed::{client, eventually};
+use common::alive;
 
 fn pids(testbed: &Testbed) -> Vec<u32> {
     testbed.nodes().iter().map(|node| node.pid().unwrap()).collect()
@@ -17,7 +18,7 @@ fn pids(testbed: &Testbed) -> Vec<u32> {
 
 fn assert_gone(pids: &[u32], folder: &Path) {
     for &pid in pids {
-        assert!(!exists(pid), "server {pid} still runs");
+        assert!(!alive(pid), "server {pid} still runs");
     }
     assert!(!folder.exists(), "{} is still there", folder.display());
 }
@@ -28,7 +29,7 @@ async fn drop_and_shutdown_leave_nothing() {
     for how in 0..3 {
         let testbed = Testbed::builder().nodes(3).proxies(true).start().await.unwrap();
         let (pids, folder) = (pids(&testbed), testbed.folder().to_owned());
-        assert!(pids.iter().all(|&pid| exists(pid)) && folder.is_dir());
+        assert!(pids.iter().all(|&pid| alive(pid)) && folder.is_dir());
         let _client = client(&testbed).await;
         testbed.nodes()[1].stop().unwrap();
         testbed.nodes()[2].kill().await.unwrap();
@@ -103,7 +104,7 @@ async fn cleanup_survives_ctrl_c_and_lost_reaper() {
             .success()
     );
     drop(testbed);
-    eventually("the server has ended", || async { !exists(pids[0]) }).await;
+    eventually("the server has ended", || async { !alive(pids[0]) }).await;
     assert_gone(&pids, &folder);
 }
 
@@ -195,12 +196,12 @@ async fn a_killed_parent_leaves_nothing() {
     let folder = PathBuf::from(words.next().unwrap());
     let pids: Vec<u32> = words.map(|pid| pid.parse().unwrap()).collect();
     assert_eq!(pids.len(), 3);
-    assert!(pids.iter().all(|&pid| exists(pid)) && folder.is_dir());
+    assert!(pids.iter().all(|&pid| alive(pid)) && folder.is_dir());
 
     child.kill().unwrap();
     child.wait().unwrap();
     eventually("the servers and their folder are gone", || async {
-        !pids.iter().any(|&pid| exists(pid)) && !folder.exists()
+        !pids.iter().any(|&pid| alive(pid)) && !folder.exists()
     })
     .await;
     eventually("the reapers have ended", || async {

@@ -12,8 +12,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-pub(crate) use common::alive as exists;
-
 /// Long enough to notice what should not happen. Too short can only miss a bug, not report one.
 pub(crate) const MOMENT: Duration = Duration::from_millis(150);
 

@@ -9,7 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::testbed::{MOMENT, PATIENCE, eventually, exists, read_pong};
+use crate::testbed::{MOMENT, PATIENCE, eventually, read_pong};
+use common::alive;
 
 #[tokio::test]
 async fn starts_independent_masters() {
@@ -46,7 +47,7 @@ async fn restart_keeps_or_wipes_the_data() {
     node.command(&["SET", "key", "7"]).await.unwrap();
 
     node.kill().await.unwrap();
-    assert!(!exists(first_pid));
+    assert!(!alive(first_pid));
     assert_eq!(node.pid(), None);
     assert!(matches!(
         node.command(&["PING"]).await,
