@@ -136,6 +136,31 @@ async fn max_hold_ends_the_command() {
     free(&testbed).await;
 }
 
+/// macOS denies a signal to a group of zombies, as if the group belonged to another user.
+#[tokio::test]
+async fn a_killed_worker_that_is_reaped_late_counts_as_stopped() {
+    // The worker's parent leaves the group, and learns of the worker's death from the pipe.
+    let script = r#"
+        $SIG{TERM} = "IGNORE";
+        exec "sleep", 600 if fork;
+        open my $worker, "-|", "sleep", 600 or die;
+        setpgrp;
+        syswrite STDOUT, "ready\n";
+        <$worker>;
+        select undef, undef, undef, 0.2;
+        close $worker"#;
+    let testbed = testbed().await;
+    let options = ["run", "--json", "--ttl", "9s", "--kill-after", "200ms"];
+    let mut command = with(&testbed.urls(), &options);
+    command.args(["r", "--", "perl", "-e", script]);
+    let mut running = Running::start(command);
+    assert_eq!(running.line().await, "ready");
+    leave_one_key(&testbed).await;
+    assert_eq!(running.event("stopped").await["killed"], true);
+    assert_eq!(running.end().await.0, Some(79));
+    free(&testbed).await;
+}
+
 /// The reverse of `sudo`: a user without the right to signal others runs a command as another user.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]

@@ -343,7 +343,9 @@ async fn stop_command(
             },
             () = sleep_until(next_kill) => {
                 let is_same_user = job.processes().signal(Signal::KILL);
-                if !is_same_user || first_kill_at.get_or_insert_with(Instant::now).elapsed() >= KILL_TIMEOUT {
+                // macOS also denies a signal to a group of zombies. There, only a denial that lasts shows another user.
+                let is_denial_final = !is_same_user && cfg!(target_os = "linux");
+                if is_denial_final || first_kill_at.get_or_insert_with(Instant::now).elapsed() >= KILL_TIMEOUT {
                     job.take_terminal_back(true);
                     report.event(&Event::NotStopped { is_same_user });
                     return Outcome::Lost { is_stopped: false };
