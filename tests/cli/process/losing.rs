@@ -150,9 +150,11 @@ async fn a_killed_worker_that_is_reaped_late_counts_as_stopped() {
         select undef, undef, undef, 0.2;
         close $worker"#;
     let testbed = testbed().await;
-    let options = ["run", "--json", "--ttl", "9s", "--kill-after", "200ms"];
+    let options = ["run", "--json", "--ttl", "18s", "--kill-after", "200ms"];
     let mut command = with(&testbed.urls(), &options);
     command.args(["r", "--", "perl", "-e", script]);
+    // Perl's warning of a missing locale would stand between the events.
+    command.env("PERL_BADLANG", "0");
     let mut running = Running::start(command);
     assert_eq!(running.line().await, "ready");
     leave_one_key(&testbed).await;

@@ -324,10 +324,11 @@ async fn stop_command(
     job.reaper()
         .schedule(None, (kill_at + times.margin / 2).into_std());
     job.processes().set_reach(Reach::All);
-    job.processes().signal(Signal::TERM);
+    let is_term_denied = !job.processes().signal(Signal::TERM);
     if kill_at > now {
         job.processes().signal(Signal::CONT); // a suspended process cannot handle SIGTERM until it is resumed
     }
+    let mut killed = false;
     let mut first_kill_at = None;
     let mut next_kill = kill_at;
     loop {
@@ -343,8 +344,11 @@ async fn stop_command(
             },
             () = sleep_until(next_kill) => {
                 let is_same_user = job.processes().signal(Signal::KILL);
-                // macOS also denies a signal to a group of zombies. There, only a denial that lasts shows another user.
-                let is_denial_final = !is_same_user && cfg!(target_os = "linux");
+                killed |= is_same_user;
+                // macOS also denies a signal to a group of zombies. There, a denial shows another user only if the command has
+                // outlived a denied TERM, or if the denial lasts.
+                let has_outlived_denial = is_term_denied && !job.is_reaped();
+                let is_denial_final = !is_same_user && (cfg!(target_os = "linux") || has_outlived_denial);
                 if is_denial_final || first_kill_at.get_or_insert_with(Instant::now).elapsed() >= KILL_TIMEOUT {
                     job.take_terminal_back(true);
                     report.event(&Event::NotStopped { is_same_user });
@@ -357,8 +361,6 @@ async fn stop_command(
     }
     job.reaper().dismiss();
     job.take_terminal_back(true);
-    report.event(&Event::Stopped {
-        killed: first_kill_at.is_some(),
-    });
+    report.event(&Event::Stopped { killed });
     Outcome::Lost { is_stopped: true }
 }

@@ -1,4 +1,6 @@
 //! Finds and signals the command's processes: its process group and, on Linux, its descendants in other groups.
+//!
+//! On macOS, a group that has only zombies denies signals, as a group of another user does.
 
 use std::collections::BTreeSet;
 use std::fs;

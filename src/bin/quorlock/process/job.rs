@@ -324,7 +324,7 @@ impl Job {
         }
     }
 
-    fn is_reaped(&self) -> bool {
+    pub(crate) fn is_reaped(&self) -> bool {
         self.awaited.is_none()
     }
 
