@@ -123,7 +123,8 @@ impl Redlock {
     }
 
     /// Asks the holder `owner` to stop its work and release the lock, so that its work does not overlap with the next
-    /// holder's. Follow it with [`break_lock`](Self::break_lock). Returns whether the holder has released the lock.
+    /// holder's. Follow it with [`break_lock`](Self::break_lock). Returns whether the lock has ended meanwhile: by the
+    /// holder's release, or by its expiry.
     ///
     /// `quorlock run`, `lead` and `hold` acknowledge the request, and so does a lease that awaits
     /// [`asked_to_stop`](crate::LeaseHandle::asked_to_stop). A holder listens from one second after its acquire, and
