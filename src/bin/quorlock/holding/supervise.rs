@@ -344,7 +344,10 @@ async fn stop_command(
             },
             () = sleep_until(next_kill) => {
                 let is_same_user = job.processes().signal(Signal::KILL);
-                killed |= is_same_user;
+                // A later KILL may be permitted only because the processes have ended by themselves.
+                if first_kill_at.is_none() {
+                    killed = is_same_user;
+                }
                 // macOS also denies a signal to a group of zombies. There, a denial shows another user only if the command has
                 // outlived a denied TERM, or if the denial lasts.
                 let has_outlived_denial = is_term_denied && !job.is_reaped();
