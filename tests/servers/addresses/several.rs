@@ -1,7 +1,6 @@
 //! Names with several addresses.
 
-use std::net::SocketAddr;
-use std::net::ToSocketAddrs;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use quorlock::node::NodeState;
