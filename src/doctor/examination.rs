@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::foreign_keys;
 use super::judge::{ClockOffset, DiscoveryFacts, MissingRight, Purpose, SELECT, ServerFacts};
-use super::permissions::missing_rights;
+use super::permissions::try_rights;
 use super::wake_up::try_wake_up;
 use crate::node::Fault;
 use crate::options::RECORD_SUFFIX;
@@ -128,7 +128,15 @@ async fn examine_one(
             None,
         ),
     };
+    let database = route.config.database.unwrap_or(0);
     let mut connection = match route.dial(CLIENT_NAME).await {
+        Err(fault) if fault.is_database_denied() => {
+            let facts = ServerFacts {
+                denied_database: Some(database),
+                ..ServerFacts::default()
+            };
+            return Ok((facts, None));
+        }
         // While connecting, only `SELECT` can fail with a permission error.
         Err(Fault::NoPermission { .. }) => return Ok((lacking_select(), None)),
         Err(Fault::Disconnected { .. }) if answers_only_pings(&route).await => {
@@ -168,8 +176,7 @@ async fn examine_one(
         return Ok((facts, None));
     }
     let is_sharded = route.is_slot && info.as_ref().is_some_and(has_sharded_channels);
-    let database = route.config.database.unwrap_or(0);
-    let facts = ServerFacts {
+    let mut facts = ServerFacts {
         foreign_keys: foreign_keys::estimate(&mut connection, info.as_ref(), database, common_prefix).await,
         host: Some(host(&route.config, route.peer.map(|peer| peer.ip()))),
         info,
@@ -191,10 +198,12 @@ async fn examine_one(
                 .as_deref()
                 == Some("0"),
         discovery,
-        // This check comes last, because it may leave the connection in subscriber mode.
-        missing_rights: missing_rights(&mut connection, prefix, common_prefix, is_sharded).await?,
         ..ServerFacts::default()
     };
+    // This check comes last, because it may leave the connection in subscriber mode.
+    let denials = try_rights(&mut connection, prefix, common_prefix, is_sharded).await?;
+    facts.missing_rights = denials.missing_rights;
+    facts.denied_database = denials.is_database_denied.then_some(database);
     Ok((
         facts,
         Some(Server {

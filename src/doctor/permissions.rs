@@ -13,15 +13,22 @@ use crate::redis::wire::fault::{self, ErrKind};
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
 
+/// What the server denies to the user.
+pub(super) struct Denials {
+    pub(super) missing_rights: Vec<MissingRight>,
+    /// Database 0 needs no `SELECT`, so only the commands on keys show that the user may not access it.
+    pub(super) is_database_denied: bool,
+}
+
 /// Tries every command that the library needs, and returns the permissions that are missing. `is_sharded` selects the
 /// commands of sharded Pub/Sub. May leave the connection in subscriber mode. The rules name `common_prefix`, which has no
 /// slot's hash tag, because slots move between servers.
-pub(super) async fn missing_rights(
+pub(super) async fn try_rights(
     connection: &mut Connection,
     prefix: &str,
     common_prefix: &str,
     is_sharded: bool,
-) -> Result<Vec<MissingRight>, Fault> {
+) -> Result<Denials, Fault> {
     let key = ProbeKey::new(prefix);
     let missing = ProbeKey::new(prefix);
     let table = table_key(prefix);
@@ -58,7 +65,14 @@ pub(super) async fn missing_rights(
             purpose: right.purpose,
         })
     });
-    Ok(missing_rights.collect())
+    Ok(Denials {
+        missing_rights: missing_rights.collect(),
+        is_database_denied: replies.iter().any(denies_database),
+    })
+}
+
+fn denies_database(reply: &Value) -> bool {
+    matches!(reply, Value::Error(message) if fault::from_message(message).is_database_denied())
 }
 
 /// Encodes a command that tests a permission, with real key and channel names in place of its placeholders.
@@ -82,6 +96,10 @@ fn right_denied_by(reply: &Value, right: &str, prefix: &str) -> Option<String> {
     // A command that the server has renamed or removed is just as unusable as a forbidden one.
     if ErrKind::of_message(message) == Some(ErrKind::UnknownCommand) {
         return Some(right.trim_start_matches('+').replace('|', " ").to_uppercase());
+    }
+    // The server checks the command before the database, so the user has this right.
+    if denies_database(reply) {
+        return None;
     }
     let rule = fault::missing_rule(&fault::named(message)?, prefix)?;
     // Redis 6.2 names the whole command, where one subcommand is enough.
@@ -121,6 +139,7 @@ mod tests {
                 Some("&p:*"),
             ),
             ("NOPERM No permissions to access a channel", Some("&p:*")),
+            ("NOPERM No permissions to access database", None),
             ("NOSCRIPT No matching script. Please use EVAL.", None),
             ("ERR value is not an integer or out of range", None),
             ("OOM command not allowed when used memory > 'maxmemory'.", None),

@@ -118,6 +118,8 @@ pub(crate) struct ServerFacts {
     pub(crate) clock: Option<ClockOffset>,
     /// How far the largest cell of the table of counters is ahead of the server's clock.
     pub(crate) counter_lead: Duration,
+    /// The node's database, if the user may not access it.
+    pub(crate) denied_database: Option<u8>,
     /// An estimate of the keys outside the key prefix. `None` if the database is small, or may not be scanned.
     pub(crate) foreign_keys: Option<u64>,
     pub(crate) missing_rights: Vec<MissingRight>,

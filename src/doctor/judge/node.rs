@@ -6,7 +6,7 @@ use super::deployment;
 use super::facts::{NodeFacts, ServerFacts};
 use super::faults::{self, DISK_ADVICE, MEMORY_ADVICE};
 use super::foreign_keys;
-use super::rights::{self, Purpose, SELECT};
+use super::rights::{self, MissingRight, Purpose, SELECT};
 use crate::node::Fault;
 use crate::protocol::ttl::ttl_for_round_trip;
 use crate::redis::connection::probe::finding::{Finding, Severity, counted};
@@ -89,10 +89,8 @@ fn failed_lock(node: &NodeFacts, prefix: &str) -> Option<Finding> {
 /// Returns a finding for each fault that keeps the node from granting locks.
 fn fault_findings(node: &NodeFacts) -> Vec<Finding> {
     let lacks_rights = node.server.as_ref().is_ok_and(|server| {
-        server
-            .missing_rights
-            .iter()
-            .any(|right| right.purpose == Purpose::Locks)
+        let is_for_locks = |right: &MissingRight| right.purpose == Purpose::Locks;
+        server.denied_database.is_some() || server.missing_rights.iter().any(is_for_locks)
     });
     let refused = node.write.as_ref().err();
     let mut faults: Vec<&Fault> = match &node.down {
@@ -117,9 +115,11 @@ fn judge_server(
     request_timeout: Duration,
     prefix: &str,
 ) -> Vec<Finding> {
-    let mut findings = rights::judge(&server.missing_rights, prefix);
+    let mut findings = Vec::from_iter(server.denied_database.map(rights::denied_database));
+    findings.extend(rights::judge(&server.missing_rights, prefix));
     // If `SELECT` is forbidden, the examination stopped there, and has no other facts.
-    if server.missing_rights.iter().any(|right| right.name == SELECT) {
+    let cannot_select = server.denied_database.is_some_and(|number| number > 0);
+    if cannot_select || server.missing_rights.iter().any(|right| right.name == SELECT) {
         return findings;
     }
     match &server.info {

@@ -3,6 +3,7 @@
 //! Each entry of [`RIGHTS`] has a harmless trial command, which `doctor/permissions.rs` sends, and the purpose for
 //! which the library needs the command.
 
+use crate::node::Fault;
 use crate::redis::connection::probe::finding::Finding;
 use crate::redis::connection::probe::settings;
 use crate::redis::scripts::table::CELL_TYPE;
@@ -126,6 +127,16 @@ pub(crate) struct MissingRight {
     /// The ACL rule that grants the permission, such as `+get`; or the name of a command that the server lacks, such as `GET`.
     pub(crate) name: String,
     pub(crate) purpose: Purpose,
+}
+
+/// Returns the finding for a user whose ACL allows only other databases than this one.
+pub(crate) fn denied_database(number: u8) -> Finding {
+    let origin = match number {
+        0 => ", which a URL without a number selects",
+        _ => "",
+    };
+    let seen = format!("the user may not access database {number}{origin}: locks do not work");
+    Finding::error("missing_rights", seen, Fault::DATABASE_ADVICE)
 }
 
 /// Returns one finding for each purpose that is impaired by a `missing` permission.

@@ -257,7 +257,9 @@ fn unchecked(facts: &SetFacts, faults: &[(Arc<str>, Fault)], what: &str, right: 
             continue;
         }
         let (why, advice) = match fault {
-            Fault::NoPermission { .. } => ("no permission".to_owned(), format!("give the user {right}")),
+            Fault::NoPermission { .. } if !fault.is_database_denied() => {
+                ("no permission".to_owned(), format!("give the user {right}"))
+            }
             fault => (fault.to_string(), "run the check again".to_owned()),
         };
         findings.push(Finding::unknown(what, why, advice).on(name));

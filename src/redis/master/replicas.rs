@@ -82,7 +82,7 @@ impl Worker {
                 "{count} of {replicas} within {}",
                 humantime::format_duration(within)
             )),
-            Err(Fault::NoPermission { .. }) => {
+            Err(fault @ Fault::NoPermission { .. }) if !fault.is_database_denied() => {
                 Err("the user needs the right +wait, or +waitaof for persisted_by".into())
             }
             Err(fault) => Err(fault.to_string()),

@@ -58,6 +58,7 @@ fn of_denial(message: &str) -> Fault {
         // Redis 6.2 names no subcommand, and `+cluster` would let the user change the cluster.
         Some("cluster") => "+cluster|slots +cluster|myid",
         Some(name) if is_name(name) => return lacking(&format!("+{name}")),
+        None if message.contains(" to access database") => Fault::DATABASE_ACCESS,
         None if message.contains(" channel") => CHANNELS,
         None if message.contains(" key") => KEYS,
         _ => UNNAMED,
@@ -99,10 +100,10 @@ impl ErrKind {
     }
 }
 
-/// Adapts the fault of a failed `SCAN`: a permission error asks for `+scan`, even if it comes from a script.
+/// Adapts the fault of a failed `SCAN`: a forbidden command is `+scan`, even if the error comes from a script.
 pub(crate) fn of_scan(fault: Fault) -> Fault {
     match fault {
-        Fault::NoPermission { .. } => Fault::NoPermission { needs: "+scan" },
+        Fault::NoPermission { .. } if !fault.is_database_denied() => Fault::NoPermission { needs: "+scan" },
         other => other,
     }
 }
@@ -114,6 +115,10 @@ pub(crate) fn from_io(error: &io::Error) -> Fault {
         return Fault::Tls {
             reason: reason.into(),
         };
+    }
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+    if let Some(causes) = explain_ambiguous_alert(error) {
+        return Fault::connection_lost(&format!("{} {causes}", Fault::HANDSHAKE_REFUSED));
     }
     Fault::ConnectionLost {
         reason: short(&refusal::describe(error)),
@@ -129,7 +134,7 @@ pub(crate) fn tls_cause(error: &io::Error) -> Option<&rustls::Error> {
 /// Returns what is wrong with a certificate, and what to do about it. `None` for other errors, which may be transient.
 #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 fn explain_tls(error: &io::Error) -> Option<String> {
-    use rustls::{AlertDescription, CertificateError};
+    use rustls::CertificateError;
 
     Some(match tls_cause(error)? {
         rustls::Error::InvalidCertificate(invalid) => match invalid {
@@ -158,14 +163,52 @@ fn explain_tls(error: &io::Error) -> Option<String> {
             }
             other => format!("the server's certificate is refused: {other}"),
         },
-        rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "the server wants a client certificate: give one with TlsOptions::client_pem (--tls-cert, --tls-key)".into()
-        }
-        rustls::Error::AlertReceived(
-            AlertDescription::UnknownCA | AlertDescription::BadCertificate | AlertDescription::CertificateExpired | AlertDescription::DecryptError,
-        ) => "the server refuses the client's certificate: give one that has not expired, from an authority that the server trusts".into(),
+        rustls::Error::AlertReceived(alert) => explain_certificate_alert(*alert)?.into(),
         _ => return None,
     })
+}
+
+/// Explains an alert with which a server rejects the client's certificate. `None` for other alerts.
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+fn explain_certificate_alert(alert: rustls::AlertDescription) -> Option<&'static str> {
+    use rustls::AlertDescription as Alert;
+
+    Some(match alert {
+        Alert::CertificateRequired => {
+            "the server wants a client certificate: give one with TlsOptions::client_pem (--tls-cert, --tls-key)"
+        }
+        // OpenSSL sends `DecryptError` if an authority of the same name, but with another key, has signed the certificate.
+        Alert::UnknownCA | Alert::CertificateExpired | Alert::DecryptError => {
+            "the server refuses the client's certificate: give one that has not expired, from an authority that the server trusts"
+        }
+        Alert::UnsupportedCertificate => {
+            "the server refuses the client's certificate for its usage or its type: give one with extendedKeyUsage=clientAuth"
+        }
+        Alert::CertificateRevoked => "the server refuses the client's certificate as revoked: give a new one",
+        // These two name no cause. Go sends the first for a wrong usage, too, and its older versions for a missing certificate.
+        Alert::BadCertificate | Alert::CertificateUnknown => {
+            "the server refuses the client's certificate: give one that is valid now, with extendedKeyUsage=clientAuth, from an authority that the server trusts"
+        }
+        _ => return None,
+    })
+}
+
+/// Lists the causes of an alert that may be about the client's certificate. Other causes can pass, as when a proxy has not loaded its
+/// own certificate yet, so such an alert is no [`Fault::Tls`], which would end a wait for the node.
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+fn explain_ambiguous_alert(error: &io::Error) -> Option<&'static str> {
+    use rustls::{AlertDescription as Alert, Error::AlertReceived};
+
+    match tls_cause(error)? {
+        // TLS 1.2 has no alert for a missing certificate.
+        AlertReceived(Alert::HandshakeFailure) => Some(
+            "(handshake_failure): the client's certificate may be missing or rejected, or the two sides may share no cipher",
+        ),
+        AlertReceived(Alert::AccessDenied) => Some(
+            "(access_denied): its access rules may exclude the client's certificate, or the client's address",
+        ),
+        _ => None,
+    }
 }
 
 /// Turns `ConnectionLost` into `Disconnected`. For callers that had no lock request in flight, so that the failure
@@ -307,6 +350,29 @@ CA==
             .unwrap();
         let text = from_io(&io::Error::other(refusal)).to_string();
         assert!(text.contains("X.509 version 1"), "{text}");
+    }
+
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+    #[test]
+    fn only_alerts_about_certificates_blame_the_certificate() {
+        for number in 0..=u8::MAX {
+            let alert = rustls::AlertDescription::from(number);
+            let fault = as_disconnected(from_io(&io::Error::other(rustls::Error::AlertReceived(alert))));
+            // The numbers are those of RFC 8446, section 6.
+            let is_certain = matches!(number, 42..=46 | 48 | 51 | 116);
+            let is_possible = is_certain || matches!(number, 40 | 49);
+            assert_eq!(fault.may_pass(), !is_certain, "{alert:?}");
+            assert_eq!(fault.kind(), if is_certain { "tls" } else { "not_connected" });
+            assert_eq!(fault.rejection_advice().is_some(), is_possible, "{alert:?}");
+            assert_eq!(fault.to_string().contains("certificate"), is_possible, "{fault}");
+        }
+    }
+
+    #[test]
+    fn denied_database_is_not_taken_for_a_command() {
+        let fault = of_scan(from_message("NOPERM No permissions to access database"));
+        assert!(fault.to_string().contains("the URL's database"), "{fault}");
+        assert_eq!(fault.rejection_advice(), Some(Fault::DATABASE_ADVICE));
     }
 
     /// The samples come from real servers. tests/servers/transport/faults.rs provokes the same errors on the installed

@@ -271,7 +271,12 @@ impl Connection {
         }
         let required = commands.len();
         commands.push(resp::command(&["CLIENT", "SETNAME", client_name]));
-        let mut replies = self.ask_all(commands).await?;
+        let mut replies = match self.ask_all(commands).await {
+            Err(fault @ Fault::Disconnected { .. }) if config.uses_tls() => {
+                return Err(self.unread_alert().await.unwrap_or(fault));
+            }
+            replies => replies?,
+        };
         let setname_reply = replies.split_off(required);
         for reply in replies {
             reply?;
@@ -286,6 +291,18 @@ impl Connection {
             // The name is optional: the ACL user may lack the permission for `CLIENT SETNAME`.
             _ => Ok(()),
         }
+    }
+
+    /// Reads the TLS alert that a server has sent before the connection failed, if any.
+    ///
+    /// In TLS 1.3, a server rejects the client's certificate after the client has finished the handshake. The server then resets the
+    /// connection, so the first write can fail while the alert is still unread.
+    async fn unread_alert(&mut self) -> Option<Fault> {
+        if !matches!(self.reader.source, Source::Socket(_)) {
+            return None;
+        }
+        let fault = poll_fn(|cx| self.reader.poll_reply(cx)).await.err()?;
+        Some(fault::as_disconnected(fault)).filter(|fault| fault.rejection_advice().is_some())
     }
 
     /// Lets `lists` decode all further replies that are lists. Has no effect on a channel of a shared socket.
@@ -412,4 +429,36 @@ async fn start_tls_if_configured(config: &Config, _: &Server, stream: TcpStream)
         return Err(Fault::disconnected(super::node_url::NEEDS_TLS));
     }
     Ok(Box::new(stream))
+}
+
+#[cfg(all(test, any(feature = "tls", feature = "tls-aws-lc")))]
+mod tests {
+    use tokio::io::ReadBuf;
+
+    use super::*;
+
+    struct Alert(rustls::AlertDescription);
+
+    impl AsyncRead for Alert {
+        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Err(io::Error::other(rustls::Error::AlertReceived(self.0))))
+        }
+    }
+
+    #[tokio::test]
+    async fn failed_first_write_does_not_hide_a_rejected_certificate() {
+        let node = crate::NodeConfig::from_url("rediss://127.0.0.1").unwrap();
+        for (alert, words) in [
+            (rustls::AlertDescription::UnknownCA, "the client's certificate"),
+            (rustls::AlertDescription::InternalError, "broken pipe"),
+        ] {
+            let (broken, _) = tokio::io::duplex(1);
+            let socket: BoxSocket = Box::new(tokio::io::join(Alert(alert), broken));
+            let (read, write) = tokio::io::split(socket);
+            let source = Source::Socket(FramedRead::new(read, ReplyDecoder::default()));
+            let mut connection = Connection::new(source, Sink::Socket(write));
+            let fault = connection.introduce(node.config(), "test").await.unwrap_err();
+            assert!(fault.to_string().contains(words), "{fault}");
+        }
+    }
 }

@@ -79,7 +79,7 @@ impl TlsOptions {
         self
     }
 
-    /// Identifies this client by a certificate (chain) and its private key, both PEM.
+    /// Identifies this client by a certificate (chain) and its private key, both PEM. The key must not be encrypted.
     pub fn client_pem(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         self.identity = Some((Pem::Text(certificate.into()), Pem::Text(key.into())));
         self
@@ -164,10 +164,7 @@ impl TlsOptions {
         let mut config = match &self.identity {
             Some((certificate, key)) => {
                 let chain = certificates(&certificate.read()?, "client certificate")?;
-                let key = PrivateKeyDer::from_pem_slice(&key.read()?).map_err(|error| TlsError::Pem {
-                    what: "client key",
-                    reason: error.to_string(),
-                })?;
+                let key = private_key(&key.read()?)?;
                 config
                     .with_client_auth_cert(chain, key)
                     .map_err(unusable_identity)?
@@ -254,9 +251,30 @@ fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'st
     let reason = match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
         Ok(found) if found.is_empty() => "it contains no certificate".into(),
         Ok(found) => return Ok(found),
+        // The headers of such a key make the whole file unreadable.
+        Err(_) if has_encrypted_key(pem) => {
+            "it contains an encrypted key: put the certificates in a file of their own".into()
+        }
         Err(error) => error.to_string(),
     };
     Err(TlsError::Pem { what, reason })
+}
+
+fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
+    PrivateKeyDer::from_pem_slice(pem).map_err(|error| TlsError::Pem {
+        what: "client key",
+        reason: if has_encrypted_key(pem) {
+            "it is encrypted, and quorlock takes no passphrase: decrypt it with `openssl pkey -in KEY -out NEW_KEY`, and let only the client's user read the new file".into()
+        } else {
+            error.to_string()
+        },
+    })
+}
+
+/// Recognises an encrypted key of PKCS #8, and one in OpenSSL's traditional form.
+fn has_encrypted_key(pem: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(pem);
+    text.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----") || text.contains("Proc-Type: 4,ENCRYPTED")
 }
 
 /// Explains why rustls rejects the client's own certificate or key.

@@ -1,6 +1,8 @@
 //! `quorlock doctor`: each set-up that is wrong on purpose is found, and nothing else is.
 
 mod balanced;
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+mod certificates;
 mod deployments;
 mod disks;
 mod fail_over_time;

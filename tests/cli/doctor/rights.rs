@@ -1,9 +1,10 @@
 //! Rights of the user.
 
+use common::forwarder::Forwarder;
 use quorlock::testbed::{TestNode, Testbed};
 
 use super::{ON_ONE_HOST, finds, recommended, tell};
-use crate::support::{finish, text, with};
+use crate::support::{finish, outcome, text, with};
 
 /// Creates a user on each node. The first node's lacks something.
 async fn user(testbed: &Testbed, rights: &[&str], lacks: &[&str]) -> Vec<String> {
@@ -115,4 +116,27 @@ async fn missing_select_right_is_reported() {
     let expected = ["0 missing_rights", "1 missing_rights", "2 missing_rights"];
     let told = finds("no right to select", &urls, &[], 1, &expected).await;
     assert!(told.to_string().contains("lacks +select"), "{told:#}");
+}
+
+/// Answers as Valkey 9.1 does to a user with `+@all db=3`, on a connection that does not select that database.
+fn deny_database(words: &[String]) -> Option<Vec<String>> {
+    let denied = "SELECT EVAL EVALSHA GET MGET SET DEL INCR INCRBY APPEND PTTL PEXPIRE BITFIELD SCAN";
+    let script = "return {err = 'NOPERM No permissions to access database'}";
+    let is_denied = denied.split(' ').any(|name| name == words[0]);
+    is_denied.then(|| ["EVAL", script, "0"].map(String::from).into())
+}
+
+#[tokio::test]
+async fn denied_database_is_named() {
+    let testbed = crate::one_node().await;
+    let valkey = Forwarder::rewriting(testbed.nodes()[0].addr(), deny_database).await;
+    for (path, words) in [("", "access database 0"), ("/2", "access database 2")] {
+        let urls = [format!("{}{path}", valkey.url())];
+        let expected = ["0 missing_rights", "all too_few_nodes"];
+        let report = finds(words, &urls, &[], 1, &expected).await.to_string();
+        assert!(report.contains(words) && !report.contains("lacks"), "{report}");
+        let (code, output) = outcome(&urls, &["run", "job", "--", "true"]).await;
+        assert_eq!(code, 69, "{output}");
+        assert!(output.contains("access to the URL's database"), "{output}");
+    }
 }

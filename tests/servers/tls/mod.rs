@@ -263,6 +263,55 @@ CA==
     }
 }
 
+#[test]
+fn encrypted_key_is_named() {
+    let pkcs_8 = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
+    let traditional = "-----BEGIN EC PRIVATE KEY-----
+Proc-Type: 4,ENCRYPTED
+DEK-Info: AES-128-CBC,00000000000000000000000000000000
+
+AAAA
+-----END EC PRIVATE KEY-----
+";
+    let authority = Authority::new();
+    let (certificate, key) = authority.issue("client");
+    let load = |certificate: &str, key: &str| {
+        let tls = TlsOptions::new()
+            .ca_pem(authority.pem())
+            .client_pem(certificate, key);
+        NodeConfig::from_url("rediss://127.0.0.1").unwrap().with_tls(&tls)
+    };
+    for encrypted in [pkcs_8, traditional] {
+        let error = load(&certificate, encrypted).unwrap_err();
+        assert!(
+            matches!(&error, TlsError::Pem { what: "client key", reason } if reason.contains("is encrypted")),
+            "{error}"
+        );
+        let both = format!("{certificate}{encrypted}");
+        let error = load(&both, &both).unwrap_err();
+        assert!(error.to_string().contains("encrypted"), "{error}");
+        // The decrypted key may stand before the original.
+        load(&certificate, &format!("{key}{encrypted}")).unwrap();
+    }
+    let error = load(&certificate, "no key").unwrap_err();
+    assert!(!error.to_string().contains("encrypted"), "{error}");
+}
+
+#[tokio::test]
+async fn client_certificate_for_servers_only_is_named() {
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        let builder = Testbed::builder().nodes(1).arg("tls-protocols", version);
+        let servers = Encrypted::start_on(builder, &server("127.0.0.1"), true).await;
+        let mut params = server("client");
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+        let (certificate, key) = servers.authority.sign(&params);
+        let tls = TlsOptions::new()
+            .ca_pem(servers.authority.pem())
+            .client_pem(certificate, key);
+        assert_refused(servers.connect(&tls).await, "extendedKeyUsage=clientAuth");
+    }
+}
+
 #[tokio::test]
 async fn a_port_without_tls_is_named() {
     let testbed = Testbed::builder()

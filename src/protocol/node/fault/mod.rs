@@ -271,6 +271,16 @@ impl Fault {
     /// Why a connection that has stopped replying is given up.
     pub(crate) const SILENT: &str = "no answer for too long";
 
+    /// Begins the reason for a TLS alert that may or may not be about the client's certificate.
+    pub(crate) const HANDSHAKE_REFUSED: &str = "the server refuses the TLS handshake";
+
+    /// What a user needs whose ACL allows only other databases (Valkey 9.1).
+    pub(crate) const DATABASE_ACCESS: &str = "access to the URL's database (0 if the URL names none)";
+
+    /// The rule `db=` replaces the user's list, so a rule with only the missing number would take the other databases away.
+    pub(crate) const DATABASE_ADVICE: &str = "end the URL with the number of the database that the other clients use, as in /3; \
+        if the number is right, add it to the list in the user's rule db=, which ACL GETUSER shows";
+
     /// The fault of a member of the set for which this client has no URL.
     pub(crate) fn unknown_node() -> Fault {
         Fault::disconnected(
@@ -323,6 +333,10 @@ impl Fault {
 
     pub(crate) fn is_slot_moving(&self) -> bool {
         matches!(self, Fault::Disconnected { reason } if &**reason == SLOT_MOVING)
+    }
+
+    pub(crate) fn is_database_denied(&self) -> bool {
+        matches!(self, Fault::NoPermission { needs } if *needs == Fault::DATABASE_ACCESS)
     }
 
     /// Begins the reason of a connection attempt that has used up its time.
@@ -450,6 +464,10 @@ impl Fault {
                 "correct the user name in the URL, or the password: in the URL, the password file or the password command"
             }
             Fault::Tls { .. } => "correct the certificates, or the scheme and port in the URL",
+            Fault::Disconnected { reason } if reason.contains(Fault::HANDSHAKE_REFUSED) => {
+                "look for the cause in the log of the server or its proxy; if the server wants a client certificate, give one that it accepts (--tls-cert, --tls-key)"
+            }
+            Fault::NoPermission { .. } if self.is_database_denied() => Fault::DATABASE_ADVICE,
             Fault::NoPermission { .. } => "give the user these rights",
             Fault::Server { message } if message.starts_with("DENIED ") => {
                 "set a password on the server (requirepass), and give it to the clients; on a trusted network, protected-mode no also works"

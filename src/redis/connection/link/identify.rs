@@ -299,7 +299,8 @@ async fn read_or_swap(
     if let Err(refusal @ (Fault::NoPermission { .. } | Fault::Server { .. })) = &reply {
         let (_, rules) =
             try_commands(connection, endpoint, Some(commands::set_trial(&endpoint.prefix))).await?;
-        if matches!(refusal, Fault::NoPermission { .. }) && !rules.is_empty() {
+        if matches!(refusal, Fault::NoPermission { .. }) && !refusal.is_database_denied() && !rules.is_empty()
+        {
             return Err(fault::lacking(&rules.join(" ")));
         }
     }

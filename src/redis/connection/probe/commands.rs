@@ -48,6 +48,8 @@ pub(crate) fn missing_rules(
                     _ => Unfit::MissingCommand { command },
                 });
             }
+            // No rule for commands or keys helps, and the incarnation script fails with the same fault.
+            _ if failure.is_database_denied() => {}
             _ => rules.extend(fault::missing_rule(&failure, prefix)),
         }
     }

@@ -1,0 +1,96 @@
+//! Client certificates that a server rejects, and keys that cannot be read.
+
+use std::fs;
+
+use quorlock::testbed::Testbed;
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair};
+use tempfile::TempDir;
+
+use super::finds;
+use crate::support::{Running, outcome, with};
+
+/// A server that wants client certificates. Its own certificate is also its authority, and is for servers only.
+struct Server {
+    urls: Vec<String>,
+    certificate: String,
+    key: String,
+    _testbed: Testbed,
+    _folder: TempDir,
+}
+
+impl Server {
+    async fn start(version: &str) -> Server {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name).display().to_string();
+        let (certificate, key) = (path("certificate"), path("key"));
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let pair = KeyPair::generate().unwrap();
+        fs::write(&certificate, params.self_signed(&pair).unwrap().pem()).unwrap();
+        fs::write(&key, pair.serialize_pem()).unwrap();
+        let builder = Testbed::builder()
+            .nodes(1)
+            .tls(&certificate, &key, &certificate)
+            .arg("tls-auth-clients", "yes")
+            .arg("tls-protocols", version);
+        let testbed = builder.start().await.unwrap();
+        Server {
+            urls: vec![testbed.nodes()[0].tls_url().unwrap()],
+            certificate,
+            key,
+            _testbed: testbed,
+            _folder: folder,
+        }
+    }
+
+    /// Returns the options of a client that reuses the server's certificate.
+    fn options(&self) -> [&str; 6] {
+        let certificate = &self.certificate;
+        [
+            "--tls-ca",
+            certificate,
+            "--tls-cert",
+            certificate,
+            "--tls-key",
+            &self.key,
+        ]
+    }
+
+    /// Asserts that `doctor` and `lead -q` both say these words.
+    async fn assert_named(&self, options: &[&str], finding: &str, words: &str) {
+        let expected = [finding, "all too_few_nodes"];
+        let report = finds(words, &self.urls, options, 69, &expected).await.to_string();
+        assert!(report.contains(words) && !report.contains("firewall"), "{report}");
+        let arguments = [&["lead", "-q"], options, &["service", "--", "true"]].concat();
+        let line = Running::start(with(&self.urls, &arguments)).said().await;
+        assert!(line.contains(words), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn client_certificate_for_servers_only_is_named() {
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        let server = Server::start(version).await;
+        let words = "extendedKeyUsage=clientAuth";
+        server.assert_named(&server.options(), "0 tls", words).await;
+    }
+}
+
+/// The alert has other causes, too, so the node counts as not connected.
+#[tokio::test]
+async fn missing_client_certificate_is_a_possible_cause_in_tls_1_2() {
+    let server = Server::start("TLSv1.2").await;
+    let options = ["--tls-ca", &server.certificate];
+    let words = "certificate may be missing";
+    server.assert_named(&options, "0 not_connected", words).await;
+}
+
+#[tokio::test]
+async fn encrypted_key_is_named() {
+    let server = Server::start("TLSv1.3").await;
+    let key = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
+    fs::write(&server.key, key).unwrap();
+    let (code, output) = outcome(&server.urls, &[&["doctor"], &server.options()[..]].concat()).await;
+    assert_eq!(code, 2, "{output}");
+    assert!(output.contains("client key: it is encrypted"), "{output}");
+}
