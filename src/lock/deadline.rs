@@ -17,6 +17,11 @@ pub(crate) const SHORTEST_OVERTIME: Duration = Duration::from_secs(2);
 /// A tie-break takes about four round trips, and may have to be repeated.
 const OVERTIME_ROUND_TRIPS: u32 = 8;
 
+/// Returns how long a call waits for the outcome of a rival's attempt, on nodes that are this far away (D2, S3).
+pub(crate) fn overtime(round_trip: Duration) -> Duration {
+    SHORTEST_OVERTIME + OVERTIME_ROUND_TRIPS * round_trip
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct Deadline {
     started: Instant,
@@ -97,9 +102,8 @@ impl Deadline {
 
     /// Returns for how much longer the votes of the attempt that `began` then may stay split (D2).
     pub(crate) fn overtime_left(&self, began: Instant, round_trip: Duration) -> Duration {
-        let overtime = SHORTEST_OVERTIME + OVERTIME_ROUND_TRIPS * round_trip;
         let used = self.overtime_began.unwrap_or(began).elapsed();
-        overtime.min(self.request_timeout).saturating_sub(used)
+        overtime(round_trip).min(self.request_timeout).saturating_sub(used)
     }
 
     /// Returns the phase of the attempt that `began` then.

@@ -16,6 +16,7 @@ use crate::request::context::Context;
 /// One node set, with the client's state for it: pending key deletions, queues of waiters, and cached client
 /// descriptions.
 pub(super) struct Partition {
+    pub(super) number: usize,
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
     pub(super) queues: LocalQueues,
@@ -24,9 +25,10 @@ pub(super) struct Partition {
 }
 
 impl Partition {
-    fn new(prefix: &str, context: Context) -> Partition {
+    fn new(number: usize, prefix: &str, context: Context) -> Partition {
         let cleanup = Cleanup::new(context.clone());
         Partition {
+            number,
             queues: LocalQueues::new(prefix, &context, &cleanup),
             watches: Watches::default(),
             clients: Clients::new(&context),
@@ -74,7 +76,7 @@ impl Partitions {
     ) -> Partitions {
         let mut all: Box<[_]> = (0..count).map(|_| OnceLock::new()).collect();
         for (number, context) in connected {
-            all[number] = Partition::new(prefix, context).into();
+            all[number] = Partition::new(number, prefix, context).into();
         }
         Partitions {
             all,
@@ -116,6 +118,6 @@ impl Partitions {
     }
 
     fn get(&self, number: usize) -> &Partition {
-        self.all[number].get_or_init(|| Partition::new(&self.prefix, (self.start)(number)))
+        self.all[number].get_or_init(|| Partition::new(number, &self.prefix, (self.start)(number)))
     }
 }

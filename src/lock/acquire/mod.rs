@@ -54,6 +54,8 @@ const SLOW_REPLIES: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub(crate) struct AcquireCall {
     pub(crate) context: Context,
+    /// The number of the partition that `context` leads to.
+    pub(crate) partition: usize,
     pub(crate) cleanup: Cleanup,
     pub(crate) queues: LocalQueues,
     pub(crate) clients: Clients,

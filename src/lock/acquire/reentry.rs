@@ -7,10 +7,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::AcquireCall;
 use super::several::{AcquireAll, finalise, too_late};
 use crate::error::AcquireError;
+use crate::lock::deadline::overtime;
 use crate::lock::failure::AttemptFailure;
 use crate::lock::lease::Lease;
 use crate::lock::lease::shared::SharedLease;
@@ -29,6 +32,18 @@ struct Registry {
     leases: Mutex<HashMap<Arc<str>, Weak<SharedLease>>>,
     /// Increases when leases are added.
     changes: ChangeCount,
+    ordered_attempts: Mutex<Vec<OrderedAttempt>>,
+}
+
+/// An attempt of the scope that takes several partitions one after another (C7). Until it ends, its resources look held to the scope's
+/// other tasks.
+#[derive(Clone, Debug)]
+struct OrderedAttempt {
+    resources: Arc<[Arc<str>]>,
+    /// Cancelled when the attempt has failed, or has added its leases to the scope.
+    ended: CancellationToken,
+    /// Nobody waits for the attempt beyond this time, because its future may not be polled any more.
+    due: Instant,
 }
 
 /// The outcome of one pass over the requested resources.
@@ -65,8 +80,8 @@ impl ScopeLeases {
                 None => missing.push(number),
             }
         }
-        let wanted = missing.iter().map(|number| parts[*number].clone());
-        let Some(mut leases) = self.gather(wanted.collect()).await? else {
+        let wanted: Vec<_> = missing.iter().map(|number| parts[*number].clone()).collect();
+        let Some((mut leases, _attempt)) = self.gather(&wanted).await? else {
             return Ok(Pass::ScopeChanged);
         };
         let t0 = parts[0].context.clock.now();
@@ -102,23 +117,75 @@ impl ScopeLeases {
     }
 
     /// Acquires the missing resources as provisional leases. Returns `None` if another task of the scope acquires one of them
-    /// first (S3).
-    async fn gather(&self, missing: Vec<AcquireCall>) -> Result<Option<Vec<Lease>>, AcquireError> {
+    /// first (S3). The caller keeps the guard until it has added the leases to the scope.
+    async fn gather(
+        &self,
+        missing: &[AcquireCall],
+    ) -> Result<Option<(Vec<Lease>, Option<DropGuard>)>, AcquireError> {
         if missing.is_empty() {
-            return Ok(Some(Vec::new()));
+            return Ok(Some((Vec::new(), None)));
         }
+        let acquiring = async {
+            let acquire = AcquireAll::new(missing.to_vec());
+            let attempt = acquire.round_trips_in_order().map(|round_trips| {
+                self.list_ordered_attempt(missing, Instant::now() + overtime(round_trips))
+            });
+            let error = match acquire.gather().await {
+                Ok(leases) => return Ok(Some((leases, attempt))),
+                Err(error) => error,
+            };
+            drop(attempt);
+            if error.is_held() {
+                self.await_ordered_attempts(missing).await;
+                if self.holds_any(missing) {
+                    return Ok(None);
+                }
+            }
+            Err(error)
+        };
         tokio::select! {
             biased;
-            () = self.until_any_held(&missing) => Ok(None),
-            leases = AcquireAll::new(missing.clone()).gather() => leases.map(Some),
+            () = self.until_any_held(missing) => Ok(None),
+            outcome = acquiring => outcome,
         }
+    }
+
+    /// Lets the scope's other tasks wait for an attempt, until the guard is dropped.
+    fn list_ordered_attempt(&self, parts: &[AcquireCall], due: Instant) -> DropGuard {
+        let ended = CancellationToken::new();
+        let mut attempts = lock(&self.0.ordered_attempts);
+        attempts.retain(|attempt| !attempt.ended.is_cancelled());
+        attempts.push(OrderedAttempt {
+            resources: parts.iter().map(|part| part.resource.clone()).collect(),
+            ended: ended.clone(),
+            due,
+        });
+        ended.drop_guard()
+    }
+
+    /// Waits for the scope's attempts that are taking one of these resources. Such an attempt may have been the holder.
+    async fn await_ordered_attempts(&self, parts: &[AcquireCall]) {
+        let mut attempts = lock(&self.0.ordered_attempts).clone();
+        attempts.retain(|attempt| {
+            parts
+                .iter()
+                .any(|part| attempt.resources.contains(&part.resource))
+        });
+        for attempt in attempts {
+            let overdue = sleep_until(&parts[0].context.runtime, attempt.due);
+            attempt.ended.run_until_cancelled(overdue).await;
+        }
+    }
+
+    fn holds_any(&self, parts: &[AcquireCall]) -> bool {
+        !parts.iter().all(|part| matches!(self.held(part), Ok(None)))
     }
 
     /// Waits until the scope has a lease for one of these resources.
     async fn until_any_held(&self, parts: &[AcquireCall]) {
         loop {
             let changes = self.0.changes.count();
-            if !parts.iter().all(|part| matches!(self.held(part), Ok(None))) {
+            if self.holds_any(parts) {
                 return;
             }
             self.0.changes.after(changes).await;

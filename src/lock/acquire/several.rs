@@ -1,13 +1,15 @@
-//! Acquires a multi-lock: several resources, all or nothing (C1 to C6).
+//! Acquires a multi-lock: several resources, all or nothing (C1 to C7).
 //!
 //! It first asks for all resources at once, and releases them all if one is held. If that keeps failing, it acquires them one by one in
 //! the order of their keys, which cannot deadlock. Each resource is a *part*, with an [`AcquireCall`] of its own.
+//!
+//! On a cluster, a single or final attempt takes the partitions one after another.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
+use std::mem;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
@@ -86,9 +88,9 @@ impl AcquireAll {
         let span = spans::acquire(&names.join(", "), label);
         let entered = span.clone();
         let acquiring = async move {
-            let pending = OutcomeGuard::acquire(label);
+            let guard = OutcomeGuard::acquire(label);
             let outcome = self.acquire().await;
-            report(&span, pending, outcome, |span, leases| log_latest(span, leases))
+            report(&span, guard, outcome, |span, leases| log_latest(span, leases))
         };
         acquiring.instrument(entered).boxed()
     }
@@ -102,7 +104,7 @@ impl AcquireAll {
                 }
                 Some(_) => self.optimistic_round().await?,
                 None => match self.complete().await {
-                    Ok(()) => return Ok(self.held.into_values().collect()),
+                    Ok(()) => return Ok(mem::take(&mut self.held).into_values().collect()),
                     Err(failure) => {
                         self.release_from(0);
                         let retry_at = self.record_failure(failure)?;
@@ -117,24 +119,34 @@ impl AcquireAll {
         (0..self.parts.len()).filter(|part| !self.held.contains_key(part))
     }
 
-    /// Returns one missing part of each partition, with the number of parts that are missing there.
-    fn missing_by_partition(&self) -> Vec<(usize, u16)> {
-        let set_of = |part: usize| Arc::as_ptr(&self.parts[part].context.set);
-        let mut partitions: Vec<(usize, u16)> = Vec::new();
+    /// Returns the missing parts of each partition, in the order of the partitions' numbers.
+    fn missing_by_partition(&self) -> Vec<Vec<usize>> {
+        let mut partitions: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         for part in self.missing() {
-            match partitions
-                .iter_mut()
-                .find(|(first, _)| set_of(*first) == set_of(part))
-            {
-                Some((_, count)) => *count += 1,
-                None => partitions.push((part, 1)),
-            }
+            partitions
+                .entry(self.parts[part].partition)
+                .or_default()
+                .push(part);
         }
-        partitions
+        partitions.into_values().collect()
     }
 
-    fn nodes(&self) -> Vec<Nodes> {
-        Nodes::distinct(self.parts.iter().map(|part| part.context.nodes()))
+    /// Returns whether the next attempt decides the call's answer, and needs several partitions (C7).
+    fn takes_partitions_in_order(&self) -> bool {
+        self.retry.deadline.has_reached_limit() && self.missing_by_partition().len() > 1
+    }
+
+    /// Returns the sum of the partitions' round trips, if the next attempt takes the partitions one after another.
+    pub(super) fn round_trips_in_order(&self) -> Option<Duration> {
+        if !self.takes_partitions_in_order() {
+            return None;
+        }
+        let round_trip = |parts: &Vec<usize>| self.parts[parts[0]].round_trip(Duration::ZERO);
+        Some(self.missing_by_partition().iter().map(round_trip).sum())
+    }
+
+    fn nodes<'a>(&self, parts: impl IntoIterator<Item = &'a usize>) -> Vec<Nodes> {
+        Nodes::distinct(parts.into_iter().map(|part| self.parts[*part].context.nodes()))
     }
 
     fn is_in_order(&self) -> bool {
@@ -177,55 +189,104 @@ impl AcquireAll {
 
     /// Makes one attempt for all missing resources. If the time is up, a split vote must not be the result (W3).
     async fn attempt(&mut self) -> Result<(), PartFailure> {
-        let mut further_step = None;
-        loop {
-            self.retry.deadline.end_wait_if_due();
-            for part in &mut self.parts {
-                part.retry = self.retry.clone();
-            }
-            let admission = match further_step {
-                Some(admission) => admission,
-                None => self.admit().await?,
-            };
-            let Err((number, failure)) = self.retry_if_transient(admission).await else {
+        self.share_retry();
+        let mut admission = self.admit().await?;
+        while !self.takes_partitions_in_order() {
+            let missing: Vec<usize> = self.missing().collect();
+            let Err(failure) = self.retry_if_transient(&missing, admission).await else {
                 return Ok(());
             };
-            let part = &mut self.parts[number];
-            let outcome = part.resolve_last_split(failure).await;
-            self.retry = part.retry.clone();
-            further_step = Some(outcome.map_err(|failure| (number, failure))?);
+            admission = match self.resolve_last_split(failure).await {
+                // The time has run out during this attempt, whose rival may have been refused on another partition.
+                Err((_, failure))
+                    if failure.kind == FailureKind::Held && self.takes_partitions_in_order() =>
+                {
+                    Admission::for_further_step()
+                }
+                outcome => outcome?,
+            };
+        }
+        // Boxed, so that this rare case does not make every multi-lock's future larger.
+        Box::pin(self.take_partitions_in_order(admission)).await
+    }
+
+    /// Takes one partition after another, so that two multi-locks cannot each win one and refuse the other (C7).
+    async fn take_partitions_in_order(&mut self, _: Admission) -> Result<(), PartFailure> {
+        // Many distant partitions can take longer than a TTL.
+        let mut renewals: FuturesUnordered<_> = self.held.values().map(keep_renewed).collect();
+        for parts in self.missing_by_partition() {
+            // `complete` finds any lease that is lost meanwhile.
+            let renewing = async {
+                while renewals.next().await.is_some() {}
+                pending().await
+            };
+            tokio::select! {
+                biased;
+                outcome = self.take_partition(&parts) => outcome?,
+                () = renewing => {}
+            }
+            renewals.extend(parts.iter().map(|part| keep_renewed(&self.held[part])));
+        }
+        Ok(())
+    }
+
+    /// Asks for these parts until it has them, or a split vote is resolved against it.
+    async fn take_partition(&mut self, parts: &[usize]) -> Result<(), PartFailure> {
+        self.share_retry();
+        let mut admission = Admission::for_further_step();
+        while let Err(failure) = self.retry_if_transient(parts, admission).await {
+            admission = self.resolve_last_split(failure).await?;
+        }
+        Ok(())
+    }
+
+    /// After a split vote, waits until another attempt is worthwhile. Otherwise returns the failure.
+    async fn resolve_last_split(&mut self, (number, failure): PartFailure) -> Result<Admission, PartFailure> {
+        let part = &mut self.parts[number];
+        let outcome = part.resolve_last_split(failure).await;
+        self.retry = part.retry.clone();
+        let admission = outcome.map_err(|failure| (number, failure))?;
+        self.share_retry();
+        Ok(admission)
+    }
+
+    /// Gives all parts the call's deadline and retry state, before an attempt.
+    fn share_retry(&mut self) {
+        self.retry.deadline.end_wait_if_due();
+        for part in &mut self.parts {
+            part.retry = self.retry.clone();
         }
     }
 
     /// Waits until each partition has room for its missing resources.
     async fn admit(&self) -> Result<Admission, PartFailure> {
-        let admit = async |(number, resources): (usize, u16)| {
-            let part = &self.parts[number];
-            let admitted = part.admit(None, resources).await;
-            admitted.map_err(|shed| (number, part.not_admitted(shed)))
+        let admit = async |parts: &[usize]| {
+            let part = &self.parts[parts[0]];
+            let admitted = part.admit(None, parts.len() as u16).await;
+            admitted.map_err(|shed| (parts[0], part.not_admitted(shed)))
         };
         let partitions = self.missing_by_partition();
-        let mut admission = admit(partitions[0]).await?;
+        let mut admission = admit(&partitions[0]).await?;
         // There and back, because the room of the earlier partitions may be gone after the wait for a later one.
-        for &partition in partitions[1..].iter().chain(partitions.iter().rev().skip(1)) {
+        for partition in partitions[1..].iter().chain(partitions.iter().rev().skip(1)) {
             admission = admit(partition).await?;
         }
         Ok(admission)
     }
 
-    /// Makes one attempt for all missing resources, and a second one if the first failed for a transient reason.
-    async fn retry_if_transient(&mut self, admission: Admission) -> Result<(), PartFailure> {
+    /// Makes one attempt for these parts, and a second one if the first failed for a transient reason.
+    async fn retry_if_transient(&mut self, parts: &[usize], admission: Admission) -> Result<(), PartFailure> {
         // A single resource may be a semaphore, for which `AcquireCall::attempt` has to search for a free permit.
         if let [part] = &self.parts[..] {
             let outcome = part.attempt(admission, AttemptPlan::default()).await;
             self.held.insert(0, outcome.map_err(|failure| (0, failure))?);
             return Ok(());
         }
-        let won = match self.joint_attempt(admission).await {
+        let won = match self.joint_attempt(parts, admission).await {
             Err((part, failure)) if self.parts[part].is_transient(&failure).await => {
-                let resources = self.missing().count() as u16;
-                let admitted = self.parts[part].admit_retry(&failure, resources).await;
-                self.joint_attempt(admitted.map_err(|shed| (part, shed))?).await
+                let admitted = self.parts[part].admit_retry(&failure, parts.len() as u16).await;
+                self.joint_attempt(parts, admitted.map_err(|shed| (part, shed))?)
+                    .await
             }
             outcome => outcome,
         };
@@ -233,13 +294,13 @@ impl AcquireAll {
         Ok(())
     }
 
-    /// Asks for all missing resources in one call to each node (C1). The first failure ends the attempt and deletes its keys.
-    async fn joint_attempt(&self, _: Admission) -> Result<Vec<(usize, Lease)>, PartFailure> {
+    /// Asks for these parts in one call to each node (C1). The first failure ends the attempt and deletes its keys.
+    async fn joint_attempt(&self, parts: &[usize], _: Admission) -> Result<Vec<(usize, Lease)>, PartFailure> {
         let owner = self.context.owner();
         let mut joint = pin!(async {
-            let mut attempts: FuturesUnordered<_> = self
-                .missing()
-                .map(|part| {
+            let mut attempts: FuturesUnordered<_> = parts
+                .iter()
+                .map(|&part| {
                     self.parts[part]
                         .run_and_log(owner, None)
                         .map(move |outcome| (part, outcome))
@@ -252,7 +313,7 @@ impl AcquireAll {
             Ok(won)
         });
         // Each poll is one call, because the part that fails deletes its keys within the poll that drops the other parts.
-        let nodes = self.nodes();
+        let nodes = self.nodes(parts);
         poll_fn(|cx| in_one_call(&nodes, || joint.as_mut().poll(cx))).await
     }
 
@@ -261,7 +322,7 @@ impl AcquireAll {
         let part = &mut self.parts[number];
         part.retry = self.retry.clone();
         part.retry.reset_backoff();
-        let mut renewals: FuturesUnordered<_> = self.held.values().map(Lease::renew_until_lost).collect();
+        let mut renewals: FuturesUnordered<_> = self.held.values().map(keep_renewed).collect();
         let acquired = tokio::select! {
             biased;
             Some(()) = renewals.next() => None,
@@ -281,26 +342,34 @@ impl AcquireAll {
         Ok(())
     }
 
-    /// Checks that all leases are still valid. Leases from earlier attempts are renewed first if there is no watchdog or there is a minimum
-    /// hold, because the caller then relies on a full TTL (C6).
+    /// Checks that all leases are still valid. First renews the leases from earlier attempts that would end sooner than the caller
+    /// expects (C6).
     async fn complete(&self) -> Result<(), PartFailure> {
         let leases: Vec<&Lease> = self.held.values().collect();
-        if !self.settings.watchdog || !self.settings.min_hold.is_zero() {
-            let last = latest(&leases).map(|lease| lease.owner());
-            let mut renewals = Vec::new();
-            for (part, lease) in &self.held {
-                if Some(lease.owner()) != last {
-                    renewals.push(renew(*part, lease));
-                }
+        let Some(last) = latest(&leases) else {
+            return Ok(());
+        };
+        let mut relied_on = self.settings.min_hold;
+        if !self.settings.watchdog {
+            relied_on = relied_on.max(self.settings.first_validity());
+        }
+        let needed = (last.shared().started + relied_on).since(last.shared().now());
+        let mut renewals = Vec::new();
+        for (part, lease) in &self.held {
+            if lease.owner() != last.owner() && lease.remaining() < needed {
+                renewals.push(renew(*part, lease));
             }
-            begin_in_one_call(&self.nodes(), try_join_all(renewals)).await?;
+        }
+        if !renewals.is_empty() {
+            begin_in_one_call(&self.nodes(self.held.keys()), try_join_all(renewals)).await?;
         }
         too_late(&leases, &self.settings).map_or(Ok(()), Err)
     }
 
     /// Releases the leases at this index and all later ones.
     fn release_from(&mut self, part: usize) {
-        in_one_call(&self.nodes(), || drop(self.held.split_off(&part)));
+        let released = self.held.split_off(&part);
+        in_one_call(&self.nodes(released.keys()), || drop(released));
     }
 
     /// Counts a failed attempt. Returns when to retry, or the caller's error if the acquire gives up.
@@ -311,6 +380,17 @@ impl AcquireAll {
         self.retry = part.retry.clone();
         retry_at
     }
+}
+
+impl Drop for AcquireAll {
+    /// A call that fails or is cancelled deletes its keys in one call to each node, too (C1).
+    fn drop(&mut self) {
+        self.release_from(0);
+    }
+}
+
+fn keep_renewed(lease: &Lease) -> impl Future<Output = ()> + use<> {
+    lease.handle().renew_until_lost()
 }
 
 async fn renew(part: usize, lease: &Lease) -> Result<Duration, PartFailure> {

@@ -4,25 +4,27 @@
 
 use tokio::time::Instant;
 
-use super::Lease;
 use super::watchdog::retry_delay;
+use super::{Lease, LeaseHandle};
 use crate::options::LockSettings;
 use crate::sys::clock::Moment;
 use crate::sys::timer::sleep_until;
 
-impl Lease {
+impl LeaseHandle {
     /// Renews the lease about as often as a watchdog would, but only while this future is polled. An acquire that is no longer polled
     /// thus lets its locks expire. Cancel safe.
-    pub(crate) async fn renew_until_lost(&self) {
-        let LockSettings { ttl, validity, .. } = self.shared().settings();
+    pub(crate) async fn renew_until_lost(self) {
+        let LockSettings { ttl, validity, .. } = self.shared.settings();
         while self.is_held() {
             self.expiring(validity * 2 / 3).await;
             if self.extend().await.is_err() && self.is_held() {
-                sleep_until(self.shared().runtime(), Instant::now() + retry_delay(ttl)).await;
+                sleep_until(self.shared.runtime(), Instant::now() + retry_delay(ttl)).await;
             }
         }
     }
+}
 
+impl Lease {
     /// Gives one lease of a multi-lock its final settings, once all resources are held. Its minimum and maximum hold count from
     /// `t0`, when the last resource was requested.
     pub(crate) fn finalise(&self, settings: &LockSettings, t0: Moment) {

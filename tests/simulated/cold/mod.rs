@@ -10,13 +10,14 @@
 //!
 //! | files | |
 //! |---|---|
-//! | `world.rs`, `process.rs`, `network.rs`, `latency.rs`, `wire.rs`, `server.rs`, `slowness.rs`, `clock.rs` | the simulator |
+//! | `world.rs`, `process.rs`, `network.rs`, `latency.rs`, `wire.rs`, `server.rs`, `cluster.rs`, `slowness.rs`, `clock.rs` | the simulator |
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
 //! | `busy/` | a scenario with long-running clients under network and clock faults, with and without membership changes |
 //! | `distant/` | a scenario with unequal distances, slow nodes and a minority that is down, which also checks the clients' answers |
 //! | `overload.rs` | a scenario with more calls than the nodes can serve |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
+//! | `multi_locks.rs` | directed runs with multi-locks that need several calls to a server, as on a partitioned cluster |
 //! | `storms.rs` | connections and subscriptions outlast a stall |
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `admission.rs` | directed runs with calls that wait for admission |
@@ -34,6 +35,7 @@ mod bursts;
 mod busy;
 mod changes;
 mod clock;
+mod cluster;
 mod distant;
 mod evictions;
 mod faults;
@@ -43,6 +45,7 @@ mod jobs;
 mod latency;
 mod ledger;
 mod many_leases;
+mod multi_locks;
 mod network;
 mod observer;
 mod overload;

@@ -67,6 +67,8 @@ pub(super) struct Plan {
     pub(super) has_drift: bool,
     /// Whether every third client sets `counter_retention`, and so counts in counter keys. All others count in the table (F7).
     pub(super) has_counter_keys: bool,
+    /// The number of partitions, if the nodes are the shards of a cluster.
+    pub(super) partitions: Option<usize>,
 }
 
 impl Plan {
@@ -80,6 +82,7 @@ impl Plan {
             wrong_clock: 0,
             has_drift: rng.bool(),
             has_counter_keys: seed as usize / THEMES.len() % 3 == 1,
+            partitions: None,
         };
         // The correct clocks must be a majority in every node list of the run.
         if nodes >= 3 && !plan.has_changes() && rng.u8(..4) == 0 {
@@ -100,6 +103,7 @@ impl Plan {
             wrong_clock: 0,
             has_drift: false,
             has_counter_keys: false,
+            partitions: None,
         }
     }
 

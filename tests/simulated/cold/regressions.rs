@@ -155,7 +155,7 @@ fn shutdown_deletes_a_plain_set_that_arrives_after_its_deletion() {
 mod thorough {
     use crate::cold::SHORT_LIVED;
     use crate::cold::busy::{BUSY, CHANGING};
-    use crate::cold::distant::{DISTANT, LIMITS};
+    use crate::cold::distant::{DISTANT, LIMITS, PARTITIONED};
     use crate::cold::overload::OVERLOAD;
 
     #[test]
@@ -170,6 +170,7 @@ mod thorough {
                 ["changing", seed, _] => (CHANGING, seed),
                 ["distant", seed, _] => (DISTANT, seed),
                 ["limits", seed, _] => (LIMITS, seed),
+                ["partitioned", seed, _] => (PARTITIONED, seed),
                 ["overload", seed, _] => (OVERLOAD, seed),
                 _ => panic!("not a simulation, a seed and a reason: {line:?}"),
             };

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use quorlock::simulation::OwnerToken;
 
+use super::cluster;
 use super::network::ConnectionId;
 use super::observer::Observer;
 use crate::node_model::{self, Keyspace, Resp, Runner};
@@ -50,6 +51,8 @@ pub(super) struct Server {
     /// Its `maxmemory-policy`.
     pub(super) policy: &'static str,
     pub(super) run_id: u64,
+    /// The server's number in its cluster. `None` for a standalone server.
+    pub(super) shard: Option<usize>,
     /// The replication ID of the former master if the server is a promoted replica, and otherwise zero.
     pub(super) former_master: u64,
     pub(super) evicted: usize,
@@ -75,6 +78,7 @@ impl Server {
             is_durable,
             policy,
             run_id,
+            shard: None,
             former_master: 0,
             evicted: 0,
             scripts: BTreeMap::new(),
@@ -101,8 +105,13 @@ impl Server {
             ..
         } = *self;
         let limit = if policy == "noeviction" { 0 } else { 1 << 23 };
+        // From version 7 on, a cluster's clients use sharded channels, which this server lacks.
+        let version = if self.shard.is_some() { "6.2.14" } else { "7.0.15" };
         self.keyspace.info = [
-            ("server", format!("redis_version:7.0.15\r\nrun_id:{run_id:040x}")),
+            (
+                "server",
+                format!("redis_version:{version}\r\nrun_id:{run_id:040x}"),
+            ),
             (
                 "memory",
                 format!("maxmemory:{limit}\r\nmaxmemory_policy:{policy}"),
@@ -213,6 +222,7 @@ impl Server {
             [b"PING"] if self.subscriptions.contains_key(&from) => Resp::Array(vec![bulk("pong"), bulk("")]),
             [b"PING"] => Resp::Status("PONG"),
             [b"CLIENT", ..] => Resp::Status("OK"),
+            [b"CLUSTER", subcommand] => cluster::reply(self.shard.unwrap(), subcommand),
             [b"CONFIG", b"GET", b"*appendfsync*"] => Resp::Array(vec![bulk("appendfsync"), bulk("always")]),
             [b"SCRIPT", b"LOAD", text] => bulk(&self.load(text)),
             [b"EVAL", text, rest @ ..] => {
@@ -292,7 +302,7 @@ fn length(bytes: &mut &[u8]) -> usize {
     length
 }
 
-fn bulk(text: &str) -> Resp {
+pub(super) fn bulk(text: &str) -> Resp {
     Resp::Bulk(text.as_bytes().into())
 }
 

@@ -11,6 +11,7 @@ use quorlock::{Backoff, RedlockBuilder};
 
 use super::SharedLedger;
 use super::clock::Clock;
+use super::cluster;
 use super::network::Network;
 use super::plan::Plan;
 use super::process::{Host, Process, ms};
@@ -68,8 +69,15 @@ impl World {
             clock: plan.clock(number, &mut rng),
             latency: rng.u64(1..=2),
         });
+        let mut nodes = Vec::from_iter(nodes);
+        if plan.partitions.is_some() {
+            for (shard, node) in nodes.iter_mut().enumerate() {
+                node.server.shard = Some(shard);
+                node.server.write_info();
+            }
+        }
         World {
-            nodes: nodes.collect(),
+            nodes,
             members: (0..plan.nodes).collect(),
             subscriber_step: plan.window.div_ceil(60),
             rng,
@@ -114,10 +122,14 @@ impl World {
     ) -> &mut Process {
         let window = self.plan.window;
         let has_counter_keys = self.plan.has_counter_keys;
+        let partitions = self.plan.partitions;
         let process = self.spawn();
         let host = process.host.clone();
-        let mut builder = host
-            .builder(list)
+        let builder = match partitions {
+            Some(partitions) => host.builder(&[]).urls([cluster::url(partitions)]),
+            None => host.builder(list),
+        };
+        let mut builder = builder
             .follow_changes(true)
             .guard_window(ms(window))
             // Waiters poll, and simulating each poll takes real time.

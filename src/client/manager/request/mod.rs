@@ -129,6 +129,7 @@ impl<R> LockRequest<R> {
         let deadline = Deadline::new(started, self.options.wait, settings.node_budget, connect_timeout);
         Ok(AcquireCall {
             context: partition.context.clone(),
+            partition: partition.number,
             cleanup: partition.cleanup.clone(),
             queues: partition.queues.clone(),
             clients: partition.clients.clone(),

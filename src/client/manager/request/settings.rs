@@ -28,7 +28,7 @@ impl<R> LockRequest<R> {
     ///
     /// That attempt normally takes one round trip. Split votes get two seconds and eight round trips to resolve. A node that is slow or
     /// connecting is awaited only if the answer depends on it, and never once it is known to be down. Each of these waits lasts
-    /// one [`node_budget`](Self::node_budget) at most.
+    /// one [`node_budget`](Self::node_budget) at most. A multi-lock's last attempt takes a round trip for each partition of a cluster.
     ///
     /// In the first two seconds of a [burst](crate::docs::guarantees#under-overload), a call may wait for admission beyond its limit.
     pub fn within(mut self, limit: Duration) -> Self {

@@ -14,9 +14,12 @@ use crate::options::{ConfigError, MAX_RESOURCES};
 impl LockRequest<Several> {
     /// Acquires all locks, or none. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
-    /// If all locks are free, this takes one round trip. Otherwise the call waits for one of the held locks, and holds
+    /// The call asks for all locks at once, which takes one round trip. If some are held, it waits for one of them, and holds
     /// no other lock meanwhile. If it then still cannot get all locks, it acquires them in the order of their names,
     /// and keeps each while it waits for the next. So overlapping requests neither deadlock nor starve.
+    ///
+    /// On a partitioned cluster, a single or last attempt takes a round trip for each partition: see
+    /// [`try_acquire`](Self::try_acquire).
     ///
     /// # Errors
     /// As for one lock; the error names a resource that was not acquired. [`ConfigError::ResourceCount`] for no resources, or more than
@@ -64,6 +67,9 @@ impl LockRequest<Several> {
     }
 
     /// Acquires all locks in a single attempt, or none.
+    ///
+    /// On a partitioned cluster, the attempt takes the partitions one after another, so that one of two rivals wins. That costs a
+    /// round trip for each partition. Names with the same hash tag, such as `{order:7}:payment` and `{order:7}:stock`, share a partition.
     ///
     /// # Errors
     /// As `acquire`.

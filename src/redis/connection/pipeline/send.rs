@@ -1,6 +1,7 @@
 //! Writes a batch of requests: one script call, followed by the acquires that can do without the script (T2, A10).
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
@@ -18,6 +19,8 @@ use crate::request::Operation;
 const MIN_ROUND_TRIPS: u32 = 4;
 /// A reply is late after this part of a request's timeout: 50 ms by default.
 const LATE_DIVISOR: u32 = 60;
+/// Other threads may have queued their requests between those of a multi-lock, but hardly more than this.
+const LOOK_AHEAD: usize = 16;
 
 impl Pipeline {
     /// Sends the oldest queued requests as one batch, and skips those that nobody needs.
@@ -30,6 +33,11 @@ impl Pipeline {
                     state.prune_at = MIN_PRUNE_LENGTH;
                     break;
                 }
+            }
+        }
+        if let Some(start) = start_of_split_multi_lock(&requests, &state.queue) {
+            for request in requests.drain(start..).rev() {
+                state.queue.push_front(request);
             }
         }
         if !requests.is_empty() {
@@ -142,6 +150,19 @@ impl Pipeline {
             .extract_if(.., |pending| pending.route == Route::Any)
             .collect()
     }
+}
+
+/// Returns where a full batch must end, so that a multi-lock's requests stay in one call (C1). Only these share an owner across keys.
+fn start_of_split_multi_lock(batch: &[PendingRequest], queue: &VecDeque<PendingRequest>) -> Option<usize> {
+    let starts = queue.iter().take(LOOK_AHEAD).filter_map(|later| {
+        let later = later.request();
+        let owner = later.owner()?;
+        batch.iter().position(|earlier| {
+            let earlier = earlier.request();
+            earlier.owner() == Some(owner) && earlier.key != later.key
+        })
+    });
+    starts.filter(|start| *start > 0).min()
 }
 
 /// Returns the target for a script call: without the table of counters if one of the requests must omit it.

@@ -2,6 +2,7 @@
 
 use fastrand::Rng;
 
+use crate::cold::cluster;
 use crate::cold::latency::Latency;
 
 /// The longest latency in one direction, jitter included.
@@ -19,12 +20,18 @@ pub(super) struct Layout {
     pub(super) minority: Vec<usize>,
     /// Whether the minority is down for the whole run.
     pub(super) is_minority_gone: bool,
+    /// The number of partitions, if the nodes are the shards of a cluster.
+    pub(super) partitions: Option<usize>,
 }
 
 impl Layout {
     /// Returns a network in which each node has a site of its own or shares one, and one more site has no node.
     pub(super) fn draw(rng: &mut Rng) -> Layout {
         let nodes = [3, 3, 3, 3, 4, 5, 5][rng.usize(..7)];
+        Layout::with_nodes(nodes, rng)
+    }
+
+    fn with_nodes(nodes: usize, rng: &mut Rng) -> Layout {
         let reach = [5, 40, MAX_LATENCY, MAX_LATENCY][rng.usize(..4)];
         let homes = if rng.u8(..3) == 0 { nodes - 1 } else { nodes };
         let sites = (0..=homes).map(|site| {
@@ -44,6 +51,19 @@ impl Layout {
             sites,
             minority,
             is_minority_gone: rng.u8(..3) == 0,
+            partitions: None,
+        }
+    }
+
+    /// Returns a network of a cluster's shards. A partition has only three nodes, so the minority is one shard.
+    pub(super) fn with_partitions(rng: &mut Rng) -> Layout {
+        let layout = Layout::with_nodes(cluster::SHARDS, rng);
+        Layout {
+            ttl: layout.ttl.max(80 * layout.round_trip),
+            minority: vec![layout.minority[0]],
+            is_minority_gone: false,
+            partitions: Some(rng.usize(2..=4)),
+            ..layout
         }
     }
 
@@ -69,11 +89,30 @@ impl Layout {
             sites,
             minority: vec![0],
             is_minority_gone: false,
+            partitions: None,
         }
     }
 
     pub(super) fn nodes(&self) -> usize {
         self.sites[0].len()
+    }
+
+    /// Returns the nodes that vote on a lock.
+    pub(super) fn voters(&self, name: &str) -> Vec<usize> {
+        match self.partitions {
+            Some(partitions) => cluster::shards_of(name, partitions),
+            None => Vec::from_iter(0..self.nodes()),
+        }
+    }
+
+    /// Returns the resources of a contender's multi-lock, of which all contenders need `name` and one more.
+    pub(super) fn resources(&self, name: &str, contender: usize) -> Vec<String> {
+        let mut resources = vec![name.to_owned(), format!("{name} too")];
+        if self.partitions.is_some() {
+            // This name sorts first, so the contenders' keys meet the partitions in different orders.
+            resources.push(format!("contender {contender} of {name}"));
+        }
+        resources
     }
 
     /// Returns the request timeout that the library derives from the TTL (A3).

@@ -53,7 +53,8 @@ pub(super) fn calls(run: &mut Run) {
         // Multi-locks that wait take their resources one by one (C2), so at their limits each may rightly find the other's held.
         contenders = 1;
     }
-    let answers = Vec::from_iter((0..contenders).map(|_| start_caller(run, &situation, &signal)));
+    let answers =
+        Vec::from_iter((0..contenders).map(|contender| start_caller(run, &situation, contender, &signal)));
     if situation.is_short_lived {
         run.world.note("short-lived callers", "");
         begin_outage(run, situation.outage);
@@ -90,13 +91,14 @@ fn draw(run: &mut Run) -> Situation {
         4 | 5 => Outage::MinorityUntil(rng.u64(..=limit / 2 + 300)),
         _ => Outage::AllNodesHang,
     };
-    let mut stale = Vec::from_iter(0..run.layout.nodes());
+    let mut stale = run.layout.voters(&name);
     rng.shuffle(&mut stale);
-    stale.truncate(rng.usize(..=(run.layout.nodes() - 1) / 2));
+    stale.truncate(rng.usize(..=(stale.len() - 1) / 2));
+    let multi_locks_in_six = if run.layout.partitions.is_some() { 5 } else { 1 };
     Situation {
         name,
         is_short_lived: outage != Outage::AllNodesHang && rng.bool(),
-        is_multi_lock: rng.u8(..6) == 0,
+        is_multi_lock: rng.u8(..6) < multi_locks_in_six,
         limit,
         outage,
         stale,
@@ -117,19 +119,28 @@ fn begin_outage(run: &mut Run, outage: Outage) {
 }
 
 fn leave_stale_keys(run: &mut Run, situation: &Situation) {
-    let key = format!("quorlock:{}", situation.name);
     let owner = OwnerToken::from(run.world.rng.u128(..)).value();
     let ttl = run.layout.ttl.to_string();
     for number in &situation.stale {
         let node = &mut run.world.nodes[*number];
         node.server.keyspace.now = node.clock.read(run.world.now);
-        node.server.keyspace.execute(&["SET", &key, &owner, "PX", &ttl]);
+        // On a cluster, each slot has an incarnation record, and a hash tag in its prefix.
+        for record in Vec::from_iter(node.server.keyspace.keys(b"*#node")) {
+            let key = str::from_utf8(&record).unwrap().replace("#node", &situation.name);
+            node.server.keyspace.execute(&["SET", &key, &owner, "PX", &ttl]);
+        }
         run.world.note("stale key", format_args!("node {number}"));
     }
 }
 
 /// Starts a process that connects as the tool does, and calls at the `signal`. A winner holds the lock until it is killed.
-fn start_caller(run: &mut Run, situation: &Situation, signal: &CancellationToken) -> Outcome<Answer> {
+fn start_caller(
+    run: &mut Run,
+    situation: &Situation,
+    contender: usize,
+    signal: &CancellationToken,
+) -> Outcome<Answer> {
+    let resources = run.layout.resources(&situation.name, contender);
     let outcome = Outcome::default();
     let answer = outcome.clone();
     let situation = situation.clone();
@@ -152,7 +163,7 @@ fn start_caller(run: &mut Run, situation: &Situation, signal: &CancellationToken
             host.note(kind, format_args!("after {took} ms"));
             answer.get_or_init(|| Answer { took, outcome });
         };
-        if let Err(error) = call(&host, &redlock, &situation, || report(Ok(()))).await {
+        if let Err(error) = call(&host, &redlock, &situation, &resources, || report(Ok(()))).await {
             report(Err(error));
         }
         redlock.shutdown().await;
@@ -165,12 +176,12 @@ async fn call(
     host: &Rc<Host>,
     redlock: &Redlock,
     situation: &Situation,
+    resources: &[String],
     report_win: impl FnOnce(),
 ) -> Result<(), AcquireError> {
     let Situation { name, limit, .. } = situation;
     if situation.is_multi_lock {
-        let request = redlock.lock_all([name, &format!("{name} too")]);
-        let _leases = request.within(ms(*limit)).await?;
+        let _leases = redlock.lock_all(resources).within(ms(*limit)).await?;
         report_win();
         return pending().await;
     }
@@ -214,7 +225,7 @@ fn check_outcomes(run: &Run, situation: &Situation, answers: &[&Answer]) {
     for error in answers.iter().filter_map(|answer| answer.outcome.as_ref().err()) {
         let is_right = match error.kind() {
             "no_quorum" => situation.outage == Outage::AllNodesHang,
-            "held" => !winners.is_empty(),
+            "held" => !winners.is_empty() || is_held_for_undecided_multi_lock(run, situation, error, answers),
             "undecided" => must_win_within.is_none() && situation.outage != Outage::AllNodesHang,
             _ => false,
         };
@@ -224,11 +235,35 @@ fn check_outcomes(run: &Run, situation: &Situation, answers: &[&Answer]) {
     }
 }
 
+/// Returns whether `held` is the one "held" that needs no winner (`docs/design/composite.md`): a multi-lock has had the resource, while it
+/// stayed undecided on its other resource, for which no quorum is free.
+fn is_held_for_undecided_multi_lock(
+    run: &Run,
+    situation: &Situation,
+    held: &AcquireError,
+    answers: &[&Answer],
+) -> bool {
+    let is_other_resource =
+        matches!(held, AcquireError::Held { resource, .. } if **resource != situation.name);
+    let has_outage = matches!(situation.outage, Outage::Minority | Outage::MinorityUntil(_));
+    let is_undecided = |answer: &&Answer| matches!(answer.outcome, Err(AcquireError::Undecided { .. }));
+    situation.is_multi_lock
+        && is_other_resource
+        && has_outage
+        && needs_minority(run, situation)
+        && answers.iter().any(is_undecided)
+}
+
+/// Returns whether the nodes outside of the minority have no free quorum for the resource with the stale keys.
+fn needs_minority(run: &Run, situation: &Situation) -> bool {
+    let voters = run.layout.voters(&situation.name);
+    let is_free = |node: &&usize| !situation.stale.contains(node) && !run.layout.minority.contains(node);
+    voters.iter().filter(is_free).count() <= voters.len() / 2
+}
+
 /// Returns the time within which one of the calls must win. `None` if no quorum of the nodes is free early enough.
 fn time_to_win(run: &Run, situation: &Situation) -> Option<u64> {
-    let nodes = run.layout.nodes();
-    let is_free = |node: &usize| !situation.stale.contains(node) && !run.layout.minority.contains(node);
-    let needs_minority = (0..nodes).filter(is_free).count() <= nodes / 2;
+    let needs_minority = needs_minority(run, situation);
     let free_after = match situation.outage {
         Outage::AllNodesHang => return None,
         Outage::Minority if needs_minority => return None,

@@ -1,6 +1,8 @@
 //! Clients and nodes are at unequal distances, nodes are slow for a while, and a minority is down. A quorum always answers within the
 //! request timeout, so a run checks the clients' answers as well as exclusion and token order.
 //!
+//! The races and the calls with limits also run on a partitioned cluster.
+//!
 //! ```text
 //! QUORLOCK_SIM_SEED=7 scripts/test --test simulated -- --nocapture distant   one run, with its log
 //! ```
@@ -106,4 +108,31 @@ fn limited_calls(seed: u64, ledger: SharedLedger) {
     for _ in 0..4 {
         run.scene("calls", limits::calls);
     }
+}
+
+pub(super) const PARTITIONED: Simulation = Simulation {
+    scenario: on_partitions,
+    seeds: (4, 16),
+    events: &[
+        "race for several locks",
+        "race won",
+        "race lost",
+        "acquired",
+        "held",
+    ],
+    rare_events: &["stale key", "refusing", "hung"],
+};
+
+#[test]
+fn on_a_partitioned_cluster_the_invariants_hold() {
+    PARTITIONED.run_many();
+}
+
+fn on_partitions(seed: u64, ledger: SharedLedger) {
+    let mut rng = Rng::with_seed(seed);
+    let layout = Layout::with_partitions(&mut rng);
+    let mut run = Run::new(rng, layout, ledger);
+    run.scene("races", races::races);
+    run.scene("calls", limits::calls);
+    run.scene("calls", limits::calls);
 }

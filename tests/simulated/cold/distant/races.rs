@@ -44,6 +44,7 @@ fn race(run: &mut Run, clients: &[Client]) {
     let prize = match run.world.rng.u8(..6) {
         0 => Prize::Permit,
         1 => Prize::SeveralLocks,
+        2..=4 if run.layout.partitions.is_some() => Prize::SeveralLocks,
         _ => Prize::Lock,
     };
     let first = run.world.rng.usize(..clients.len());
@@ -61,13 +62,14 @@ fn race(run: &mut Run, clients: &[Client]) {
     let spread = [0, 2, run.layout.round_trip / 2][run.world.rng.usize(..3)];
     let (mut answers, mut tasks) = (Vec::new(), Vec::new());
     for contender in 0..contenders {
-        let (name, is_over, answer) = (name.clone(), is_over.clone(), Outcome::default());
+        let names = run.layout.resources(&name, contender);
+        let (is_over, answer) = (is_over.clone(), Outcome::default());
         let delay = run.world.rng.u64(..=spread);
         answers.push(answer.clone());
         let client = &clients[(first + contender % hosts) % clients.len()];
         tasks.push(client.spawn(async move |host, redlock| {
             sleep(ms(delay)).await;
-            let outcome = contend(&host, &redlock, prize, &name, &answer, &is_over).await;
+            let outcome = contend(&host, &redlock, prize, &names, &answer, &is_over).await;
             if let Err(error) = outcome {
                 host.note("race lost", &error);
                 answer.set(Err(error)).unwrap();
@@ -85,15 +87,16 @@ fn race(run: &mut Run, clients: &[Client]) {
     );
 }
 
-/// Makes one attempt. If that wins, sets `answer`, and holds the prize until the race is over.
+/// Makes one attempt. If that wins, sets `answer`, and holds the prize until the race is over. A lock or a permit has the first name.
 async fn contend(
     host: &Rc<Host>,
     redlock: &Redlock,
     prize: Prize,
-    name: &str,
+    names: &[String],
     answer: &Outcome<Answer>,
     is_over: &CancellationToken,
 ) -> Answer {
+    let name = &names[0];
     let win = async {
         host.note("race won", "");
         answer.set(Ok(())).unwrap();
@@ -106,10 +109,7 @@ async fn contend(
             win.await;
         }
         Prize::SeveralLocks => {
-            let _leases = redlock
-                .lock_all([name, &format!("{name} too")])
-                .try_acquire()
-                .await?;
+            let _leases = redlock.lock_all(names).try_acquire().await?;
             win.await;
         }
     }

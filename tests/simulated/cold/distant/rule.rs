@@ -15,5 +15,7 @@ pub(super) fn longest_overrun(run: &Run, may_hang: bool) -> u64 {
     let timeout = run.layout.timeout();
     let overtime = timeout.min(OVERTIME + OVERTIME_ROUND_TRIPS * run.slowest_reply);
     let for_hung_node = if may_hang { timeout.min(TIME_TO_NOTICE) } else { 0 };
-    overtime + for_hung_node + ROUND_TRIPS_IN_FLIGHT * run.slowest_reply
+    // A multi-lock takes the partitions one after another (C7).
+    let round_trips = ROUND_TRIPS_IN_FLIGHT + run.layout.partitions.unwrap_or(0) as u64;
+    overtime + for_hung_node + round_trips * run.slowest_reply
 }

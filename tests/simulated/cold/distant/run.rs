@@ -20,7 +20,11 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(rng: Rng, layout: Layout, ledger: SharedLedger) -> Run {
-        let mut world = World::new(rng, Plan::without_faults(layout.nodes(), layout.ttl), ledger);
+        let plan = Plan {
+            partitions: layout.partitions,
+            ..Plan::without_faults(layout.nodes(), layout.ttl)
+        };
+        let mut world = World::new(rng, plan, ledger);
         world.note("run", format_args!("{layout:?}"));
         world.settle();
         world.subscriber_step = 25;
