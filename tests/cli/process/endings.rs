@@ -56,7 +56,7 @@ const ALL_AWAITED: [Fate; 4] = [
 const ALL_STOPPED: [Fate; 4] = [Fate::Killed; 4];
 
 /// Each ending, with the fates under `run` and under `lead`.
-const TABLE: [(Ending, [Fate; 4], [Fate; 4]); 12] = [
+const TABLE: [(Ending, [Fate; 4], [Fate; 4]); 15] = [
     (Ending::Code(0), LEFT_ALONE, LEFT_ALONE),
     (Ending::Code(1), LEFT_ALONE, LEFT_ALONE),
     (Ending::Code(124), SESSION_AWAITED, SESSION_AWAITED),
@@ -64,8 +64,11 @@ const TABLE: [(Ending, [Fate; 4], [Fate; 4]); 12] = [
     (Ending::Code(137), SESSION_AWAITED, LEFT_ALONE),
     (Ending::Code(143), SESSION_AWAITED, LEFT_ALONE),
     (Ending::CodeOfTimeout(0), LEFT_ALONE, LEFT_ALONE),
+    (Ending::CodeOfTimeout(1), LEFT_ALONE, LEFT_ALONE),
     (Ending::CodeOfTimeout(124), ALL_AWAITED, ALL_AWAITED),
-    (Ending::CodeOfTimeout(137), SESSION_AWAITED, LEFT_ALONE),
+    (Ending::CodeOfTimeout(130), SESSION_AWAITED, LEFT_ALONE),
+    (Ending::CodeOfTimeout(137), ALL_AWAITED, ALL_AWAITED),
+    (Ending::CodeOfTimeout(143), ALL_AWAITED, ALL_AWAITED),
     (Ending::Killed, ALL_AWAITED, ALL_AWAITED),
     (Ending::ToolGotTerm, ALL_AWAITED, ALL_AWAITED),
     (Ending::LeaseLost, ALL_STOPPED, ALL_STOPPED),
@@ -233,12 +236,22 @@ async fn a_loss_during_the_wait_ends_the_daemon_too() {
 #[tokio::test]
 async fn a_real_timeout_ends_a_worker_in_another_session() {
     let testbed = one_node().await;
-    let mut job = Job::start_with(&testbed, "run", "--json -- /usr/bin/timeout 1h sh", &[DAEMON]).await;
-    // `timeout` takes ALRM for the end of its time.
-    job.tool.send_line("kill -ALRM $PPID").await;
-    job.tool.event("released").await;
-    assert!(!alive(job.pids[0]));
-    assert_eq!(job.tool.end().await.0, Some(124));
+    for subcommand in ["run", "lead"] {
+        for (arguments, code) in [
+            ("1h", 124),
+            // As `timeout -k` of uutils, this kills only the child, and exits with a code.
+            ("--foreground -s KILL 1h", 137),
+            ("--preserve-status 1h", 143),
+        ] {
+            let words = format!("--json -- /usr/bin/timeout {arguments} sh");
+            let mut job = Job::start_with(&testbed, subcommand, &words, &[DAEMON]).await;
+            // `timeout` takes ALRM for the end of its time.
+            job.tool.send_line("kill -ALRM $PPID").await;
+            job.tool.event("released").await;
+            assert!(!alive(job.pids[0]), "{subcommand} {words}");
+            assert_eq!(job.tool.end().await.0, Some(code), "{subcommand} {words}");
+        }
+    }
 }
 
 #[tokio::test]

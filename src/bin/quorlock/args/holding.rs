@@ -29,9 +29,9 @@ use crate::exit::{self, Failure};
 /// refuse numbers smaller than the largest it has seen.
 ///
 /// The lock is released when the command ends by itself. Processes that it left in the background go on without the lock. If a signal
-/// ends the command, or the command is `timeout` and exits with 124, the lock is kept until those processes have ended, too. If the lock is
-/// already gone (deleted by hand, for example), quorlock warns and exits with the command's code. A suspended job (Ctrl-Z) does not renew
-/// its lease. If the lease ends, the command is ended.
+/// ends the command, or the command is `timeout` and exits with 124, 137 or 143, the lock is kept until those processes have ended, too.
+/// If the lock is already gone (deleted by hand, for example), quorlock warns and exits with the command's code. A suspended job (Ctrl-Z)
+/// does not renew its lease. If the lease ends, the command is ended.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::RUN)]
 pub(crate) struct Run {

@@ -12,6 +12,8 @@ use crate::process::signals::STOP;
 
 /// The exit code with which `timeout` reports that the time is up.
 pub(super) const TIMED_OUT: i32 = 124;
+/// All codes with which `timeout` reports that. 137 follows its KILL, and 143 its TERM under `--preserve-status`.
+const ALL_TIMED_OUT_CODES: [i32; 3] = [TIMED_OUT, 137, 143];
 
 /// The subcommand that runs the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +23,7 @@ pub(crate) enum Subcommand {
 }
 
 impl Subcommand {
-    /// Returns the exit codes which suggest that `timeout` has ended the command.
+    /// Returns the exit codes which suggest that a `timeout` inside the command has ended the work.
     pub(super) fn timeout_codes(self) -> &'static [i32] {
         match self {
             // The code of `timeout` itself, and those that report INT, KILL and TERM.
@@ -102,7 +104,9 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
         _ if is_told_to_stop => (Reach::All, grace),
         Ended::Signal(_) => (Reach::All, grace),
         // The whole job has timed out, and `su -c` puts its workers into another session.
-        Ended::Code(TIMED_OUT) if facts.is_command_timeout => (Reach::All, grace),
+        Ended::Code(code) if facts.is_command_timeout && ALL_TIMED_OUT_CODES.contains(&code) => {
+            (Reach::All, grace)
+        }
         // A script may just pass on the code of a step, and its daemons must live.
         Ended::Code(code) if facts.subcommand.timeout_codes().contains(&code) => (Reach::Session, grace),
         Ended::Code(_) => return Decision::Release(ended),
