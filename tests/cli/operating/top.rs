@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::waiters::queue;
 use crate::one_node;
 use crate::support::terminal::Terminal;
-use crate::support::{PATIENCE, eventually, finish, holder, json, on_all, program, text, with};
+use crate::support::{PATIENCE, Running, eventually, finish, holder, json, on_all, program, text, with};
 
 const ROWS: NonZeroU16 = NonZeroU16::new(24).unwrap();
 const COLUMNS: NonZeroU16 = NonZeroU16::new(80).unwrap();
@@ -257,6 +257,31 @@ async fn top_fails_when_terminal_closes() {
     })
     .await;
     assert_eq!(fs::read_to_string(&file).unwrap(), "71\n");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn top_takes_no_end_of_a_lock_for_the_end_of_its_job() {
+    let (_testbed, _hold, mut terminal, mut screen) =
+        common::set_up("the holder answers in time", async || {
+            let testbed = one_node().await;
+            let mut hold = Running::start(with(&testbed.urls(), &["hold", "nightly"]));
+            hold.line().await;
+            let mut terminal = on_a_terminal(&testbed.urls());
+            let mut screen = vt100::Parser::new(ROWS, COLUMNS, 0);
+            terminal.draws(&mut screen, "nightly").await;
+            terminal.press("b");
+            terminal.draws(&mut screen, "[y/N] break nightly?").await;
+            terminal.press("y");
+            hold.line().await;
+            hold.close_input();
+            terminal.draws(&mut screen, "broken: ").await;
+            let is_deleted = screen.screen().contents().contains("deleted on");
+            (!is_deleted).then_some((testbed, hold, terminal, screen))
+        })
+        .await;
+    let report = "broken: the lock ended after the request to stop; check that the holder's job";
+    terminal.draws(&mut screen, report).await;
 }
 
 #[tokio::test]

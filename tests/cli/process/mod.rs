@@ -6,6 +6,7 @@ mod endings;
 pub(crate) mod interrupts;
 pub(crate) mod losing;
 pub(crate) mod overlapping;
+mod reports;
 pub(crate) mod signals;
 mod streams;
 pub(crate) mod suspending;

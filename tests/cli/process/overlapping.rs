@@ -3,6 +3,7 @@
 use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::reports::LOCK_ENDED;
 use crate::one_node;
 use crate::support::{Running, alive, eventually, finish, free, holder, json, text, with};
 
@@ -176,10 +177,7 @@ async fn break_lets_responsive_holder_stop_first() {
         assert_eq!(running.event("lost").await["reason"], "gone");
         assert_eq!(owner(&testbed).await, first);
         running.close_input();
-        assert_eq!(
-            breaking.line().await,
-            "r: broken: the holder released the lock on request"
-        );
+        assert_eq!(breaking.line().await, format!("r: {LOCK_ENDED}"));
         assert!(!alive(worker));
         assert_eq!(breaking.end().await.0, Some(0));
         assert_ne!(json(&testbed.urls(), &["show", "r"]).await["owner"], *first);

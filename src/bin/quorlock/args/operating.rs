@@ -86,8 +86,9 @@ pub(crate) struct Show {
 
 /// Take a lock away from its holder
 ///
-/// Asks the holder to stop, and waits until it has ended its command and released the lock. If the holder does not answer, deletes
-/// the lock's keys where they still belong to the owner that was shown. Without --owner, shows the holder and asks on the terminal.
+/// Asks the holder to stop, and waits until the lock has ended. If the holder does not answer, deletes the lock's keys where they still
+/// belong to the owner that was shown. Without --owner, shows the holder and asks on the terminal. The end of the lock does not prove
+/// that the holder's job has ended, so check the job.
 ///
 /// A holder that hangs does not notice. When it wakes up, it may go on to write. Only a store that checks fencing tokens refuses those
 /// writes.

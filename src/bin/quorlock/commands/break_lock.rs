@@ -219,7 +219,7 @@ async fn confirm_owner(
         )));
     }
     let question = format!(
-        "{}A responsive holder stops its work. A hung holder may continue to write when it resumes.\nBreak it? [y/N] ",
+        "{}The holder is asked to stop its work. A holder that hangs or cannot stop may continue to write.\nBreak it? [y/N] ",
         text(&lock)
     );
     if question::ask(question).await {

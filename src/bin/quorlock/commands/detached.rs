@@ -233,7 +233,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
                 "too few nodes answered to determine who holds the lock: `quorlock status` shows which nodes are down",
             ),
             _ => lease_lost(&format!(
-                "lease on {:?} lost: no node has its key",
+                "lease on {:?} lost: no node that answered has its key",
                 handle.resource()
             )),
         });

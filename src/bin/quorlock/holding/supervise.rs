@@ -23,10 +23,10 @@ use crate::args::variables::{
 };
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
-use crate::output::event::Event;
+use crate::output::event::{Event, StopCause};
 use crate::output::report::Report;
 use crate::process::group::Reach;
-use crate::process::job::{Change, Job};
+use crate::process::job::{Change, Ended, Job};
 use crate::process::orphans;
 use crate::process::reaper::Reaper;
 use crate::process::signals::Signals;
@@ -364,6 +364,20 @@ async fn stop_command(
     }
     job.reaper().dismiss();
     job.take_terminal_back(true);
-    report.event(&Event::Stopped { killed });
+    let cause = stop_cause(job);
+    report.event(&Event::Stopped { killed, cause });
     Outcome::Lost { is_stopped: true }
+}
+
+/// Only the exit status shows what has ended the command, because the command may have ended while this process did not run.
+fn stop_cause(job: &Job) -> StopCause {
+    let Some(Ended::Signal(number)) = job.reaped_status() else {
+        return StopCause::Unknown;
+    };
+    match Signal::from_named_raw(number) {
+        Some(Signal::KILL) => StopCause::Kill,
+        // The reaper may have needed KILL for the command's other processes.
+        Some(Signal::TERM) if !job.reaper().has_acted() => StopCause::Term,
+        _ => StopCause::Unknown,
+    }
 }

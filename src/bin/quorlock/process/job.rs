@@ -53,6 +53,8 @@ pub(crate) struct Job {
     /// Keeps [`orphans::reap`] from taking the command's exit status. `None` once the command has been
     /// reaped.
     awaited: Option<Awaited>,
+    /// The command's exit status. Only set when the command is reaped.
+    reaped_status: Option<Ended>,
     /// Set after this process has tried to suspend itself: when to resume the command if no SIGCONT has
     /// arrived.
     resume_at: Option<Instant>,
@@ -113,6 +115,7 @@ impl Job {
             child_signals,
             job_control_signals,
             awaited: Some(awaited),
+            reaped_status: None,
             resume_at: None,
         };
         if job.terminal.as_ref().is_some_and(Terminal::is_wanted) {
@@ -315,6 +318,7 @@ impl Job {
     pub(crate) fn reap(&mut self) {
         self.has_seen_ctrl_c |=
             self.ctrl_c_detector.take().is_some_and(CtrlCDetector::end) && !self.has_forwarded_interrupt;
+        self.reaped_status = self.reaped_status.or(self.ended());
         // Reap only once, because another child may reuse the pid afterwards.
         if let Some(_awaited) = self.awaited.take() {
             let _ = waitid(
@@ -322,6 +326,10 @@ impl Job {
                 WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
             );
         }
+    }
+
+    pub(crate) fn reaped_status(&self) -> Option<Ended> {
+        self.reaped_status
     }
 
     pub(crate) fn is_reaped(&self) -> bool {

@@ -29,14 +29,14 @@ pub(crate) async fn stop_and_break(
     owner: OwnerToken,
     ack_timeout: Option<Duration>,
 ) -> Result<(Outcome, Votes), ConfigError> {
-    let has_stopped = match ack_timeout {
+    let has_ended = match ack_timeout {
         Some(ack_timeout) => redlock.ask_to_stop(resource, owner, ack_timeout).await?,
         None => false,
     };
     let votes = redlock.break_lock(resource, owner).await?;
     let outcome = match Outcome::of(&votes) {
         Outcome::Unclear => Outcome::Unclear,
-        _ if has_stopped => Outcome::Stopped,
+        _ if has_ended => Outcome::Ended,
         outcome => outcome,
     };
     Ok((outcome, votes))
@@ -47,8 +47,9 @@ pub(crate) async fn stop_and_break(
 pub(crate) enum Outcome {
     /// The key is gone from a quorum of nodes, and at least one node deleted it.
     Broken,
-    /// The holder released the lock itself after it was asked to stop.
-    Stopped,
+    /// The lock ended after the holder was asked to stop. The work may go on: the lease may have expired, and `hold` releases at its
+    /// deadline whatever its program does.
+    Ended,
     /// There was nothing to break: a quorum of nodes had no key, and no node had this owner's key.
     Nothing,
     /// So many nodes have another owner's key that this owner cannot have a quorum.
@@ -79,7 +80,7 @@ impl Outcome {
     /// Returns the outcome's name in JSON output.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Outcome::Broken | Outcome::Stopped => "broken",
+            Outcome::Broken | Outcome::Ended => "broken",
             Outcome::Nothing => "nothing_to_break",
             Outcome::OtherOwner => "other_owner",
             Outcome::Unclear => "unclear",
@@ -91,11 +92,19 @@ impl Outcome {
         let deleted = votes.yes();
         let nodes = votes.iter().count();
         match self {
-            Outcome::Nothing => "there was nothing to break: no node has this owner's key".to_owned(),
+            Outcome::Nothing => {
+                "there was nothing to break: no node that answered has this owner's key".to_owned()
+            }
             Outcome::Broken => format!("broken: deleted on {deleted} of {nodes} nodes"),
-            Outcome::Stopped => "broken: the holder released the lock on request".to_owned(),
+            Outcome::Ended => {
+                "broken: the lock ended after the request to stop; check that the holder's job has ended"
+                    .to_owned()
+            }
             Outcome::OtherOwner => {
-                "not broken: another owner now holds the lock; check with `quorlock show`".to_owned()
+                let others = count_replies(votes, |reply| matches!(reply, Reply::Foreign));
+                format!(
+                    "not broken: another owner's key is on {others} of {nodes} nodes; check with `quorlock show`"
+                )
             }
             Outcome::Unclear => format!(
                 "not known to be broken: deleted on {deleted} of {nodes} nodes, {} needed. Break it again: until a quorum has \
@@ -112,10 +121,10 @@ impl Outcome {
         let nodes = votes.iter().count();
         match self {
             Outcome::Nothing => {
-                "there was nothing to break: no node has a fencing counter that is years ahead of the clock"
+                "there was nothing to break: no node that answered has a fencing counter that is years ahead of the clock"
                     .to_owned()
             }
-            Outcome::Broken | Outcome::Stopped => format!("counter deleted on {deleted} of {nodes} nodes"),
+            Outcome::Broken | Outcome::Ended => format!("counter deleted on {deleted} of {nodes} nodes"),
             Outcome::OtherOwner | Outcome::Unclear => {
                 format!(
                     "counter deleted on {deleted} of {nodes} nodes, which is too few ({votes}): mend the cause, and run this again"
@@ -127,7 +136,7 @@ impl Outcome {
     /// Returns the CLI's exit code for this outcome.
     pub(crate) fn code(self) -> u8 {
         match self {
-            Outcome::Broken | Outcome::Stopped | Outcome::Nothing => exit::OK,
+            Outcome::Broken | Outcome::Ended | Outcome::Nothing => exit::OK,
             Outcome::OtherOwner => exit::HELD,
             Outcome::Unclear => exit::NO_QUORUM,
         }

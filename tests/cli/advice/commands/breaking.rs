@@ -116,7 +116,13 @@ async fn status_names_missing_nodes_and_a_second_try_succeeds() {
     );
     away.proxy().unwrap().heal();
     tell(refusing, &["ACL", "SETUSER", "default", "allkeys"]).await;
-    says(urls, &format!("extend {handle}y"), 79, "no node has its key").await;
+    says(
+        urls,
+        &format!("extend {handle}y"),
+        79,
+        "no node that answered has its key",
+    )
+    .await;
     says(urls, "leader y", 1, "no leader").await;
     for (words, _) in breaks {
         says(urls, words, 0, "deleted on").await;

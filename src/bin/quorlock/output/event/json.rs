@@ -86,7 +86,7 @@ impl Event<'_> {
             Event::Stalled { resource } => {
                 json!({"event": "lost", "resource": resource, "reason": "held_up"})
             }
-            Event::Stopped { killed } => json!({"event": "stopped", "killed": killed}),
+            Event::Stopped { killed, .. } => json!({"event": "stopped", "killed": killed}),
             Event::NotStopped { is_same_user } => {
                 let reason = if *is_same_user { "unkillable" } else { "other_user" };
                 json!({"event": "not_stopped", "reason": reason})

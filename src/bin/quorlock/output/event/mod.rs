@@ -66,14 +66,15 @@ pub(crate) enum Event<'a> {
     Broken {
         lease: &'a LeaseHandle,
     },
-    /// This process stalled, so the reaper stopped the command before the lease could expire.
+    /// This process stalled, so the reaper signalled the command before the lease could expire.
     Stalled {
         resource: &'a str,
     },
     /// All of the command's processes have exited after the lease was lost.
     Stopped {
-        /// Whether SIGKILL was needed.
+        /// Whether this process sent SIGKILL.
         killed: bool,
+        cause: StopCause,
     },
     /// Some of the command's processes are still running after SIGKILL.
     NotStopped {
@@ -127,6 +128,15 @@ pub(crate) enum Event<'a> {
         message: &'a str,
         details: &'a Value,
     },
+}
+
+/// What is known to have ended a command after its lease was lost.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StopCause {
+    Term,
+    Kill,
+    /// The command may have finished by itself, or have handled a signal.
+    Unknown,
 }
 
 /// Why a lock cannot be acquired yet.

@@ -6,7 +6,7 @@ use quorlock::change::Step;
 use quorlock::node::Reply;
 use quorlock::{LossReason, Lost, NodeVote, ReleaseOutcome};
 
-use super::{Event, EventLevel, OTHER_USER_ADVICE, Obstacle, reply_name};
+use super::{Event, EventLevel, OTHER_USER_ADVICE, Obstacle, StopCause, reply_name};
 use crate::output::format::{counted, millis, short, utc};
 use crate::output::holder;
 
@@ -149,10 +149,14 @@ impl Event<'_> {
                 )
             }
             Event::Stalled { resource } => format!(
-                "lost {resource}: quorlock did not run in time, so its watchdog process (the reaper) stopped the command; is this machine overloaded?"
+                "lost {resource}: quorlock did not run in time, so its watchdog process (the reaper) sent signals to stop the command; is this machine overloaded?"
             ),
-            Event::Stopped { killed: false } => "the command has ended on TERM".to_owned(),
-            Event::Stopped { killed: true } => "the command was killed".to_owned(),
+            Event::Stopped { killed, cause } => match (cause, killed) {
+                (StopCause::Kill, _) => "the command was killed".to_owned(),
+                (_, true) => "the command has ended, and any processes that it left got KILL".to_owned(),
+                (StopCause::Term, false) => "the command has ended on TERM".to_owned(),
+                (StopCause::Unknown, false) => "the command has ended".to_owned(),
+            },
             Event::NotStopped { is_same_user: true } => {
                 "a process of the command did not end on KILL: it may keep running without the lock"
                     .to_owned()
