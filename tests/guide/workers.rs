@@ -127,8 +127,8 @@ impl Fleet {
         let mut command = self.command("quorlock");
         let output = command.args(["break", resource, "--owner", owner]).output();
         let output = output.await.unwrap();
-        let is_released = String::from_utf8_lossy(&output.stdout).contains("on request");
-        assert!(output.status.success() && is_released, "{output:?}");
+        let has_ended = String::from_utf8_lossy(&output.stdout).contains("the lock ended after the request");
+        assert!(output.status.success() && has_ended, "{output:?}");
     }
 
     fn jobs(&self, folder: &str) -> BTreeSet<String> {

@@ -84,7 +84,7 @@ pub(crate) fn listen(
 
 impl Inspector {
     /// Asks the holder to stop, and waits for its release if the holder acknowledges within `ack_timeout`. Returns
-    /// whether the holder has released the lock.
+    /// whether the lock has ended.
     pub(crate) async fn ask_to_stop(
         &self,
         resource: Arc<str>,
