@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -40,10 +41,18 @@ struct Registry {
 #[derive(Clone, Debug)]
 struct OrderedAttempt {
     resources: Arc<[Arc<str>]>,
-    /// Cancelled when the attempt has failed, or has added its leases to the scope.
+    /// Cancelled when the attempt is refused, or its call has ended.
     ended: CancellationToken,
     /// Nobody waits for the attempt beyond this time, because its future may not be polled any more.
     due: Instant,
+}
+
+/// What the call that makes an [`OrderedAttempt`] keeps from one pass to the next.
+struct OrderedCall {
+    /// Cancels the attempt's `ended`.
+    _listed: DropGuard,
+    /// The requested leases that the scope holds. Other tasks could otherwise release them during each pass, for ever.
+    nested: Vec<Lease>,
 }
 
 /// The outcome of one pass over the requested resources.
@@ -58,8 +67,9 @@ enum Pass {
 impl ScopeLeases {
     /// Returns a lease for each resource, sorted by name. `parts` has one acquire for each resource, as for [`AcquireAll::new`].
     pub(crate) async fn acquire(self, mut parts: Vec<AcquireCall>) -> Result<Vec<Lease>, AcquireError> {
+        let mut ordered = None;
         loop {
-            match self.pass(&parts).await? {
+            match self.pass(&parts, &mut ordered).await? {
                 Pass::Done(leases) => return Ok(leases),
                 Pass::ScopeChanged => {}
                 Pass::Failed(number, failure) => {
@@ -70,7 +80,11 @@ impl ScopeLeases {
         }
     }
 
-    async fn pass(&self, parts: &[AcquireCall]) -> Result<Pass, AcquireError> {
+    async fn pass(
+        &self,
+        parts: &[AcquireCall],
+        ordered: &mut Option<OrderedCall>,
+    ) -> Result<Pass, AcquireError> {
         let settings = &parts[0].settings;
         let mut held = Vec::new();
         let mut missing = Vec::new();
@@ -81,7 +95,7 @@ impl ScopeLeases {
             }
         }
         let wanted: Vec<_> = missing.iter().map(|number| parts[*number].clone()).collect();
-        let Some((mut leases, _attempt)) = self.gather(&wanted).await? else {
+        let Some(mut leases) = self.gather(parts, &wanted, ordered).await? else {
             return Ok(Pass::ScopeChanged);
         };
         let t0 = parts[0].context.clock.now();
@@ -117,24 +131,28 @@ impl ScopeLeases {
     }
 
     /// Acquires the missing resources as provisional leases. Returns `None` if another task of the scope acquires one of them
-    /// first (S3). The caller keeps the guard until it has added the leases to the scope.
+    /// first (S3).
     async fn gather(
         &self,
+        parts: &[AcquireCall],
         missing: &[AcquireCall],
-    ) -> Result<Option<(Vec<Lease>, Option<DropGuard>)>, AcquireError> {
+        ordered: &mut Option<OrderedCall>,
+    ) -> Result<Option<Vec<Lease>>, AcquireError> {
         if missing.is_empty() {
-            return Ok(Some((Vec::new(), None)));
+            return Ok(Some(Vec::new()));
         }
         let acquiring = async {
             let acquire = AcquireAll::new(missing.to_vec());
-            let attempt = acquire.round_trips_in_order().map(|round_trips| {
-                self.list_ordered_attempt(missing, Instant::now() + overtime(round_trips))
-            });
+            if let Some(round_trips) = acquire.round_trips_in_order() {
+                let call = ordered.get_or_insert_with(|| self.list_ordered_attempt(parts, round_trips));
+                call.nested = self.nest_in_held(parts);
+            }
             let error = match acquire.gather().await {
-                Ok(leases) => return Ok(Some((leases, attempt))),
+                Ok(leases) => return Ok(Some(leases)),
                 Err(error) => error,
             };
-            drop(attempt);
+            // A refused call is not listed, so no two calls wait for each other.
+            *ordered = None;
             if error.is_held() {
                 self.await_ordered_attempts(missing).await;
                 if self.holds_any(missing) {
@@ -150,17 +168,25 @@ impl ScopeLeases {
         }
     }
 
-    /// Lets the scope's other tasks wait for an attempt, until the guard is dropped.
-    fn list_ordered_attempt(&self, parts: &[AcquireCall], due: Instant) -> DropGuard {
+    /// Lets the scope's other tasks wait for this call, until the returned value is dropped.
+    fn list_ordered_attempt(&self, parts: &[AcquireCall], round_trips: Duration) -> OrderedCall {
         let ended = CancellationToken::new();
         let mut attempts = lock(&self.0.ordered_attempts);
         attempts.retain(|attempt| !attempt.ended.is_cancelled());
         attempts.push(OrderedAttempt {
             resources: parts.iter().map(|part| part.resource.clone()).collect(),
             ended: ended.clone(),
-            due,
+            due: Instant::now() + overtime(round_trips),
         });
-        ended.drop_guard()
+        OrderedCall {
+            _listed: ended.drop_guard(),
+            nested: Vec::new(),
+        }
+    }
+
+    fn nest_in_held(&self, parts: &[AcquireCall]) -> Vec<Lease> {
+        let held = parts.iter().filter_map(|part| self.held(part).ok()?);
+        held.filter_map(Lease::nested).collect()
     }
 
     /// Waits for the scope's attempts that are taking one of these resources. Such an attempt may have been the holder.

@@ -201,6 +201,30 @@ fn tasks_of_one_scope_share_free_resources_across_partitions() {
 }
 
 #[test]
+fn a_task_waits_for_an_attempt_of_its_scope_that_starts_over() {
+    on_distant_cluster(8, async |_, redlock| {
+        let scope = redlock.scope();
+        let names = names("job", 8);
+        // The last task wins its resource first, so the first task starts over while the second waits for it.
+        let lists = [&names[..], &names[..1], &names[7..]];
+        let outcomes = join_all(lists.map(|list| scope.lock_all(list).try_acquire())).await;
+        assert_eq!(Vec::from_iter(outcomes.iter().map(kind)), ["acquired"; 3]);
+    });
+}
+
+#[test]
+fn a_busy_task_of_the_scope_does_not_starve_an_attempt() {
+    on_distant_cluster(8, async |host, redlock| {
+        let scope = redlock.scope();
+        let names = names("job", 8);
+        let busy = scope.lock(&names[7]);
+        tokio::spawn(async move { while busy.clone().run(|_| sleep(ms(3 * ROUND_TRIP))).await.is_ok() {} });
+        let (_lease, round_trips) = timed(&host, scope.lock_all(&names).within(Duration::ZERO)).await;
+        assert!(round_trips <= 2 * 8, "{round_trips}");
+    });
+}
+
+#[test]
 fn an_attempt_that_is_not_polled_delays_its_scope_only_briefly() {
     on_distant_cluster(2, async |host, redlock| {
         let scope = redlock.scope();
