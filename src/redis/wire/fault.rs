@@ -117,7 +117,7 @@ pub(crate) fn from_io(error: &io::Error) -> Fault {
         };
     }
     #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-    if let Some(causes) = explain_ambiguous_alert(error) {
+    if let Some(causes) = explain_passing_alert(error) {
         return Fault::connection_lost(&format!("{} {causes}", Fault::HANDSHAKE_REFUSED));
     }
     Fault::ConnectionLost {
@@ -181,25 +181,30 @@ fn explain_certificate_alert(alert: rustls::AlertDescription) -> Option<&'static
         Alert::UnknownCA | Alert::CertificateExpired | Alert::DecryptError => {
             "the server refuses the client's certificate: give one that has not expired, from an authority that the server trusts"
         }
-        Alert::UnsupportedCertificate => {
-            "the server refuses the client's certificate for its usage or its type: give one with extendedKeyUsage=clientAuth"
-        }
-        Alert::CertificateRevoked => "the server refuses the client's certificate as revoked: give a new one",
-        // These two name no cause. Go sends the first for a wrong usage, too, and its older versions for a missing certificate.
-        Alert::BadCertificate | Alert::CertificateUnknown => {
+        // This alert names no cause. Go sends it for a wrong usage, too, and its older versions for a missing certificate.
+        Alert::BadCertificate => {
             "the server refuses the client's certificate: give one that is valid now, with extendedKeyUsage=clientAuth, from an authority that the server trusts"
         }
         _ => return None,
     })
 }
 
-/// Lists the causes of an alert that may be about the client's certificate. Other causes can pass, as when a proxy has not loaded its
-/// own certificate yet, so such an alert is no [`Fault::Tls`], which would end a wait for the node.
+/// Explains the other alerts that are about the client's certificate, or may be. They are no [`Fault::Tls`], which would end a wait for
+/// the node: released clients wait through these alerts, and connect once the certificate is replaced or the server accepts it.
 #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-fn explain_ambiguous_alert(error: &io::Error) -> Option<&'static str> {
+fn explain_passing_alert(error: &io::Error) -> Option<&'static str> {
     use rustls::{AlertDescription as Alert, Error::AlertReceived};
 
     match tls_cause(error)? {
+        AlertReceived(Alert::UnsupportedCertificate) => Some(
+            "(unsupported_certificate): the client's certificate has the wrong usage or type; give one with extendedKeyUsage=clientAuth",
+        ),
+        AlertReceived(Alert::CertificateRevoked) => {
+            Some("(certificate_revoked): the client's certificate is revoked; give a new one")
+        }
+        AlertReceived(Alert::CertificateUnknown) => Some(
+            "(certificate_unknown): the client's certificate must be valid now, have extendedKeyUsage=clientAuth, and come from an authority that the server trusts",
+        ),
         // TLS 1.2 has no alert for a missing certificate.
         AlertReceived(Alert::HandshakeFailure) => Some(
             "(handshake_failure): the client's certificate may be missing or rejected, or the two sides may share no cipher",
@@ -359,10 +364,10 @@ CA==
             let alert = rustls::AlertDescription::from(number);
             let fault = as_disconnected(from_io(&io::Error::other(rustls::Error::AlertReceived(alert))));
             // The numbers are those of RFC 8446, section 6.
-            let is_certain = matches!(number, 42..=46 | 48 | 51 | 116);
-            let is_possible = is_certain || matches!(number, 40 | 49);
-            assert_eq!(fault.may_pass(), !is_certain, "{alert:?}");
-            assert_eq!(fault.kind(), if is_certain { "tls" } else { "not_connected" });
+            let ends_wait = matches!(number, 42 | 45 | 48 | 51 | 116);
+            let is_possible = ends_wait || matches!(number, 40 | 43 | 44 | 46 | 49);
+            assert_eq!(fault.may_pass(), !ends_wait, "{alert:?}");
+            assert_eq!(fault.kind(), if ends_wait { "tls" } else { "not_connected" });
             assert_eq!(fault.rejection_advice().is_some(), is_possible, "{alert:?}");
             assert_eq!(fault.to_string().contains("certificate"), is_possible, "{fault}");
         }

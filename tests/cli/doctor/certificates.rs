@@ -14,7 +14,7 @@ struct Server {
     urls: Vec<String>,
     certificate: String,
     key: String,
-    _testbed: Testbed,
+    testbed: Testbed,
     _folder: TempDir,
 }
 
@@ -38,7 +38,7 @@ impl Server {
             urls: vec![testbed.nodes()[0].tls_url().unwrap()],
             certificate,
             key,
-            _testbed: testbed,
+            testbed,
             _folder: folder,
         }
     }
@@ -72,11 +72,25 @@ async fn client_certificate_for_servers_only_is_named() {
     for version in ["TLSv1.2", "TLSv1.3"] {
         let server = Server::start(version).await;
         let words = "extendedKeyUsage=clientAuth";
-        server.assert_named(&server.options(), "0 tls", words).await;
+        server
+            .assert_named(&server.options(), "0 not_connected", words)
+            .await;
     }
 }
 
-/// The alert has other causes, too, so the node counts as not connected.
+#[tokio::test]
+async fn a_wait_outlasts_a_certificate_for_servers_only() {
+    let server = Server::start("TLSv1.3").await;
+    let command = ["job", "--", "true"];
+    let arguments = [&["run", "--wait", "forever"], &server.options()[..], &command].concat();
+    let mut run = Running::start(with(&server.urls, &arguments));
+    let line = run.said().await;
+    assert!(line.contains("extendedKeyUsage=clientAuth"), "{line}");
+    let node = &server.testbed.nodes()[0];
+    common::tell(node, &["CONFIG", "SET", "tls-auth-clients", "no"]).await;
+    assert_eq!(run.end().await.0, Some(0));
+}
+
 #[tokio::test]
 async fn missing_client_certificate_is_a_possible_cause_in_tls_1_2() {
     let server = Server::start("TLSv1.2").await;

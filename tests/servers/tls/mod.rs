@@ -298,21 +298,6 @@ AAAA
 }
 
 #[tokio::test]
-async fn client_certificate_for_servers_only_is_named() {
-    for version in ["TLSv1.2", "TLSv1.3"] {
-        let builder = Testbed::builder().nodes(1).arg("tls-protocols", version);
-        let servers = Encrypted::start_on(builder, &server("127.0.0.1"), true).await;
-        let mut params = server("client");
-        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
-        let (certificate, key) = servers.authority.sign(&params);
-        let tls = TlsOptions::new()
-            .ca_pem(servers.authority.pem())
-            .client_pem(certificate, key);
-        assert_refused(servers.connect(&tls).await, "extendedKeyUsage=clientAuth");
-    }
-}
-
-#[tokio::test]
 async fn a_port_without_tls_is_named() {
     let testbed = Testbed::builder()
         .nodes(1)

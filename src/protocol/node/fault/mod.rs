@@ -271,7 +271,7 @@ impl Fault {
     /// Why a connection that has stopped replying is given up.
     pub(crate) const SILENT: &str = "no answer for too long";
 
-    /// Begins the reason for a TLS alert that may or may not be about the client's certificate.
+    /// Begins the reason for a TLS alert that may be about the client's certificate, and that ends no wait for the node.
     pub(crate) const HANDSHAKE_REFUSED: &str = "the server refuses the TLS handshake";
 
     /// What a user needs whose ACL allows only other databases (Valkey 9.1).
@@ -465,7 +465,7 @@ impl Fault {
             }
             Fault::Tls { .. } => "correct the certificates, or the scheme and port in the URL",
             Fault::Disconnected { reason } if reason.contains(Fault::HANDSHAKE_REFUSED) => {
-                "look for the cause in the log of the server or its proxy; if the server wants a client certificate, give one that it accepts (--tls-cert, --tls-key)"
+                "give a client certificate that the server accepts (--tls-cert, --tls-key), or look for another cause in the log of the server or its proxy"
             }
             Fault::NoPermission { .. } if self.is_database_denied() => Fault::DATABASE_ADVICE,
             Fault::NoPermission { .. } => "give the user these rights",
