@@ -116,8 +116,12 @@ impl Run {
     ///
     /// A reply takes less than a third of the heartbeat period, because safety limits a heartbeat's age (M3). It also takes less than half of
     /// the request timeout, because an acquire may need a second request (A10).
+    ///
+    /// On a cluster, the limit is a quarter of the period, which leaves room for a heartbeat of two round trips (M3).
     pub(super) fn slow_down(&mut self) {
-        let limit = (self.world.plan.heartbeat_period() / 3).min(self.layout.timeout() * 9 / 20);
+        let replies_in_a_period = if self.layout.partitions.is_some() { 4 } else { 3 };
+        let limit =
+            (self.world.plan.heartbeat_period() / replies_in_a_period).min(self.layout.timeout() * 9 / 20);
         let most = limit - self.layout.round_trip;
         let delay = self.world.rng.u64(most / 3..=most);
         self.slowest_reply = self.layout.round_trip + delay;
