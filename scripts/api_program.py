@@ -175,7 +175,8 @@ class Api:
             sendable = [f"{each} + Send + Sync" if each.startswith("impl ") else each for each in types]
             clauses += [f"{name}: Send + Sync" for name in names if name[0] != "'"]
             clauses += [f"{bound.split(':')[0]}::Output: Send" for bound in clauses if ": std::future::Future" in bound]
-            yield f"fn f{angled(names)}({parameters(sendable)}){where(clauses)} {{ let _: &dyn Send = &{called}; }}"
+            for marker in ("Send", "Sync"):
+                yield f"fn f{angled(names)}({parameters(sendable)}){where(clauses)} {{ let _: &dyn {marker} = &{called}; }}"
 
     def fields(self, path: str, shape: Json) -> Iterator[str]:
         """Reads each field of a struct or a variant. The second reference keeps `Deref` from hiding another type."""
@@ -271,7 +272,9 @@ def main() -> None:
         lines += [f'#[cfg(feature = "{feature}")] const _: () = {{ {line} }};' for line in own]
     while errors := refused(source, lines):
         for line, reason in errors.items():
-            print(f"left out:{reason}\n  {line}", file=sys.stderr)
+            # Most futures are not `Sync`.
+            if "&dyn Sync" not in line:
+                print(f"left out:{reason}\n  {line}", file=sys.stderr)
         lines = [line for line in lines if line not in errors]
     print(*lines, sep="\n")
 

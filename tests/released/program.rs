@@ -300,7 +300,9 @@
 #[cfg(feature = "testbed")] const _: () = { fn f() where quorlock::testbed::TestbedError: std::fmt::Display {} };
 #[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::Testbed) -> impl std::future::Future<Output = ()> + std::marker::Send { <quorlock::testbed::Testbed>::shutdown(a0) } };
 #[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::Testbed) { let _: &dyn Send = &<quorlock::testbed::Testbed>::shutdown(a0); } };
+#[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::Testbed) { let _: &dyn Sync = &<quorlock::testbed::Testbed>::shutdown(a0); } };
 #[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::TestbedBuilder) { let _: &dyn Send = &<quorlock::testbed::TestbedBuilder>::start(a0); } };
+#[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::TestbedBuilder) { let _: &dyn Sync = &<quorlock::testbed::TestbedBuilder>::start(a0); } };
 #[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::TestbedBuilder, a1: bool) -> quorlock::testbed::TestbedBuilder { <quorlock::testbed::TestbedBuilder>::proxies(a0, a1) } };
 #[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::TestbedBuilder, a1: bool) -> quorlock::testbed::TestbedBuilder { <quorlock::testbed::TestbedBuilder>::unix_sockets(a0, a1) } };
 #[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::TestbedBuilder, a1: impl std::convert::AsRef<std::path::Path>, a2: impl std::convert::AsRef<std::path::Path>, a3: impl std::convert::AsRef<std::path::Path>) -> quorlock::testbed::TestbedBuilder { <quorlock::testbed::TestbedBuilder>::tls(a0, a1, a2, a3) } };
@@ -311,6 +313,7 @@
 #[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::TestbedBuilder, a1: usize) -> quorlock::testbed::TestbedBuilder { <quorlock::testbed::TestbedBuilder>::nodes(a0, a1) } };
 #[cfg(feature = "testbed")] const _: () = { fn f(a0: quorlock::testbed::TestbedBuilder, a1: usize) -> quorlock::testbed::TestbedBuilder { <quorlock::testbed::TestbedBuilder>::sentinels(a0, a1) } };
 #[cfg(feature = "testbed")] const _: () = { fn f(a0: usize) { let _: &dyn Send = &<quorlock::testbed::Testbed>::start(a0); } };
+#[cfg(feature = "testbed")] const _: () = { fn f(a0: usize) { let _: &dyn Sync = &<quorlock::testbed::Testbed>::start(a0); } };
 #[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::Error) { if let quorlock::Error::Testbed { 0: a, .. } = x { let _: &&quorlock::testbed::TestbedError = &a; } } };
 #[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::testbed::TestbedError) { if let quorlock::testbed::TestbedError::Connection { addr: a, .. } = x { let _: &&std::net::SocketAddr = &a; } } };
 #[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::testbed::TestbedError) { if let quorlock::testbed::TestbedError::Connection { node: a, .. } = x { let _: &&usize = &a; } } };
@@ -361,8 +364,11 @@
 #[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::TestNode) -> std::string::String { <quorlock::testbed::TestNode>::direct_url(a0) } };
 #[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::TestNode) -> std::string::String { <quorlock::testbed::TestNode>::url(a0) } };
 #[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::TestNode) { let _: &dyn Send = &<quorlock::testbed::TestNode>::kill(a0); } };
+#[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::TestNode) { let _: &dyn Sync = &<quorlock::testbed::TestNode>::kill(a0); } };
 #[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::TestNode, a1: &[&str]) { let _: &dyn Send = &<quorlock::testbed::TestNode>::command(a0, a1); } };
+#[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::TestNode, a1: &[&str]) { let _: &dyn Sync = &<quorlock::testbed::TestNode>::command(a0, a1); } };
 #[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::TestNode, a1: quorlock::testbed::Data) { let _: &dyn Send = &<quorlock::testbed::TestNode>::restart(a0, a1); } };
+#[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::TestNode, a1: quorlock::testbed::Data) { let _: &dyn Sync = &<quorlock::testbed::TestNode>::restart(a0, a1); } };
 #[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::Testbed) -> &'s [quorlock::testbed::TestNode] { <quorlock::testbed::Testbed>::nodes(a0) } };
 #[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::Testbed) -> &'s [quorlock::testbed::TestNode] { <quorlock::testbed::Testbed>::sentinels(a0) } };
 #[cfg(feature = "testbed")] const _: () = { fn f<'s>(a0: &'s quorlock::testbed::Testbed) -> &'s std::path::Path { <quorlock::testbed::Testbed>::folder(a0) } };
@@ -908,6 +914,7 @@ const _: () = { fn f(a0: quorlock::LockRequest<quorlock::holding::One>) -> quorl
 const _: () = { fn f(a0: quorlock::LockRequest<quorlock::holding::One>) { let _: &dyn Send = &<quorlock::LockRequest<quorlock::holding::One>>::acquire(a0); } };
 const _: () = { fn f(a0: quorlock::LockRequest<quorlock::holding::One>) { let _: &dyn Send = &<quorlock::LockRequest<quorlock::holding::One>>::try_acquire(a0); } };
 const _: () = { fn f(a0: quorlock::LockRequest<quorlock::holding::One>) { let _: &dyn Send = &<quorlock::LockRequest<quorlock::holding::One>>::wait_for_release(a0); } };
+const _: () = { fn f(a0: quorlock::LockRequest<quorlock::holding::One>) { let _: &dyn Sync = &<quorlock::LockRequest<quorlock::holding::One>>::wait_for_release(a0); } };
 const _: () = { fn f(a0: quorlock::LockRequest<quorlock::holding::Several>) { let _: &dyn Send = &<quorlock::LockRequest<quorlock::holding::Several>>::acquire(a0); } };
 const _: () = { fn f(a0: quorlock::LockRequest<quorlock::holding::Several>) { let _: &dyn Send = &<quorlock::LockRequest<quorlock::holding::Several>>::try_acquire(a0); } };
 const _: () = { fn f(a0: quorlock::Locks) -> impl futures_util::Stream<Item = quorlock::Inspection> + std::marker::Send { <quorlock::Locks>::into_stream(a0) } };
@@ -1465,6 +1472,7 @@ const _: () = { fn f<'s, S, F, W>(a0: &'s quorlock::Election, a1: S, a2: F) -> i
 const _: () = { fn f<'s, S, F, W>(a0: &'s quorlock::Election, a1: S, a2: F) where S: std::future::Future, F: std::ops::FnMut(quorlock::Leadership) -> W, W: std::future::Future, S: Send + Sync, F: Send + Sync, W: Send + Sync, S::Output: Send, W::Output: Send { let _: &dyn Send = &<quorlock::Election>::lead_until(a0, a1, a2); } };
 const _: () = { fn f<'s, W>(a0: &'s quorlock::Scope, a1: W) -> impl std::future::Future<Output = <W as std::future::Future>::Output> + use<W> where W: std::future::Future { <quorlock::Scope>::enter(a0, a1) } };
 const _: () = { fn f<'s, W>(a0: &'s quorlock::Scope, a1: W) where W: std::future::Future, W: Send + Sync, W::Output: Send { let _: &dyn Send = &<quorlock::Scope>::enter(a0, a1); } };
+const _: () = { fn f<'s, W>(a0: &'s quorlock::Scope, a1: W) where W: std::future::Future, W: Send + Sync, W::Output: Send { let _: &dyn Sync = &<quorlock::Scope>::enter(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s mut quorlock::AddressMap, a1: &str, a2: &str) -> std::result::Result<(), quorlock::ConfigError> { <quorlock::AddressMap>::insert(a0, a1, a2) } };
 const _: () = { fn f<'s>(a0: &'s mut quorlock::FenceGate, a1: quorlock::FencingToken) -> std::result::Result<(), quorlock::StaleToken> { <quorlock::FenceGate>::admit(a0, a1) } };
 const _: () = { fn f<'s>(a0: &'s mut quorlock::Locks) { let _: &dyn Send = &<quorlock::Locks>::next(a0); } };
@@ -1533,6 +1541,8 @@ const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle) -> u64 { <quorlock::Leas
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle) { let _: &dyn Send = &<quorlock::LeaseHandle>::asked_to_stop(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle) { let _: &dyn Send = &<quorlock::LeaseHandle>::extend(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle) { let _: &dyn Send = &<quorlock::LeaseHandle>::lost(a0); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle) { let _: &dyn Sync = &<quorlock::LeaseHandle>::asked_to_stop(a0); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle) { let _: &dyn Sync = &<quorlock::LeaseHandle>::lost(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: &quorlock::Occurrence) { let _: &dyn Send = &<quorlock::LeaseHandle>::begin(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: &quorlock::Occurrence) { let _: &dyn Send = &<quorlock::LeaseHandle>::finish(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: &quorlock::Occurrence, a2: std::time::SystemTime) -> std::option::Option<quorlock::Doubt> { <quorlock::LeaseHandle>::clock_doubt(a0, a1, a2) } };
@@ -1546,6 +1556,7 @@ const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: quorlock::Period) { 
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: quorlock::scheduling::Period) { let _: &dyn Send = &<quorlock::LeaseHandle>::is_done(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: quorlock::scheduling::Period) { let _: &dyn Send = &<quorlock::LeaseHandle>::mark_done(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: std::time::Duration) { let _: &dyn Send = &<quorlock::LeaseHandle>::expiring(a0, a1); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: std::time::Duration) { let _: &dyn Sync = &<quorlock::LeaseHandle>::expiring(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::Locks) -> impl std::iter::Iterator<Item = &'s std::sync::Arc<str>> { <quorlock::Locks>::listed(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::Locks) -> impl std::iter::Iterator<Item = (&'s std::sync::Arc<str>, &'s quorlock::node::Fault)> { <quorlock::Locks>::faults(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LossReason) -> &'static str { <quorlock::LossReason>::kind(a0) } };
@@ -1558,8 +1569,10 @@ const _: () = { fn f<'s>(a0: &'s quorlock::MultiLeaseHandle) -> std::time::Insta
 const _: () = { fn f<'s>(a0: &'s quorlock::MultiLeaseHandle) -> tokio_util::sync::CancellationToken { <quorlock::MultiLeaseHandle>::cancellation_token(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::MultiLeaseHandle) { let _: &dyn Send = &<quorlock::MultiLeaseHandle>::extend(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::MultiLeaseHandle) { let _: &dyn Send = &<quorlock::MultiLeaseHandle>::lost(a0); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::MultiLeaseHandle) { let _: &dyn Sync = &<quorlock::MultiLeaseHandle>::lost(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::MultiLeaseHandle, a1: impl std::convert::AsRef<str>) -> std::option::Option<quorlock::FencingToken> { <quorlock::MultiLeaseHandle>::fencing_token(a0, a1) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::MultiLeaseHandle, a1: std::time::Duration) { let _: &dyn Send = &<quorlock::MultiLeaseHandle>::expiring(a0, a1); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::MultiLeaseHandle, a1: std::time::Duration) { let _: &dyn Sync = &<quorlock::MultiLeaseHandle>::expiring(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::NodeConfig) -> &'s std::sync::Arc<str> { <quorlock::NodeConfig>::name(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::NodeConfig) -> std::vec::Vec<quorlock::NodeConfig> { <quorlock::NodeConfig>::nodes(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::NodeConfig) -> usize { <quorlock::NodeConfig>::partitions(a0) } };
@@ -1662,8 +1675,10 @@ const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle) -> std::ti
 const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle) -> tokio_util::sync::CancellationToken { <quorlock::holding::MultiLeaseHandle>::cancellation_token(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle) { let _: &dyn Send = &<quorlock::holding::MultiLeaseHandle>::extend(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle) { let _: &dyn Send = &<quorlock::holding::MultiLeaseHandle>::lost(a0); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle) { let _: &dyn Sync = &<quorlock::holding::MultiLeaseHandle>::lost(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle, a1: impl std::convert::AsRef<str>) -> std::option::Option<quorlock::FencingToken> { <quorlock::holding::MultiLeaseHandle>::fencing_token(a0, a1) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle, a1: std::time::Duration) { let _: &dyn Send = &<quorlock::holding::MultiLeaseHandle>::expiring(a0, a1); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle, a1: std::time::Duration) { let _: &dyn Sync = &<quorlock::holding::MultiLeaseHandle>::expiring(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::inspecting::ElectionState) -> std::option::Option<&'s quorlock::inspecting::Leader> { <quorlock::inspecting::ElectionState>::leader(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::inspecting::Inspection) -> impl std::iter::Iterator<Item = &'s quorlock::inspecting::Sharer> { <quorlock::inspecting::Inspection>::holding_sharers(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::inspecting::Inspection) -> std::option::Option<quorlock::node::Fault> { <quorlock::inspecting::Inspection>::unknown_format(a0) } };
