@@ -38,11 +38,15 @@ demo-fencing: ## a paused holder overwrites newer work; with fencing tokens, the
 quick: ## the tests that need no server
 	scripts/test $(WITHOUT_SERVERS) -- --skip thorough::
 
+# One run shows all failures, so a part that fails does not stop the others.
 test: ## those, and every behaviour on real servers
 	@scripts/setup tests
-	scripts/test $(WITHOUT_SERVERS) --test servers --test cli -- --skip thorough:: $(addprefix --skip ,$(SHARING))
-	$(ONE_PROCESS) --test servers -- --skip thorough:: $(SHARING)
-	$(ONE_PROCESS) --doc
+	@failed=; \
+	scripts/test $(WITHOUT_SERVERS) --test servers --test cli -- --skip thorough:: $(addprefix --skip ,$(SHARING)) \
+		|| failed="$$failed, the main suites"; \
+	$(ONE_PROCESS) --test servers -- --skip thorough:: $(SHARING) || failed="$$failed, the tests that share servers"; \
+	$(ONE_PROCESS) --doc || failed="$$failed, the documentation tests"; \
+	[ -z "$$failed" ] || { echo "failed: $${failed#, }" >&2; exit 1; }
 
 thorough: ## what CI adds to `make test`: more seeds and worlds, the models, and a short pass of chaos
 	@scripts/setup tests
