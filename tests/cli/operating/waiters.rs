@@ -87,19 +87,21 @@ async fn full_queues_are_listed_and_their_text_is_short() {
         )
         .await;
     }
-    let listed = printed(urls, &["locks", "n*"]).await;
+    // The time limits for reads and for looking up clients grow with this option.
+    let patient = "--connect-timeout=2m";
+    let listed = printed(urls, &["locks", patient, "n*"]).await;
     assert_eq!(
         listed.matches("; 1024 waiters, next is red").count(),
         40,
         "{listed}"
     );
-    let said = printed(urls, &["show", "n0"]).await;
+    let said = printed(urls, &["show", patient, "n0"]).await;
     assert_eq!(said.lines().count(), 1 + 10 + 1 + 3, "{said}");
     assert!(
         said.contains("\n  and 1014 more;") && !said.contains('\u{1b}'),
         "{said}"
     );
-    let shown = json(urls, &["show", "n0"]).await;
+    let shown = json(urls, &["show", patient, "n0"]).await;
     assert_eq!(shown["waiters"][1_023]["client"]["pid"], named["pid"]);
 }
 

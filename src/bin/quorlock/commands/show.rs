@@ -16,7 +16,7 @@ use crate::survey::{marks, periods};
 
 /// How many waiters are looked up at once.
 const CONCURRENT_LOOKUPS: usize = 64;
-/// How long all lookups may take. Beside a hung node, each anonymous waiter takes a second.
+/// How long all lookups may take, unless the connect timeout is longer. Beside a hung node, each anonymous waiter takes a second.
 const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure> {
@@ -27,7 +27,8 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
     );
     let mut lock = lock.map_err(Failure::usage)?;
     if report.is_json() {
-        identify_all(&redlock, &mut lock.waiters).await;
+        let limit = LOOKUPS_TIMEOUT.max(arguments.inspected.existing.nodes.connect_timeout);
+        identify_all(&redlock, &mut lock.waiters, limit).await;
     }
     let current_periods = current_periods?;
     let forgetful = nodes::forgetful(&redlock);
@@ -61,9 +62,9 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
 }
 
 /// Looks up the descriptions that an inspection leaves out.
-async fn identify_all(redlock: &Redlock, waiters: &mut [Waiter]) {
+async fn identify_all(redlock: &Redlock, waiters: &mut [Waiter], limit: Duration) {
     let lookups = stream::iter(waiters).for_each_concurrent(CONCURRENT_LOOKUPS, async |waiter| {
         waiter.client = redlock.identify(waiter.client.clone()).await;
     });
-    let _ = timeout(LOOKUPS_TIMEOUT, lookups).await;
+    let _ = timeout(limit, lookups).await;
 }
