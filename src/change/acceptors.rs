@@ -94,24 +94,27 @@ impl Acceptors {
 
     /// Reads the current nodes, and the `candidates` for joining. If they store a later view of this set, adopts that view and
     /// reads again.
-    pub(super) async fn survey(&mut self, candidates: &[Arc<str>]) -> Survey {
-        loop {
-            let in_view = self.view.addresses();
-            let addresses = self.connect_with(candidates);
-            let survey = self.update(addresses, |_| None).await;
-            let stored: Vec<_> = survey
-                .snapshots
-                .iter()
-                .filter_map(|(address, snapshot)| {
-                    let view = snapshot.as_ref().ok()?.acceptor.view.clone()?;
-                    (in_view.contains(address) || view.is_of_same_set(&self.view)).then_some(view)
-                })
-                .collect();
-            match self.view.view_to_follow(&stored) {
-                Some(view) => self.view = view.clone(),
-                None => return survey,
+    #[inline(never)]
+    pub(super) fn survey<'a>(&'a mut self, candidates: &'a [Arc<str>]) -> BoxFuture<'a, Survey> {
+        Box::pin(async move {
+            loop {
+                let in_view = self.view.addresses();
+                let addresses = self.connect_with(candidates);
+                let survey = self.update(addresses, |_| None).await;
+                let stored: Vec<_> = survey
+                    .snapshots
+                    .iter()
+                    .filter_map(|(address, snapshot)| {
+                        let view = snapshot.as_ref().ok()?.acceptor.view.clone()?;
+                        (in_view.contains(address) || view.is_of_same_set(&self.view)).then_some(view)
+                    })
+                    .collect();
+                match self.view.view_to_follow(&stored) {
+                    Some(view) => self.view = view.clone(),
+                    None => return survey,
+                }
             }
-        }
+        })
     }
 
     /// Reads every node that this proposer has connected to, including nodes that have been removed from the set.

@@ -7,6 +7,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::examination::{cluster, examine, metadata_slots};
 use super::judge::{Deployment, ListsInUse, LocksWithoutExpiry, NodeFacts, SetFacts, deployment, judge};
 use super::peers::ask_peers;
@@ -87,128 +89,136 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Cancel safe.
     #[doc(hidden)]
-    pub async fn check_up(mut self) -> Result<CheckUp, ConnectError> {
-        let runtime = Runtime::current_with_io()?;
-        self.first_resources.clear();
-        let (books, settings) = self.node_settings()?;
-        let book = AddressBook {
-            own: books.iter().flat_map(|book| book.own.clone()).collect(),
-            ..books[0].clone()
-        };
-        let limit = self.connect_timeout;
-        let prefix: Arc<str> = (*self.prefix).into();
-        let ttl = self.defaults.clone().into_manager_defaults().settings()?.ttl;
-        let has_restart_guard = self.has_restart_guard();
-        // Examine the servers before connecting as a client. If a server's data was copied from another node, both have the same
-        // incarnation. A client would replace the copied incarnation, which would hide that problem.
-        let cluster = cluster(&book.own, &prefix, limit);
-        let mut servers = examine(&book.own, cluster.as_ref(), &prefix, limit).await;
-        // Also find the masters of the metadata slots. With one partition, those slots are the nodes themselves, and have just
-        // been examined.
-        let metadata_slots = match &cluster {
-            Some(cluster) if books.len() > 1 => metadata_slots(cluster).await,
-            _ => Vec::new(),
-        };
-        // Close the examination's connections to the cluster.
-        drop(cluster);
-        // Wait for every node, not only for a quorum, because the report covers all nodes.
-        let (connected, mut registered, peers) = tokio::join!(
-            self.observe().connect_grace(limit).connect_without_quorum(),
-            registrations(&books, &prefix, limit),
-            ask_peers(&book.own, limit / 2)
-        );
-        let (redlock, _) = connected?;
-        let writes = redlock.check_writes().await;
-        let lock_faults = trial_lock::try_on_all(&redlock.node_sets(), &prefix, limit).await;
-        let (without_expiry, missing_marks) = tokio::join!(
-            locks_without_expiry(&redlock),
-            missing_marks::count(redlock.node_sets(), runtime)
-        );
-        let statuses = redlock.nodes();
-        let view = redlock.watch_nodes().borrow().clone();
-        let longest_window = registered.lists.iter().map(longest_window).max();
-        if view.version() > 0 {
-            // Nodes have been added or removed, so the node set may differ from the configured one. Ignore the registrations:
-            // outdated ones are harmless and will expire. Examine the nodes that have joined, and drop those that have left.
-            registered.lists.clear();
-            let mut examined: HashMap<_, _> = book.own_list().into_iter().zip(servers).collect();
-            let joined = statuses.iter().filter(|node| !examined.contains_key(&node.name));
-            let joined: Vec<_> = joined.filter_map(|node| book.find(&node.name)).collect();
-            let names = joined.iter().map(|config| config.name().clone());
-            examined.extend(names.zip(examine(&joined, None, &prefix, limit).await));
-            servers = statuses
-                .iter()
-                .map(|node| {
-                    examined
-                        .remove(&node.name)
-                        .unwrap_or_else(|| Err(Fault::unknown_node()))
-                })
-                .collect();
-        }
-        let nodes = statuses.into_iter().zip(writes).zip(lock_faults).zip(servers);
-        let nodes = nodes.map(|(((status, write), lock_fault), server)| {
-            let NodeStatus {
-                name,
-                state,
-                left_out,
-            } = status;
-            let config = book.find(&name);
-            NodeFacts {
-                is_group: config.as_ref().is_some_and(|config| config.service().is_some()),
-                is_slot: config.as_ref().is_some_and(|config| config.slot().is_some()),
-                acknowledged_by: config
-                    .and_then(|config| config.acknowledgement)
-                    .map_or(0, |wanted| wanted.replicas),
-                name,
-                down: match state {
-                    NodeState::Up { .. } => None,
-                    NodeState::Down(fault) => Some(fault),
-                    // The examination only reads, and so may pass on a server whose writes are slow.
-                    NodeState::Connecting => Some(match &server {
-                        Ok(_) => {
-                            Fault::disconnected(format!("timed out while {}", Fault::AWAITING_FIRST_REPLIES))
-                        }
-                        Err(fault) => fault.clone(),
+    pub async fn check_up(self) -> Result<CheckUp, ConnectError> {
+        self.check_up_boxed().await
+    }
+
+    #[inline(never)]
+    fn check_up_boxed(mut self) -> BoxFuture<'static, Result<CheckUp, ConnectError>> {
+        Box::pin(async move {
+            let runtime = Runtime::current_with_io()?;
+            self.first_resources.clear();
+            let (books, settings) = self.node_settings()?;
+            let book = AddressBook {
+                own: books.iter().flat_map(|book| book.own.clone()).collect(),
+                ..books[0].clone()
+            };
+            let limit = self.connect_timeout;
+            let prefix: Arc<str> = (*self.prefix).into();
+            let ttl = self.defaults.clone().into_manager_defaults().settings()?.ttl;
+            let has_restart_guard = self.has_restart_guard();
+            // Examine the servers before connecting as a client. If a server's data was copied from another node, both have the same
+            // incarnation. A client would replace the copied incarnation, which would hide that problem.
+            let cluster = cluster(&book.own, &prefix, limit);
+            let mut servers = examine(&book.own, cluster.as_ref(), &prefix, limit).await;
+            // Also find the masters of the metadata slots. With one partition, those slots are the nodes themselves, and have just
+            // been examined.
+            let metadata_slots = match &cluster {
+                Some(cluster) if books.len() > 1 => metadata_slots(cluster).await,
+                _ => Vec::new(),
+            };
+            // Close the examination's connections to the cluster.
+            drop(cluster);
+            // Wait for every node, not only for a quorum, because the report covers all nodes.
+            let (connected, mut registered, peers) = tokio::join!(
+                self.observe().connect_grace(limit).connect_without_quorum(),
+                registrations(&books, &prefix, limit),
+                ask_peers(&book.own, limit / 2)
+            );
+            let (redlock, _) = connected?;
+            let writes = redlock.check_writes().await;
+            let lock_faults = trial_lock::try_on_all(&redlock.node_sets(), &prefix, limit).await;
+            let (without_expiry, missing_marks) = tokio::join!(
+                locks_without_expiry(&redlock),
+                missing_marks::count(redlock.node_sets(), runtime)
+            );
+            let statuses = redlock.nodes();
+            let view = redlock.watch_nodes().borrow().clone();
+            let longest_window = registered.lists.iter().map(longest_window).max();
+            if view.version() > 0 {
+                // Nodes have been added or removed, so the node set may differ from the configured one. Ignore the registrations:
+                // outdated ones are harmless and will expire. Examine the nodes that have joined, and drop those that have left.
+                registered.lists.clear();
+                let mut examined: HashMap<_, _> = book.own_list().into_iter().zip(servers).collect();
+                let joined = statuses.iter().filter(|node| !examined.contains_key(&node.name));
+                let joined: Vec<_> = joined.filter_map(|node| book.find(&node.name)).collect();
+                let names = joined.iter().map(|config| config.name().clone());
+                examined.extend(names.zip(examine(&joined, None, &prefix, limit).await));
+                servers = statuses
+                    .iter()
+                    .map(|node| {
+                        examined
+                            .remove(&node.name)
+                            .unwrap_or_else(|| Err(Fault::unknown_node()))
                     })
-                    .filter(|_| write.is_err()),
-                },
-                left_out,
-                was_used: redlock.were_nodes_used(),
-                write,
-                lock_fault,
-                server,
+                    .collect();
             }
-        });
-        let by_partition = registered
-            .lists
-            .chunk_by(|one, other| one.partition == other.partition);
-        let most_lists = by_partition.max_by_key(|lists| lists.len()).unwrap_or_default();
-        let facts = SetFacts {
-            nodes: nodes.collect(),
-            partitions: books.len(),
-            metadata_slots,
-            peers,
-            missing_marks,
-            ttl,
-            has_restart_guard,
-            prefix,
-            lists: ListsInUse {
-                in_use: most_lists.iter().map(|list| list.nodes.clone()).collect(),
-                longest_window,
-                own_window: settings
-                    .rules
-                    .guard(None)
-                    .filter(|_| redlock.guard_window().is_none()),
-                target: view.target(),
-                faults: registered.faults,
-            },
-            without_expiry,
-        };
-        Ok(CheckUp {
-            nodes: facts.nodes.iter().map(checked_node).collect(),
-            findings: judge(&facts),
-            partitions: facts.partitions,
-            deployment: deployment(&facts),
+            let nodes = statuses.into_iter().zip(writes).zip(lock_faults).zip(servers);
+            let nodes = nodes.map(|(((status, write), lock_fault), server)| {
+                let NodeStatus {
+                    name,
+                    state,
+                    left_out,
+                } = status;
+                let config = book.find(&name);
+                NodeFacts {
+                    is_group: config.as_ref().is_some_and(|config| config.service().is_some()),
+                    is_slot: config.as_ref().is_some_and(|config| config.slot().is_some()),
+                    acknowledged_by: config
+                        .and_then(|config| config.acknowledgement)
+                        .map_or(0, |wanted| wanted.replicas),
+                    name,
+                    down: match state {
+                        NodeState::Up { .. } => None,
+                        NodeState::Down(fault) => Some(fault),
+                        // The examination only reads, and so may pass on a server whose writes are slow.
+                        NodeState::Connecting => Some(match &server {
+                            Ok(_) => Fault::disconnected(format!(
+                                "timed out while {}",
+                                Fault::AWAITING_FIRST_REPLIES
+                            )),
+                            Err(fault) => fault.clone(),
+                        })
+                        .filter(|_| write.is_err()),
+                    },
+                    left_out,
+                    was_used: redlock.were_nodes_used(),
+                    write,
+                    lock_fault,
+                    server,
+                }
+            });
+            let by_partition = registered
+                .lists
+                .chunk_by(|one, other| one.partition == other.partition);
+            let most_lists = by_partition.max_by_key(|lists| lists.len()).unwrap_or_default();
+            let facts = SetFacts {
+                nodes: nodes.collect(),
+                partitions: books.len(),
+                metadata_slots,
+                peers,
+                missing_marks,
+                ttl,
+                has_restart_guard,
+                prefix,
+                lists: ListsInUse {
+                    in_use: most_lists.iter().map(|list| list.nodes.clone()).collect(),
+                    longest_window,
+                    own_window: settings
+                        .rules
+                        .guard(None)
+                        .filter(|_| redlock.guard_window().is_none()),
+                    target: view.target(),
+                    faults: registered.faults,
+                },
+                without_expiry,
+            };
+            Ok(CheckUp {
+                nodes: facts.nodes.iter().map(checked_node).collect(),
+                findings: judge(&facts),
+                partitions: facts.partitions,
+                deployment: deployment(&facts),
+            })
         })
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fred::types::config::{Config, ServerConfig};
-use futures_util::future::{FutureExt, join_all};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use tokio::time::Instant;
 
 use super::foreign_keys;
@@ -67,27 +67,30 @@ pub(crate) async fn metadata_slots(cluster: &Cluster) -> Vec<(Arc<str>, Count)> 
 }
 
 /// Examines all servers in parallel, each with the timeout `limit`.
-pub(crate) async fn examine(
-    configs: &[NodeConfig],
-    cluster: Option<&Cluster>,
-    prefix: &str,
+#[inline(never)]
+pub(crate) fn examine<'a>(
+    configs: &'a [NodeConfig],
+    cluster: Option<&'a Cluster>,
+    prefix: &'a str,
     limit: Duration,
-) -> Vec<Result<ServerFacts, Fault>> {
-    let examinations = configs.iter().cloned().map(|config| async move {
-        let examination = examine_one(&config, cluster, prefix, limit);
-        let (mut facts, server) = Progress::default().within(limit, examination).await?;
-        // These trials have their own timeouts, so that a slow server's other facts are not lost.
-        if let Some(Server { route, addresses }) = server {
-            if route.master.is_none() {
-                facts.several_servers = several_servers(&route.config, &addresses, limit).await;
+) -> BoxFuture<'a, Vec<Result<ServerFacts, Fault>>> {
+    Box::pin(async move {
+        let examinations = configs.iter().cloned().map(|config| async move {
+            let examination = examine_one(&config, cluster, prefix, limit);
+            let (mut facts, server) = Progress::default().within(limit, examination).await?;
+            // These trials have their own timeouts, so that a slow server's other facts are not lost.
+            if let Some(Server { route, addresses }) = server {
+                if route.master.is_none() {
+                    facts.several_servers = several_servers(&route.config, &addresses, limit).await;
+                }
+                let is_sharded = route.is_slot && facts.info.as_ref().is_some_and(has_sharded_channels);
+                let wake_up = try_wake_up(&route, &config.key_prefix(prefix), is_sharded, limit).await;
+                facts.wake_up_fault = wake_up.err();
             }
-            let is_sharded = route.is_slot && facts.info.as_ref().is_some_and(has_sharded_channels);
-            let wake_up = try_wake_up(&route, &config.key_prefix(prefix), is_sharded, limit).await;
-            facts.wake_up_fault = wake_up.err();
-        }
-        Ok(facts)
-    });
-    join_all(examinations).await
+            Ok(facts)
+        });
+        join_all(examinations).await
+    })
 }
 
 /// How to reach a server that has been examined.

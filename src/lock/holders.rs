@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::reads::{IfOverloaded, Reads, Source};
@@ -140,31 +141,34 @@ impl Clients {
     }
 
     /// Queries all nodes, and caches the first description that arrives. Caches its absence only if a quorum has answered.
-    async fn fetch(&self, client: ClientId) {
-        let nodes = &self.context.nodes();
-        let source = Source {
-            context: &self.context,
-            nodes,
-            timeout: self.lookup_timeout(),
-            if_overloaded: IfOverloaded::Fail,
-        };
-        let mut answers = Reads::new(
-            source,
-            0..nodes.len(),
-            |_| None,
-            |node| nodes[node].client_info(client),
-        );
-        let mut info = None;
-        let mut answered = 0;
-        while info.is_none()
-            && let Some((_, answer)) = answers.take_next().await
-        {
-            answered += usize::from(answer.is_ok());
-            info = answer.ok().flatten().map(Arc::new);
-        }
-        if info.is_some() || answered >= quorum(nodes.members().len()) {
-            store(&mut lock(&self.cache), client, info, false);
-        }
+    #[inline(never)]
+    fn fetch(&self, client: ClientId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let nodes = &self.context.nodes();
+            let source = Source {
+                context: &self.context,
+                nodes,
+                timeout: self.lookup_timeout(),
+                if_overloaded: IfOverloaded::Fail,
+            };
+            let mut answers = Reads::new(
+                source,
+                0..nodes.len(),
+                |_| None,
+                |node| nodes[node].client_info(client),
+            );
+            let mut info = None;
+            let mut answered = 0;
+            while info.is_none()
+                && let Some((_, answer)) = answers.take_next().await
+            {
+                answered += usize::from(answer.is_ok());
+                info = answer.ok().flatten().map(Arc::new);
+            }
+            if info.is_some() || answered >= quorum(nodes.members().len()) {
+                store(&mut lock(&self.cache), client, info, false);
+            }
+        })
     }
 
     /// Returns how long the nodes may take to return a client's description, which nothing depends on.

@@ -252,17 +252,24 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe: the next call copies the rest.
     pub async fn copy_marks(&self) -> Vec<CopiedMarks> {
-        let mut copies = Vec::new();
-        for partition in self.inner.partitions.all() {
-            let context = &partition.context;
-            context.connected().await;
-            let timeout = RequestTimeout {
-                runtime: context.runtime.clone(),
-                after: ADMIN_TIMEOUT,
-            };
-            copies.push(change::marks::copy(context.nodes(), timeout));
-        }
-        join_all(copies).await.concat()
+        self.copy_marks_boxed().await
+    }
+
+    #[inline(never)]
+    fn copy_marks_boxed(&self) -> BoxFuture<'_, Vec<CopiedMarks>> {
+        Box::pin(async move {
+            let mut copies = Vec::new();
+            for partition in self.inner.partitions.all() {
+                let context = &partition.context;
+                context.connected().await;
+                let timeout = RequestTimeout {
+                    runtime: context.runtime.clone(),
+                    after: ADMIN_TIMEOUT,
+                };
+                copies.push(change::marks::copy(context.nodes(), timeout));
+            }
+            join_all(copies).await.concat()
+        })
     }
 
     /// Tests whether each node accepts writes, by writing and deleting a temporary key. Returns the latency or the
@@ -297,13 +304,20 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn identify(&self, holder: Holder) -> Holder {
-        // A client stores its name, host and process ID only on the partitions that it uses, so query every connected partition.
-        let partitions = self.inner.partitions.started();
-        let lookups: Vec<_> = partitions
-            .map(|partition| partition.clients.identify(holder.clone()))
-            .collect();
-        let info = join_all(lookups).await.into_iter().find_map(|found| found.info);
-        Holder { info, ..holder }
+        self.identify_boxed(holder).await
+    }
+
+    #[inline(never)]
+    fn identify_boxed(&self, holder: Holder) -> BoxFuture<'_, Holder> {
+        Box::pin(async move {
+            // A client stores its name, host and process ID only on the partitions that it uses, so query every connected partition.
+            let partitions = self.inner.partitions.started();
+            let lookups: Vec<_> = partitions
+                .map(|partition| partition.clients.identify(holder.clone()))
+                .collect();
+            let info = join_all(lookups).await.into_iter().find_map(|found| found.info);
+            Holder { info, ..holder }
+        })
     }
 }
 
@@ -330,22 +344,25 @@ impl Redlock {
     }
 
     /// Attaches a handle. `predecessor` is the handle's lease, if this process still holds that lease (L10).
-    pub(super) async fn attach_after(
-        &self,
-        detached: &DetachedLease,
-        predecessor: Option<&SharedLease>,
-    ) -> Result<Lease, AttachError> {
-        if self.inner.defaults().only_observes {
-            return Err(AttachError::Observer);
-        }
-        let options = LockOptions {
-            ttl: Some(detached.ttl()),
-            fencing: detached.token.is_some(),
-            ..self.inner.defaults()
-        };
-        let mut attach = self.prepare_attach(detached, &options).await?;
-        attach.predecessor = predecessor;
-        attach.attach().await
+    #[inline(never)]
+    pub(super) fn attach_after<'a>(
+        &'a self,
+        detached: &'a DetachedLease,
+        predecessor: Option<&'a SharedLease>,
+    ) -> BoxFuture<'a, Result<Lease, AttachError>> {
+        Box::pin(async move {
+            if self.inner.defaults().only_observes {
+                return Err(AttachError::Observer);
+            }
+            let options = LockOptions {
+                ttl: Some(detached.ttl()),
+                fencing: detached.token.is_some(),
+                ..self.inner.defaults()
+            };
+            let mut attach = self.prepare_attach(detached, &options).await?;
+            attach.predecessor = predecessor;
+            attach.attach().await
+        })
     }
 
     /// Releases a lease that was [detached](Lease::detach), here or in another process. The handle's TTL and fencing token are ignored.
@@ -360,12 +377,22 @@ impl Redlock {
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     pub async fn release_detached(&self, detached: &DetachedLease) -> Result<ReleaseOutcome, ConfigError> {
-        let release = self.prepare_attach(detached, &self.inner.defaults()).await?;
-        let pending = OutcomeGuard::release(None);
-        let outcome = release.release().await;
-        pending.ended(outcome.kind());
-        tracing::debug!(target: "quorlock::lease", resource = detached.resource(), outcome = outcome.kind(), "detached lease released");
-        Ok(outcome)
+        self.release_detached_boxed(detached).await
+    }
+
+    #[inline(never)]
+    fn release_detached_boxed<'a>(
+        &'a self,
+        detached: &'a DetachedLease,
+    ) -> BoxFuture<'a, Result<ReleaseOutcome, ConfigError>> {
+        Box::pin(async move {
+            let release = self.prepare_attach(detached, &self.inner.defaults()).await?;
+            let pending = OutcomeGuard::release(None);
+            let outcome = release.release().await;
+            pending.ended(outcome.kind());
+            tracing::debug!(target: "quorlock::lease", resource = detached.resource(), outcome = outcome.kind(), "detached lease released");
+            Ok(outcome)
+        })
     }
 
     /// Validates a detached lease's name and options, and waits until its partition is connected.

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{NodeStatus, Redlock};
@@ -124,63 +125,70 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn ready_within(&self, limit: Duration) -> Result<(), NotReady> {
-        let context = &self.inner.context;
-        let started = Instant::now();
-        // A longer timeout, set once it is known when the excluded nodes will grant locks again. Counts from `started`, as `limit`
-        // does.
-        let mut extended_timeout = None;
-        let mut least_timeout = READY_TIMEOUT;
-        self.wait_for_late_nodes(limit).await;
-        loop {
-            // A reconnect takes milliseconds, and must not turn a short wait into an error.
-            let remaining = limit.saturating_sub(started.elapsed());
-            let health = self
-                .wait_for_health(remaining.min(RECONNECT_GRACE), ClientHealth::is_steady)
-                .await;
-            let ready_in = health.ready_in();
-            if ready_in == Some(Duration::ZERO) {
-                return Ok(());
-            }
-            let faults: Vec<_> = health
-                .nodes()
-                .filter_map(|node| Some((node.name.clone(), fault_of(node)?)))
-                .collect();
-            let waited = started.elapsed();
-            let expected_total = waited.saturating_add(ready_in.unwrap_or_default());
-            // Only a restart extends the timeout a second time. Other causes, such as evictions, could recur forever.
-            let has_restarted = faults
-                .iter()
-                .any(|(_, fault)| matches!(fault, Fault::Restarted { .. }));
-            if ready_in.is_some() && (has_restarted || extended_timeout.is_none()) {
-                extended_timeout = Some(expected_total.saturating_add(READY_TIMEOUT));
-            }
-            if let Some(remaining) = ready_in
-                && expected_total > limit
-                && let Some(advice) =
-                    guard_advice(faults.iter().map(|(_, fault)| fault), self.were_nodes_used())
-            {
-                return Err(NotReady::Guard { remaining, advice });
-            }
-            // The longer timeout stays once the nodes are up, because they may grant no locks at first.
-            if ready_in.is_none() && health.nodes().any(may_come_back) {
-                if limit <= MAX_TTL {
-                    least_timeout = limit;
-                } else if context.set.fails_over {
-                    least_timeout = FAIL_OVER_TIMEOUT;
+        self.ready_within_boxed(limit).await
+    }
+
+    #[inline(never)]
+    fn ready_within_boxed(&self, limit: Duration) -> BoxFuture<'_, Result<(), NotReady>> {
+        Box::pin(async move {
+            let context = &self.inner.context;
+            let started = Instant::now();
+            // A longer timeout, set once it is known when the excluded nodes will grant locks again. Counts from `started`, as `limit`
+            // does.
+            let mut extended_timeout = None;
+            let mut least_timeout = READY_TIMEOUT;
+            self.wait_for_late_nodes(limit).await;
+            loop {
+                // A reconnect takes milliseconds, and must not turn a short wait into an error.
+                let remaining = limit.saturating_sub(started.elapsed());
+                let health = self
+                    .wait_for_health(remaining.min(RECONNECT_GRACE), ClientHealth::is_steady)
+                    .await;
+                let ready_in = health.ready_in();
+                if ready_in == Some(Duration::ZERO) {
+                    return Ok(());
                 }
+                let faults: Vec<_> = health
+                    .nodes()
+                    .filter_map(|node| Some((node.name.clone(), fault_of(node)?)))
+                    .collect();
+                let waited = started.elapsed();
+                let expected_total = waited.saturating_add(ready_in.unwrap_or_default());
+                // Only a restart extends the timeout a second time. Other causes, such as evictions, could recur forever.
+                let has_restarted = faults
+                    .iter()
+                    .any(|(_, fault)| matches!(fault, Fault::Restarted { .. }));
+                if ready_in.is_some() && (has_restarted || extended_timeout.is_none()) {
+                    extended_timeout = Some(expected_total.saturating_add(READY_TIMEOUT));
+                }
+                if let Some(remaining) = ready_in
+                    && expected_total > limit
+                    && let Some(advice) =
+                        guard_advice(faults.iter().map(|(_, fault)| fault), self.were_nodes_used())
+                {
+                    return Err(NotReady::Guard { remaining, advice });
+                }
+                // The longer timeout stays once the nodes are up, because they may grant no locks at first.
+                if ready_in.is_none() && health.nodes().any(may_come_back) {
+                    if limit <= MAX_TTL {
+                        least_timeout = limit;
+                    } else if context.set.fails_over {
+                        least_timeout = FAIL_OVER_TIMEOUT;
+                    }
+                }
+                let mut timeout = extended_timeout.unwrap_or_default().max(least_timeout);
+                if ready_in.is_none() && health.nodes().any(is_connecting) {
+                    // The user's connect timeout ends a first attempt.
+                    timeout = timeout.max(MAX_CONNECT_TIMEOUT);
+                }
+                let timeout = timeout.min(limit);
+                if expected_total > timeout || waited >= timeout || context.closed.is_cancelled() {
+                    return Err(NotReady::NoQuorum { faults });
+                }
+                let outdated = health::outdated(&context.runtime, health.snapshots, timeout - waited);
+                context.closed.run_until_cancelled(outdated).await;
             }
-            let mut timeout = extended_timeout.unwrap_or_default().max(least_timeout);
-            if ready_in.is_none() && health.nodes().any(is_connecting) {
-                // The user's connect timeout ends a first attempt.
-                timeout = timeout.max(MAX_CONNECT_TIMEOUT);
-            }
-            let timeout = timeout.min(limit);
-            if expected_total > timeout || waited >= timeout || context.closed.is_cancelled() {
-                return Err(NotReady::NoQuorum { faults });
-            }
-            let outdated = health::outdated(&context.runtime, health.snapshots, timeout - waited);
-            context.closed.run_until_cancelled(outdated).await;
-        }
+        })
     }
 
     /// Waits, for `limit` at most, while some nodes are under the restart guard and others are still connecting. The latter might

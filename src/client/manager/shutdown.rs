@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
 use super::Redlock;
@@ -80,27 +80,34 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe; the request to stop stays.
     pub async fn drain(&self, limit: Duration) -> Result<(), NotDrained> {
-        let context = &self.inner.context;
-        self.refuse_acquires();
-        context.leases.stop.cancel();
-        let keep_leases = lock(&self.inner.keep_leases).take();
-        if let Some(keep_leases) = keep_leases {
-            keep_leases(context.clone());
-        }
-        let limit = limit.min(LONGEST_LIMIT);
-        let began = Instant::now();
-        let is_in_time = timeout(&context.runtime, limit, self.until_drained())
-            .await
-            .is_some();
-        if !is_in_time && !self.is_drained() {
-            return Err(NotDrained {
-                resources: context.leases.resources(),
-            });
-        }
-        let time_left = limit.saturating_sub(began.elapsed());
-        let rest = join_all(self.inner.partitions.started().map(Partition::finish_drain));
-        timeout(&context.runtime, time_left.min(TIME_FOR_MINORITY), rest).await;
-        Ok(())
+        self.drain_boxed(limit).await
+    }
+
+    #[inline(never)]
+    fn drain_boxed(&self, limit: Duration) -> BoxFuture<'_, Result<(), NotDrained>> {
+        Box::pin(async move {
+            let context = &self.inner.context;
+            self.refuse_acquires();
+            context.leases.stop.cancel();
+            let keep_leases = lock(&self.inner.keep_leases).take();
+            if let Some(keep_leases) = keep_leases {
+                keep_leases(context.clone());
+            }
+            let limit = limit.min(LONGEST_LIMIT);
+            let began = Instant::now();
+            let is_in_time = timeout(&context.runtime, limit, self.until_drained())
+                .await
+                .is_some();
+            if !is_in_time && !self.is_drained() {
+                return Err(NotDrained {
+                    resources: context.leases.resources(),
+                });
+            }
+            let time_left = limit.saturating_sub(began.elapsed());
+            let rest = join_all(self.inner.partitions.started().map(Partition::finish_drain));
+            timeout(&context.runtime, time_left.min(TIME_FOR_MINORITY), rest).await;
+            Ok(())
+        })
     }
 
     fn is_drained(&self) -> bool {
@@ -158,17 +165,20 @@ impl Redlock {
             .is_some()
     }
 
-    async fn shut_down(&self, wait_for_leases: Duration) {
-        let context = &self.inner.context;
-        self.refuse_acquires();
-        if !wait_for_leases.is_zero() {
-            timeout(&context.runtime, wait_for_leases, context.leases.all_ended()).await;
-        }
-        let resources = context.leases.resources();
-        if !resources.is_empty() {
-            tracing::warn!(target: "quorlock::lease", "shutting down: {}", describe(&resources));
-        }
-        join_all(self.inner.partitions.started().map(Partition::shut_down)).await;
+    #[inline(never)]
+    fn shut_down(&self, wait_for_leases: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let context = &self.inner.context;
+            self.refuse_acquires();
+            if !wait_for_leases.is_zero() {
+                timeout(&context.runtime, wait_for_leases, context.leases.all_ended()).await;
+            }
+            let resources = context.leases.resources();
+            if !resources.is_empty() {
+                tracing::warn!(target: "quorlock::lease", "shutting down: {}", describe(&resources));
+            }
+            join_all(self.inner.partitions.started().map(Partition::shut_down)).await;
+        })
     }
 
     fn refuse_acquires(&self) {

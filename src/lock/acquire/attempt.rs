@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{AcquireCall, LOG_TARGET, SLOW_REPLIES, certify, split_vote};
@@ -117,10 +118,8 @@ impl AcquireCall {
     ) -> Result<Lease, AttemptFailure> {
         let span = spans::attempt();
         let began = Instant::now();
-        // Boxed, so that a waiter's future is small between attempts.
-        let outcome = Box::pin(self.run_attempt(owner, queue))
-            .instrument(span.clone())
-            .await;
+        // The attempt's box also keeps a waiter's future small between attempts.
+        let outcome = self.run_attempt(owner, queue).instrument(span.clone()).await;
         let parked_for = match &outcome {
             Ok(lease) => lease.shared().parked_for(),
             Err(failure) => failure.parked_for,
@@ -131,63 +130,66 @@ impl AcquireCall {
         outcome
     }
 
-    async fn run_attempt(
+    #[inline(never)]
+    fn run_attempt(
         &self,
         owner: OwnerToken,
         queue: Option<QueueChange>,
-    ) -> Result<Lease, AttemptFailure> {
-        let (settings, clock) = (&self.settings, &self.context.clock);
-        // Every early return drops `claim`, which deletes the keys (A6).
-        let mut claim = PendingClaim::acquire(
-            &self.context,
-            &self.cleanup,
-            self.key.clone(),
-            owner,
-            queue,
-            settings,
-        );
-        if let Some(limit) = claim.round.outstanding.request().parking_limit() {
-            claim = Box::pin(self.await_release(claim, limit)).await?;
-        }
-        if self.verdict(&mut claim).await != Verdict::Won {
-            return Err(Box::pin(self.accept_refusal(&mut claim)).await);
-        }
-        let (token, votes) = if settings.fencing {
-            certify::certify(&mut claim, settings).await
-        } else {
-            (None, claim.round.votes())
-        };
-        // Nothing is awaited on the way to success from here on, so this check of the deadline stays valid (A5).
-        let started = claim.round.t0;
-        let now = clock.now();
-        if now >= started + settings.first_validity() {
-            return Err(AttemptFailure::new(FailureKind::TooLate, votes, &claim.round));
-        }
-        if settings.fencing && token.is_none() {
-            let kind = if votes.responsive() {
-                FailureKind::Split
+    ) -> BoxFuture<'_, Result<Lease, AttemptFailure>> {
+        Box::pin(async move {
+            let (settings, clock) = (&self.settings, &self.context.clock);
+            // Every early return drops `claim`, which deletes the keys (A6).
+            let mut claim = PendingClaim::acquire(
+                &self.context,
+                &self.cleanup,
+                self.key.clone(),
+                owner,
+                queue,
+                settings,
+            );
+            if let Some(limit) = claim.round.outstanding.request().parking_limit() {
+                claim = Box::pin(self.await_release(claim, limit)).await?;
+            }
+            if self.verdict(&mut claim).await != Verdict::Won {
+                return Err(Box::pin(self.accept_refusal(&mut claim)).await);
+            }
+            let (token, votes) = if settings.fencing {
+                certify::certify(&mut claim, settings).await
             } else {
-                FailureKind::NoQuorum
+                (None, claim.round.votes())
             };
-            return Err(AttemptFailure::new(kind, votes, &claim.round));
-        }
-        // A node may have been flushed or replaced since it granted the lock.
-        if claim.round.void_stale_votes() {
-            return Err(AttemptFailure::new(
-                FailureKind::NoQuorum,
-                claim.round.votes(),
-                &claim.round,
-            ));
-        }
-        // On a node whose clock has jumped forward, the key expires before the deadline.
-        let expiries = key_expiries(&claim.round, &votes, settings.validity);
-        if now >= kept_until(&claim.round, &expiries) {
-            let failure = AttemptFailure::new(FailureKind::ClocksJumped, votes, &claim.round);
-            // Wait for the deletion, or these keys would block the retry.
-            Box::pin(claim.release()).await;
-            return Err(failure);
-        }
-        Ok(self.start_lease(claim, token, votes, expiries))
+            // Nothing is awaited on the way to success from here on, so this check of the deadline stays valid (A5).
+            let started = claim.round.t0;
+            let now = clock.now();
+            if now >= started + settings.first_validity() {
+                return Err(AttemptFailure::new(FailureKind::TooLate, votes, &claim.round));
+            }
+            if settings.fencing && token.is_none() {
+                let kind = if votes.responsive() {
+                    FailureKind::Split
+                } else {
+                    FailureKind::NoQuorum
+                };
+                return Err(AttemptFailure::new(kind, votes, &claim.round));
+            }
+            // A node may have been flushed or replaced since it granted the lock.
+            if claim.round.void_stale_votes() {
+                return Err(AttemptFailure::new(
+                    FailureKind::NoQuorum,
+                    claim.round.votes(),
+                    &claim.round,
+                ));
+            }
+            // On a node whose clock has jumped forward, the key expires before the deadline.
+            let expiries = key_expiries(&claim.round, &votes, settings.validity);
+            if now >= kept_until(&claim.round, &expiries) {
+                let failure = AttemptFailure::new(FailureKind::ClocksJumped, votes, &claim.round);
+                // Wait for the deletion, or these keys would block the retry.
+                Box::pin(claim.release()).await;
+                return Err(failure);
+            }
+            Ok(self.start_lease(claim, token, votes, expiries))
+        })
     }
 
     /// Turns a claim that has passed all checks into a lease.

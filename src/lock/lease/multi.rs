@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{join_all, select_all};
+use futures_util::future::{BoxFuture, join_all, select_all};
 use tokio_util::sync::CancellationToken;
 
 use super::{Lease, LeaseHandle};
@@ -42,16 +42,23 @@ impl MultiLease {
     /// # Cancel safety
     /// If the future is dropped, the release goes on in the background.
     #[doc(alias = "unlock")]
-    pub async fn release(mut self) -> ReleaseOutcome {
-        let releases = join_all(self.leases.drain(..).map(Lease::release));
-        let outcomes = begin_in_one_call(&self.nodes(), releases).await;
-        let worst = outcomes.into_iter().max_by_key(|outcome| match outcome {
-            ReleaseOutcome::Released => 0,
-            ReleaseOutcome::StillHeld => 1,
-            ReleaseOutcome::Uncertain(_) => 2,
-            ReleaseOutcome::AlreadyGone => 3,
-        });
-        worst.unwrap_or(ReleaseOutcome::Released)
+    pub async fn release(self) -> ReleaseOutcome {
+        self.release_boxed().await
+    }
+
+    #[inline(never)]
+    fn release_boxed(mut self) -> BoxFuture<'static, ReleaseOutcome> {
+        Box::pin(async move {
+            let releases = join_all(self.leases.drain(..).map(Lease::release));
+            let outcomes = begin_in_one_call(&self.nodes(), releases).await;
+            let worst = outcomes.into_iter().max_by_key(|outcome| match outcome {
+                ReleaseOutcome::Released => 0,
+                ReleaseOutcome::StillHeld => 1,
+                ReleaseOutcome::Uncertain(_) => 2,
+                ReleaseOutcome::AlreadyGone => 3,
+            });
+            worst.unwrap_or(ReleaseOutcome::Released)
+        })
     }
 }
 
@@ -147,11 +154,18 @@ impl MultiLeaseHandle {
     /// Cancel safe.
     #[doc(alias = "renew")]
     pub async fn extend(&self) -> Result<Duration, ExtendError> {
-        let extensions = join_all(self.0.iter().map(LeaseHandle::extend));
-        let outcomes = begin_in_one_call(&self.nodes(), extensions).await;
-        let errors = outcomes.into_iter().filter_map(Result::err);
-        let worst = errors.min_by_key(|error| matches!(error, ExtendError::NoQuorum { .. }));
-        worst.map_or_else(|| Ok(self.remaining()), Err)
+        self.extend_boxed().await
+    }
+
+    #[inline(never)]
+    fn extend_boxed(&self) -> BoxFuture<'_, Result<Duration, ExtendError>> {
+        Box::pin(async move {
+            let extensions = join_all(self.0.iter().map(LeaseHandle::extend));
+            let outcomes = begin_in_one_call(&self.nodes(), extensions).await;
+            let errors = outcomes.into_iter().filter_map(Result::err);
+            let worst = errors.min_by_key(|error| matches!(error, ExtendError::NoQuorum { .. }));
+            worst.map_or_else(|| Ok(self.remaining()), Err)
+        })
     }
 
     fn nodes(&self) -> Vec<Nodes> {

@@ -8,6 +8,7 @@
 use std::pin::pin;
 use std::sync::atomic::Ordering::SeqCst;
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::shared::{self, SharedLease};
@@ -96,30 +97,33 @@ impl Drop for Lease {
 
 impl LeaseHandle {
     /// Releases the lock, regardless of how many `Lease` values own it.
-    pub(crate) async fn release(&self) -> ReleaseOutcome {
-        let lease = &self.shared;
-        let metric = OutcomeGuard::release(lease.label);
-        // If the lease was lost, its claim is dropped here, which deletes the remaining keys in the background.
-        let GivenUp::Held(claim) = lease.give_up() else {
-            metric.ended(ReleaseOutcome::AlreadyGone.kind());
-            return ReleaseOutcome::AlreadyGone;
-        };
-        let span = spans::release(claim.span());
-        let ReleaseResult { outcome, denial } = if lease.lock().view().lists().is_joint() {
-            let keep_until = lease.instant(lease.started + lease.settings().min_hold);
-            // Boxed, so that this rare case does not make every release's future larger.
-            Box::pin(release_claim(claim, true, keep_until).instrument(span.clone())).await
-        } else {
-            // Pinned first, so that `instrument` does not copy the large future.
-            pin!(claim.release()).instrument(span.clone()).await
-        };
-        if let Some(votes) = denial {
-            lease.lock_current().record_denial(&votes, lease.now());
-        }
-        metric.ended(outcome.kind());
-        span.record("outcome", outcome.kind());
-        span.in_scope(|| log_release(lease, &outcome));
-        outcome
+    #[inline(never)]
+    pub(crate) fn release(&self) -> BoxFuture<'_, ReleaseOutcome> {
+        Box::pin(async move {
+            let lease = &self.shared;
+            let metric = OutcomeGuard::release(lease.label);
+            // If the lease was lost, its claim is dropped here, which deletes the remaining keys in the background.
+            let GivenUp::Held(claim) = lease.give_up() else {
+                metric.ended(ReleaseOutcome::AlreadyGone.kind());
+                return ReleaseOutcome::AlreadyGone;
+            };
+            let span = spans::release(claim.span());
+            let ReleaseResult { outcome, denial } = if lease.lock().view().lists().is_joint() {
+                let keep_until = lease.instant(lease.started + lease.settings().min_hold);
+                // Boxed, so that this rare case does not make every release's future larger.
+                Box::pin(release_claim(claim, true, keep_until).instrument(span.clone())).await
+            } else {
+                // Pinned first, so that `instrument` does not copy the large future.
+                pin!(claim.release()).instrument(span.clone()).await
+            };
+            if let Some(votes) = denial {
+                lease.lock_current().record_denial(&votes, lease.now());
+            }
+            metric.ended(outcome.kind());
+            span.record("outcome", outcome.kind());
+            span.in_scope(|| log_release(lease, &outcome));
+            outcome
+        })
     }
 }
 

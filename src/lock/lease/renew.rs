@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::FutureExt;
+use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::shared::SharedLease;
@@ -27,12 +27,15 @@ const LOG_TARGET: &str = "quorlock::lease::renew";
 /// Renews a lease. Returns the time just before the extension was sent, from which the new TTL counts (E1).
 ///
 /// Cancel safe: an extension that was sent may take effect on the nodes, but the deadline stays where it was.
-pub(super) async fn renew(lease: &Arc<SharedLease>) -> Result<Moment, ExtendError> {
-    let span = spans::renew(&lease.span());
-    extend_until_decided(lease)
-        .inspect(|outcome| log_renewal(&span, lease, outcome))
-        .instrument(span.clone())
-        .await
+#[inline(never)]
+pub(super) fn renew(lease: &Arc<SharedLease>) -> BoxFuture<'_, Result<Moment, ExtendError>> {
+    Box::pin(async move {
+        let span = spans::renew(&lease.span());
+        extend_until_decided(lease)
+            .inspect(|outcome| log_renewal(&span, lease, outcome))
+            .instrument(span.clone())
+            .await
+    })
 }
 
 async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, ExtendError> {

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::select_all;
+use futures_util::future::{BoxFuture, select_all};
 
 use super::LeaseHandle;
 use super::shared::SharedLease;
@@ -65,7 +65,7 @@ pub(crate) async fn run_under<W: Future>(
         Some(index) => (leases[index].shared.loss(), index),
         None => tokio::select! {
             biased;
-            (lost, index, _) = select_all(leases.iter().map(|lease| Box::pin(work_must_end(&lease.shared)))) => (lost, index),
+            (lost, index, _) = select_all(leases.iter().map(|lease| work_must_end(&lease.shared))) => (lost, index),
             output = work() => match expected_loss(leases) {
                 // Work that was told to stop may have returned before it was complete.
                 Some(loss) => loss,
@@ -88,20 +88,23 @@ fn expected_loss(leases: &[LeaseHandle]) -> Option<(Lost, usize)> {
 }
 
 /// Waits until the lease is lost or about to expire, or its grace period is over.
-async fn work_must_end(lease: &SharedLease) -> Lost {
-    let grace_period = lease.lock().settings().grace_period;
-    let expiring = pin!(lease.lost_or_within(cancel_lead(lease)));
-    if grace_period.is_zero() {
-        return expiring.await;
-    }
-    // Boxed, so that work without a grace period does not pay for this future's size.
-    Box::pin(async {
-        let expected = grace_period_begins(lease).await;
-        timeout(lease.runtime(), grace_period, expiring)
-            .await
-            .unwrap_or(expected)
+#[inline(never)]
+fn work_must_end(lease: &SharedLease) -> BoxFuture<'_, Lost> {
+    Box::pin(async move {
+        let grace_period = lease.lock().settings().grace_period;
+        let expiring = pin!(lease.lost_or_within(cancel_lead(lease)));
+        if grace_period.is_zero() {
+            return expiring.await;
+        }
+        // Boxed, so that work without a grace period does not pay for this future's size.
+        Box::pin(async {
+            let expected = grace_period_begins(lease).await;
+            timeout(lease.runtime(), grace_period, expiring)
+                .await
+                .unwrap_or(expected)
+        })
+        .await
     })
-    .await
 }
 
 /// Waits until the lease has only its grace period left, or is lost. Without a grace period, this does not return (E8).

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fred::types::config::Config;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -107,116 +108,122 @@ impl DiscoveryPeers {
     }
 
     /// As `poll`, but reuses any answer that a concurrent poll requested after `since`.
-    pub(super) async fn poll_since(&self, since: LogicalTime, waits_for_all: bool) -> Poll {
-        Stage::Discovery.enter();
-        let last = lock(&self.last).clone();
-        let (last_size, mut previous_ids) =
-            last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
-        // The IDs of the servers that are known to belong to this Sentinel group or cluster.
-        let mut trusted_ids = previous_ids.clone();
-        // Each address in a Sentinel URL is a sentinel, and counts towards the total. Those in a cluster's URL may be
-        // replicas, which do not count.
-        let seed_peers = match self.question {
-            Question::Service(_) => self.seeds.len(),
-            Question::Slot(_) => 0,
-        };
-        let mut poll = Poll {
-            question: self.question.clone(),
-            min_peers: seed_peers.max(last_size),
-            reports: Vec::new(),
-            is_uncovered: false,
-            failures: Vec::new(),
-            announcer_of_unknown_host: None,
-        };
-        let mut in_flight = FuturesUnordered::new();
-        let mut queried = BTreeSet::new();
-        // The addresses and the IDs that the next poll starts from, if this poll confirms a master.
-        let mut addresses = self.seeds.clone();
-        let mut ids = BTreeSet::new();
-        // Each address to query, with the server that has announced it in this poll.
-        let known = self.seeds.iter().cloned().chain(self.connections.addresses());
-        let mut to_query: Vec<_> = known.map(|address| (address, None)).collect();
-        let mut uncounted: Vec<(HostAndPort, Arc<Answer>)> = Vec::new();
-        let mut pending_seeds = self.seeds.clone();
-        let mut grace_deadline = None;
-        loop {
-            // Ignore a server that is not in the URL until a known member lists its ID: its address may belong to another
-            // Sentinel group or cluster by now.
-            while let Some(index) = uncounted.iter().position(|(address, answer)| {
-                self.seeds.contains(address) || answer.id.as_ref().is_some_and(|id| trusted_ids.contains(id))
-            }) {
-                let (address, answer) = uncounted.swap_remove(index);
-                // A former master that reports having no slots leaves the count. Otherwise, after a cluster has shrunk
-                // from two shards to one, the remaining master could never be a majority.
-                if !answer.is_peer() && answer.id.as_ref().is_some_and(|id| previous_ids.remove(id)) {
-                    poll.min_peers = poll.min_peers.saturating_sub(1);
-                }
-                // A server that lists no masters has not joined the cluster. That does not show that the slot is uncovered.
-                if answer.peers.is_empty() {
-                    if self.seeds.contains(&address) {
-                        let seed = shown(&address).into();
-                        let fault = Fault::Unfit(Unfit::SeedWithoutCluster { seed });
-                        poll.failures.push(self.failure(address, fault));
-                    }
-                    continue;
-                }
-                ids.extend(answer.peers.keys().cloned());
-                trusted_ids.extend(answer.peers.keys().cloned());
-                let discovered = answer.peers.values().flatten().cloned();
-                addresses.extend(discovered.clone());
-                to_query.extend(discovered.map(|peer| (peer, Some(address.clone()))));
-                if matches!(self.question, Question::Slot(_)) && answer.peers.values().any(Option::is_none) {
-                    poll.announcer_of_unknown_host = Some(address.clone());
-                }
-                if answer.is_peer() {
-                    addresses.insert(address);
-                }
-                poll.is_uncovered |= answer.master(&self.question).is_none();
-                poll.reports.extend(answer.report(&self.question));
-            }
-            for (address, announcer) in to_query.drain(..) {
-                if queried.len() < MAX_PEERS && queried.insert(address.clone()) {
-                    let answer = self
-                        .connections
-                        .ask(address.clone(), self.question.clone(), since);
-                    let address = address.clone();
-                    in_flight.push(async { (address, answer.await) });
-                }
-                if let Some(announcer) = announcer.filter(|announcer| *announcer != address) {
-                    self.connections.set_announcer(&address, announcer);
-                }
-            }
-            // Counting is slow on a large cluster, so skip it until there are enough answers for a majority.
-            let may_have_majority = !waits_for_all && poll.reports.len() >= quorum(ids.len());
-            let next = if !may_have_majority || poll.confirmed().is_none() {
-                in_flight.next().await
-            } else if last_size > 0 || pending_seeds.is_empty() {
-                None
-            } else {
-                // Only the first poll waits a little longer for the remaining servers in the URL.
-                let deadline = *grace_deadline.get_or_insert(Instant::now() + SEED_GRACE_PERIOD);
-                timeout_at(deadline, in_flight.next()).await.unwrap_or(None)
+    #[inline(never)]
+    pub(super) fn poll_since(&self, since: LogicalTime, waits_for_all: bool) -> BoxFuture<'_, Poll> {
+        Box::pin(async move {
+            Stage::Discovery.enter();
+            let last = lock(&self.last).clone();
+            let (last_size, mut previous_ids) =
+                last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
+            // The IDs of the servers that are known to belong to this Sentinel group or cluster.
+            let mut trusted_ids = previous_ids.clone();
+            // Each address in a Sentinel URL is a sentinel, and counts towards the total. Those in a cluster's URL may be
+            // replicas, which do not count.
+            let seed_peers = match self.question {
+                Question::Service(_) => self.seeds.len(),
+                Question::Slot(_) => 0,
             };
-            let Some((address, outcome)) = next else { break };
-            pending_seeds.remove(&address);
-            match outcome {
-                Ok(answer) => uncounted.push((address, answer)),
-                Err(fault) => poll
-                    .failures
-                    .push(self.failure(address, self.question.explain(fault))),
+            let mut poll = Poll {
+                question: self.question.clone(),
+                min_peers: seed_peers.max(last_size),
+                reports: Vec::new(),
+                is_uncovered: false,
+                failures: Vec::new(),
+                announcer_of_unknown_host: None,
+            };
+            let mut in_flight = FuturesUnordered::new();
+            let mut queried = BTreeSet::new();
+            // The addresses and the IDs that the next poll starts from, if this poll confirms a master.
+            let mut addresses = self.seeds.clone();
+            let mut ids = BTreeSet::new();
+            // Each address to query, with the server that has announced it in this poll.
+            let known = self.seeds.iter().cloned().chain(self.connections.addresses());
+            let mut to_query: Vec<_> = known.map(|address| (address, None)).collect();
+            let mut uncounted: Vec<(HostAndPort, Arc<Answer>)> = Vec::new();
+            let mut pending_seeds = self.seeds.clone();
+            let mut grace_deadline = None;
+            loop {
+                // Ignore a server that is not in the URL until a known member lists its ID: its address may belong to another
+                // Sentinel group or cluster by now.
+                while let Some(index) = uncounted.iter().position(|(address, answer)| {
+                    self.seeds.contains(address)
+                        || answer.id.as_ref().is_some_and(|id| trusted_ids.contains(id))
+                }) {
+                    let (address, answer) = uncounted.swap_remove(index);
+                    // A former master that reports having no slots leaves the count. Otherwise, after a cluster has shrunk
+                    // from two shards to one, the remaining master could never be a majority.
+                    if !answer.is_peer() && answer.id.as_ref().is_some_and(|id| previous_ids.remove(id)) {
+                        poll.min_peers = poll.min_peers.saturating_sub(1);
+                    }
+                    // A server that lists no masters has not joined the cluster. That does not show that the slot is uncovered.
+                    if answer.peers.is_empty() {
+                        if self.seeds.contains(&address) {
+                            let seed = shown(&address).into();
+                            let fault = Fault::Unfit(Unfit::SeedWithoutCluster { seed });
+                            poll.failures.push(self.failure(address, fault));
+                        }
+                        continue;
+                    }
+                    ids.extend(answer.peers.keys().cloned());
+                    trusted_ids.extend(answer.peers.keys().cloned());
+                    let discovered = answer.peers.values().flatten().cloned();
+                    addresses.extend(discovered.clone());
+                    to_query.extend(discovered.map(|peer| (peer, Some(address.clone()))));
+                    if matches!(self.question, Question::Slot(_))
+                        && answer.peers.values().any(Option::is_none)
+                    {
+                        poll.announcer_of_unknown_host = Some(address.clone());
+                    }
+                    if answer.is_peer() {
+                        addresses.insert(address);
+                    }
+                    poll.is_uncovered |= answer.master(&self.question).is_none();
+                    poll.reports.extend(answer.report(&self.question));
+                }
+                for (address, announcer) in to_query.drain(..) {
+                    if queried.len() < MAX_PEERS && queried.insert(address.clone()) {
+                        let answer = self
+                            .connections
+                            .ask(address.clone(), self.question.clone(), since);
+                        let address = address.clone();
+                        in_flight.push(async { (address, answer.await) });
+                    }
+                    if let Some(announcer) = announcer.filter(|announcer| *announcer != address) {
+                        self.connections.set_announcer(&address, announcer);
+                    }
+                }
+                // Counting is slow on a large cluster, so skip it until there are enough answers for a majority.
+                let may_have_majority = !waits_for_all && poll.reports.len() >= quorum(ids.len());
+                let next = if !may_have_majority || poll.confirmed().is_none() {
+                    in_flight.next().await
+                } else if last_size > 0 || pending_seeds.is_empty() {
+                    None
+                } else {
+                    // Only the first poll waits a little longer for the remaining servers in the URL.
+                    let deadline = *grace_deadline.get_or_insert(Instant::now() + SEED_GRACE_PERIOD);
+                    timeout_at(deadline, in_flight.next()).await.unwrap_or(None)
+                };
+                let Some((address, outcome)) = next else { break };
+                pending_seeds.remove(&address);
+                match outcome {
+                    Ok(answer) => uncounted.push((address, answer)),
+                    Err(fault) => poll
+                        .failures
+                        .push(self.failure(address, self.question.explain(fault))),
+                }
             }
-        }
-        // Forget servers only after a majority has answered: a minority may have an incomplete list of sentinels or masters.
-        if let Some(count) = poll.confirmed() {
-            self.connections.retain(&addresses);
-            *lock(&self.last) = Some((count, ids));
-        } else {
-            for (address, _) in uncounted {
-                let fault = Fault::disconnected("the server at this address is not a known member");
-                poll.failures.push(self.failure(address, fault));
+            // Forget servers only after a majority has answered: a minority may have an incomplete list of sentinels or masters.
+            if let Some(count) = poll.confirmed() {
+                self.connections.retain(&addresses);
+                *lock(&self.last) = Some((count, ids));
+            } else {
+                for (address, _) in uncounted {
+                    let fault = Fault::disconnected("the server at this address is not a known member");
+                    poll.failures.push(self.failure(address, fault));
+                }
             }
-        }
-        poll
+            poll
+        })
     }
 
     fn failure(&self, address: HostAndPort, fault: Fault) -> Failure {

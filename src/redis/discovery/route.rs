@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fred::types::config::{Config, ServerConfig};
+use futures_util::future::BoxFuture;
 
 use super::advice;
 use super::poll::DiscoveryPeers;
@@ -46,29 +47,32 @@ pub(crate) struct Route {
 impl Route {
     /// Resolves the node's host name, and chooses one of its addresses. For a Sentinel group or a hash slot, first asks the
     /// `peers` for the current master (G2).
-    pub(crate) async fn find(
-        node: &NodeConfig,
-        addresses: &Addresses,
-        peers: Option<&DiscoveryPeers>,
-    ) -> Result<Route, Fault> {
-        let max_wait = match addresses.current() {
-            Some(_) => REPLACEMENT_LOOK_UP_WAIT,
-            None => LOOK_UP_WAIT,
-        };
-        let Some(peers) = peers else {
-            let choice = addresses.resolve(max_wait).await?;
-            let mut route = Route::to(node, choice.peer, None).await?;
-            route.fallback = choice.fallback;
-            return Ok(route);
-        };
-        let route = Route::to(node, None, Some(peers.master().await?)).await?;
-        let addresses = peers.master_addresses(&route.config);
-        let route = route.resolved_by(addresses, max_wait).await?;
-        *lock(&peers.credentials) = route.config.password.as_ref().map(|password| Credentials {
-            username: route.config.username.clone(),
-            ..Credentials::password(password)
-        });
-        Ok(route)
+    #[inline(never)]
+    pub(crate) fn find<'a>(
+        node: &'a NodeConfig,
+        addresses: &'a Addresses,
+        peers: Option<&'a DiscoveryPeers>,
+    ) -> BoxFuture<'a, Result<Route, Fault>> {
+        Box::pin(async move {
+            let max_wait = match addresses.current() {
+                Some(_) => REPLACEMENT_LOOK_UP_WAIT,
+                None => LOOK_UP_WAIT,
+            };
+            let Some(peers) = peers else {
+                let choice = addresses.resolve(max_wait).await?;
+                let mut route = Route::to(node, choice.peer, None).await?;
+                route.fallback = choice.fallback;
+                return Ok(route);
+            };
+            let route = Route::to(node, None, Some(peers.master().await?)).await?;
+            let addresses = peers.master_addresses(&route.config);
+            let route = route.resolved_by(addresses, max_wait).await?;
+            *lock(&peers.credentials) = route.config.password.as_ref().map(|password| Credentials {
+                username: route.config.username.clone(),
+                ..Credentials::password(password)
+            });
+            Ok(route)
+        })
     }
 
     /// Returns the route to a former master, with the credentials that were just fetched for its successor. A provider may take
@@ -118,24 +122,27 @@ impl Route {
     }
 
     /// Returns the route to an address that the caller has chosen. Fetches the current credentials.
-    pub(crate) async fn to(
+    #[inline(never)]
+    pub(crate) fn to(
         node: &NodeConfig,
         peer: Option<SocketAddr>,
         master: Option<Master>,
-    ) -> Result<Route, Fault> {
-        let address = master.as_ref().map(|master| (master.host.clone(), master.port));
-        Stage::Credentials.enter();
-        let (config, valid_for) = node.current(address.as_ref()).await?;
-        let mapping = address.and_then(|announced| advice::mapping(node, &announced));
-        Ok(Route {
-            peer,
-            config,
-            valid_for,
-            master,
-            is_slot: node.slot().is_some(),
-            master_addresses: None,
-            fallback: None,
-            mapping,
+    ) -> BoxFuture<'_, Result<Route, Fault>> {
+        Box::pin(async move {
+            let address = master.as_ref().map(|master| (master.host.clone(), master.port));
+            Stage::Credentials.enter();
+            let (config, valid_for) = node.current(address.as_ref()).await?;
+            let mapping = address.and_then(|announced| advice::mapping(node, &announced));
+            Ok(Route {
+                peer,
+                config,
+                valid_for,
+                master,
+                is_slot: node.slot().is_some(),
+                master_addresses: None,
+                fallback: None,
+                mapping,
+            })
         })
     }
 

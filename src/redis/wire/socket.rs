@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use fred::types::config::{Config, Server, ServerConfig};
+use futures_util::future::BoxFuture;
 use futures_util::stream::Stream;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
@@ -211,23 +212,26 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects to `peer` (`None`: to the configured address) and authenticates. Dropping the future closes the connection.
-    pub(crate) async fn open(
-        config: &Config,
+    #[inline(never)]
+    pub(crate) fn open<'a>(
+        config: &'a Config,
         peer: Option<SocketAddr>,
-        client_name: &str,
-    ) -> Result<Connection, Fault> {
-        let mut connection = Connection::connect(config, peer).await?;
-        let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
-        match connection.introduce(config, client_name).await {
-            // A TLS port closes a plain-text connection, but so does a proxy without a backend. The message names both
-            // causes.
-            Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => {
-                Err(Fault::disconnected(format!(
-                    "{reason} during the first commands; if the port is for TLS, write rediss://; if it belongs to a proxy, run quorlock doctor"
-                )))
+        client_name: &'a str,
+    ) -> BoxFuture<'a, Result<Connection, Fault>> {
+        Box::pin(async move {
+            let mut connection = Connection::connect(config, peer).await?;
+            let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
+            match connection.introduce(config, client_name).await {
+                // A TLS port closes a plain-text connection, but so does a proxy without a backend. The message names both
+                // causes.
+                Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => {
+                    Err(Fault::disconnected(format!(
+                        "{reason} during the first commands; if the port is for TLS, write rediss://; if it belongs to a proxy, run quorlock doctor"
+                    )))
+                }
+                outcome => outcome.map(|()| connection),
             }
-            outcome => outcome.map(|()| connection),
-        }
+        })
     }
 
     /// Connects, including the TLS handshake, but sends no command.

@@ -19,53 +19,58 @@ use crate::sys::timer::sleep_until;
 
 /// Returns whether a retry may succeed. If `votes` show a transient fault, such as a closed connection, first waits up to `limit`
 /// for a quorum to recover.
-pub(crate) async fn may_retry(votes: &Votes, limit: Duration, context: &Context) -> bool {
-    let nodes = context.nodes();
-    let was_outdated = nodes.lists().is_joint()
-        || votes.any_fault(|fault| {
-            matches!(
-                fault,
-                Fault::Unregistered | Fault::TooLate | Fault::OtherView(_) | Fault::NoMember
-            )
-        });
-    let mut overdue = overdue_of(&nodes);
-    if !was_outdated {
-        let was_closed = votes.any_fault(Fault::is_connection_closed);
-        if !was_closed || (overdue.is_empty() && !Health::of(&context.set, &nodes, None).can_recover()) {
-            return false;
-        }
-    }
-    let has_quorum = |health: &Health| {
-        nodes.lists().have_quorum(|number| {
-            let node = &health.nodes[number];
-            // A new connection does not help a node that has failed for another reason.
-            let failed_otherwise = fault_of(node, votes).is_some_and(|fault| !fault.is_connection_closed());
-            node.grants_locks() && (was_outdated || !failed_otherwise)
-        })
-    };
-    let deadline = Instant::now() + limit;
-    if !overdue.is_empty() {
-        let reconnected = async {
-            // Twice, because a connection may turn out to be closed only after the wait for its node.
-            for _ in 0..2 {
-                while !has_quorum(&Health::of(&context.set, &nodes, None)) && overdue.next().await.is_some() {
-                }
-                overdue.extend(overdue_of(&nodes));
+#[inline(never)]
+pub(crate) fn may_retry<'a>(votes: &'a Votes, limit: Duration, context: &'a Context) -> BoxFuture<'a, bool> {
+    Box::pin(async move {
+        let nodes = context.nodes();
+        let was_outdated = nodes.lists().is_joint()
+            || votes.any_fault(|fault| {
+                matches!(
+                    fault,
+                    Fault::Unregistered | Fault::TooLate | Fault::OtherView(_) | Fault::NoMember
+                )
+            });
+        let mut overdue = overdue_of(&nodes);
+        if !was_outdated {
+            let was_closed = votes.any_fault(Fault::is_connection_closed);
+            if !was_closed || (overdue.is_empty() && !Health::of(&context.set, &nodes, None).can_recover()) {
+                return false;
             }
-        };
-        tokio::select! {
-            biased;
-            () = reconnected => {}
-            () = sleep_until(&context.runtime, deadline) => {}
         }
-    }
-    let limit = deadline.saturating_duration_since(Instant::now());
-    let health = health::wait_until(&context.runtime, &context.set, &nodes, limit, |health| {
-        has_quorum(health) || !health.nodes.iter().any(|node| node.is_recovering)
+        let has_quorum = |health: &Health| {
+            nodes.lists().have_quorum(|number| {
+                let node = &health.nodes[number];
+                // A new connection does not help a node that has failed for another reason.
+                let failed_otherwise =
+                    fault_of(node, votes).is_some_and(|fault| !fault.is_connection_closed());
+                node.grants_locks() && (was_outdated || !failed_otherwise)
+            })
+        };
+        let deadline = Instant::now() + limit;
+        if !overdue.is_empty() {
+            let reconnected = async {
+                // Twice, because a connection may turn out to be closed only after the wait for its node.
+                for _ in 0..2 {
+                    while !has_quorum(&Health::of(&context.set, &nodes, None))
+                        && overdue.next().await.is_some()
+                    {}
+                    overdue.extend(overdue_of(&nodes));
+                }
+            };
+            tokio::select! {
+                biased;
+                () = reconnected => {}
+                () = sleep_until(&context.runtime, deadline) => {}
+            }
+        }
+        let limit = deadline.saturating_duration_since(Instant::now());
+        let health = health::wait_until(&context.runtime, &context.set, &nodes, limit, |health| {
+            has_quorum(health) || !health.nodes.iter().any(|node| node.is_recovering)
+        })
+        .await;
+        // After a change of the node set, even a failing retry is useful: its error names the new nodes that are missing.
+        has_quorum(&health) || votes.any_fault(|fault| matches!(fault, Fault::OtherView(_)))
     })
-    .await;
-    // After a change of the node set, even a failing retry is useful: its error names the new nodes that are missing.
-    has_quorum(&health) || votes.any_fault(|fault| matches!(fault, Fault::OtherView(_)))
 }
 
 /// Returns the reconnections of the custom nodes that tell of them.

@@ -77,6 +77,7 @@ use self::{
 pub use self::{
     error::TestbedError, group::SERVICE_NAME, node::TestNode, proxy::Proxy, resp::Value, slot::Data,
 };
+use crate::sys::SyncBoxFuture;
 
 const LOG_TARGET: &str = "quorlock::testbed";
 
@@ -321,82 +322,89 @@ impl TestbedBuilder {
     /// # Cancel safety
     /// Dropping the future ends the nodes that were started.
     pub async fn start(self) -> Result<Testbed, TestbedError> {
-        if self.nodes == 0 || self.nodes < self.shards {
-            return Err(TestbedError::NoNodes);
-        }
-        let server = binary::find(self.server)?;
-        let temporary = env::temp_dir();
-        let folder = tempfile::Builder::new()
-            .prefix("quorlock-testbed-")
-            .tempdir()
-            .map_err(TestbedError::folder("create a folder in", temporary))?;
-        let path = folder.path().to_owned();
-        let folder_reaper = Reaper::folder(&path).map_err(TestbedError::system(
-            "start /bin/sh to clean up the testbed's folder",
-        ))?;
-        let background = Background::start()?;
-        let handle = background.handle().clone();
-        // From here on, dropping `testbed` cleans up after any error.
-        let mut testbed = Testbed {
-            nodes: Vec::new(),
-            sentinels: Vec::new(),
-            discovery_url: None,
-            background: Some(background),
-            folder_reaper: Some(folder_reaper),
-            folder: Some(folder),
-            path,
-        };
+        self.start_boxed().await
+    }
 
-        let node_settings = NodeSettings {
-            role: match (self.sentinels, self.shards) {
-                (0, 0) => Role::Master,
-                (0, _) => Role::InCluster,
-                _ => Role::InGroup,
-            },
-            server,
-            settings: self.settings,
-            password: self.password,
-            tls: self.tls,
-            unix_sockets: self.unix_sockets,
-            proxies: self.proxies,
-        };
-        let starts = (0..self.nodes + self.sentinels).map(|node| {
-            let folder = testbed.path.join(node.to_string());
-            let role = if node < self.nodes {
-                node_settings.role
-            } else {
-                Role::Sentinel
+    #[inline(never)]
+    fn start_boxed(self) -> SyncBoxFuture<'static, Result<Testbed, TestbedError>> {
+        Box::pin(async move {
+            if self.nodes == 0 || self.nodes < self.shards {
+                return Err(TestbedError::NoNodes);
+            }
+            let server = binary::find(self.server)?;
+            let temporary = env::temp_dir();
+            let folder = tempfile::Builder::new()
+                .prefix("quorlock-testbed-")
+                .tempdir()
+                .map_err(TestbedError::folder("create a folder in", temporary))?;
+            let path = folder.path().to_owned();
+            let folder_reaper = Reaper::folder(&path).map_err(TestbedError::system(
+                "start /bin/sh to clean up the testbed's folder",
+            ))?;
+            let background = Background::start()?;
+            let handle = background.handle().clone();
+            // From here on, dropping `testbed` cleans up after any error.
+            let mut testbed = Testbed {
+                nodes: Vec::new(),
+                sentinels: Vec::new(),
+                discovery_url: None,
+                background: Some(background),
+                folder_reaper: Some(folder_reaper),
+                folder: Some(folder),
+                path,
             };
-            handle.run(TestNode::start(
-                node,
-                NodeSettings {
-                    role,
-                    ..node_settings.clone()
+
+            let node_settings = NodeSettings {
+                role: match (self.sentinels, self.shards) {
+                    (0, 0) => Role::Master,
+                    (0, _) => Role::InCluster,
+                    _ => Role::InGroup,
                 },
-                folder,
-                handle.clone(),
-            ))
-        });
-        testbed.nodes = try_join_all(starts).await?;
-        testbed.sentinels = testbed.nodes.split_off(self.nodes);
-        testbed.discovery_url = group::url(&testbed.sentinels, node_settings.password.as_deref());
-        let servers: Vec<_> = testbed.nodes.iter().map(TestNode::direct_handle).collect();
-        let sentinels: Vec<_> = testbed.sentinels.iter().map(TestNode::direct_handle).collect();
-        if self.shards > 0 {
-            testbed.discovery_url = cluster::url(&servers);
-            let shards = self.shards;
-            let is_durable = node_settings.is_durable();
-            handle
-                .run(async move { cluster::form(&servers, shards, is_durable).await })
-                .await?;
-        } else if self.sentinels > 0 {
-            handle
+                server,
+                settings: self.settings,
+                password: self.password,
+                tls: self.tls,
+                unix_sockets: self.unix_sockets,
+                proxies: self.proxies,
+            };
+            let starts = (0..self.nodes + self.sentinels).map(|node| {
+                let folder = testbed.path.join(node.to_string());
+                let role = if node < self.nodes {
+                    node_settings.role
+                } else {
+                    Role::Sentinel
+                };
+                handle.run(TestNode::start(
+                    node,
+                    NodeSettings {
+                        role,
+                        ..node_settings.clone()
+                    },
+                    folder,
+                    handle.clone(),
+                ))
+            });
+            testbed.nodes = try_join_all(starts).await?;
+            testbed.sentinels = testbed.nodes.split_off(self.nodes);
+            testbed.discovery_url = group::url(&testbed.sentinels, node_settings.password.as_deref());
+            let servers: Vec<_> = testbed.nodes.iter().map(TestNode::direct_handle).collect();
+            let sentinels: Vec<_> = testbed.sentinels.iter().map(TestNode::direct_handle).collect();
+            if self.shards > 0 {
+                testbed.discovery_url = cluster::url(&servers);
+                let shards = self.shards;
+                let is_durable = node_settings.is_durable();
+                handle
+                    .run(async move { cluster::form(&servers, shards, is_durable).await })
+                    .await?;
+            } else if self.sentinels > 0 {
+                handle
                 .run(
                     async move { group::form(&servers, &sentinels, node_settings.password.as_deref()).await },
                 )
                 .await?;
-        }
-        Ok(testbed)
+            }
+            Ok(testbed)
+        })
     }
 }
 

@@ -18,6 +18,7 @@ use super::{
     server::{Server, connect},
     slot::{Data, NodeSettings, Slot},
 };
+use crate::sys::SyncBoxFuture;
 
 /// How long [`TestNode::command`] waits for a reply, including the time to connect.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -106,8 +107,15 @@ impl TestNode {
     /// # Cancel safety
     /// If the future is dropped after its first poll, the server is killed all the same.
     pub async fn kill(&self) -> Result<(), TestbedError> {
-        let slot = self.slot.clone();
-        self.background.run(async move { slot.kill().await }).await
+        self.kill_boxed().await
+    }
+
+    #[inline(never)]
+    fn kill_boxed(&self) -> SyncBoxFuture<'_, Result<(), TestbedError>> {
+        Box::pin(async move {
+            let slot = self.slot.clone();
+            self.background.run(async move { slot.kill().await }).await
+        })
     }
 
     /// Stops the server (SIGSTOP) before this returns. It keeps its connections and answers nothing. Requests wait in the kernel.
@@ -135,8 +143,15 @@ impl TestNode {
     /// # Cancel safety
     /// If the future is dropped after its first poll, the server is restarted all the same.
     pub async fn restart(&self, data: Data) -> Result<(), TestbedError> {
-        let slot = self.slot.clone();
-        self.background.run(async move { slot.restart(data).await }).await
+        self.restart_boxed(data).await
+    }
+
+    #[inline(never)]
+    fn restart_boxed(&self, data: Data) -> SyncBoxFuture<'_, Result<(), TestbedError>> {
+        Box::pin(async move {
+            let slot = self.slot.clone();
+            self.background.run(async move { slot.restart(data).await }).await
+        })
     }
 
     /// Sends a command to the server itself, over a new connection. A server's error is a [`Value::Error`], not an `Err`.
@@ -147,27 +162,34 @@ impl TestNode {
     /// # Cancel safety
     /// If the future is dropped, the command may still be executed.
     pub async fn command(&self, args: &[&str]) -> Result<Value, TestbedError> {
-        let spec = self.slot.spec.clone();
-        let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
-        let task = async move {
-            let connection_error = |source| TestbedError::Connection {
-                node: spec.node,
-                addr: spec.addr,
-                source,
+        self.command_boxed(args).await
+    }
+
+    #[inline(never)]
+    fn command_boxed<'a>(&'a self, args: &'a [&'a str]) -> SyncBoxFuture<'a, Result<Value, TestbedError>> {
+        Box::pin(async move {
+            let spec = self.slot.spec.clone();
+            let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
+            let task = async move {
+                let connection_error = |source| TestbedError::Connection {
+                    node: spec.node,
+                    addr: spec.addr,
+                    source,
+                };
+                let request = async {
+                    resp::call(&mut connect(&spec).await?, &args)
+                        .await
+                        .map_err(connection_error)
+                };
+                let timed_out = TestbedError::Timeout {
+                    node: spec.node,
+                    addr: spec.addr,
+                    waited: COMMAND_TIMEOUT,
+                };
+                timeout(COMMAND_TIMEOUT, request).await.unwrap_or(Err(timed_out))
             };
-            let request = async {
-                resp::call(&mut connect(&spec).await?, &args)
-                    .await
-                    .map_err(connection_error)
-            };
-            let timed_out = TestbedError::Timeout {
-                node: spec.node,
-                addr: spec.addr,
-                waited: COMMAND_TIMEOUT,
-            };
-            timeout(COMMAND_TIMEOUT, request).await.unwrap_or(Err(timed_out))
-        };
-        self.background.run(task).await
+            self.background.run(task).await
+        })
     }
 
     /// Returns another handle to the same server, without the proxy, that can be moved into a task.

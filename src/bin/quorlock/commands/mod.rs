@@ -26,6 +26,8 @@ pub(crate) mod top;
 mod wait;
 mod window;
 
+use futures_util::{FutureExt, TryFutureExt};
+
 use crate::args::Command;
 use crate::connect::password_files::LateFiles;
 use crate::exit::Failure;
@@ -42,30 +44,36 @@ pub(crate) async fn execute(
     if !handles_signals(&command) {
         exit_as_pid_1_on(END.into_iter().filter(|signal| !is_ignored(*signal)))?;
     }
-    match command {
-        Command::Run(run) => run::run(run, late_files, report).await,
-        Command::Lead(lead) => lead::lead(lead, late_files, report).await,
-        Command::Leader(leader) => leader::leader(leader, report).await.map(End::Code),
-        Command::Hold(hold) => hold::hold(hold, report).await,
-        Command::Acquire(acquire) => detached::acquire(acquire, report).await,
-        Command::Extend(extend) => detached::extend(extend, report).await.map(End::Code),
-        Command::Release(release) => detached::release(release.handle, report).await.map(End::Code),
-        Command::Wait(wait) => wait::wait(wait, report).await.map(End::Code),
-        Command::Status(status) => status::status(status, report).await.map(End::Code),
-        Command::Doctor(doctor) => doctor::doctor(doctor, report).await.map(End::Code),
-        Command::Init(init) => init::init(init, report).await.map(End::Code),
-        Command::Window(window) => window::window(window, report).await.map(End::Code),
-        Command::Members(members) => members::members(members, report).await.map(End::Code),
-        Command::Show(show) => show::show(show, report).await.map(End::Code),
-        Command::Locks(locks) => locks::locks(locks, report).await.map(End::Code),
-        Command::Break(arguments) => break_lock::break_lock(arguments, report).await.map(End::Code),
-        Command::Exporter(exporter) => exporter::exporter(exporter, report).await,
-        Command::Top(top) => top::top(top, report).await,
-        Command::Bench(bench) => bench::bench(bench, report).await,
-        Command::Testbed(testbed) => testbed::testbed(testbed, report).await,
-        Command::Completions(completions) => manual::completions(&completions).map(End::Code),
-        Command::Man(man) => manual::man(&man).map(End::Code),
-    }
+    // Boxed, so that the compiler does not optimise all subcommands as one function.
+    let subcommand = match command {
+        Command::Run(run) => run::run(run, late_files, report).boxed_local(),
+        Command::Lead(lead) => lead::lead(lead, late_files, report).boxed_local(),
+        Command::Leader(leader) => leader::leader(leader, report).map_ok(End::Code).boxed_local(),
+        Command::Hold(hold) => hold::hold(hold, report).boxed_local(),
+        Command::Acquire(acquire) => detached::acquire(acquire, report).boxed_local(),
+        Command::Extend(extend) => detached::extend(extend, report).map_ok(End::Code).boxed_local(),
+        Command::Release(release) => detached::release(release.handle, report)
+            .map_ok(End::Code)
+            .boxed_local(),
+        Command::Wait(wait) => wait::wait(wait, report).map_ok(End::Code).boxed_local(),
+        Command::Status(status) => status::status(status, report).map_ok(End::Code).boxed_local(),
+        Command::Doctor(doctor) => doctor::doctor(doctor, report).map_ok(End::Code).boxed_local(),
+        Command::Init(init) => init::init(init, report).map_ok(End::Code).boxed_local(),
+        Command::Window(window) => window::window(window, report).map_ok(End::Code).boxed_local(),
+        Command::Members(members) => members::members(members, report).map_ok(End::Code).boxed_local(),
+        Command::Show(show) => show::show(show, report).map_ok(End::Code).boxed_local(),
+        Command::Locks(locks) => locks::locks(locks, report).map_ok(End::Code).boxed_local(),
+        Command::Break(arguments) => break_lock::break_lock(arguments, report)
+            .map_ok(End::Code)
+            .boxed_local(),
+        Command::Exporter(exporter) => exporter::exporter(exporter, report).boxed_local(),
+        Command::Top(top) => top::top(top, report).boxed_local(),
+        Command::Bench(bench) => bench::bench(bench, report).boxed_local(),
+        Command::Testbed(testbed) => testbed::testbed(testbed, report).boxed_local(),
+        Command::Completions(completions) => return manual::completions(&completions).map(End::Code),
+        Command::Man(man) => return manual::man(&man).map(End::Code),
+    };
+    subcommand.await
 }
 
 /// Returns whether the subcommand listens for the termination signals before its first wait.

@@ -61,16 +61,23 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Dropping the future closes the connections.
     pub async fn connect(self) -> Result<Redlock, ConnectError> {
-        let check_password_files = self.password_file_check();
-        match self.connect_without_quorum().await? {
-            (redlock, None) => Ok(redlock),
-            (_, Some(error @ ConnectError::NoQuorum { .. })) => {
-                // Only now, because an agent may write the file just after this process has started.
-                check_password_files()?;
-                Err(error)
+        self.connect_boxed().await
+    }
+
+    #[inline(never)]
+    fn connect_boxed(self) -> BoxFuture<'static, Result<Redlock, ConnectError>> {
+        Box::pin(async move {
+            let check_password_files = self.password_file_check();
+            match self.connect_without_quorum().await? {
+                (redlock, None) => Ok(redlock),
+                (_, Some(error @ ConnectError::NoQuorum { .. })) => {
+                    // Only now, because an agent may write the file just after this process has started.
+                    check_password_files()?;
+                    Err(error)
+                }
+                (_, Some(error)) => Err(error),
             }
-            (_, Some(error)) => Err(error),
-        }
+        })
     }
 
     /// Connects as [`connect`](Self::connect) does, but keeps the nodes that are up if there is no quorum, or if a node may not vote.
@@ -285,25 +292,32 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn registrations(self) -> Result<Registrations, ConfigError> {
-        options::check_prefix(&self.prefix)?;
-        let book = AddressBook {
-            own: check_nodes(self.nodes)?,
-            spare: Vec::new(),
-            follows: false,
-        };
-        let books = book.partitions(&self.prefix)?;
-        if let Err(unfit) = Runtime::current_with_io() {
-            let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
-            let mut unreachable = Registrations::default();
-            for config in books.iter().flat_map(|book| &book.own) {
-                let reason = reason.clone();
-                unreachable
-                    .faults
-                    .push((config.name().clone(), Fault::Disconnected { reason }));
+        self.registrations_boxed().await
+    }
+
+    #[inline(never)]
+    fn registrations_boxed(self) -> BoxFuture<'static, Result<Registrations, ConfigError>> {
+        Box::pin(async move {
+            options::check_prefix(&self.prefix)?;
+            let book = AddressBook {
+                own: check_nodes(self.nodes)?,
+                spare: Vec::new(),
+                follows: false,
+            };
+            let books = book.partitions(&self.prefix)?;
+            if let Err(unfit) = Runtime::current_with_io() {
+                let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
+                let mut unreachable = Registrations::default();
+                for config in books.iter().flat_map(|book| &book.own) {
+                    let reason = reason.clone();
+                    unreachable
+                        .faults
+                        .push((config.name().clone(), Fault::Disconnected { reason }));
+                }
+                return Ok(unreachable);
             }
-            return Ok(unreachable);
-        }
-        Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
+            Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
+        })
     }
 
     /// Returns a proposer, which [changes](crate::change) the set of these nodes. It connects in the background.

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::panic::Location;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
 use super::inner::Inner;
@@ -105,8 +105,7 @@ impl<R> LockRequest<R> {
     /// Gives new leases the request's note, if it has one.
     pub(super) async fn store_note(&self, leases: &[Lease]) {
         if let Some(note) = &self.options.note {
-            // Boxed, so that the future of an acquire without a note is small.
-            Box::pin(join_all(leases.iter().map(|lease| lease.keep_note(note.clone())))).await;
+            keep_note_on_all(leases, note.clone()).await;
         }
     }
 
@@ -146,4 +145,11 @@ impl<R> LockRequest<R> {
             caller: Span::current(),
         })
     }
+}
+
+#[inline(never)]
+fn keep_note_on_all(leases: &[Lease], note: Arc<str>) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        join_all(leases.iter().map(|lease| lease.keep_note(note.clone()))).await;
+    })
 }

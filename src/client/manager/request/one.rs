@@ -18,6 +18,7 @@ use crate::options::{self, ConfigError};
 use crate::protocol::group::Kind;
 use crate::schedule::occurrence::{Occurrence, Standing};
 use crate::schedule::period::Period;
+use crate::sys::SyncBoxFuture;
 
 const LOG_TARGET: &str = "quorlock::manager::request::one";
 
@@ -43,18 +44,20 @@ impl LockRequest<One> {
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
         let started = Instant::now();
         match self.scope() {
-            // Boxed, so that the future of a call without a scope is small.
-            Some(scope) => Box::pin(self.acquire_in(scope, started)).await,
+            Some(scope) => self.acquire_in(scope, started).await,
             None => self.acquire_unscoped(started).await,
         }
     }
 
-    async fn acquire_in(&self, scope: ScopeLeases, started: Instant) -> Result<Lease, AcquireError> {
-        let partition = self.redlock.partitions.connected(&self.resources.0).await;
-        let acquiring = Box::pin(scope.acquire(vec![self.prepared(partition, started)?]));
-        let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
-        self.store_note(&leases).await;
-        Ok(leases.remove(0))
+    #[inline(never)]
+    fn acquire_in(&self, scope: ScopeLeases, started: Instant) -> BoxFuture<'_, Result<Lease, AcquireError>> {
+        Box::pin(async move {
+            let partition = self.redlock.partitions.connected(&self.resources.0).await;
+            let acquiring = Box::pin(scope.acquire(vec![self.prepared(partition, started)?]));
+            let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
+            self.store_note(&leases).await;
+            Ok(leases.remove(0))
+        })
     }
 
     fn prepared(&self, partition: &Partition, started: Instant) -> Result<AcquireCall, ConfigError> {
@@ -62,12 +65,15 @@ impl LockRequest<One> {
     }
 
     /// Acquires the lock, ignoring any re-entrant scope: a lease that the caller already holds is never reused.
-    pub(crate) async fn acquire_unscoped(&self, started: Instant) -> Result<Lease, AcquireError> {
-        let partition = self.redlock.partitions.connected(&self.resources.0).await;
-        let call = AcquireCall::start(|| self.prepared(partition, started)).await?;
-        let lease = self.redlock.acquires.of_one.run(call).await??;
-        self.store_note(std::slice::from_ref(&lease)).await;
-        Ok(lease)
+    #[inline(never)]
+    pub(crate) fn acquire_unscoped(&self, started: Instant) -> BoxFuture<'_, Result<Lease, AcquireError>> {
+        Box::pin(async move {
+            let partition = self.redlock.partitions.connected(&self.resources.0).await;
+            let call = AcquireCall::start(|| self.prepared(partition, started)).await?;
+            let lease = self.redlock.acquires.of_one.run(call).await??;
+            self.store_note(std::slice::from_ref(&lease)).await;
+            Ok(lease)
+        })
     }
 
     /// Acquires the lock in a single attempt. The result normally arrives after one round trip. Split votes and slow nodes delay it as
@@ -273,91 +279,113 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// As [`run_once_per`](Self::run_once_per).
-    pub async fn run_once<F, W, T, E>(mut self, occurrence: Occurrence, work: F) -> Result<Option<T>, E>
+    pub async fn run_once<F, W, T, E>(self, occurrence: Occurrence, work: F) -> Result<Option<T>, E>
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
-        let started = Instant::now();
-        // If the occurrence is the current period, a wrong clock may have chosen it, and that is checked below. A
-        // caller that names any other period does so on purpose.
-        let now = self.redlock.context.clock.wall_time();
-        let is_current = occurrence.start() <= Some(now) && Some(now) < occurrence.end();
-        let partition = self.redlock.partitions.connected(&self.resources.0).await;
-        let settings = self
-            .settings(partition)
-            .map_err(AcquireError::Config)
-            .map_err(RunError::Acquire)?;
-        if settings.kind != Kind::Exclusive {
-            return Err(RunError::Acquire(ConfigError::OnceTogether.into()).into());
-        }
-        // Pin the TTL before removing `min_hold` below, because a TTL derived from hold times depends on `min_hold`.
-        self.options.uses_history = false;
-        self = self.ttl(settings.requested_ttl.unwrap_or(settings.ttl));
-        // Apply the minimum hold only once the work is known to run. If the work is already done, the lock is released
-        // at once.
-        let min_hold = std::mem::take(&mut self.options.min_hold);
-        let lease = self.acquire_unscoped(started).await.map_err(RunError::Acquire)?;
-        let once = async {
-            let standing = lease
-                .begin_with_retries(&occurrence)
-                .await
-                .map_err(RunError::PeriodUnknown)?;
-            let doubts = if is_current {
-                lease.doubts(&occurrence, now, standing).await
-            } else {
-                Vec::new()
-            };
-            for doubt in doubts {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    resource = lease.resource(),
-                    %occurrence,
-                    "the period is in doubt, so this run may count for the wrong period: {doubt}"
-                );
+        let Some(lease) = self.acquire_if_due(&occurrence).await? else {
+            return Ok(None);
+        };
+        let error = match run_under(&[lease.handle()], || work(lease.handle())).await {
+            Ok(Ok(output)) => {
+                mark_and_release(lease, &occurrence).await?;
+                return Ok(Some(output));
             }
-            match standing {
-                Standing::Open { .. } => {}
-                Standing::Done => {
-                    lease.mark_unused();
-                    return Ok(None);
-                }
-                Standing::NoAttemptLeft => return Err(RunError::NoAttemptLeft.into()),
-            }
-            lease
-                .min_hold(min_hold)
+            Ok(Err(error)) => error,
+            Err(lost) => RunError::Lost(lost).into(),
+        };
+        let _ = lease.release().await;
+        Err(error)
+    }
+
+    /// Returns the lease if the work for `occurrence` is still to be done. Otherwise releases the lock again.
+    #[inline(never)]
+    fn acquire_if_due(mut self, occurrence: &Occurrence) -> BoxFuture<'_, Result<Option<Lease>, RunError>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            // If the occurrence is the current period, a wrong clock may have chosen it, and that is checked below. A
+            // caller that names any other period does so on purpose.
+            let now = self.redlock.context.clock.wall_time();
+            let is_current = occurrence.start() <= Some(now) && Some(now) < occurrence.end();
+            let partition = self.redlock.partitions.connected(&self.resources.0).await;
+            let settings = self
+                .settings(partition)
                 .map_err(AcquireError::Config)
                 .map_err(RunError::Acquire)?;
-            let output = run_under(&[lease.handle()], || work(lease.handle()))
-                .await
-                .map_err(RunError::Lost)??;
-            if lease.was_stopped_through_token() {
-                let lost = Lost {
-                    resource: lease.resource().into(),
-                    reason: LossReason::AskedToStop,
-                    was_stalled: false,
-                };
-                return Err(RunError::Lost(lost).into());
+            if settings.kind != Kind::Exclusive {
+                return Err(RunError::Acquire(ConfigError::OnceTogether.into()));
             }
-            let ended = lease.loss_if_ended();
-            let marked = lease.finish_with_retries(&occurrence, || false).await;
-            Ok::<_, E>(Some((output, ended, marked)))
-        };
-        let outcome = once.await;
+            // Pin the TTL before removing `min_hold` below, because a TTL derived from hold times depends on `min_hold`.
+            self.options.uses_history = false;
+            self = self.ttl(settings.requested_ttl.unwrap_or(settings.ttl));
+            // Apply the minimum hold only once the work is known to run. If the work is already done, the lock is released
+            // at once.
+            let min_hold = std::mem::take(&mut self.options.min_hold);
+            let lease = self.acquire_unscoped(started).await.map_err(RunError::Acquire)?;
+            let due = async {
+                let standing = lease
+                    .begin_with_retries(occurrence)
+                    .await
+                    .map_err(RunError::PeriodUnknown)?;
+                if is_current {
+                    for doubt in lease.doubts(occurrence, now, standing).await {
+                        tracing::warn!(
+                            target: LOG_TARGET,
+                            resource = lease.resource(),
+                            %occurrence,
+                            "the period is in doubt, so this run may count for the wrong period: {doubt}"
+                        );
+                    }
+                }
+                match standing {
+                    Standing::Open { .. } => {}
+                    Standing::Done => {
+                        lease.mark_unused();
+                        return Ok(false);
+                    }
+                    Standing::NoAttemptLeft => return Err(RunError::NoAttemptLeft),
+                }
+                lease
+                    .min_hold(min_hold)
+                    .map_err(AcquireError::Config)
+                    .map_err(RunError::Acquire)?;
+                Ok(true)
+            };
+            let is_due = due.await;
+            if matches!(is_due, Ok(true)) {
+                return Ok(Some(lease));
+            }
+            let _ = lease.release().await;
+            is_due.map(|_| None)
+        })
+    }
+}
+
+/// Records that the work for `occurrence` is done, unless an operator has stopped it, and releases the lock.
+#[inline(never)]
+fn mark_and_release(lease: Lease, occurrence: &Occurrence) -> BoxFuture<'_, Result<(), RunError>> {
+    Box::pin(async move {
+        if lease.was_stopped_through_token() {
+            let lost = Lost {
+                resource: lease.resource().into(),
+                reason: LossReason::AskedToStop,
+                was_stalled: false,
+            };
+            let _ = lease.release().await;
+            return Err(RunError::Lost(lost));
+        }
+        let ended = lease.loss_if_ended();
+        let marked = lease.finish_with_retries(occurrence, || false).await;
         let handle = lease.handle();
         let _ = lease.release().await;
-        match outcome? {
-            None => Ok(None),
-            // Recording the work as done succeeds only on nodes that still have the lease's key, so the lock was held throughout
-            // the work.
-            Some((output, _, Ok(()))) => Ok(Some(output)),
-            Some((_, ended, Err(not_marked))) => match ended.or_else(|| handle.taken_over()) {
-                Some(lost) => Err(RunError::Lost(lost).into()),
-                None => Err(RunError::NotMarked(not_marked).into()),
-            },
-        }
-    }
+        // Recording the work as done succeeds only on nodes that still have the lease's key, so the lock was held throughout the work.
+        marked.map_err(|not_marked| match ended.or_else(|| handle.taken_over()) {
+            Some(lost) => RunError::Lost(lost),
+            None => RunError::NotMarked(not_marked),
+        })
+    })
 }
 
 /// # Sharing a lock, or waiting for its release
@@ -412,17 +440,24 @@ impl LockRequest<One> {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn wait_for_release(self) -> Result<WaitOutcome, WaitError> {
-        let started = Instant::now();
-        let resource = self.resources.0.clone();
-        let key = options::key(&self.redlock.prefix, &resource)?;
-        let partition = self.redlock.partitions.connected(&resource).await;
-        let settings = partition.under_window(self.options.clone()).settings()?;
-        let inspector = self.redlock.inspector(partition);
-        let watch = partition.watches.of((key, settings.guard), inspector.clone());
-        let limit = outage_limit(settings.ttl, partition.context.set.fails_over);
-        watch
-            .wait(resource, &inspector, started, self.options.wait, limit)
-            .await
+        self.wait_for_release_boxed().await
+    }
+
+    #[inline(never)]
+    fn wait_for_release_boxed(self) -> SyncBoxFuture<'static, Result<WaitOutcome, WaitError>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let resource = self.resources.0.clone();
+            let key = options::key(&self.redlock.prefix, &resource)?;
+            let partition = self.redlock.partitions.connected(&resource).await;
+            let settings = partition.under_window(self.options.clone()).settings()?;
+            let inspector = self.redlock.inspector(partition);
+            let watch = partition.watches.of((key, settings.guard), inspector.clone());
+            let limit = outage_limit(settings.ttl, partition.context.set.fails_over);
+            watch
+                .wait(resource, &inspector, started, self.options.wait, limit)
+                .await
+        })
     }
 }
 

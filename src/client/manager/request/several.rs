@@ -29,41 +29,48 @@ impl LockRequest<Several> {
     /// Cancel safe at any point: the locks acquired so far are released in the background. A future that is kept but
     /// not polled keeps those locks for a TTL.
     pub async fn acquire(self) -> Result<MultiLease, AcquireError> {
-        let started = Instant::now();
-        let Several(names) = &self.resources;
-        if !(1..=MAX_RESOURCES).contains(&names.len()) {
-            return Err(ConfigError::ResourceCount {
-                resources: names.len(),
+        self.acquire_boxed().await
+    }
+
+    #[inline(never)]
+    fn acquire_boxed(self) -> BoxFuture<'static, Result<MultiLease, AcquireError>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let Several(names) = &self.resources;
+            if !(1..=MAX_RESOURCES).contains(&names.len()) {
+                return Err(ConfigError::ResourceCount {
+                    resources: names.len(),
+                }
+                .into());
             }
-            .into());
-        }
-        let partitions: Vec<_> = names
-            .iter()
-            .map(|name| self.redlock.partitions.of(name))
-            .collect();
-        partitions[0].context.connected().await;
-        let mut settings = self.settings(partitions[0])?;
-        for partition in partitions
-            .iter()
-            .filter(|other| !std::ptr::eq(**other, partitions[0]))
-        {
-            partition.context.connected().await;
-            // The resources may be on different partitions, each with its own guard window. All locks use the same settings, so
-            // take those with the shortest TTL.
-            settings = std::cmp::min_by_key(settings, self.settings(partition)?, |settings| settings.ttl);
-        }
-        let parts: Result<_, _> = names
-            .iter()
-            .zip(partitions)
-            .map(|(name, partition)| self.prepare(name, partition, settings, started))
-            .collect();
-        let acquiring = match self.scope() {
-            Some(scope) => Box::pin(scope.acquire(parts?)),
-            None => AcquireAll::new(parts?).run(),
-        };
-        let leases = self.redlock.acquires.of_several.run(acquiring).await??;
-        self.store_note(&leases).await;
-        Ok(MultiLease::new(leases))
+            let partitions: Vec<_> = names
+                .iter()
+                .map(|name| self.redlock.partitions.of(name))
+                .collect();
+            partitions[0].context.connected().await;
+            let mut settings = self.settings(partitions[0])?;
+            for partition in partitions
+                .iter()
+                .filter(|other| !std::ptr::eq(**other, partitions[0]))
+            {
+                partition.context.connected().await;
+                // The resources may be on different partitions, each with its own guard window. All locks use the same settings, so
+                // take those with the shortest TTL.
+                settings = std::cmp::min_by_key(settings, self.settings(partition)?, |settings| settings.ttl);
+            }
+            let parts: Result<_, _> = names
+                .iter()
+                .zip(partitions)
+                .map(|(name, partition)| self.prepare(name, partition, settings, started))
+                .collect();
+            let acquiring = match self.scope() {
+                Some(scope) => Box::pin(scope.acquire(parts?)),
+                None => AcquireAll::new(parts?).run(),
+            };
+            let leases = self.redlock.acquires.of_several.run(acquiring).await??;
+            self.store_note(&leases).await;
+            Ok(MultiLease::new(leases))
+        })
     }
 
     /// Acquires all locks in a single attempt, or none.
@@ -168,6 +175,6 @@ impl IntoFuture for LockRequest<Several> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.acquire())
+        self.acquire_boxed()
     }
 }

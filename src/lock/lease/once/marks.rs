@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use crate::error::PeriodError;
 use crate::lock::lease::renew::renew;
 use crate::lock::lease::shared::SharedLease;
@@ -74,17 +76,24 @@ pub(super) fn send(lease: &SharedLease, key: Key<'_>, set: Option<SetMark>) -> R
     )
 }
 
-async fn ask_with_retry(lease: &Arc<SharedLease>, key: Key<'_>, set: Option<SetMark>) -> Round {
-    let round = ask(lease, key, set).await;
-    if round.tally().verdict() == Verdict::Won {
-        return round;
-    }
-    // If the node set has changed, the new nodes refuse the request until a renewal has copied the lock's key to them.
-    let renewed_version = lease.lock().view().version();
-    if lease.context.set.version() > renewed_version && renew(lease).await.is_ok() {
-        return ask(lease, key, set).await;
-    }
-    round
+#[inline(never)]
+fn ask_with_retry<'a>(
+    lease: &'a Arc<SharedLease>,
+    key: Key<'a>,
+    set: Option<SetMark>,
+) -> BoxFuture<'a, Round> {
+    Box::pin(async move {
+        let round = ask(lease, key, set).await;
+        if round.tally().verdict() == Verdict::Won {
+            return round;
+        }
+        // If the node set has changed, the new nodes refuse the request until a renewal has copied the lock's key to them.
+        let renewed_version = lease.lock().view().version();
+        if lease.context.set.version() > renewed_version && renew(lease).await.is_ok() {
+            return ask(lease, key, set).await;
+        }
+        round
+    })
 }
 
 async fn ask(lease: &SharedLease, key: Key<'_>, set: Option<SetMark>) -> Round {

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::marks::{read_marks, set_mark};
 use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
@@ -30,8 +32,15 @@ impl LeaseHandle {
     /// # Cancel safety
     /// If the future is dropped, or fails, the attempt may count.
     pub async fn begin(&self, occurrence: &Occurrence) -> Result<Standing, PeriodError> {
-        let finding = self.read_progress(occurrence).await?;
-        self.count_attempt(occurrence, finding).await
+        self.begin_boxed(occurrence).await
+    }
+
+    #[inline(never)]
+    fn begin_boxed<'a>(&'a self, occurrence: &'a Occurrence) -> BoxFuture<'a, Result<Standing, PeriodError>> {
+        Box::pin(async move {
+            let finding = self.read_progress(occurrence).await?;
+            self.count_attempt(occurrence, finding).await
+        })
     }
 
     /// The first step of [`begin`](Self::begin). Safe to repeat.

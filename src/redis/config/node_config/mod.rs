@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fred::types::config::{Config, Server, ServerConfig};
+use futures_util::future::BoxFuture;
 
 use super::address_map::AddressMap;
 use super::credentials::CredentialsProvider;
@@ -376,15 +377,18 @@ impl NodeConfig {
     /// Returns the configuration for a new connection, with fresh credentials and certificates, and how long the
     /// credentials are valid. For a Sentinel group or a hash slot, pass the announced address of its `master`; the
     /// configuration then has the reachable one.
-    pub(crate) async fn current(
-        &self,
-        master: Option<&HostAndPort>,
-    ) -> Result<(Config, Option<Duration>), Fault> {
-        let (mut config, valid_for) = self.with_current_credentials().await?;
-        if let Some(announced) = master {
-            config.server = self.server_for(announced);
-        }
-        Ok((self.with_current_tls(config, master).await?, valid_for))
+    #[inline(never)]
+    pub(crate) fn current<'a>(
+        &'a self,
+        master: Option<&'a HostAndPort>,
+    ) -> BoxFuture<'a, Result<(Config, Option<Duration>), Fault>> {
+        Box::pin(async move {
+            let (mut config, valid_for) = self.with_current_credentials().await?;
+            if let Some(announced) = master {
+                config.server = self.server_for(announced);
+            }
+            Ok((self.with_current_tls(config, master).await?, valid_for))
+        })
     }
 
     /// Returns the configuration for connecting to the sentinel or cluster server that is `announced`, to ask it for the

@@ -26,6 +26,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio_util::bytes::BytesMut;
 
 use super::probe::finding::Finding;
@@ -149,51 +150,56 @@ impl Link {
         .await
     }
 
-    async fn connect(
-        endpoint: &Endpoint,
-        route: &Route,
-        previous: Option<&Link>,
+    #[inline(never)]
+    fn connect<'a>(
+        endpoint: &'a Endpoint,
+        route: &'a Route,
+        previous: Option<&'a Link>,
         rejected: Option<IncarnationId>,
-    ) -> Result<Opened, Fault> {
-        let moves_before = endpoint.signs_of_move.count();
-        let mut connection = endpoint.dial(route).await?;
-        let info = succession::read_info(&mut connection).await?;
-        let has_moved = info.text("role") != Some("master")
-            || endpoint.is_other_server(info.text("run_id").unwrap_or_default());
-        if has_moved {
-            endpoint.signs_of_move.add();
-        }
-        if route.fallback.is_some() && !identify::is_last_server(&mut connection, endpoint, &info).await? {
-            let addresses = route.master_addresses.as_deref().unwrap_or(&endpoint.addresses);
-            return Err(route.explain(addresses.reject_fallback()));
-        }
-        let (link, clock_sample) = match previous {
-            // A `FLUSHALL` goes unnoticed here. That is safe, because it also deletes the incarnation record, which the lock
-            // script checks before each vote (M1).
-            Some(previous)
-                if previous.is_same_process(&info) && previous.master() == route.master.as_ref() =>
+    ) -> BoxFuture<'a, Result<Opened, Fault>> {
+        Box::pin(async move {
+            let moves_before = endpoint.signs_of_move.count();
+            let mut connection = endpoint.dial(route).await?;
+            let info = succession::read_info(&mut connection).await?;
+            let has_moved = info.text("role") != Some("master")
+                || endpoint.is_other_server(info.text("run_id").unwrap_or_default());
+            if has_moved {
+                endpoint.signs_of_move.add();
+            }
+            if route.fallback.is_some() && !identify::is_last_server(&mut connection, endpoint, &info).await?
             {
-                let mut link = previous.clone();
-                // A cluster may announce the same master under another address.
-                link.peer = route.peer;
-                link.discovered = discovered(route);
-                (link, None)
+                let addresses = route.master_addresses.as_deref().unwrap_or(&endpoint.addresses);
+                return Err(route.explain(addresses.reject_fallback()));
             }
-            _ => {
-                let (link, sample) = Link::probe(&mut connection, &info, route, endpoint, rejected).await?;
-                (link, Some(sample))
+            let (link, clock_sample) = match previous {
+                // A `FLUSHALL` goes unnoticed here. That is safe, because it also deletes the incarnation record, which the lock
+                // script checks before each vote (M1).
+                Some(previous)
+                    if previous.is_same_process(&info) && previous.master() == route.master.as_ref() =>
+                {
+                    let mut link = previous.clone();
+                    // A cluster may announce the same master under another address.
+                    link.peer = route.peer;
+                    link.discovered = discovered(route);
+                    (link, None)
+                }
+                _ => {
+                    let (link, sample) =
+                        Link::probe(&mut connection, &info, route, endpoint, rejected).await?;
+                    (link, Some(sample))
+                }
+            };
+            if !has_moved && endpoint.signs_of_move.count() > moves_before {
+                // This attempt was slow, and a later one has not found its server at the address (T12).
+                return Err(Fault::server_changed());
             }
-        };
-        if !has_moved && endpoint.signs_of_move.count() > moves_before {
-            // This attempt was slow, and a later one has not found its server at the address (T12).
-            return Err(Fault::server_changed());
-        }
-        tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, version = info.version(), "node connected");
-        Ok(Opened {
-            link,
-            connection,
-            valid_for: route.valid_for,
-            clock_sample,
+            tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, version = info.version(), "node connected");
+            Ok(Opened {
+                link,
+                connection,
+                valid_for: route.valid_for,
+                clock_sample,
+            })
         })
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::SetOnce;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -94,14 +95,17 @@ impl Subscriber {
 }
 
 /// Opens a pub/sub connection, and gives it this `name`.
-pub(crate) async fn connect(
+#[inline(never)]
+pub(crate) fn connect(
     route: &Route,
     name: String,
     timeout: Duration,
-) -> Result<(Arc<dyn Transport>, Running), Fault> {
-    #[cfg(feature = "simulation")]
-    if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
-        return route.dial(&name).await.map(super::simulated::start);
-    }
-    fred_client::connect(route, name, timeout).await
+) -> BoxFuture<'_, Result<(Arc<dyn Transport>, Running), Fault>> {
+    Box::pin(async move {
+        #[cfg(feature = "simulation")]
+        if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
+            return route.dial(&name).await.map(super::simulated::start);
+        }
+        fred_client::connect(route, name, timeout).await
+    })
 }
