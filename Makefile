@@ -41,7 +41,7 @@ quick: ## the tests that need no server
 # One run shows all failures, so a part that fails does not stop the others.
 test: ## those, and every behaviour on real servers
 	@scripts/setup tests
-	@failed=; \
+	@trap 'exit 130' INT; failed=; \
 	scripts/test $(WITHOUT_SERVERS) --test servers --test cli -- --skip thorough:: $(addprefix --skip ,$(SHARING)) \
 		|| failed="$$failed, the main suites"; \
 	$(ONE_PROCESS) --test servers -- --skip thorough:: $(SHARING) || failed="$$failed, the tests that share servers"; \

@@ -285,6 +285,8 @@ impl LockRequest<One> {
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
+        // The request may be the client's last owner, and a client that is dropped closes.
+        let _client = self.redlock.clone();
         let Some(lease) = self.acquire_if_due(&occurrence).await? else {
             return Ok(None);
         };

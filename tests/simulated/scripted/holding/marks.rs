@@ -8,6 +8,7 @@ use quorlock::{DoneMark, Occurrence, Redlock, RunError, Standing};
 use tokio::time::{Instant, sleep};
 
 use crate::scripted::nodes::{Answer, Plan, at_once, ms, redlock, scripted_nodes, seeded, yes};
+use crate::scripted::waiting::crowd;
 
 const DONE: Reply = Reply::Mark {
     mark: Some(DoneMark {
@@ -200,4 +201,16 @@ async fn a_drain_outlasts_an_outage_beside_a_minority_that_refuses_the_mark() {
         let redlock = redlock(&nodes, seeded());
         assert_eq!(run_job_and_drain(&redlock, ms(30_000)).await, ("ran", 3));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_once_keeps_its_client_open_during_the_work() {
+    let redlock = crowd::manager(&crowd::servers(3));
+    let observer = redlock.election("other").observe().unwrap();
+    let job = redlock.lock("job").run_once_per(ms(60_000), async |_| {
+        sleep(ms(100)).await;
+        Ok::<_, RunError>(observer.has_changed().is_ok())
+    });
+    drop(redlock);
+    assert_eq!(job.await.unwrap(), Some(true));
 }
