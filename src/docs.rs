@@ -54,6 +54,7 @@ pub mod reference {
 
     #[doc = text!("../docs/reference/benchmarks/README.md")]
     pub mod benchmarks {
+        page!(build, "../docs/reference/benchmarks/build.md");
         page!(composite, "../docs/reference/benchmarks/composite.md");
         #[deprecated(since = "0.2.4", note = "see the page `fleet`")]
         /// The figures of busy locks are in [`fleet`].

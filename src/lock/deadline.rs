@@ -103,7 +103,9 @@ impl Deadline {
     /// Returns for how much longer the votes of the attempt that `began` then may stay split (D2).
     pub(crate) fn overtime_left(&self, began: Instant, round_trip: Duration) -> Duration {
         let used = self.overtime_began.unwrap_or(began).elapsed();
-        overtime(round_trip).min(self.request_timeout).saturating_sub(used)
+        overtime(round_trip)
+            .min(self.request_timeout)
+            .saturating_sub(used)
     }
 
     /// Returns the phase of the attempt that `began` then.

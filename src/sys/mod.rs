@@ -31,11 +31,7 @@ pub(crate) mod supervisor;
 pub(crate) mod text;
 pub(crate) mod timer;
 
-use std::pin::Pin;
 use std::time::Duration;
-
-/// A `BoxFuture` for public calls whose futures were released as `Sync`.
-pub(crate) type SyncBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 
 /// Returns a duration in whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn millis(duration: Duration) -> u64 {

@@ -4,11 +4,14 @@
 //! thread, pauses its tokio clock or drops its runtime. An operation completes even if the caller drops its
 //! future.
 
-use std::{future::Future, io, sync::mpsc, thread, time::Duration};
+use std::{future::Future, io, pin::Pin, sync::mpsc, thread, time::Duration};
 
 use tokio::{runtime, sync::oneshot};
 
 use super::error::TestbedError;
+
+/// A `BoxFuture` for public calls whose futures were released as `Sync`.
+pub(super) type SyncBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 
 /// Owns the background thread. Dropping this value cancels all tasks on the thread, and joins the thread.
 #[derive(Debug)]

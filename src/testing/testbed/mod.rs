@@ -70,14 +70,13 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use self::{
-    background::Background,
+    background::{Background, SyncBoxFuture},
     reaper::Reaper,
     slot::{NodeSettings, Role, TlsFiles},
 };
 pub use self::{
     error::TestbedError, group::SERVICE_NAME, node::TestNode, proxy::Proxy, resp::Value, slot::Data,
 };
-use crate::sys::SyncBoxFuture;
 
 const LOG_TARGET: &str = "quorlock::testbed";
 

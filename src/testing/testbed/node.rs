@@ -11,14 +11,13 @@ use std::{
 use tokio::time::timeout;
 
 use super::{
-    background::Handle,
+    background::{Handle, SyncBoxFuture},
     error::TestbedError,
     proxy::Proxy,
     resp::{self, Value},
     server::{Server, connect},
     slot::{Data, NodeSettings, Slot},
 };
-use crate::sys::SyncBoxFuture;
 
 /// How long [`TestNode::command`] waits for a reply, including the time to connect.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);

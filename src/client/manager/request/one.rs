@@ -1,5 +1,6 @@
 //! The ways to execute a request for a single lock: acquire it, run work under it or once per period, or wait for its release.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -18,7 +19,6 @@ use crate::options::{self, ConfigError};
 use crate::protocol::group::Kind;
 use crate::schedule::occurrence::{Occurrence, Standing};
 use crate::schedule::period::Period;
-use crate::sys::SyncBoxFuture;
 
 const LOG_TARGET: &str = "quorlock::manager::request::one";
 
@@ -445,8 +445,11 @@ impl LockRequest<One> {
         self.wait_for_release_boxed().await
     }
 
+    /// The future was released as `Sync`, which a `BoxFuture` is not.
     #[inline(never)]
-    fn wait_for_release_boxed(self) -> SyncBoxFuture<'static, Result<WaitOutcome, WaitError>> {
+    fn wait_for_release_boxed(
+        self,
+    ) -> Pin<Box<dyn Future<Output = Result<WaitOutcome, WaitError>> + Send + Sync>> {
         Box::pin(async move {
             let started = Instant::now();
             let resource = self.resources.0.clone();
