@@ -14,6 +14,9 @@ use crate::node::Fault;
 use crate::node::scan::Cursor;
 use crate::options::RECORD_SUFFIX;
 
+/// A node's address, and why its search has failed.
+type FailedNode = (Arc<str>, Fault);
+
 /// Returns the other key prefixes that clients have used on a reachable node, and the nodes whose search failed. Each
 /// such prefix has a `#node` key.
 ///
@@ -23,7 +26,7 @@ use crate::options::RECORD_SUFFIX;
 pub(super) fn search<'a>(
     acceptors: &'a Acceptors,
     survey: &'a Survey,
-) -> BoxFuture<'a, (Vec<Arc<str>>, Vec<(Arc<str>, Fault)>)> {
+) -> BoxFuture<'a, (Vec<Arc<str>>, Vec<FailedNode>)> {
     Box::pin(async move {
         let searches = survey.snapshots.values().flatten().map(|snapshot| async {
             (

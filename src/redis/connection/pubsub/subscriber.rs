@@ -94,13 +94,15 @@ impl Subscriber {
     }
 }
 
+type Opened = (Arc<dyn Transport>, Running);
+
 /// Opens a pub/sub connection, and gives it this `name`.
 #[inline(never)]
 pub(crate) fn connect(
     route: &Route,
     name: String,
     timeout: Duration,
-) -> BoxFuture<'_, Result<(Arc<dyn Transport>, Running), Fault>> {
+) -> BoxFuture<'_, Result<Opened, Fault>> {
     Box::pin(async move {
         #[cfg(feature = "simulation")]
         if crate::redis::wire::socket::DIAL.with_borrow(Option::is_some) {
