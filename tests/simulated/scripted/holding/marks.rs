@@ -207,7 +207,7 @@ async fn a_drain_outlasts_an_outage_beside_a_minority_that_refuses_the_mark() {
 async fn run_once_keeps_its_client_open_during_the_work() {
     let redlock = crowd::manager(&crowd::servers(3));
     let observer = redlock.election("other").observe().unwrap();
-    let job = redlock.lock("job").run_once_per(ms(60_000), async |_| {
+    let job = redlock.lock("job").run_once(monday(), async |_| {
         sleep(ms(100)).await;
         Ok::<_, RunError>(observer.has_changed().is_ok())
     });
