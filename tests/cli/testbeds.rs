@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::{Running, eventually, finish, marked, quorlock, text, unshare, with};
+use crate::support::{Running, eventually, finish, marked, quorlock, text, unshare, with, with_tool_on_path};
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
@@ -110,4 +110,72 @@ async fn missing_server_prints_install_hint() {
         said.contains("/no/such/server") && said.contains("install"),
         "{said}"
     );
+}
+
+/// Runs a line of shell, in which `$LOCK` is a command that fails at once in a restart guard.
+async fn assert_exits(line: &str, code: i32) {
+    let mut command = with_tool_on_path("sh", &[]);
+    command
+        .args(["-c", line])
+        .env("LOCK", "quorlock run --guard-window 5m --wait 1m job");
+    let output = finish(command).await;
+    assert_eq!(
+        output.status.code(),
+        Some(code),
+        "{line}: {}",
+        text(&output.stderr)
+    );
+}
+
+#[tokio::test]
+async fn a_testbed_prepares_the_prefixes_that_it_is_given() {
+    for (variable, option, used, code) in [
+        ("", "--key-prefix app:", "--key-prefix app:", 0),
+        ("", "--key-prefix app:", "", 0),
+        ("", "--key-prefix ''", "--key-prefix ''", 0),
+        ("app:", "", "", 0),
+        ("app:", "--key-prefix other:", "", 0),
+        ("", "--key-prefix app:", "--key-prefix other:", 69),
+        ("", "", "--key-prefix ''", 69),
+        ("", "--key-prefix $(printf %09999d 0)", "", 2),
+    ] {
+        let line =
+            format!("QUORLOCK_KEY_PREFIX={variable} quorlock testbed -n 1 {option} -- $LOCK {used} -- true");
+        assert_exits(&line, code).await;
+    }
+    assert_exits("$LOCK --testbed --key-prefix app: -- true", 0).await;
+}
+
+#[tokio::test]
+async fn groups_and_clusters_prepare_a_prefix() {
+    for kind in ["--sentinel", "--cluster 3"] {
+        assert_exits(
+            &format!("QUORLOCK_KEY_PREFIX=app: quorlock testbed {kind} -- $LOCK -- true"),
+            0,
+        )
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_testbed_sets_no_prefix_and_reads_no_configuration_file() {
+    assert_exits(
+        "quorlock testbed -n 1 --key-prefix app: -- printenv QUORLOCK_KEY_PREFIX",
+        1,
+    )
+    .await;
+    assert_exits("QUORLOCK_CONFIG=/no/such/file quorlock testbed -n 1 -- true", 0).await;
+}
+
+#[tokio::test]
+async fn the_variables_of_the_compose_file_cause_no_warning() {
+    let testbed = crate::one_node().await;
+    let mut command = with(&testbed.urls(), &["run", "job", "--", "true"]);
+    for rest in include_str!("../../docker-compose.redlock.yml")
+        .split("${")
+        .skip(1)
+    {
+        command.env(rest.split([':', '}']).next().unwrap(), "set");
+    }
+    assert_eq!(text(&finish(command).await.stderr), "");
 }

@@ -12,7 +12,11 @@ const TAGS: [&str; 3] = ["{21418}", "{8209}", "{16418}"];
 
 /// Assigns equal ranges of hash slots to the first `shards` servers, makes the others their replicas, and
 /// waits until the cluster is ready. Call this on the background thread.
-pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) -> Result<(), TestbedError> {
+pub(super) async fn form(
+    servers: &[TestNode],
+    shards: usize,
+    key_prefixes: &[String],
+) -> Result<(), TestbedError> {
     let (masters, replicas) = servers.split_at(shards);
     for (number, master) in masters.iter().enumerate() {
         assign(
@@ -56,13 +60,13 @@ pub(super) async fn form(servers: &[TestNode], shards: usize, is_durable: bool) 
             .await?;
         }
     }
-    if is_durable {
+    for prefix in key_prefixes {
         // Write each slot's incarnation record in advance, so that clients grant locks at once instead of assuming data loss.
         // Send every record to every master: a master rejects keys of slots that it does not serve, so each ends up on the right
         // one.
         for master in masters {
             for tag in TAGS {
-                master.write_incarnation_record(tag).await?;
+                master.write_incarnation_record(&format!("{prefix}{tag}")).await?;
             }
         }
     }

@@ -216,6 +216,7 @@ pub struct TestbedBuilder {
     shards: usize,
     server: Option<PathBuf>,
     settings: Vec<(String, String)>,
+    key_prefixes: Vec<String>,
     password: Option<String>,
     tls: Option<TlsFiles>,
     proxies: bool,
@@ -230,6 +231,7 @@ impl Default for TestbedBuilder {
             shards: 0,
             server: None,
             settings: Vec::new(),
+            key_prefixes: vec!["quorlock:".to_owned()],
             password: None,
             tls: None,
             proxies: false,
@@ -276,9 +278,21 @@ impl TestbedBuilder {
     /// Adds a server setting, as in `redis.conf`, with or without leading dashes: `.arg("maxmemory", "10mb")`. It overrides the
     /// testbed's own. Do not set `port`, `bind`, `dir` and `logfile`: the testbed needs its own to find its servers. For
     /// `requirepass`, use [`password`](TestbedBuilder::password).
+    ///
+    /// If you set `appendonly` or `appendfsync`, the nodes begin in their [restart guard](crate::RedlockBuilder::restart_guard), as new
+    /// servers do. A node that may have lost data is in its guard for every [key prefix](TestbedBuilder::key_prefix).
     pub fn arg(mut self, name: impl AsRef<str>, value: impl Into<String>) -> Self {
         let name = name.as_ref().trim_start_matches('-').to_owned();
         self.settings.push((name, value.into()));
+        self
+    }
+
+    /// Lets the new nodes grant locks at once under this [key prefix](crate::RedlockBuilder::key_prefix), as they do under the default
+    /// prefix. Each call adds a prefix, which may be empty. Your clients must still set their prefix.
+    ///
+    /// Under any other prefix, the nodes begin in their [restart guard](crate::RedlockBuilder::restart_guard).
+    pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.key_prefixes.push(prefix.into());
         self
     }
 
@@ -361,6 +375,7 @@ impl TestbedBuilder {
                 },
                 server,
                 settings: self.settings,
+                key_prefixes: self.key_prefixes,
                 password: self.password,
                 tls: self.tls,
                 unix_sockets: self.unix_sockets,
@@ -391,9 +406,8 @@ impl TestbedBuilder {
             if self.shards > 0 {
                 testbed.discovery_url = cluster::url(&servers);
                 let shards = self.shards;
-                let is_durable = node_settings.is_durable();
                 handle
-                    .run(async move { cluster::form(&servers, shards, is_durable).await })
+                    .run(async move { cluster::form(&servers, shards, node_settings.prepared_prefixes()).await })
                     .await?;
             } else if self.sentinels > 0 {
                 handle

@@ -200,10 +200,10 @@ impl TestNode {
         }
     }
 
-    /// Writes the incarnation record for the cluster hash slot of `tag`, so that clients do not treat the new server as having
-    /// lost its data.
-    pub(super) async fn write_incarnation_record(&self, tag: &str) -> Result<(), TestbedError> {
-        super::slot::write_incarnation_record(&self.slot.spec, tag, "").await
+    /// Writes the incarnation record for the cluster hash slot whose tag ends `prefix`, so that clients do not treat the new server as
+    /// having lost its data.
+    pub(super) async fn write_incarnation_record(&self, prefix: &str) -> Result<(), TestbedError> {
+        super::slot::write_incarnation_record(&self.slot.spec, prefix, "").await
     }
 
     /// Returns the node's index in the testbed.

@@ -40,6 +40,10 @@ const PORT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// persist their roles.
 const CONFIG_FILE: &str = "server.conf";
 
+/// Redis 8.12 starts a cluster node without TLS only if this setting is off. Older servers reject the setting, so only a server that
+/// asks for it gets it. The testbed's cluster bus listens only on loopback.
+const BUS_PROTECTION: &str = "cluster-bus-port-protected-mode";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// An independent master.
@@ -58,6 +62,7 @@ pub(crate) struct NodeSettings {
     pub(crate) server: PathBuf,
     /// Extra `redis.conf` settings from the user.
     pub(crate) settings: Vec<(String, String)>,
+    pub(crate) key_prefixes: Vec<String>,
     pub(crate) password: Option<String>,
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) unix_sockets: bool,
@@ -89,13 +94,17 @@ struct SlotState {
 }
 
 impl NodeSettings {
-    /// Returns whether the server syncs every write to disk. That is assumed unless the user has overridden
-    /// `appendonly` or `appendfsync`.
-    pub(super) fn is_durable(&self) -> bool {
-        !self
-            .settings
-            .iter()
-            .any(|(name, _)| matches!(name.as_str(), "appendonly" | "appendfsync"))
+    /// Returns the key prefixes under which a new node skips its restart guard. There are none if the user has changed the persistence,
+    /// because the prepared record says that the server syncs every write to disk.
+    pub(super) fn prepared_prefixes(&self) -> &[String] {
+        if self.has_setting("appendonly") || self.has_setting("appendfsync") {
+            return &[];
+        }
+        &self.key_prefixes
+    }
+
+    fn has_setting(&self, wanted: &str) -> bool {
+        self.settings.iter().any(|(name, _)| name == wanted)
     }
 }
 
@@ -119,26 +128,27 @@ impl Slot {
             fs::write(folder.join(CONFIG_FILE), "").map_err(TestbedError::folder("write to", &folder))?;
         }
         let unix_socket = node.unix_sockets.then(|| folder.join("redis.sock"));
+        let mut node = node.clone();
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let ports = Ports::pick(node).map_err(TestbedError::system("find a free port"))?;
+            let ports = Ports::pick(&node).map_err(TestbedError::system("find a free port"))?;
             let spec = Arc::new(Spec {
                 node: index,
                 server: node.server.clone(),
-                arguments: arguments(node, &ports, &folder, unix_socket.as_deref()),
+                arguments: arguments(&node, &ports, &folder, unix_socket.as_deref()),
                 addr: ports.plain.addr(),
                 folder: folder.clone(),
                 password: node.password.clone(),
             });
             match Server::launch(spec.clone()).await {
                 Ok(server) => {
-                    match node.role {
-                        Role::Master if node.is_durable() => write_incarnation_record(&spec, "", "").await?,
-                        Role::InGroup if node.is_durable() => {
-                            write_incarnation_record(&spec, "", "/0").await?
+                    for prefix in node.prepared_prefixes() {
+                        match node.role {
+                            Role::Master => write_incarnation_record(&spec, prefix, "").await?,
+                            Role::InGroup => write_incarnation_record(&spec, prefix, "/0").await?,
+                            Role::InCluster | Role::Sentinel => {}
                         }
-                        _ => {}
                     }
                     let state = Mutex::new(SlotState {
                         server: Some(server),
@@ -153,6 +163,11 @@ impl Slot {
                     });
                 }
                 Err(LaunchError::PortTaken(_)) if attempts < MAX_PORT_ATTEMPTS => {}
+                Err(LaunchError::Other(TestbedError::Exited { log, .. }))
+                    if log.contains(BUS_PROTECTION) && !node.has_setting(BUS_PROTECTION) =>
+                {
+                    node.settings.push((BUS_PROTECTION.to_owned(), "no".to_owned()));
+                }
                 Err(LaunchError::PortTaken(error) | LaunchError::Other(error)) => return Err(error),
             }
         }
@@ -276,11 +291,11 @@ impl Slot {
 /// server for the guard window (30 s by default). [`Data::Wipe`] deletes the record too, so a wiped server is excluded as in
 /// production.
 ///
-/// `tag` is the hash tag for a cluster, and `epoch_suffix` is the `/EPOCH` of a Sentinel group. Both are
+/// On a cluster, `prefix` ends with a slot's hash tag. `epoch_suffix` is the `/EPOCH` of a Sentinel group, and
 /// empty otherwise. `docs/reference/formats.md` describes the format.
 pub(super) async fn write_incarnation_record(
     spec: &Spec,
-    tag: &str,
+    prefix: &str,
     epoch_suffix: &str,
 ) -> Result<(), TestbedError> {
     let failed = |source| TestbedError::Connection {
@@ -302,12 +317,9 @@ pub(super) async fn write_incarnation_record(
     let record = format!("1 {id} {0:016} {0:016} + {run_id}{epoch_suffix} -", 0);
     // Ignore an error reply: the user's settings may make the server reject writes, and a cluster master
     // rejects keys of slots that it does not serve.
-    let _refused = resp::call(
-        &mut stream,
-        &["SET", &format!("quorlock:{tag}#node"), &record, "NX"],
-    )
-    .await
-    .map_err(failed)?;
+    let _refused = resp::call(&mut stream, &["SET", &format!("{prefix}#node"), &record, "NX"])
+        .await
+        .map_err(failed)?;
     Ok(())
 }
 
@@ -318,8 +330,7 @@ impl Ports {
         } else {
             None
         };
-        let is_cluster_by_setting = node.settings.iter().any(|(name, _)| name == "cluster-enabled");
-        let (plain, _bus) = if node.role == Role::InCluster || is_cluster_by_setting {
+        let (plain, _bus) = if node.role == Role::InCluster || node.has_setting("cluster-enabled") {
             Port::pick_with_bus().map(|(plain, bus)| (plain, Some(bus)))?
         } else {
             (Port::pick()?, None)

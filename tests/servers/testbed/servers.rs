@@ -211,3 +211,55 @@ async fn errors_say_what_to_do() {
         .unwrap_err();
     assert!(error.to_string().contains("Unix socket"), "{error}"); // logged
 }
+
+#[tokio::test]
+async fn a_node_that_may_have_lost_data_is_in_its_guard_for_every_prefix() {
+    let builder = Testbed::builder().nodes(1).key_prefix("app:");
+    let prepared = builder.clone().start().await.unwrap();
+    let wiped = builder.clone().start().await.unwrap();
+    wiped.nodes()[0].restart(Data::Wipe).await.unwrap();
+    let volatile = builder.arg("appendonly", "no").start().await.unwrap();
+    for (testbed, is_in_guard) in [(prepared, false), (wiped, true), (volatile, true)] {
+        for prefix in ["quorlock:", "app:"] {
+            let client = quorlock::Redlock::builder()
+                .urls(testbed.urls())
+                .key_prefix(prefix)
+                .connect_timeout(PATIENCE);
+            let redlock = client.guard_window(2 * PATIENCE).connect().await.unwrap();
+            match redlock.ready_within(PATIENCE).await {
+                Ok(()) => assert!(!is_in_guard, "{prefix}"),
+                Err(error) => assert!(
+                    is_in_guard && matches!(error, quorlock::NotReady::Guard { .. }),
+                    "{prefix} {error}"
+                ),
+            }
+        }
+    }
+}
+
+/// Stands for Redis 8.12: starts only with the setting, which the testbed passes last.
+const PROTECTED_BUS: &str = r#"#!/usr/bin/env bash
+if [[ $* != *' --cluster-bus-port-protected-mode no' ]]; then
+    echo 'cluster-bus-port-protected-mode is enabled but tls-cluster is disabled' >&2
+    exit 1
+fi
+server=${QUORLOCK_REDIS_SERVER:-$(command -v valkey-server || command -v redis-server)}
+grep -q cluster-bus-port-protected-mode "$(command -v "$server")" || set -- "${@:1:$#-2}"
+exec "$server" "$@"
+"#;
+
+#[tokio::test]
+async fn a_server_that_protects_its_cluster_bus_gets_the_setting() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = folder.path().join("server");
+    std::fs::write(&server, PROTECTED_BUS).unwrap();
+    std::fs::set_permissions(&server, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let builder = Testbed::builder().nodes(1).cluster(1).server(server);
+    let testbed = builder.clone().start().await.unwrap();
+    testbed.nodes()[0].restart(Data::Keep).await.unwrap();
+    let chosen_by_user = builder
+        .arg("cluster-bus-port-protected-mode", "yes")
+        .start()
+        .await;
+    assert!(matches!(chosen_by_user, Err(TestbedError::Exited { .. })));
+}

@@ -102,6 +102,10 @@ pub(crate) struct Testbed {
     /// Kill the last N masters before anything else runs
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) dead: usize,
+    /// Also grant locks at once under this key prefix, beside the default and that of $QUORLOCK_KEY_PREFIX. The command must still set its prefix
+    // Without `env`, which would make this subcommand read the configuration file, and fail on a faulty one.
+    #[arg(long = "key-prefix", value_name = "PREFIX")]
+    pub(crate) prepared_prefixes: Vec<String>,
     /// The server binary [default: $QUORLOCK_REDIS_SERVER, or valkey-server or redis-server on the PATH]
     #[arg(long, value_name = "PATH")]
     pub(crate) server: Option<PathBuf>,

@@ -7,6 +7,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use quorlock::testbed::Testbed;
+use quorlock::{ConfigError, MAX_PREFIX_BYTES};
 use serde_json::json;
 
 use crate::args::variables::NODES;
@@ -47,6 +48,18 @@ pub(crate) async fn testbed(mut arguments: args::Testbed, report: &Report) -> Re
     }
     if let Some(server) = &arguments.server {
         builder = builder.server(server);
+    }
+    for prefix in &arguments.prepared_prefixes {
+        if prefix.len() > MAX_PREFIX_BYTES {
+            return Err(Failure::usage(ConfigError::LongPrefix { bytes: prefix.len() }));
+        }
+        builder = builder.key_prefix(prefix);
+    }
+    // The command inherits the variable, so the option does not override it. As everywhere, an empty variable counts as unset.
+    if let Ok(prefix) = std::env::var("QUORLOCK_KEY_PREFIX")
+        && !prefix.is_empty()
+    {
+        builder = builder.key_prefix(prefix);
     }
     nodes::with_testbed(
         builder,

@@ -14,9 +14,9 @@ use crate::connect::nodes;
 use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 
-/// Known `QUORLOCK_*` variables that set no option: those that the CLI sets for a child process, the log filter, and the
-/// testbed's server executable.
-const NON_OPTION_VARIABLES: [&str; 7] = [
+/// Known `QUORLOCK_*` variables that set no option: those that the CLI sets for a child process, the log filter, the
+/// testbed's server executable, and those of the compose file.
+const NON_OPTION_VARIABLES: [&str; 12] = [
     variables::RESOURCE,
     variables::READ_TOKEN,
     variables::PERMIT,
@@ -24,6 +24,11 @@ const NON_OPTION_VARIABLES: [&str; 7] = [
     variables::PERIOD,
     variables::LOG,
     variables::REDIS_SERVER,
+    "QUORLOCK_REDIS_IMAGE",
+    "QUORLOCK_BINARY",
+    "QUORLOCK_EXPORTER_IMAGE",
+    "QUORLOCK_GRAFANA_IMAGE",
+    "QUORLOCK_PROMETHEUS_IMAGE",
 ];
 /// Arguments that become part of a lock's Redis key. They are used verbatim, without trimming spaces or quotes.
 const KEY_ARGUMENTS: [&str; 3] = ["key_prefix", "resource", "election"];

@@ -68,7 +68,7 @@ pub(crate) async fn run(arguments: Run, late_files: &LateFiles, report: &Report)
         return on_nodes(&nodes::urls(&arguments.nodes)?, &mut signals).await;
     }
     nodes::with_testbed(
-        Testbed::builder(),
+        Testbed::builder().key_prefix(&arguments.lock.key_prefix),
         &mut signals,
         async |testbed: &Testbed, signals: &mut Signals| on_nodes(&testbed.urls(), signals).await,
     )
