@@ -105,6 +105,9 @@ impl LockRequest<One> {
     /// # Ok(()) }
     /// ```
     ///
+    /// **Dropping `work` does not stop what `work` has started.** A task from `tokio::spawn`, a thread or a child process runs on beside
+    /// the next holder. Use [`JoinSet` and `kill_on_drop`](crate::docs::library#tasks-and-commands).
+    ///
     /// The cancellation takes effect when `work` awaits. Work that blocks its thread goes on past the deadline. Its lease is
     /// renewed while another worker of the runtime is free, or if the client has its [`own_thread`](crate::RedlockBuilder::own_thread).
     ///
@@ -114,9 +117,17 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// Dropping the future drops `work` and releases the lock in the background.
-    pub async fn run<F, W>(self, work: F) -> Result<W::Output, RunError>
+    pub fn run<F, W>(self, work: F) -> impl Future<Output = Result<W::Output, RunError>>
     where
         F: FnOnce(LeaseHandle) -> W, // To pass on an `impl AsyncFnOnce`, call run_with.
+        W: Future,
+    {
+        self.run_work(Box::new(work))
+    }
+
+    async fn run_work<F, W>(self, work: Box<F>) -> Result<W::Output, RunError>
+    where
+        F: FnOnce(LeaseHandle) -> W,
         W: Future,
     {
         let lease = self.acquire().await?;
@@ -131,8 +142,12 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// As `run`.
-    pub async fn run_with<T>(self, work: impl AsyncFnOnce(LeaseHandle) -> T) -> Result<T, RunError> {
-        self.run(|lease| work(lease)).await
+    pub fn run_with<T>(
+        self,
+        work: impl AsyncFnOnce(LeaseHandle) -> T,
+    ) -> impl Future<Output = Result<T, RunError>> {
+        let work = Box::new(|lease| work(lease));
+        async move { self.run_work(work).await }
     }
 
     /// Runs work that may fail as [`run`](Self::run) does, and returns one `Result` instead of two: the work's own error, or a
@@ -169,13 +184,14 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
-    pub async fn try_run<F, W, T, E>(self, work: F) -> Result<T, E>
+    pub fn try_run<F, W, T, E>(self, work: F) -> impl Future<Output = Result<T, E>>
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
-        self.run(work).await?
+        let work = Box::new(work);
+        async move { self.run_work(work).await? }
     }
 
     /// Runs `work` as [`run`](Self::run) does, unless another holder has the lock. Does not wait: returns `None` then. An outage is an
@@ -197,12 +213,13 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
-    pub async fn run_unless_held<F, W>(self, work: F) -> Result<Option<W::Output>, RunError>
+    pub fn run_unless_held<F, W>(self, work: F) -> impl Future<Output = Result<Option<W::Output>, RunError>>
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future,
     {
-        RunError::none_if_held(self.without_waiting().run(work).await)
+        let work = Box::new(work);
+        async move { RunError::none_if_held(self.without_waiting().run_work(work).await) }
     }
 
     /// Runs work that may fail as [`run_unless_held`](Self::run_unless_held) does, and returns one `Result` instead of two.
@@ -213,13 +230,14 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
-    pub async fn try_run_unless_held<F, W, T, E>(self, work: F) -> Result<Option<T>, E>
+    pub fn try_run_unless_held<F, W, T, E>(self, work: F) -> impl Future<Output = Result<Option<T>, E>>
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
-        self.run_unless_held(work).await?.transpose()
+        let work = Box::new(work);
+        async move { RunError::none_if_held(self.without_waiting().run_work(work).await)?.transpose() }
     }
 }
 
@@ -259,16 +277,23 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// As [`run`](Self::run). If the future is dropped after the work, the period may be marked or not.
-    pub async fn run_once_per<F, W, T, E>(self, length: Duration, work: F) -> Result<Option<T>, E>
+    pub fn run_once_per<F, W, T, E>(
+        self,
+        length: Duration,
+        work: F,
+    ) -> impl Future<Output = Result<Option<T>, E>>
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
-        let period = Period::containing(self.redlock.context.clock.wall_time(), length)
-            .ok_or(AcquireError::Config(ConfigError::Period { length }))
-            .map_err(RunError::Acquire)?;
-        self.run_once(period.into(), work).await
+        let work = Box::new(work);
+        async move {
+            let period = Period::containing(self.redlock.context.clock.wall_time(), length)
+                .ok_or(AcquireError::Config(ConfigError::Period { length }))
+                .map_err(RunError::Acquire)?;
+            self.run_work_once(period.into(), work).await
+        }
     }
 
     /// Runs work once for an [`Occurrence`], in whichever process comes first, as [`run_once_per`](Self::run_once_per) does for a
@@ -279,11 +304,24 @@ impl LockRequest<One> {
     ///
     /// # Cancel safety
     /// As [`run_once_per`](Self::run_once_per).
-    pub async fn run_once<F, W, T, E>(self, occurrence: Occurrence, work: F) -> Result<Option<T>, E>
+    pub fn run_once<F, W, T, E>(
+        self,
+        occurrence: Occurrence,
+        work: F,
+    ) -> impl Future<Output = Result<Option<T>, E>>
     where
         F: FnOnce(LeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
+    {
+        self.run_work_once(occurrence, Box::new(work))
+    }
+
+    async fn run_work_once<F, W, T, E>(self, occurrence: Occurrence, work: Box<F>) -> Result<Option<T>, E>
+    where
+        F: FnOnce(LeaseHandle) -> W,
+        W: Future<Output = Result<T, E>>,
+        E: From<RunError>,
     {
         // The request may be the client's last owner, and a client that is dropped closes.
         let _client = self.redlock.clone();
@@ -404,7 +442,8 @@ impl LockRequest<One> {
     ///
     /// A reader has a [`read_token`](LeaseHandle::read_token), and no fencing token. Take nested locks through a
     /// [`Scope`](crate::Scope): it grants a nested read lock at once, and rejects a nested write lock with
-    /// [`ConfigError::Upgrade`]. Without a scope, either request may end up waiting for its own caller.
+    /// [`ConfigError::Upgrade`]. Without a scope, either request may end up waiting for its own caller. Tasks that share a scope
+    /// do not exclude each other.
     ///
     /// # Limits
     /// A writer is never valid beside another lease, under the same [assumptions](crate::docs::guarantees#the-assumptions) as any

@@ -91,13 +91,24 @@ impl LockRequest<Several> {
     /// Runs `work` under all locks, and releases them afterwards. If one is lost, `work` is cancelled (its future is dropped)
     /// shortly *before* the deadline.
     ///
+    /// **Dropping `work` does not stop what `work` has started.** A task from `tokio::spawn`, a thread or a child process runs on beside
+    /// the next holder. Use [`JoinSet` and `kill_on_drop`](crate::docs::library#tasks-and-commands).
+    ///
     /// # Errors
     /// [`RunError::Acquire`] if `work` was not started. [`RunError::Lost`] if it was cancelled or ended after a lease, or if the
     /// release finds a lock [taken over](crate::LeaseHandle::taken_over).
     ///
     /// # Cancel safety
     /// Dropping the future drops `work` and releases the locks in the background.
-    pub async fn run<F, W>(self, work: F) -> Result<W::Output, RunError>
+    pub fn run<F, W>(self, work: F) -> impl Future<Output = Result<W::Output, RunError>>
+    where
+        F: FnOnce(MultiLeaseHandle) -> W,
+        W: Future,
+    {
+        self.run_work(Box::new(work))
+    }
+
+    async fn run_work<F, W>(self, work: Box<F>) -> Result<W::Output, RunError>
     where
         F: FnOnce(MultiLeaseHandle) -> W,
         W: Future,
@@ -114,8 +125,12 @@ impl LockRequest<Several> {
     ///
     /// # Cancel safety
     /// As `run`.
-    pub async fn run_with<T>(self, work: impl AsyncFnOnce(MultiLeaseHandle) -> T) -> Result<T, RunError> {
-        self.run(|lease| work(lease)).await
+    pub fn run_with<T>(
+        self,
+        work: impl AsyncFnOnce(MultiLeaseHandle) -> T,
+    ) -> impl Future<Output = Result<T, RunError>> {
+        let work = Box::new(|lease| work(lease));
+        async move { self.run_work(work).await }
     }
 
     /// Runs work that may fail as `run` does, and returns one `Result` instead of two.
@@ -125,13 +140,14 @@ impl LockRequest<Several> {
     ///
     /// # Cancel safety
     /// As `run`.
-    pub async fn try_run<F, W, T, E>(self, work: F) -> Result<T, E>
+    pub fn try_run<F, W, T, E>(self, work: F) -> impl Future<Output = Result<T, E>>
     where
         F: FnOnce(MultiLeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
-        self.run(work).await?
+        let work = Box::new(work);
+        async move { self.run_work(work).await? }
     }
 
     /// Runs `work` as `run` does, unless another holder has one of the locks. Does not wait: returns `None` then. An outage is an
@@ -145,12 +161,13 @@ impl LockRequest<Several> {
     ///
     /// # Cancel safety
     /// As `run`.
-    pub async fn run_unless_held<F, W>(self, work: F) -> Result<Option<W::Output>, RunError>
+    pub fn run_unless_held<F, W>(self, work: F) -> impl Future<Output = Result<Option<W::Output>, RunError>>
     where
         F: FnOnce(MultiLeaseHandle) -> W,
         W: Future,
     {
-        RunError::none_if_held(self.without_waiting().run(work).await)
+        let work = Box::new(work);
+        async move { RunError::none_if_held(self.without_waiting().run_work(work).await) }
     }
 
     /// Runs work that may fail as `run_unless_held` does, and returns one `Result` instead of two.
@@ -160,13 +177,14 @@ impl LockRequest<Several> {
     ///
     /// # Cancel safety
     /// As `run`.
-    pub async fn try_run_unless_held<F, W, T, E>(self, work: F) -> Result<Option<T>, E>
+    pub fn try_run_unless_held<F, W, T, E>(self, work: F) -> impl Future<Output = Result<Option<T>, E>>
     where
         F: FnOnce(MultiLeaseHandle) -> W,
         W: Future<Output = Result<T, E>>,
         E: From<RunError>, // Name E at the end of the work: Ok::<_, MyError>(value). See the example of try_run.
     {
-        self.run_unless_held(work).await?.transpose()
+        let work = Box::new(work);
+        async move { RunError::none_if_held(self.without_waiting().run_work(work).await)?.transpose() }
     }
 }
 
