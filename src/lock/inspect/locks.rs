@@ -25,6 +25,12 @@ pub struct Locks {
     current: usize,
 }
 
+impl std::fmt::Debug for Locks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Locks").finish_non_exhaustive()
+    }
+}
+
 impl Locks {
     pub(crate) fn new(inspectors: impl Iterator<Item = Inspector>, pattern: &str, counters: bool) -> Locks {
         Locks {

@@ -29,6 +29,7 @@ const SANDBOX: &str = r"
 ";
 
 /// One compiled script.
+#[derive(Debug)]
 pub struct Runner {
     /// Not a `RefCell`, because another crate may enable mlua's feature `send`.
     keyspace: Arc<Mutex<Keyspace>>,
