@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::lease::Lost;
 use crate::node::votes::{Votes, once_each, short};
-use crate::node::{Fault, Holder, ListConflict, guard_advice};
+use crate::node::{Fault, Holder, ListConflict};
 use crate::options::{ConfigError, MAX_READERS};
 use crate::sys::running_calls::End;
 
@@ -250,13 +250,11 @@ fn describe_attempts(attempts: u32, waited: Duration) -> String {
 /// An outage begins with the nodes to look at. The restart guard needs no repair, so its message has the time and the advice instead.
 fn describe_no_quorum(resource: &str, attempts: u32, waited: Duration, votes: &Votes) -> String {
     let faults = || votes.iter().filter_map(|vote| Some((&*vote.node, vote.fault()?)));
-    let guards = || {
-        faults()
-            .map(|(_, fault)| fault)
-            .filter(|fault| fault.is_restart_guard())
-    };
-    let advice = guard_advice(guards(), votes.was_used).filter(|_| !votes.out_of_reach());
-    let (Some(longest), Some(advice)) = (guards().max_by_key(|fault| fault.gives_locks_in()), advice) else {
+    let guards = faults()
+        .map(|(_, fault)| fault)
+        .filter(|fault| fault.is_restart_guard());
+    let advice = votes.guard_advice().filter(|_| !votes.out_of_reach());
+    let (Some(longest), Some(advice)) = (guards.max_by_key(|fault| fault.gives_locks_in()), advice) else {
         let (causes, attempts, counts) = (
             votes.causes(),
             describe_attempts(attempts, waited),

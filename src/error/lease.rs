@@ -46,7 +46,7 @@ pub enum AttachError {
     #[error(
         "{}no quorum confirmed that the lock is still held ({}): {}",
         .votes.causes(), .votes.counts(),
-        if .votes.guard_outlasts_lock {
+        if .votes.guard_outlasts_lock() {
             "the lock will be gone when the restart guard ends, so stop the work, and acquire the lock again"
         } else {
             "try again until its TTL is over"

@@ -22,6 +22,8 @@ pub(crate) mod scan;
 pub(crate) mod votes;
 
 #[doc(hidden)]
+pub use crate::options::with_key_prefix;
+#[doc(hidden)]
 pub use crate::protocol::node::fault::guard_advice;
 pub use crate::protocol::node::fault::{Fault, ListConflict, Unfit};
 pub use crate::protocol::node::machine::NodeState;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::{Fault, ListConflict, OwnerToken, Reply};
+use crate::node::{Fault, ListConflict, OwnerToken, Reply, guard_advice, with_key_prefix};
 use crate::protocol::group::Barrier;
 use crate::protocol::quorum::{Lists, Tallies, Vote, quorum};
 use crate::protocol::tie_break;
@@ -17,13 +17,28 @@ use crate::sys::millis;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Votes {
     votes: Box<[NodeVote]>,
+    /// Boxed, because every error contains `Votes`, and clippy rejects a user's function whose error has 128 bytes.
+    details: Box<Details>,
+}
+
+/// What is known beside the answers.
+#[derive(Clone, PartialEq, Eq)]
+struct Details {
     /// Which of the nodes are members, and which are joining the node set.
     lists: Lists,
     barrier: Option<Barrier>,
-    /// Whether the nodes are known to have been in use, which decides the advice about the restart guard.
-    pub(crate) was_used: bool,
-    /// Whether a detached lease expires before the restart guard lets a quorum confirm it, which decides the advice to retry.
-    pub(crate) guard_outlasts_lock: bool,
+    guard: Option<GuardCase>,
+}
+
+/// Decides what an error advises about nodes in their restart guard.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum GuardCase {
+    /// The nodes may be new, so `quorlock init` for this key prefix may end the guard.
+    MayBeNew { key_prefix: Arc<str> },
+    /// The nodes are known to have been in use, so the caller must wait.
+    WasUsed,
+    /// A detached lease expires before the guard lets a quorum confirm the lease, so a retry is useless.
+    OutlastsLock,
 }
 
 /// One node's answer.
@@ -56,20 +71,39 @@ impl Votes {
     pub(crate) fn of_lists(votes: Vec<NodeVote>, lists: Lists) -> Self {
         Votes {
             votes: votes.into(),
-            lists,
-            barrier: None,
-            was_used: false,
-            guard_outlasts_lock: false,
+            details: Box::new(Details {
+                lists,
+                barrier: None,
+                guard: None,
+            }),
         }
     }
 
+    pub(crate) fn set_guard_case(&mut self, case: GuardCase) {
+        self.details.guard = Some(case);
+    }
+
+    /// Returns what to do about the nodes in their restart guard. `None` if there are no such nodes.
+    pub(crate) fn guard_advice(&self) -> Option<String> {
+        let faults = self.iter().filter_map(NodeVote::fault);
+        let advice = guard_advice(faults, self.details.guard == Some(GuardCase::WasUsed))?;
+        match &self.details.guard {
+            Some(GuardCase::MayBeNew { key_prefix }) => Some(with_key_prefix(advice, key_prefix)),
+            _ => Some(advice.to_owned()),
+        }
+    }
+
+    pub(crate) fn guard_outlasts_lock(&self) -> bool {
+        self.details.guard == Some(GuardCase::OutlastsLock)
+    }
+
     pub(crate) fn set_barrier(&mut self, barrier: Option<Barrier>) {
-        self.barrier = barrier;
+        self.details.barrier = barrier;
     }
 
     /// Returns a description of the refusal if readers, a waiting writer or a full semaphore caused it.
     pub fn group_refusal(&self) -> Option<&'static str> {
-        match self.barrier? {
+        match self.details.barrier? {
             Barrier::Readers => Some("readers have it"),
             Barrier::Reservation => Some("a writer waits for its readers, and goes first"),
             Barrier::Permit { .. } => Some("no permit is free"),
@@ -79,12 +113,12 @@ impl Votes {
 
     /// Returns why the attempt was refused, if readers, a waiting writer or a semaphore are the cause.
     pub(crate) fn barrier(&self) -> Option<Barrier> {
-        self.barrier
+        self.details.barrier
     }
 
     /// Returns the votes without those of nodes that are joining the node set.
     pub(crate) fn of_members(&self) -> &[NodeVote] {
-        &self.votes[self.lists.members()]
+        &self.votes[self.details.lists.members()]
     }
 
     /// Returns a copy in which the remaining TTL of each held key is reduced by `age`.
@@ -120,7 +154,7 @@ impl Votes {
             }
         }
         own > 0
-            && self.lists.have_quorum(|node| {
+            && self.details.lists.have_quorum(|node| {
                 matches!(
                     self.votes[node].answer,
                     None | Some(Ok(Reply::Granted { .. }) | Err(Fault::OwnLeftover))
@@ -135,7 +169,7 @@ impl Votes {
 
     /// Returns whether a quorum of nodes answered, with yes or no (R5).
     pub(crate) fn responsive(&self) -> bool {
-        let mut tally = Tallies::new(self.lists);
+        let mut tally = Tallies::new(self.details.lists);
         for (node, vote) in self.votes.iter().enumerate() {
             tally.record(node, vote.vote().unwrap_or(Vote::Fault));
         }
@@ -150,7 +184,8 @@ impl Votes {
 
     /// Returns whether a quorum is left without the nodes whose fault `is_excluded`.
     pub(crate) fn have_quorum_without(&self, is_excluded: impl Fn(&Fault) -> bool) -> bool {
-        self.lists
+        self.details
+            .lists
             .have_quorum(|node| !self.votes[node].fault().is_some_and(&is_excluded))
     }
 
@@ -319,11 +354,11 @@ impl fmt::Display for Counts<'_> {
         ];
         let plural = if votes.votes.len() == 1 { "" } else { "s" };
         write!(f, "{} node{plural}, quorum {}", votes.votes.len(), votes.quorum())?;
-        if votes.lists.is_joint() {
+        if votes.details.lists.is_joint() {
             write!(
                 f,
                 " of the old and {} of the new",
-                quorum(votes.lists.target().len())
+                quorum(votes.details.lists.target().len())
             )?;
         }
         let mut separator = ": ";

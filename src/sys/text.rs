@@ -1,4 +1,4 @@
-//! Shortens oversized input for error messages, so that a file that was pasted by mistake does not flood a log.
+//! Prepares users' text for messages: shortens oversized input, so that a pasted file does not flood a log, and quotes words for a shell.
 
 const MAX_VALUE_CHARACTERS: usize = 200;
 const MAX_MESSAGE_CHARACTERS: usize = 2_000;
@@ -11,6 +11,17 @@ pub fn excerpt(value: &str) -> String {
 /// Shortens a finished message that quotes an oversized value. The ends stay, because they name the setting and give the advice.
 pub fn abridged(message: &str) -> String {
     without_middle(message, MAX_MESSAGE_CHARACTERS)
+}
+
+/// Quotes `word` where necessary, so that a shell does not interpret it.
+pub fn shell_quoted(word: &str) -> String {
+    let is_plain = word
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_./:,@+".contains(c));
+    if is_plain && !word.is_empty() {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 fn without_middle(text: &str, limit: usize) -> String {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{NodeStatus, Redlock};
 use crate::node::votes::{causes, short};
-use crate::node::{Fault, NodeState, guard_advice};
+use crate::node::{Fault, NodeState, guard_advice, with_key_prefix};
 use crate::options::{ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL};
 use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::{
@@ -24,8 +24,8 @@ use crate::request::health::{self, Health};
 pub enum NotReady {
     /// The [restart guard](crate::docs::glossary) lasts longer than the limit.
     #[error(
-        "the nodes grant no locks for another {}, because they are new, restarted or emptied (restart guard): {advice}",
-        short(*remaining)
+        "the nodes grant no locks for another {}, because they are new, restarted or emptied (restart guard): {}",
+        short(*remaining), with_key_prefix(advice, key_prefix)
     )]
     #[non_exhaustive]
     Guard {
@@ -34,6 +34,9 @@ pub enum NotReady {
         /// Advice for the user.
         #[doc(hidden)]
         advice: &'static str,
+        /// The client's key prefix, for the advice.
+        #[doc(hidden)]
+        key_prefix: Arc<str>,
     },
     /// Too many nodes are down, or keep being excluded, for example because they keep evicting keys.
     #[error(
@@ -93,6 +96,12 @@ impl Redlock {
     /// Returns whether the [restart guard](crate::RedlockBuilder::restart_guard) is on for this client.
     pub fn has_restart_guard(&self) -> bool {
         self.inner.defaults().restart_guard
+    }
+
+    /// For the CLI. Returns the client's key prefix.
+    #[doc(hidden)]
+    pub fn prefix_of_keys(&self) -> &str {
+        &self.inner.prefix
     }
 
     /// For the CLI. Returns whether the nodes are known to have been in use, as opposed to new.
@@ -166,7 +175,11 @@ impl Redlock {
                     && let Some(advice) =
                         guard_advice(faults.iter().map(|(_, fault)| fault), self.were_nodes_used())
                 {
-                    return Err(NotReady::Guard { remaining, advice });
+                    return Err(NotReady::Guard {
+                        remaining,
+                        advice,
+                        key_prefix: self.prefix_of_keys().into(),
+                    });
                 }
                 // The longer timeout stays once the nodes are up, because they may grant no locks at first.
                 if ready_in.is_none() && health.nodes().any(may_come_back) {

@@ -3,8 +3,8 @@
 //! The advice must be safe in a network partition: a server that looks broken from here may be cut off from a side that
 //! still grants locks.
 
-use crate::node::guard_advice;
 use crate::node::{Fault, Unfit};
+use crate::node::{guard_advice, with_key_prefix};
 use crate::redis::connection::probe::finding::Finding;
 use crate::redis::discovery;
 
@@ -20,7 +20,7 @@ pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on
 
 /// Returns the finding for a node with this `fault`. It is a warning if the node only waits or loads after a restart,
 /// fail-over or move, and otherwise an error.
-pub(crate) fn finding(fault: &Fault, was_used: bool) -> Finding {
+pub(crate) fn finding(fault: &Fault, was_used: bool, prefix: &str) -> Finding {
     let seen = fault.to_string();
     if let Fault::Disconnected { .. } = fault
         && let Some((cause, cure)) = discovery::advice::split(&seen)
@@ -30,7 +30,7 @@ pub(crate) fn finding(fault: &Fault, was_used: bool) -> Finding {
     match fault {
         Fault::Restarted { .. } | Fault::Replaced { .. } | Fault::Unsettled { .. } | Fault::Loading => {
             let advice = guard_advice([fault], was_used).unwrap_or("wait");
-            Finding::warning(fault.kind(), seen, advice)
+            Finding::warning(fault.kind(), seen, with_key_prefix(advice, prefix))
         }
         Fault::CannotPersist => Finding::error(
             code(fault),

@@ -32,9 +32,13 @@ pub(crate) fn judge(node: &NodeFacts, request_timeout: Duration, prefix: &str) -
         return vec![finding];
     }
     if let Some(unfit) = node.unfit() {
-        return vec![faults::finding(&Fault::Unfit(unfit.clone()), node.was_used)];
+        return vec![faults::finding(
+            &Fault::Unfit(unfit.clone()),
+            node.was_used,
+            prefix,
+        )];
     }
-    let mut findings = fault_findings(node);
+    let mut findings = fault_findings(node, prefix);
     match &node.server {
         Ok(server) => {
             // If the server rejects every command, report only that, and omit the "could not be checked" finding for
@@ -87,7 +91,7 @@ fn failed_lock(node: &NodeFacts, prefix: &str) -> Option<Finding> {
 }
 
 /// Returns a finding for each fault that keeps the node from granting locks.
-fn fault_findings(node: &NodeFacts) -> Vec<Finding> {
+fn fault_findings(node: &NodeFacts, prefix: &str) -> Vec<Finding> {
     let lacks_rights = node.server.as_ref().is_ok_and(|server| {
         let is_for_locks = |right: &MissingRight| right.purpose == Purpose::Locks;
         server.denied_database.is_some() || server.missing_rights.iter().any(is_for_locks)
@@ -105,7 +109,7 @@ fn fault_findings(node: &NodeFacts) -> Vec<Finding> {
     });
     faults
         .into_iter()
-        .map(|fault| faults::finding(fault, node.was_used))
+        .map(|fault| faults::finding(fault, node.was_used, prefix))
         .collect()
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::facts::Shard;
 use crate::protocol::set::poll::Count;
+use crate::sys::text::shell_quoted;
 
 /// A hash slot's name, and the cluster's replies about which server is its master.
 pub(super) type PlacedSlot<'a> = (&'a Arc<str>, &'a Count);
@@ -61,29 +62,17 @@ fn commands(slot: &str, source: &Shard, target: &Shard) -> String {
     format!(
         "{} CLUSTER SETSLOT {slot} IMPORTING {} && {} CLUSTER SETSLOT {slot} MIGRATING {} && redis-cli --cluster fix {}:{port}",
         redis_cli(target),
-        shell_word(&source.id),
+        shell_quoted(&source.id),
         redis_cli(source),
-        shell_word(&target.id),
-        shell_word(host),
+        shell_quoted(&target.id),
+        shell_quoted(host),
     )
 }
 
 /// With `-e`, an error reply ends the chain of commands.
 fn redis_cli(shard: &Shard) -> String {
     let (host, port) = &shard.address;
-    format!("redis-cli -e -h {} -p {port}", shell_word(host))
-}
-
-/// Quotes a server's text where necessary, so that a shell does not interpret it.
-fn shell_word(text: &str) -> String {
-    if !text.is_empty()
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || ".:-_".contains(c))
-    {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    format!("redis-cli -e -h {} -p {port}", shell_quoted(host))
 }
 
 #[cfg(test)]
@@ -92,7 +81,7 @@ mod tests {
 
     #[test]
     fn announced_text_stays_one_word() {
-        assert_eq!(shell_word("redis-0.example"), "redis-0.example");
-        assert_eq!(shell_word("a b$c'd"), r"'a b$c'\''d'");
+        assert_eq!(shell_quoted("redis-0.example"), "redis-0.example");
+        assert_eq!(shell_quoted("a b$c'd"), r"'a b$c'\''d'");
     }
 }

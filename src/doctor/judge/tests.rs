@@ -303,7 +303,7 @@ fn risky_advice_states_condition() {
         Fault::Unfit(Unfit::NoCluster),
         Fault::Unfit(Unfit::UncoveredSlot),
     ] {
-        let finding = faults::finding(&fault, false);
+        let finding = faults::finding(&fault, false, "p:");
         for text in [finding.seen, finding.advice] {
             let is_risky = risky_steps.iter().any(|step| text.contains(step));
             assert!(!is_risky || text.to_lowercase().contains("only "), "{text}");
@@ -328,9 +328,13 @@ fn init_is_advised_only_if_new() {
         remaining,
     };
     for (fault, may_be_new) in [(restarted, true), (Fault::Replaced { remaining }, false)] {
-        let advice = faults::finding(&fault, false).advice;
+        let advice = faults::finding(&fault, false, "p:").advice;
         assert_eq!(advice.contains("quorlock init"), may_be_new, "{advice}");
-        assert!(faults::finding(&fault, true).advice.starts_with("wait, because"));
+        assert!(
+            faults::finding(&fault, true, "p:")
+                .advice
+                .starts_with("wait, because")
+        );
         assert_eq!(advice.contains("?restart_guard=off"), may_be_new, "{advice}");
     }
 }
@@ -390,7 +394,7 @@ fn unlogged_faults_do_not_point_to_the_log() {
         (Fault::protocol("HTTP/1.1"), "port"),
         (Fault::Unregistered, "repeat the check"),
     ] {
-        let advice = faults::finding(&fault, false).advice;
+        let advice = faults::finding(&fault, false, "p:").advice;
         assert!(advice.contains(words) && !advice.contains("log"), "{advice}");
     }
 }

@@ -8,6 +8,7 @@ use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{HoldersSeen, Ticket};
+use crate::node::votes::GuardCase;
 use crate::node::{Holder, OwnerToken};
 use crate::protocol::group::Barrier;
 use crate::sys::metrics::OutcomeGuard;
@@ -22,7 +23,7 @@ struct FailedCall {
     /// How the call's latest attempt that was sent has failed.
     last_sent: Option<FailureKind>,
     holders_seen: HoldersSeen,
-    were_nodes_used: bool,
+    guard_case: GuardCase,
 }
 
 impl AcquireCall {
@@ -38,9 +39,19 @@ impl AcquireCall {
                 Some(ticket) if retry.is_contended() => ticket.holders_since(retry.deadline.started()),
                 _ => HoldersSeen::default(),
             },
-            were_nodes_used: self.context.set.connector.was_used(),
+            guard_case: self.guard_case(),
         };
         choose_error(call, failure, |token| self.holder(token))
+    }
+
+    fn guard_case(&self) -> GuardCase {
+        if self.context.set.connector.was_used() {
+            return GuardCase::WasUsed;
+        }
+        let key_prefix = self.key.strip_suffix(&*self.resource).unwrap_or_default();
+        GuardCase::MayBeNew {
+            key_prefix: key_prefix.into(),
+        }
     }
 
     fn holder(&self, token: OwnerToken) -> Option<Holder> {
@@ -95,7 +106,7 @@ fn choose_error(
             };
         }
     };
-    votes.was_used = call.were_nodes_used;
+    votes.set_guard_case(call.guard_case);
     match kind {
         FailureKind::Shed if !is_behind_holder => AcquireError::Overloaded {
             resource,
@@ -177,7 +188,9 @@ mod tests {
             waited: Duration::ZERO,
             last_sent: None,
             holders_seen: HoldersSeen::default(),
-            were_nodes_used: false,
+            guard_case: GuardCase::MayBeNew {
+                key_prefix: "app:".into(),
+            },
         }
     }
 

@@ -16,7 +16,7 @@ use crate::lock::lease::renew::repair_missing;
 use crate::lock::lease::shared::{Grant, SharedLease};
 use crate::lock::lease::{DetachedLease, Lease, note, release};
 use crate::lock::waiting::{LocalQueues, QueueId};
-use crate::node::votes::{NodeVote, Votes};
+use crate::node::votes::{GuardCase, NodeVote, Votes};
 use crate::node::{Counter, Fault, KeyValue, NodeState, Reply};
 use crate::options::{LockSettings, MAX_TTL};
 use crate::protocol::fencing::credible;
@@ -122,7 +122,9 @@ impl Attach<'_> {
             HoldVerdict::Confirmed => {}
             HoldVerdict::Refused => return Err(self.lost(LossReason::Gone(votes)).into()),
             HoldVerdict::Unclear | HoldVerdict::Pending => {
-                votes.guard_outlasts_lock = self.guard_outlasts_lock(round.nodes().clone(), &votes).await;
+                if self.guard_outlasts_lock(round.nodes().clone(), &votes).await {
+                    votes.set_guard_case(GuardCase::OutlastsLock);
+                }
                 return Err(AttachError::NoQuorum { votes });
             }
         }

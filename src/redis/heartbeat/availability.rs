@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::votes::causes;
-use crate::node::{Fault, NodeState, guard_advice};
+use crate::node::{Fault, NodeState, guard_advice, with_key_prefix};
 use crate::protocol::quorum::quorum;
 use crate::redis::admin::handle::NodeHandle;
 
@@ -64,14 +64,14 @@ pub(super) struct Guarded {
 }
 
 /// Logs that the restart guard has begun. Nodes with the same cause share one line.
-pub(super) fn log_guarded(guarded: &[Guarded], was_used: bool) {
-    for (nodes, text) in lines(guarded, was_used) {
+pub(super) fn log_guarded(guarded: &[Guarded], was_used: bool, key_prefix: &str) {
+    for (nodes, text) in lines(guarded, was_used, key_prefix) {
         tracing::warn!(target: "quorlock::guard", node = &*nodes, "{text}");
     }
 }
 
 /// Returns the nodes' names and the text of each log line. The text describes the node that will refuse locks the longest.
-fn lines(guarded: &[Guarded], was_used: bool) -> Vec<(String, String)> {
+fn lines(guarded: &[Guarded], was_used: bool, key_prefix: &str) -> Vec<(String, String)> {
     let (restarted, evicted): (Vec<_>, Vec<_>) =
         guarded.iter().partition(|node| node.fault.is_restart_guard());
     let mut lines = Vec::new();
@@ -86,7 +86,7 @@ fn lines(guarded: &[Guarded], was_used: bool) -> Vec<(String, String)> {
         };
         // The message about an eviction has its own advice.
         if let Some(advice) = guard_advice([&last.fault], was_used) {
-            text = format!("{text}; {advice}");
+            text = format!("{text}; {}", with_key_prefix(advice, key_prefix));
         }
         let names: Vec<_> = nodes.iter().map(|node| &*node.node).collect();
         lines.push((names.join(", "), text));
@@ -112,14 +112,14 @@ mod tests {
             fault: Fault::Evicted { remaining },
             ..restarted("c")
         };
-        let new = lines(&[restarted("a"), evicted, restarted("b")], false);
+        let new = lines(&[restarted("a"), evicted, restarted("b")], false, "app:");
         assert_eq!(
             Vec::from_iter(new.iter().map(|(nodes, _)| nodes.as_str())),
             ["a, b", "c"]
         );
         assert!(new[0].1.contains("quorlock init") && new[0].1.contains("?restart_guard=off"));
         assert!(new[1].1.contains("noeviction") && !new[1].1.contains("init"));
-        let promoted = lines(&[restarted("a"), restarted("b")], true);
+        let promoted = lines(&[restarted("a"), restarted("b")], true, "app:");
         assert!(promoted[0].1.contains("wait") && !promoted[0].1.contains("init"));
     }
 }

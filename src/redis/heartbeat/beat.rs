@@ -418,7 +418,7 @@ impl Heartbeat {
             };
             node.pipeline.report(event);
         }
-        log_guarded(&newly_guarded, self.was_used.load(Relaxed));
+        log_guarded(&newly_guarded, self.was_used.load(Relaxed), &self.key_prefix);
     }
 
     /// Returns the log entry for a node in its restart guard. Returns it only once for each server process and incarnation.

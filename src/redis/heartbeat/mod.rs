@@ -55,6 +55,8 @@ const MAX_ATTEMPTS: u32 = 4;
 pub(super) struct Heartbeat {
     targets: Mutex<Arc<Targets>>,
     client: Arc<LocalClient>,
+    /// The prefix as the user has set it, without a cluster's hash tag.
+    key_prefix: Arc<str>,
     rules: Rules,
     /// How long the first heartbeat waits for the remaining nodes once a quorum has connected.
     connect_grace: Duration,
@@ -102,6 +104,7 @@ impl Heartbeat {
         Heartbeat {
             targets: Mutex::default(),
             client: Arc::new(settings.client.clone()),
+            key_prefix: settings.prefix.clone(),
             rules: settings.rules,
             connect_grace: settings.grace,
             window: Arc::default(),

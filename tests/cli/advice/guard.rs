@@ -7,7 +7,8 @@ use common::{PATIENCE, tell};
 use quorlock::Redlock;
 use quorlock::testbed::Testbed;
 
-use crate::support::{Running, ends, with};
+use super::advises;
+use crate::support::{Running, ends, json, on_all, tool, with};
 use crate::{behind_proxies, one_node};
 
 async fn empty_nodes() -> Testbed {
@@ -44,6 +45,58 @@ async fn init_lets_waiting_clients_and_commands_go_on() {
     assert_eq!(command.end().await.0, Some(0));
     assert!(acquire.await.unwrap().unwrap().is_held());
     ends(urls, "run -n c -- true", 0).await;
+}
+
+#[tokio::test]
+async fn advice_to_run_init_has_the_clients_prefix() {
+    const ADVICE: &str = "run `quorlock init --key-prefix app:`";
+    let testbed = Testbed::start(3).await.unwrap();
+    let urls = &testbed.urls();
+    let (log, _guard) = Log::start();
+    let builder = Redlock::builder()
+        .urls(urls)
+        .connect_timeout(PATIENCE)
+        .key_prefix("app:");
+    let redlock = builder
+        .guard_window(Duration::from_secs(300))
+        .connect()
+        .await
+        .unwrap();
+    advises(redlock.lock("a").try_acquire().await, ADVICE);
+    advises(redlock.lock_all(["a", "b"]).try_acquire().await, ADVICE);
+    advises(redlock.ready_within(Duration::from_secs(100)).await, ADVICE);
+    assert!(log.lines("WARN", ADVICE) > 0, "{}", log.text());
+    for command in ["acquire -n job", "status", "doctor"] {
+        let (_, output) = tool(urls, &format!("{command} --key-prefix app: --guard-window 5m")).await;
+        let output = Vec::from_iter(output.split_whitespace()).join(" ");
+        assert!(
+            output.contains(ADVICE) && !output.contains("`quorlock init`"),
+            "{command}: {output}"
+        );
+    }
+
+    assert_eq!(json(urls, &["init"]).await["key_prefix"], "quorlock:");
+    let output = ends(urls, "init --key-prefix app: --yes", 0).await;
+    assert!(
+        output.contains(r#"now grant locks (key prefix "app:")"#),
+        "{output}"
+    );
+    redlock.ready().await.unwrap();
+    assert!(redlock.lock("a").await.unwrap().is_held());
+}
+
+/// `docs/production.md` gives this advice. The other addresses may have led to other servers, so `init` alone must not cover them.
+#[tokio::test]
+async fn first_lock_after_init_ends_the_guard_for_other_addresses() {
+    let testbed = behind_proxies(3).await;
+    on_all(&testbed, &["FLUSHALL"]).await;
+    let on_host = &testbed.urls();
+    let in_container = &Vec::from_iter(testbed.nodes().iter().map(|node| node.direct_url()));
+    let run = "run --guard-window 5m --wait 1m job -- true";
+    ends(on_host, "init --yes", 0).await;
+    assert!(ends(in_container, run, 69).await.contains("restart guard"));
+    ends(on_host, run, 0).await;
+    ends(in_container, run, 0).await;
 }
 
 #[tokio::test]

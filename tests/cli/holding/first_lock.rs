@@ -120,12 +120,15 @@ async fn init_needs_all_nodes_unused_and_confirmation() {
     assert_eq!(said(&testbed, &[&["init"]]).await.0, 2);
     assert_eq!(
         said(&testbed, &[&["init", "--yes"]]).await,
-        (0, "the nodes now grant locks\n".into())
+        (0, "the nodes now grant locks (key prefix \"quorlock:\")\n".into())
     );
     assert_eq!(run(&testbed, &[&["--no-wait"]]).await, (0, String::new()));
     assert_eq!(
         said(&testbed, &[&["init"]]).await,
-        (0, "the nodes already grant locks\n".into())
+        (
+            0,
+            "the nodes already grant locks (key prefix \"quorlock:\")\n".into()
+        )
     );
 
     let [first, second, last] = testbed.nodes() else {

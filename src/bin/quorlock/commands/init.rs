@@ -13,15 +13,17 @@ use crate::exit::{self, Failure};
 use crate::output::report::Report;
 use crate::output::{out, question, scanning};
 
-const QUESTION: &str = "Restarted or emptied nodes can look like new ones, and a lock that they have lost could be granted to a second client.\n\
-    Are these nodes new, so that no lock was ever taken on them? [y/N] ";
+const RISK: &str = "Restarted or emptied nodes can look like new ones, and a lock that they have lost could be granted to a second client.";
 
 pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure> {
     let existing = &arguments.existing;
     let redlock = nodes::connect_to_all(existing, None, existing.nodes.connect_timeout).await?;
 
     let (outcome, text) = if redlock.nodes().iter().all(grants_locks) {
-        redlock.check_addresses().await.map_err(failure)?;
+        redlock
+            .check_addresses()
+            .await
+            .map_err(|error| failure(error, &redlock))?;
         if redlock.has_restart_guard() {
             ("unchanged", "the nodes already grant locks")
         } else {
@@ -31,27 +33,36 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
             )
         }
     } else if arguments.yes || is_confirmed(&redlock, report).await? {
-        with_progress(report, redlock.declare_new()).await?;
+        with_progress(&redlock, report, redlock.declare_new()).await?;
         ("declared", "the nodes now grant locks")
     } else {
         ("declined", "not changed")
     };
-    out::print(report, || json!({"outcome": outcome}), || format!("{text}\n"))?;
+    out::print(
+        report,
+        || json!({"outcome": outcome, "key_prefix": redlock.prefix_of_keys()}),
+        || naming_prefix(text, &redlock) + "\n",
+    )?;
     Ok(exit::OK)
 }
 
 /// Asks the operator, unless the nodes would be refused anyway.
 async fn is_confirmed(redlock: &Redlock, report: &Report) -> Result<bool, Failure> {
-    with_progress(report, redlock.check_new()).await?;
+    with_progress(redlock, report, redlock.check_new()).await?;
     if !question::is_possible() {
         return Err(Failure::usage(
             "cannot ask for confirmation without a terminal: give --yes if no lock was ever taken on these nodes",
         ));
     }
-    Ok(question::ask(QUESTION.to_owned()).await)
+    let prefix = redlock.prefix_of_keys();
+    let text = format!(
+        "{RISK}\nThe key prefix is {prefix:?}. Are these nodes new, so that no lock was ever taken on them? [y/N] "
+    );
+    Ok(question::ask(text).await)
 }
 
 async fn with_progress(
+    redlock: &Redlock,
     report: &Report,
     check: impl Future<Output = Result<(), InitError>>,
 ) -> Result<(), Failure> {
@@ -60,7 +71,7 @@ async fn with_progress(
     report.progress(None);
     // Wait until the progress bar is cleared, so that it does not overwrite the prompt or the result.
     report.flush();
-    checked.map_err(failure)
+    checked.map_err(|error| failure(error, redlock))
 }
 
 /// Returns whether the node is connected and its votes count.
@@ -68,11 +79,16 @@ fn grants_locks(node: &NodeStatus) -> bool {
     nodes::warnings(node.state.clone()).is_ok() && node.left_out.is_none()
 }
 
-fn failure(error: InitError) -> Failure {
+/// Each key prefix has its own restart guard, so an answer says nothing about a program with another prefix.
+fn naming_prefix(answer: &str, redlock: &Redlock) -> String {
+    format!("{answer} (key prefix {:?})", redlock.prefix_of_keys())
+}
+
+fn failure(error: InitError, redlock: &Redlock) -> Failure {
     let code = match error {
         InitError::InUse { .. } => exit::HELD,
         InitError::Unfit { .. } => exit::MISCONFIGURED,
         _ => exit::NO_QUORUM,
     };
-    Failure::new(code, error.to_string())
+    Failure::new(code, naming_prefix(&error.to_string(), redlock))
 }

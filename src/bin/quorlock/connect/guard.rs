@@ -1,6 +1,6 @@
 //! Warnings and advice about the restart guard.
 
-use quorlock::node::{Fault, guard_advice};
+use quorlock::node::{Fault, guard_advice, with_key_prefix};
 use quorlock::{NodeConfig, Redlock, split_urls};
 
 use crate::args::{Command, Nodes};
@@ -34,9 +34,13 @@ pub(crate) fn warn_if_off(command: &Command, report: &Report) {
 
 /// Returns advice about nodes in their restart guard, as a clause to append to a message. Empty if none of the faults has that
 /// cause.
-pub(crate) fn advice<'a>(faults: impl IntoIterator<Item = &'a Fault>, was_used: bool) -> String {
+pub(crate) fn advice<'a>(
+    faults: impl IntoIterator<Item = &'a Fault>,
+    was_used: bool,
+    key_prefix: &str,
+) -> String {
     match guard_advice(faults, was_used) {
-        Some(advice) => format!("; {advice}"),
+        Some(advice) => format!("; {}", with_key_prefix(advice, key_prefix)),
         None => String::new(),
     }
 }
@@ -47,5 +51,6 @@ pub(crate) fn current_advice(redlock: &Redlock) -> String {
     advice(
         nodes.iter().filter_map(|node| node.left_out.as_ref()),
         redlock.were_nodes_used(),
+        redlock.prefix_of_keys(),
     )
 }

@@ -305,6 +305,7 @@ pub(crate) fn warn_of_lost_keys(redlock: &Redlock, forgetful: &[(Arc<str>, Fault
     let advice = guard::advice(
         forgetful.iter().map(|(_, fault)| fault),
         redlock.were_nodes_used(),
+        redlock.prefix_of_keys(),
     );
     report.event(&Event::Log {
         weight: EventLevel::Warning,

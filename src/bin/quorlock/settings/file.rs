@@ -18,7 +18,6 @@ use quorlock::typed;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::separator::shell_quoted;
 use super::setting::{ADDRESS_MAP_OPTION, Setting, VARIABLE_PREFIX, all_options, file_key};
 use crate::args::variables::CONFIG;
 use crate::connect::nodes;
@@ -129,7 +128,7 @@ impl ConfigFile {
             .any(nodes::contains_password);
         if has_passwords && is_world_readable(&self.path) {
             let path = self.path.to_string_lossy();
-            let quoted = shell_quoted(&path);
+            let quoted = typed::shell_quoted(&path);
             report.event(&Event::Log {
                 weight: EventLevel::Warning,
                 text: &format!("{path} contains passwords, and all users may read it: chmod o-r {quoted}"),

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command};
+use quorlock::typed::shell_quoted;
 
 use crate::output::format::is_unprintable;
 
@@ -84,14 +85,4 @@ fn redacted(option: &str, value: &str) -> String {
         return "YOUR_COMMAND".to_owned();
     }
     shell_quoted(value)
-}
-
-pub(super) fn shell_quoted(word: &str) -> String {
-    let is_plain = word
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "-_./:,@+".contains(c));
-    if is_plain && !word.is_empty() {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
 }

@@ -24,6 +24,8 @@ pub(crate) struct Line {
     pub(crate) fault: Option<Fault>,
     /// Whether the node set is known to have been in use.
     pub(crate) was_used: bool,
+    /// The key prefix to which this health applies.
+    pub(crate) key_prefix: String,
     pub(crate) warnings: Vec<String>,
     /// The round-trip time of the test write. `None` if the write failed or the node is down.
     pub(crate) write: Option<Duration>,
@@ -179,11 +181,11 @@ pub(crate) async fn lines(redlock: &Redlock) -> Vec<Line> {
         partitions.flat_map(|(partition, nodes)| nodes.into_iter().map(move |node| (partition, node)));
     nodes
         .zip(written)
-        .map(|((partition, node), written)| line(node, partition, written, redlock.were_nodes_used()))
+        .map(|((partition, node), written)| line(node, partition, written, redlock))
         .collect()
 }
 
-fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>, was_used: bool) -> Line {
+fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>, redlock: &Redlock) -> Line {
     let write = written.as_ref().ok().copied();
     let (up, fault, warnings) = match nodes::warnings(node.state) {
         // Prefer a failed write as the reported fault. The other reasons for excluding a node (a recent restart, another client
@@ -196,7 +198,8 @@ fn line(node: NodeStatus, partition: usize, written: Result<Duration, Fault>, wa
         partition,
         up,
         fault,
-        was_used,
+        was_used: redlock.were_nodes_used(),
+        key_prefix: redlock.prefix_of_keys().to_owned(),
         warnings,
         write: if up { write } else { None },
     }
@@ -261,6 +264,7 @@ pub(crate) fn text(lines: &[Line], verdict: &Verdict) -> String {
     let advice = guard::advice(
         lines.iter().filter_map(|line| line.fault.as_ref()),
         lines.iter().any(|line| line.was_used),
+        lines.first().map_or("", |line| &line.key_prefix),
     );
     if !verdict.is_quorum() && !advice.is_empty() {
         let _ = writeln!(text, "the restart guard ends by itself{advice}");

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use humantime::DurationError;
 
-pub use crate::sys::text::{abridged, excerpt};
+pub use crate::sys::text::{abridged, excerpt, shell_quoted};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 const QUOTES: [char; 2] = ['"', '\''];
