@@ -4,13 +4,12 @@
 //! cargo run --features cli -- testbed -- cargo run --example guard
 //! ```
 
-use std::error::Error;
 use std::time::Duration;
 
 use quorlock::{Redlock, ReleaseOutcome};
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> anyhow::Result<()> {
     let redlock = Redlock::connect_from_env().await?;
 
     let lease = redlock

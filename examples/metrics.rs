@@ -5,7 +5,6 @@
 //! ```
 
 use std::env;
-use std::error::Error;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -20,15 +19,16 @@ const BUCKETS: [f64; 17] = [
 ];
 
 #[tokio::main(flavor = "current_thread")]
-pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
-    let nodes = env::var("QUORLOCK_NODES").map_err(|_| "set QUORLOCK_NODES to comma-separated node URLs")?;
+pub(crate) async fn main() -> anyhow::Result<()> {
+    let nodes = env::var("QUORLOCK_NODES")
+        .map_err(|_| anyhow::anyhow!("set QUORLOCK_NODES to comma-separated node URLs"))?;
     let address = env::var("METRICS_ADDRESS").unwrap_or("127.0.0.1:9000".into());
     // First: `connect` registers the metrics of the nodes.
     PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Prefix("quorlock_".into()), &BUCKETS)?
         .with_http_listener(address.parse::<SocketAddr>()?)
         .install()
-        .map_err(|error| format!("cannot serve metrics at {address}: {error}"))?;
+        .map_err(|error| anyhow::anyhow!("cannot serve metrics at {address}: {error}"))?;
     let builder = Redlock::builder().urls(nodes.split(','));
     let redlock = builder.ttl(Duration::from_secs(5)).connect().await?;
     tokio::select! {

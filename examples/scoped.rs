@@ -4,13 +4,12 @@
 //! cargo run --features cli -- testbed -- cargo run --example scoped
 //! ```
 
-use std::error::Error;
 use std::time::Duration;
 
 use quorlock::{Redlock, RunError};
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> anyhow::Result<()> {
     let redlock = Redlock::connect_from_env().await?;
 
     let outcome = redlock

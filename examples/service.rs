@@ -8,15 +8,15 @@
 #[path = "shared/signals.rs"]
 mod signals;
 
-use std::error::Error;
 use std::net::Ipv4Addr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use anyhow::Context;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::post;
-use quorlock::{FencingToken, LockRequest, Redlock, RedlockBuilder, RunError};
+use quorlock::{FencingToken, LockRequest, Occurrence, Period, Redlock, RedlockBuilder, RunError};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
@@ -24,9 +24,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const TIME_PER_PAGE: Duration = Duration::from_millis(10);
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> anyhow::Result<()> {
     let port = std::env::args().nth(1).and_then(|port| port.parse::<u16>().ok());
-    let port = port.ok_or("give the port to listen on, or 0 for a free one")?;
+    let port = port.context("give the port to listen on, or 0 for a free one")?;
     // Does not wait for the nodes, so the service starts even while Redis is down.
     let redlock = RedlockBuilder::from_env().connect_lazy()?;
     tokio::spawn(report_daily(redlock.clone()));
@@ -91,13 +91,21 @@ async fn write_charge(id: u64, token: Option<FencingToken>) {
 /// Every process runs this loop. The first to come after midnight UTC writes the report.
 async fn report_daily(redlock: Redlock) {
     loop {
-        let report = redlock.lock("report").run_once_per(DAY, async |_lease| {
-            println!("writing today's report");
-            Ok::<_, RunError>(())
-        });
-        if let Err(error) = report.await {
+        if let Err(error) = report_if_due(&redlock).await {
             eprintln!("no report yet: {error}");
         }
-        sleep(Duration::from_secs(60)).await;
+        sleep(Duration::from_secs(600)).await;
     }
+}
+
+/// All processes together make ten attempts a day. If those fail, that day gets no report.
+async fn report_if_due(redlock: &Redlock) -> anyhow::Result<Option<()>> {
+    let today = Period::containing(SystemTime::now(), DAY).context("invalid period")?;
+    let today = Occurrence::from(today).attempts(10.try_into()?);
+    let report = redlock.lock("report").run_once(today, async |_lease| {
+        println!("writing today's report");
+        anyhow::Ok(())
+    });
+    // The task turns a panic into an error, so the caller's loop goes on.
+    tokio::spawn(report).await?
 }

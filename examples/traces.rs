@@ -5,7 +5,6 @@
 //! cargo run --features cli -- testbed -- cargo run --example traces
 //! ```
 
-use std::error::Error;
 use std::time::Duration;
 
 use opentelemetry::trace::TracerProvider;
@@ -19,7 +18,7 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> anyhow::Result<()> {
     let exporter = opentelemetry_stdout::SpanExporter::default();
     let provider = SdkTracerProvider::builder()
         .with_resource(Resource::builder().with_service_name("billing").build())

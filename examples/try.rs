@@ -4,20 +4,19 @@
 //! cargo run --features cli -- testbed -- cargo run --example try
 //! ```
 
-use std::error::Error;
 use std::time::Duration;
 
 use quorlock::{AcquireError, Redlock, ReleaseOutcome};
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> anyhow::Result<()> {
     let redlock = Redlock::connect_from_env().await?;
 
     let first = redlock.lock("leader").try_acquire().await?;
     println!("first: got it ({})", first.votes());
 
     match redlock.lock("leader").try_acquire().await {
-        Ok(_) => return Err("two leaders".into()),
+        Ok(_) => anyhow::bail!("two leaders"),
         // Another client is the leader: no failure.
         Err(AcquireError::Held { votes, .. }) => println!("second: not the leader ({votes})"),
         // Too few nodes vote. This is an outage, and never reported as "held".

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quorlock::{FencingToken, Leadership, Lease, Redlock, RedlockBuilder};
+use quorlock::{AcquireError, FencingToken, Leadership, Lease, Redlock, RedlockBuilder};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -47,7 +47,7 @@ async fn main() -> Result<()> {
     for _ in 0..JOBS_PER_WORKER {
         tasks.spawn(worker.clone().claim_jobs().instrument(span.clone()));
     }
-    let scheduler = tasks.spawn(worker.clone().lead().instrument(span.clone()));
+    let scheduler = tokio::spawn(worker.clone().lead().instrument(span.clone()));
     tasks.close();
     info!(parent: &span, "ready");
     // A campaign fails only for good, such as with a wrong setting.
@@ -56,11 +56,12 @@ async fn main() -> Result<()> {
         outcome = scheduler => outcome?,
     };
 
-    // 1. Claim no more jobs, and leave the election.
+    // 1. Claim no more jobs.
     worker.stop.cancel();
     // 2. Let started jobs finish. They may still need a permit, which `drain` would refuse.
     let _ = timeout(TIME_TO_FINISH, tasks.wait()).await;
-    // 3. Cancel the remaining jobs, and wait for the releases. A thread that works on keeps its leases, and delays the exit.
+    // 3. Ask the scheduler and the remaining jobs to stop, and wait for the releases. A thread that works on keeps its leases, and
+    // delays the exit.
     if let Err(error) = worker.redlock.drain(TIME_TO_STOP).await {
         warn!(parent: &span, %error, "not drained");
     }
@@ -127,17 +128,23 @@ impl Worker {
         thread.await?
     }
 
-    /// Campaigns until the shutdown. `lead_until` returns when the work does, so a failed term needs the loop.
+    /// Campaigns until the drain. `Election::lead` returns when the work does, so a failed term needs the loop.
     async fn lead(self) -> Result<()> {
         let election = self.redlock.election("scheduler");
-        let schedule = |leadership| schedule(&self.store, leadership);
-        while let Some(outcome) = election.lead_until(self.stop.cancelled(), schedule).await? {
-            if let Err(error) = outcome {
-                warn!(%error, "resigned");
+        let store = &self.store;
+        loop {
+            let leading = election.lead(|leadership| async move {
+                // Logged within the work, because `drain` waits only for the work.
+                if let Err(error) = schedule(store, leadership).await {
+                    warn!(%error, "resigned");
+                }
+            });
+            match leading.await {
+                Ok(()) => sleep(PAUSE).await,
+                Err(AcquireError::ShutDown) => return Ok(()),
+                Err(error) => return Err(error.into()),
             }
-            self.stop.run_until_cancelled(sleep(PAUSE)).await;
         }
-        Ok(())
     }
 }
 
@@ -160,6 +167,9 @@ async fn schedule(store: &Store, leadership: Leadership) -> Result<()> {
         store.add(term, &job, "100\n100\n")?;
         info!(%term, job, "scheduled");
     }
+    // The term lasts until this function returns, so the last write comes before a standby leads.
+    store.save_checkpoint(term, &format!("{term}-{number}"))?;
+    info!(%term, "saved");
     Ok(())
 }
 
@@ -200,8 +210,16 @@ impl Store {
         fs::rename(self.path(job), self.0.join("done").join(job))
     }
 
-    /// Adds a job, unless a later leader has written. The lock on the file makes the check and the write one step.
     fn add(&self, term: FencingToken, job: &str, steps: &str) -> Result<()> {
+        self.write(term, self.path(job), steps)
+    }
+
+    fn save_checkpoint(&self, term: FencingToken, last_job: &str) -> Result<()> {
+        self.write(term, self.0.join("checkpoint"), last_job)
+    }
+
+    /// Writes a file, unless a later leader has written. The lock on the file `term` makes the check and the write one step.
+    fn write(&self, term: FencingToken, path: PathBuf, text: &str) -> Result<()> {
         let mut options = File::options();
         let mut fence = options
             .read(true)
@@ -218,7 +236,7 @@ impl Store {
         fence.rewind()?;
         fence.write_all(term.to_string().as_bytes())?;
         // No worker may read half a job.
-        fs::write(self.0.join("new"), steps)?;
-        Ok(fs::rename(self.0.join("new"), self.path(job))?)
+        fs::write(self.0.join("new"), text)?;
+        Ok(fs::rename(self.0.join("new"), path)?)
     }
 }

@@ -9,8 +9,6 @@
 
 mod postgres;
 
-use std::error::Error;
-
 use postgres::{SCHEMA, WriteError, begin, record_payment, set_status, status_to_change};
 use quorlock::FencingToken;
 use tokio_postgres::{Client, NoTls};
@@ -19,14 +17,15 @@ const RESOURCE: &str = "invoice:42";
 const INVOICE: i64 = 42;
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let url = std::env::var("DATABASE_URL").map_err(|_| "DATABASE_URL is to name a PostgreSQL database")?;
+async fn main() -> anyhow::Result<()> {
+    let url = std::env::var("DATABASE_URL")
+        .map_err(|_| anyhow::anyhow!("DATABASE_URL is to name a PostgreSQL database"))?;
     let tokens: Vec<FencingToken> = std::env::args()
         .skip(1)
-        .map(|token| token.parse().map_err(|error| format!("{token}: {error}")))
+        .map(|token| token.parse().map_err(|error| anyhow::anyhow!("{token}: {error}")))
         .collect::<Result<_, _>>()?;
     if tokens.is_empty() {
-        return Err("give one or more tokens, such as 33 34 33".into());
+        anyhow::bail!("give one or more tokens, such as 33 34 33");
     }
 
     let (mut client, connection) = tokio_postgres::connect(&url, NoTls).await?;

@@ -1,6 +1,6 @@
 //! Copies the pages' programs and functions into files that the tests include. rustdoc compiles them, but runs none.
 //!
-//! Only addresses and the work are replaced.
+//! Only addresses, the time and the work are replaced.
 
 use std::path::Path;
 use std::{env, fs};
@@ -15,7 +15,11 @@ const ONE_SERVER: Replacement = (r#""redis://localhost""#, "super::url().as_str(
 
 fn main() {
     functions(
-        "docs/library.md",
+        &[
+            "docs/library.md",
+            "docs/reference/cooperating.md",
+            "docs/reference/library-details.md",
+        ],
         "library",
         &[
             (r#"println!("refreshing")"#, "work().await?"),
@@ -25,9 +29,23 @@ fn main() {
             ),
             ("today, async |_| anyhow::Ok(())", "today, async |_| work().await"),
             ("anyhow::Ok(()) /* fill it */", "work().await"),
+            (r#"println!("saving a checkpoint")"#, "work().await?"),
+            ("async { /* report the progress */ }", "endless_task()"),
+            (r#"tokio::process::Command::new("pg_dump")"#, "endless_command()"),
         ],
     );
-    functions("docs/reference/moving.md", "moving", &[]);
+    functions(&["docs/reference/moving.md"], "moving", &[]);
+    functions(
+        &["docs/reference/development.md"],
+        "development",
+        &[
+            ("isolated_client()", "isolated_client(urls: Vec<String>)"),
+            (
+                "RedlockBuilder::from_env()",
+                "Redlock::builder().urls(urls).connect_timeout(common::PATIENCE)",
+            ),
+        ],
+    );
 
     programs(
         "README.md",
@@ -55,6 +73,15 @@ fn main() {
         (
             r#"|lease| println!("charge with token {:?}", lease.fencing_token())"#,
             ASYNC_WORK.1,
+        ),
+        ("async fn report_daily", "pub(crate) async fn report_daily"),
+        (
+            "SystemTime::now()",
+            "crate::daily::now().unwrap_or_else(SystemTime::now)",
+        ),
+        (
+            "() = tokio::time::sleep(Duration::from_secs(1)) => Ok(())",
+            "outcome = crate::daily::report() => outcome",
         ),
     ];
     let blocking = [(PRINTS_TOKEN, "|_| super::blocking_work().unwrap()")];
@@ -88,8 +115,8 @@ fn blocks(page: &str, tag: &str) -> Vec<String> {
         .collect()
 }
 
-fn functions(page: &str, name: &str, replacements: &[Replacement]) {
-    let code = blocks(page, "rust").concat();
+fn functions(pages: &[&str], name: &str, replacements: &[Replacement]) {
+    let code: String = pages.iter().flat_map(|page| blocks(page, "rust")).collect();
     // The blocks share one module, so each import may appear only once.
     let mut lines = Vec::new();
     for line in code.lines() {

@@ -1,11 +1,17 @@
-//! Calls the functions of `docs/library.md`. A function that no test calls is dead code, which `make lint` rejects.
+//! Calls the functions of `docs/library.md` and of its reference pages. A function that no test calls is dead code,
+//! which `make lint` rejects.
 
 include!(concat!(env!("OUT_DIR"), "/library.rs"));
 
-use quorlock::mock::Mock;
-use tokio::time::{Instant, sleep};
+use std::cell::Cell;
+use std::os::fd::OwnedFd;
 
-use crate::mishaps::{assert_survives, work};
+use quorlock::mock::Mock;
+use quorlock::{LockStatus, ReleaseOutcome};
+use tokio::io::AsyncReadExt;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::mishaps::{HAS_FINISHED, MISHAP, Mishap, assert_survives, endless_task, running_tasks, work};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -74,7 +80,7 @@ async fn one_variant_takes_the_errors_of_all_calls() {
 async fn a_stopped_worker_finishes_jobs_that_wait_for_a_permit() {
     let (mock, redlock) = connect().await;
     let (stop, began) = (CancellationToken::new(), Instant::now());
-    let leader = tokio::spawn(lead(redlock.clone(), stop.clone()));
+    let leader = tokio::spawn(lead(redlock.clone()));
     let (queue, jobs) = tokio::sync::mpsc::channel(2);
     queue.send(5).await.unwrap();
     queue.send(6).await.unwrap();
@@ -88,10 +94,10 @@ async fn a_stopped_worker_finishes_jobs_that_wait_for_a_permit() {
     };
     let (outcome, ()) = tokio::join!(worker(redlock, jobs, stop.clone()), signal);
     outcome.unwrap();
-    leader.await.unwrap().unwrap();
     // A second until the permit, and a second of work. The second job did not start, and no limit was waited out.
     assert_eq!(began.elapsed().as_secs(), 2);
     assert!(!mock.is_held("scheduler") && !mock.is_held("job:5"));
+    leader.await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,7 +112,7 @@ async fn the_functions_survive_each_mishap() {
 async fn a_leader_and_a_worker_outlast_a_dead_node_and_a_lost_term() {
     let (mock, redlock) = connect().await;
     let stop = CancellationToken::new();
-    let leader = tokio::spawn(lead(redlock.clone(), stop.clone()));
+    let leader = tokio::spawn(lead(redlock.clone()));
     let (queue, jobs) = tokio::sync::mpsc::channel(1);
     let working = tokio::spawn(worker(redlock.clone(), jobs, stop.clone()));
     queue.send(5).await.unwrap();
@@ -120,4 +126,107 @@ async fn a_leader_and_a_worker_outlast_a_dead_node_and_a_lost_term() {
     stop.cancel();
     working.await.unwrap().unwrap();
     leader.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_saves_its_state_before_a_standby_leads() {
+    let (mock, redlock) = connect().await;
+    let standby = mock.connect().await.unwrap();
+    MISHAP.set(Some(Mishap::ClientDrains));
+    let leader = tokio::spawn(lead(redlock.clone()));
+    sleep(SECOND).await;
+    let take_over = async {
+        let _leadership = standby.election("scheduler").campaign().await.unwrap();
+        assert!(HAS_FINISHED.get());
+    };
+    let (drained, ()) = tokio::join!(redlock.drain(30 * SECOND), take_over);
+    drained.unwrap();
+    leader.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_work_fails_or_panics_leads_again() {
+    for mishap in [Mishap::WorkFails, Mishap::WorkPanics] {
+        let (mock, redlock) = connect().await;
+        MISHAP.set(Some(mishap));
+        let leader = tokio::spawn(lead(redlock.clone()));
+        sleep(3 * SECOND).await;
+        let owner = redlock.inspect("scheduler").await.unwrap().owner().unwrap();
+        redlock.ask_to_stop("scheduler", owner, SECOND).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert_eq!(MISHAP.get(), None, "the work has not ended");
+        assert!(mock.is_held("scheduler"), "{mishap:?}");
+        redlock.drain(SECOND).await.unwrap();
+        leader.await.unwrap().unwrap();
+    }
+}
+
+thread_local! {
+    static COMMAND_OUTPUT: Cell<Option<OwnedFd>> = const { Cell::new(None) };
+}
+
+fn endless_command() -> tokio::process::Command {
+    let mut command = tokio::process::Command::new("sh");
+    command
+        .args(["-c", "echo; exec sleep 600"])
+        .stdout(COMMAND_OUTPUT.take().unwrap());
+    command
+}
+
+#[tokio::test]
+async fn a_lost_lease_ends_the_task_and_the_command_of_its_work() {
+    let (mock, redlock) = connect().await;
+    let (writer, mut output) = tokio::net::unix::pipe::pipe().unwrap();
+    COMMAND_OUTPUT.set(Some(writer.into_blocking_fd().unwrap()));
+    let lose = async {
+        output.read_u8().await.unwrap();
+        common::eventually("the task runs", async || running_tasks() == 1).await;
+        mock.lose("backup");
+    };
+    let (outcome, ()) = tokio::join!(back_up(&redlock), lose);
+    assert!(matches!(
+        outcome.unwrap_err().downcast(),
+        Ok(quorlock::RunError::Lost(_))
+    ));
+    common::eventually("the task has ended", async || running_tasks() == 0).await;
+    // The pipe closes when the command ends.
+    assert_eq!(
+        timeout(common::PATIENCE, output.read(&mut [0]))
+            .await
+            .unwrap()
+            .unwrap(),
+        0
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_process_sees_and_releases_a_lock() {
+    let (mock, redlock) = connect().await;
+    let other = mock.connect().await.unwrap();
+    let handle = begin_import(&redlock).await.unwrap().unwrap();
+    redlock.drain(SECOND).await.unwrap();
+    assert_eq!(import_status(&other).await.unwrap(), LockStatus::Held);
+    end_import(&other, "no handle").await.unwrap_err();
+    assert!(matches!(
+        end_import(&other, &handle).await,
+        Ok(ReleaseOutcome::Released)
+    ));
+    sleep(SECOND).await;
+    assert_eq!(import_status(&other).await.unwrap(), LockStatus::Free);
+    assert_eq!(other.ready_in(), Some(Duration::ZERO));
+    mock.stop_all();
+    assert_eq!(import_status(&other).await.unwrap(), LockStatus::Unknown);
+    assert_eq!(other.ready_in(), None);
+}
+
+/// From 128 bytes, clippy's `result_large_err` rejects each function that returns the error.
+#[test]
+fn errors_are_small_enough_for_clippy() {
+    for size in [
+        size_of::<quorlock::Error>(),
+        size_of::<quorlock::RunError>(),
+        size_of::<AppError>(),
+    ] {
+        assert!(size <= 120, "{size} bytes");
+    }
 }

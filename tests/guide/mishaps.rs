@@ -2,33 +2,54 @@
 
 use std::cell::Cell;
 use std::future::pending;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quorlock::Redlock;
 use quorlock::mock::Mock;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Mishap {
+pub(crate) enum Mishap {
     MinorityDies,
     WorkFails,
+    WorkPanics,
     WorkHangs,
     LeaseIsLost,
     CallerIsCancelled,
+    /// The work needs time after its cancellation token.
+    ClientDrains,
 }
 
 thread_local! {
-    static MISHAP: Cell<Option<Mishap>> = const { Cell::new(None) };
-    static HAS_FINISHED: Cell<bool> = const { Cell::new(false) };
+    pub(crate) static MISHAP: Cell<Option<Mishap>> = const { Cell::new(None) };
+    pub(crate) static HAS_FINISHED: Cell<bool> = const { Cell::new(false) };
+    /// Each task that the work has spawned owns a clone.
+    static TASKS: Arc<()> = Arc::new(());
 }
 
-/// The work of a sample. Without a mishap, it succeeds at once.
+pub(crate) async fn endless_task() {
+    let _running = TASKS.with(Arc::clone);
+    pending().await
+}
+
+pub(crate) fn running_tasks() -> usize {
+    TASKS.with(Arc::strong_count) - 1
+}
+
+/// The work of a sample, which spawns a task. Without a mishap, it succeeds at once.
 pub(crate) async fn work() -> anyhow::Result<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(endless_task());
     match MISHAP.take() {
         None => {}
         Some(Mishap::WorkFails) => anyhow::bail!("declined"),
+        Some(Mishap::WorkPanics) => panic!("a bad record"),
         Some(Mishap::WorkHangs) => pending().await,
         Some(_) => sleep(20 * SECOND).await,
     }
@@ -39,7 +60,15 @@ pub(crate) async fn work() -> anyhow::Result<()> {
 /// Runs `sample` through each mishap. It must do `work` under the lock `resource`, and return whether it has succeeded.
 pub(crate) async fn assert_survives(resource: &str, sample: impl AsyncFn(&Redlock) -> bool) {
     use Mishap::*;
-    for mishap in [MinorityDies, WorkFails, WorkHangs, LeaseIsLost, CallerIsCancelled] {
+    for mishap in [
+        MinorityDies,
+        WorkFails,
+        WorkPanics,
+        WorkHangs,
+        LeaseIsLost,
+        CallerIsCancelled,
+        ClientDrains,
+    ] {
         let mock = Mock::new();
         let redlock = mock.connect().await.unwrap();
         MISHAP.set(Some(mishap));
@@ -54,13 +83,23 @@ pub(crate) async fn assert_survives(resource: &str, sample: impl AsyncFn(&Redloc
             match mishap {
                 MinorityDies => mock.nodes()[0].stop(),
                 LeaseIsLost => mock.lose(resource),
+                ClientDrains => {
+                    redlock.drain(5 * SECOND).await.unwrap_err();
+                    assert!(mock.is_held(resource) && running_tasks() == 1, "{resource}");
+                }
                 _ => {}
             }
         };
-        let (outcome, ()) = tokio::join!(timeout(patience, Box::pin(sample(&redlock))), strike);
+        let call = async {
+            let outcome = AssertUnwindSafe(Box::pin(sample(&redlock))).catch_unwind().await;
+            assert!(outcome.is_ok() || mishap == WorkPanics, "{resource}, {mishap:?}");
+            outcome.unwrap_or(false)
+        };
+        let (outcome, ()) = tokio::join!(timeout(patience, call), strike);
         match mishap {
             MinorityDies => assert_eq!(outcome, Ok(true), "{resource}"),
-            WorkFails | LeaseIsLost => assert_eq!(outcome, Ok(false), "{resource}, {mishap:?}"),
+            ClientDrains => assert!(HAS_FINISHED.get(), "{resource}"),
+            WorkFails | WorkPanics | LeaseIsLost => assert_eq!(outcome, Ok(false), "{resource}, {mishap:?}"),
             WorkHangs | CallerIsCancelled => assert_ne!(outcome, Ok(true), "{resource}, {mishap:?}"),
         }
         if !HAS_FINISHED.get() {
@@ -73,5 +112,7 @@ pub(crate) async fn assert_survives(resource: &str, sample: impl AsyncFn(&Redloc
         }
         redlock.drain(5 * SECOND).await.unwrap();
         assert!(!mock.is_held(resource), "{resource}, {mishap:?}");
+        sleep(SECOND).await;
+        assert_eq!(running_tasks(), 0, "{resource}, {mishap:?}");
     }
 }

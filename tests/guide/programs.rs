@@ -214,6 +214,10 @@ fn a_lost_lease_fails_its_program() {
             }
             let error = program.end().await.unwrap_err();
             assert!(error.to_lowercase().contains("lost"), "{error}");
+            assert!(
+                !error.contains("Lost {"),
+                "a structure instead of a message: {error}"
+            );
         },
     );
 }
@@ -248,5 +252,27 @@ fn the_service_finishes_the_work_of_a_client_that_hangs_up() {
         service.said("the work has finished").await;
         service.terminate();
         service.end().await.unwrap();
+    });
+}
+
+#[test]
+fn a_panic_in_the_work_fails_its_program() {
+    for_each(
+        &[[README, RUSTDOC, BLOCKING], ON_ONE_SERVER].concat(),
+        async |mut program| {
+            program.let_work("panic").await;
+            assert!(program.end().await.unwrap_err().contains("the work has panicked"));
+        },
+    );
+}
+
+#[test]
+fn the_service_outlives_a_panic_and_frees_the_lock() {
+    for_each(&[SERVICE], async |mut service| {
+        service.let_work("panic").await;
+        assert!(service.reply().await.starts_with("HTTP/1.1 503"));
+        service.terminate();
+        service.end().await.unwrap();
+        assert!(service.keys(service.testbed.nodes()).await <= 2);
     });
 }

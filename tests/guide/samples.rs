@@ -1,8 +1,4 @@
 //! The manual's complete programs, and what `build.rs` puts in the place of their addresses and their work.
-#![allow(
-    clippy::result_large_err,
-    reason = "the samples stand as on their pages, and `main` returns once"
-)]
 
 use std::{env, io, thread};
 
@@ -11,7 +7,7 @@ use tokio::sync::oneshot;
 
 macro_rules! programs {
     ($($name:ident),*) => {
-        $(mod $name {
+        $(pub(crate) mod $name {
             include!(concat!(env!("OUT_DIR"), "/", stringify!($name), ".rs"));
 
             pub(super) fn run() {
@@ -49,20 +45,34 @@ async fn listen() -> io::Result<TcpListener> {
     Ok(listener)
 }
 
-/// Lasts until a line of input says how it ends.
-fn blocking_work() -> io::Result<()> {
+/// Lasts until a line of input says how the work ends.
+fn read_ending() -> String {
     println!("the work has begun");
-    match io::stdin().lines().next().transpose()?.as_deref() {
-        Some("finish") => Ok(()),
+    io::stdin()
+        .lines()
+        .next()
+        .transpose()
+        .unwrap()
+        .unwrap_or_default()
+}
+
+fn end_work(ending: &str) -> io::Result<()> {
+    match ending {
+        "finish" => Ok(()),
+        "panic" => panic!("the work has panicked"),
         _ => Err(io::Error::other("the work has failed")),
     }
 }
 
+fn blocking_work() -> io::Result<()> {
+    end_work(&read_ending())
+}
+
 async fn work() -> io::Result<()> {
     // Not `spawn_blocking`, which would keep a program from ending after its work was dropped.
-    let (ended, outcome) = oneshot::channel();
-    thread::spawn(|| ended.send(blocking_work()));
-    outcome.await.unwrap()?;
+    let (ended, ending) = oneshot::channel();
+    thread::spawn(|| ended.send(read_ending()));
+    end_work(&ending.await.unwrap())?;
     println!("the work has finished");
     Ok(())
 }

@@ -160,6 +160,8 @@ impl Fleet {
             } else if event.is("leading") {
                 assert!(event.number("term") > term, "{line}");
                 term = event.number("term");
+            } else if event.is("saved") {
+                assert_eq!(event.number("term"), term, "saved after a standby led: {line}");
             } else if event.is("scheduled") {
                 assert_eq!(event.number("term"), term, "two leaders: {line}");
                 assert!(jobs.insert(event.get("job").to_owned()), "{line}");
@@ -243,6 +245,11 @@ async fn stopped_workers_never_overlap_and_do_each_job_once() {
         let next = fleet.next(fleet.log().len(), "scheduled", |_| true).await;
         longest_wait = longest_wait.max(began.elapsed());
         assert!(!kind.ends_with("leader") || next.number("term") > leader.number("term"));
+        if kind.ends_with("leader") {
+            fleet
+                .next(from, "saved", |event| event.get("term") == leader.get("term"))
+                .await;
+        }
     }
 
     let open = fleet.jobs("todo");

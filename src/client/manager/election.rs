@@ -31,13 +31,19 @@ const YIELD_DELAY: Duration = Duration::from_secs(2);
 /// ```no_run
 /// # use std::sync::Arc;
 /// # async fn schedule(_: &[String], _: quorlock::FencingToken) {}
-/// # fn example(redlock: quorlock::Redlock, jobs: Arc<[String]>) {
-/// // Runs in one process at a time. Cancelled when the term ends, and started again in this process's next term.
-/// tokio::spawn(redlock.election("scheduler").lead_until(tokio::signal::ctrl_c(), move |leadership| {
+/// # async fn save(_: quorlock::FencingToken) {}
+/// # async fn example(redlock: quorlock::Redlock, jobs: Arc<[String]>) -> anyhow::Result<()> {
+/// // Runs in one process at a time. Dropped if the term is lost, and started again in this process's next term.
+/// tokio::spawn(redlock.election("scheduler").lead(move |leadership| {
 ///     let jobs = jobs.clone(); // for this term
-///     async move { schedule(&jobs, leadership.term()).await }
+///     async move {
+///         leadership.cancellation_token().run_until_cancelled(schedule(&jobs, leadership.term())).await;
+///         save(leadership.term()).await;
+///     }
 /// }));
-/// # }
+/// tokio::signal::ctrl_c().await?;
+/// redlock.drain(std::time::Duration::from_secs(5)).await?; // fires the token, and waits for the work
+/// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens before campaign, lead or observe"]
@@ -142,13 +148,16 @@ impl Election {
     /// *before* the deadline, and campaigns again. When `work` completes, resigns and returns its output. Completed work is not
     /// repeated, even if the resignation finds the lock [taken over](crate::LeaseHandle::taken_over): keep a handle to find that out.
     ///
+    /// **Dropping `work` does not stop what `work` has started.** A task from `tokio::spawn`, a thread or a child process runs on beside
+    /// the next leader. Use [`JoinSet` and `kill_on_drop`](crate::docs::library#tasks-and-commands).
+    ///
     /// If an operator's `break` fires the term's [`cancellation_token`](crate::LeaseHandle::cancellation_token), the work counts as
     /// unfinished when it returns. The candidate then resigns, and campaigns again after two seconds. That does not apply to work that
     /// awaits [`asked_to_stop`](crate::LeaseHandle::asked_to_stop).
     ///
     /// The term continues if `work` drops its [`Leadership`]. If `work` resigns, it is not cancelled, and should
-    /// return. [`Redlock::shutdown`] ends a campaign, but not a running term: use [`lead_until`](Self::lead_until) to
-    /// stop a leader.
+    /// return. [`Redlock::shutdown`] ends a campaign, but not a running term. To stop a leader, call [`Redlock::drain`]: it fires the
+    /// term's cancellation token, and the term lasts until `work` has returned.
     ///
     /// # Errors
     /// As [`campaign`](Self::campaign).
@@ -228,8 +237,10 @@ impl Election {
         context.closed.run_until_cancelled(delay).await;
     }
 
-    /// Does the same as [`lead`](Self::lead) until `stop` completes. Then cancels `work`, resigns in the background, and returns
+    /// Does the same as [`lead`](Self::lead) until `stop` completes. Then drops `work`, resigns in the background, and returns
     /// `None`. [`Redlock::shutdown`] waits for the resignation.
+    ///
+    /// `work` gets no time to act on its cancellation token. If `work` must save its state, use `lead` with [`Redlock::drain`].
     ///
     /// # Errors
     /// As [`campaign`](Self::campaign).
