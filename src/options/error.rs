@@ -113,7 +113,7 @@ pub enum ConfigError {
     #[error(
         "{relying} relies on the TTL of {ttl:?}, which was shortened to {window:?}, because no TTL may exceed the \
          guard window (how long a restarted node waits before it grants locks): {}set a window of {ttl:?} for all \
-         clients of these nodes (quorlock window). {}",
+         clients of these nodes (quorlock window) for this key prefix. {}",
         if *relying == LONG_MIN_HOLD { COOL_DOWN_ADVICE } else { "" },
         cost_of_window(*ttl)
     )]

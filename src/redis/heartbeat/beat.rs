@@ -352,7 +352,8 @@ impl Heartbeat {
             tracing::warn!(
                 target: LOG_TARGET,
                 "the nodes store different guard windows (the longest allowed TTL), from {shortest:?} to {longest:?}. That is normal \
-                 while the window is being changed. If it lasts, run `quorlock window` again with the value that you want"
+                 while the window is being changed. If it lasts, run `quorlock window` again for this key prefix, with the \
+                 value that you want"
             );
         } else if self.rules.is_window_set && own != longest {
             tracing::warn!(

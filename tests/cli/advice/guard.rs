@@ -161,7 +161,11 @@ async fn long_ttl_is_announced_until_a_window_is_stored() {
         let said = ends(urls, line, 0).await;
         assert!(said.contains("all clients may get no locks for 5m"), "{said}");
     }
-    assert!(ends(urls, run, 0).await.contains("`quorlock window 5m`"));
+    assert!(
+        ends(urls, run, 0)
+            .await
+            .contains("`quorlock window 5m` for this key prefix")
+    );
     ends(urls, "window 5m", 0).await;
     assert_eq!(ends(urls, run, 0).await, "");
     lease.extend().await.unwrap();

@@ -50,9 +50,10 @@ pub(crate) async fn init(arguments: Init, report: &Report) -> Result<u8, Failure
 async fn is_confirmed(redlock: &Redlock, report: &Report) -> Result<bool, Failure> {
     with_progress(redlock, report, redlock.check_new()).await?;
     if !question::is_possible() {
-        return Err(Failure::usage(
+        return Err(Failure::usage(naming_prefix(
             "cannot ask for confirmation without a terminal: give --yes if no lock was ever taken on these nodes",
-        ));
+            redlock,
+        )));
     }
     let prefix = redlock.prefix_of_keys();
     let text = format!(

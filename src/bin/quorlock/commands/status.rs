@@ -25,7 +25,7 @@ pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Fai
     {
         let window = humantime::format_duration(window);
         tracing::warn!(
-            "the set's guard window is {window}: this --ttl is longer, so commands that use it cannot acquire locks. Shorten --ttl, or store a longer window with `quorlock window`"
+            "the set's guard window is {window}: this --ttl is longer, so commands that use it cannot acquire locks. Shorten --ttl, or store a longer window with `quorlock window` for this key prefix"
         );
     }
     let lines = lines(&redlock).await;

@@ -106,8 +106,8 @@ pub(crate) fn check_window(stored: Option<Duration>, times: &LockTimes, is_guard
         None if is_guarded && times.ttl > LIBRARY_DEFAULT_GUARD_WINDOW => format!(
             "--ttl {ttl} is rarely needed: the default TTL is renewed for as long as the command runs, or by `extend`. \
              After the nodes restart, all clients may get no locks for {ttl}; and a client with the usual guard window of {} may \
-             use an emptied node while this lock is held. If you need this TTL, run `quorlock window {}` once the nodes have been \
-             up for that long: until then, it stops all locks",
+             use an emptied node while this lock is held. If you need this TTL, run `quorlock window {}` for this key prefix \
+             once the nodes have been up for that long: until then, it stops all locks",
             format_duration(LIBRARY_DEFAULT_GUARD_WINDOW),
             ttl.to_string().replace(' ', "")
         ),

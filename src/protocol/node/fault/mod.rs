@@ -94,7 +94,7 @@ pub enum Fault {
     /// The TTL is longer than the [guard window](crate::docs::glossary) that the nodes store. A restarted node waits only about
     /// that long, so it could grant the lock again while it is still held. The vote does not count.
     #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no TTL may be \
-         longer: use a shorter TTL, or raise the window with `quorlock window`", seconds(*window))]
+         longer: use a shorter TTL, or raise the window with `quorlock window` for this key prefix", seconds(*window))]
     BeyondWindow {
         /// The longest allowed TTL.
         window: Duration,
@@ -549,7 +549,7 @@ pub fn guard_advice<'a>(faults: impl IntoIterator<Item = &'a Fault>, was_used: b
 /// client's TTL, which may have been set by mistake.
 fn long_wait_advice(remaining: Duration) -> &'static str {
     if remaining > Duration::from_secs(300) {
-        " (if that client's long TTL was a mistake, and no lock is held for that long, run `quorlock window --force 30s`)"
+        " (if that client's long TTL was a mistake, and no lock is held for that long, run `quorlock window --force 30s` for this key prefix)"
     } else {
         ""
     }

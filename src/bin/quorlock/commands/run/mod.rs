@@ -42,8 +42,8 @@ pub(crate) async fn run(arguments: Run, late_files: &LateFiles, report: &Report)
     if min_hold > ttl {
         return Err(Failure::usage(format!(
             "--min-hold {min} is longer than --ttl {}, so a crash would end the lock earlier: use --ttl {min}. If the \
-             nodes store a shorter guard window, first run `quorlock window {min}`. For a cool-down, --once-for with \
-             --remember needs neither",
+             nodes store a shorter guard window, first run `quorlock window {min}` for this key prefix. For a cool-down, \
+             --once-for with --remember needs neither",
             humantime::format_duration(ttl),
             // Without spaces, so that a shell takes it as one word.
             min = humantime::format_duration(min_hold).to_string().replace(' ', ""),
