@@ -161,6 +161,17 @@ async fn a_leader_whose_work_fails_or_panics_leads_again() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_dropped_resigns() {
+    let (mock, redlock) = connect().await;
+    let leader = tokio::spawn(lead(redlock.clone()));
+    sleep(SECOND).await;
+    assert!(mock.is_held("scheduler"));
+    leader.abort();
+    sleep(SECOND).await;
+    assert!(!mock.is_held("scheduler"));
+}
+
 thread_local! {
     static COMMAND_OUTPUT: Cell<Option<OwnedFd>> = const { Cell::new(None) };
 }

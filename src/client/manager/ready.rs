@@ -86,7 +86,7 @@ impl ClientHealth {
 /// # Waiting until the nodes grant locks
 impl Redlock {
     /// Returns the time until a quorum of nodes grants locks: zero if one does now, `None` if waiting alone will not help. Sends no
-    /// request.
+    /// request, so it notices a hung node only after some seconds. It does not notice a node that is out of memory, or this client's drain.
     ///
     /// Here and in [`ready`](Self::ready), each of the [`partitions`](Self::partitions) needs a quorum.
     pub fn ready_in(&self) -> Option<Duration> {
