@@ -3,10 +3,10 @@
 use std::fmt;
 
 use crate::change::ChangeError;
-use crate::client::manager::init::InitError;
-use crate::client::manager::ready::NotReady;
-use crate::client::manager::shutdown::NotDrained;
-use crate::client::manager::window::WindowError;
+use crate::client::init::InitError;
+use crate::client::ready::NotReady;
+use crate::client::shutdown::NotDrained;
+use crate::client::window::WindowError;
 use crate::error::{
     AcquireError, AttachError, ConnectError, ExtendError, Lost, PeriodError, RunError, WaitError,
 };

@@ -60,10 +60,10 @@ pub use testing::simulation;
 pub use testing::testbed;
 
 pub use any_error::{Error, Result};
-pub use client::manager::builder::RedlockBuilder;
-pub use client::manager::election::Election;
-pub use client::manager::scope::Scope;
-pub use client::manager::{LockRequest, Redlock};
+pub use client::builder::RedlockBuilder;
+pub use client::election::Election;
+pub use client::scope::Scope;
+pub use client::{LockRequest, Redlock};
 pub use error::{AcquireError, ConnectError, Lost, ReleaseOutcome, RunError};
 /// The client library, for [`NodeConfig::from_fred`].
 pub use fred;
@@ -80,7 +80,7 @@ pub use {connecting::*, errors::*, holding::*, inspecting::*, limits::*, schedul
 /// For the tool.
 #[doc(hidden)]
 pub use {
-    client::manager::builder::{typed, url_list::split_urls},
+    client::builder::{typed, url_list::split_urls},
     node::scan::ScanProgress,
     node::votes::causes,
     protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip},
@@ -100,10 +100,10 @@ pub mod connecting {
 
 /// The errors of less common calls, and the nodes' votes in an error.
 pub mod errors {
-    pub use crate::client::manager::init::InitError;
-    pub use crate::client::manager::ready::NotReady;
-    pub use crate::client::manager::shutdown::NotDrained;
-    pub use crate::client::manager::window::WindowError;
+    pub use crate::client::init::InitError;
+    pub use crate::client::ready::NotReady;
+    pub use crate::client::shutdown::NotDrained;
+    pub use crate::client::window::WindowError;
     pub use crate::error::{AttachError, ExtendError, LossReason, WaitError};
     pub use crate::node::votes::{NodeVote, Votes};
     pub use crate::options::ConfigError;
@@ -115,7 +115,7 @@ pub mod errors {
 
 /// Tuning a request, holding several locks, and passing a lease to another process.
 pub mod holding {
-    pub use crate::client::manager::{One, Several};
+    pub use crate::client::{One, Several};
     pub use crate::lock::lease::multi::MultiLeaseHandle;
     pub use crate::lock::lease::{DetachedLease, NotAHandle};
     pub use crate::options::{Backoff, Drift};
@@ -125,7 +125,7 @@ pub mod holding {
 ///
 /// Start at [`Redlock::inspect`], [`Redlock::locks`] or [`Redlock::nodes`].
 pub mod inspecting {
-    pub use crate::client::manager::NodeStatus;
+    pub use crate::client::NodeStatus;
     pub use crate::lock::inspect::{
         ElectionState, Inspection, Leader, Leak, LockStatus, Locks, NodeInspection, NodeMarks, Sharer,
         WaitOutcome, Waiter,

@@ -44,6 +44,16 @@ const ASIDE: [&str; 1] = ["docs"];
 /// These gather the public names and errors of all others, and nothing imports them.
 const ROOTS: [&str; 2] = ["lib", "any_error"];
 
+const CLIENT: Rows = &[
+    &["blocking"],
+    &[
+        "builder", "election", "init", "locking", "scope", "shutdown", "window",
+    ],
+    &["operate", "ready", "request"],
+    &["inner"],
+    &["partitions"],
+];
+
 const LOCK: Rows = &[
     &["acquire"],
     &["lease", "waiting"],
@@ -318,7 +328,7 @@ fn imports_point_down_and_never_in_a_circle() {
     assert_points_down(&library, LIBRARY, 200);
     assert_points_down(&inside(&library, "lock"), LOCK, 60);
     assert_points_down(&inside(&library, "request"), REQUEST, 60);
-    assert_points_down(&inside(&library, "client"), &[&["blocking"], &["manager"]], 20);
+    assert_points_down(&inside(&library, "client"), CLIENT, 20);
     let redis = inside(&library, "redis");
     assert_points_down(&redis, REDIS, 80);
     assert_points_down(&inside(&redis, "connection"), CONNECTION, 10);

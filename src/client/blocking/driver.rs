@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::task::coop::poll_proceed;
 
-use crate::client::manager::Redlock;
-use crate::client::manager::builder::RedlockBuilder;
+use crate::client::Redlock;
+use crate::client::builder::RedlockBuilder;
 use crate::error::ConnectError;
 use crate::options::ConfigError;
 use crate::request::cleanup::can_enter_runtime;

@@ -35,11 +35,11 @@ mod request;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::manager::Several;
-use crate::client::manager::builder::RedlockBuilder;
-use crate::client::manager::builder::url_list::split_urls;
-use crate::client::manager::ready::NotReady;
-use crate::client::manager::shutdown::NotDrained;
+use crate::client::Several;
+use crate::client::builder::RedlockBuilder;
+use crate::client::builder::url_list::split_urls;
+use crate::client::ready::NotReady;
+use crate::client::shutdown::NotDrained;
 use crate::error::ConnectError;
 use crate::options::ConfigError;
 use driver::{Driver, wait};

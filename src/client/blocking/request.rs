@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::driver::{Driver, wait};
 use super::lease::{Lease, MultiLease};
-use crate::client::manager::{One, Several};
+use crate::client::{One, Several};
 use crate::error::{AcquireError, RunError, WaitError};
 use crate::lock::inspect::WaitOutcome;
 use crate::lock::lease::LeaseHandle;

@@ -38,8 +38,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::client::manager::Redlock;
-use crate::client::manager::builder::{InMemory, RedlockBuilder};
+use crate::client::Redlock;
+use crate::client::builder::{InMemory, RedlockBuilder};
 use crate::compat::exchange;
 use crate::compat::node::Node;
 use crate::error::ConnectError;

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{LockRequest, One};
-use crate::client::manager::partitions::Partition;
+use crate::client::partitions::Partition;
 use crate::error::{AcquireError, LossReason, Lost, RunError, WaitError};
 use crate::lock::acquire::AcquireCall;
 use crate::lock::acquire::reentry::ScopeLeases;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::runtime::Builder;
 
 use super::RedlockBuilder;
-use crate::client::manager::inner::KeepLeases;
+use crate::client::inner::KeepLeases;
 use crate::lock::lease::predecessor::{Predecessor, predecessors};
 use crate::options::LockOptions;
 use crate::protocol::timeouts::FIRST_HEARTBEAT_DELAY;
