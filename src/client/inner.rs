@@ -110,9 +110,7 @@ impl Inner {
     /// Returns the innermost scope of this client that the current future has entered, if any.
     pub(super) fn installed_scope(self: &Arc<Self>) -> Option<ScopeLeases> {
         let innermost = INSTALLED.try_with(|installed| {
-            let (_, scope) = installed
-                .iter()
-                .rfind(|(manager, _)| Arc::ptr_eq(manager, self))?;
+            let (_, scope) = installed.iter().rfind(|(client, _)| Arc::ptr_eq(client, self))?;
             Some(scope.clone())
         });
         innermost.ok()?

@@ -118,7 +118,7 @@ impl Default for LockOptions {
 impl LockOptions {
     /// Returns these options as a client's defaults. A default TTL above the guard window widens the window for all requests,
     /// because the client's other locks may live that long.
-    pub(crate) fn into_manager_defaults(self) -> LockOptions {
+    pub(crate) fn into_client_defaults(self) -> LockOptions {
         LockOptions {
             longest_ttl: self.own_window().max(self.ttl()),
             ..self
@@ -286,7 +286,7 @@ mod tests {
     fn settings(change: impl FnOnce(&mut LockOptions)) -> Result<LockSettings, ConfigError> {
         let mut options = LockOptions::default();
         change(&mut options);
-        options.into_manager_defaults().settings()
+        options.into_client_defaults().settings()
     }
 
     #[test]
@@ -328,35 +328,35 @@ mod tests {
     #[test]
     fn guard_window_limits_ttl() {
         let (second, minute) = (Duration::from_secs(1), Duration::from_secs(60));
-        let with = |manager: LockOptions, ttl| {
+        let with = |client: LockOptions, ttl| {
             LockOptions {
                 ttl: Some(ttl),
-                ..manager
+                ..client
             }
             .settings()
         };
-        let manager = LockOptions::default().into_manager_defaults();
-        assert!(with(manager.clone(), DEFAULT_GUARD_WINDOW).is_ok());
+        let client = LockOptions::default().into_client_defaults();
+        assert!(with(client.clone(), DEFAULT_GUARD_WINDOW).is_ok());
         let refused = ConfigError::TtlBeyondGuard {
             ttl: minute,
             window: DEFAULT_GUARD_WINDOW,
         };
-        assert_eq!(with(manager, minute).unwrap_err(), refused);
+        assert_eq!(with(client, minute).unwrap_err(), refused);
         let options = LockOptions {
             ttl: Some(minute),
             ..LockOptions::default()
         };
-        let manager = options.into_manager_defaults();
+        let client = options.into_client_defaults();
         for ttl in [minute, second] {
-            assert_eq!(with(manager.clone(), ttl).unwrap().guard, Some(minute));
+            assert_eq!(with(client.clone(), ttl).unwrap().guard, Some(minute));
         }
         let options = LockOptions {
             guard_window: Some(second),
             ..LockOptions::default()
         };
-        let settings = options.into_manager_defaults().settings().unwrap();
+        let settings = options.into_client_defaults().settings().unwrap();
         assert_eq!((settings.ttl, settings.guard), (second, Some(second)));
-        assert!(with(manager, minute + second).is_err());
+        assert!(with(client, minute + second).is_err());
     }
 
     #[test]

@@ -207,7 +207,7 @@ impl RedlockBuilder {
         );
         let redlock = Redlock::from_parts(
             self.prefix,
-            self.defaults.into_manager_defaults(),
+            self.defaults.into_client_defaults(),
             first,
             partitions,
         );
@@ -228,7 +228,7 @@ impl RedlockBuilder {
         if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
             return Err(ConfigError::ConnectTimeout { timeout });
         }
-        let defaults = self.defaults.clone().into_manager_defaults();
+        let defaults = self.defaults.clone().into_client_defaults();
         defaults.settings()?;
         options::check_prefix(&self.prefix)?;
         let client = self.client()?;
@@ -352,7 +352,7 @@ impl RedlockBuilder {
         connector: Arc<dyn request::Connector>,
         runtime: Runtime,
     ) -> Proposer {
-        let defaults = self.defaults.into_manager_defaults();
+        let defaults = self.defaults.into_client_defaults();
         let times = Times {
             window: defaults.longest_ttl + heartbeat_period(defaults.own_window()),
             is_window_set: defaults.guard_window.is_some(),
@@ -406,7 +406,7 @@ impl RedlockBuilder {
         clock: Clock,
     ) -> Result<Redlock, ConnectError> {
         let runtime = self.runtime(Runtime::current)?;
-        let defaults = self.defaults.into_manager_defaults();
+        let defaults = self.defaults.into_client_defaults();
         defaults.settings()?;
         options::check_prefix(&self.prefix)?;
         check_count(nodes.len())?;
