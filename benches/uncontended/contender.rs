@@ -9,7 +9,7 @@ use rslock::{Lock, LockManager};
 use crate::Outcome;
 use crate::common::release;
 
-/// The TTL of all contenders: nothing expires, and quorlock's node budget (a tenth) is short enough to be visible.
+/// The TTL of all contenders: nothing expires, and quorlock's request timeout (a tenth) is short enough to be visible.
 pub(crate) const TTL: Duration = Duration::from_secs(10);
 
 pub(crate) type Failure = String;

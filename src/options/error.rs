@@ -147,7 +147,7 @@ pub enum ConfigError {
         /// The drift over that TTL.
         drift: Duration,
     },
-    /// The [`node_budget`](crate::LockRequest::node_budget) is out of bounds.
+    /// The [request timeout](crate::LockRequest::node_budget) is out of bounds.
     #[error(
         "a node budget of {budget:?} is out of bounds: this timeout for each request to a node must be more than \
          zero, and less than the TTL of {ttl:?}"

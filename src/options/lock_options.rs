@@ -48,7 +48,7 @@ pub(crate) struct LockOptions {
     /// `learned_ttl`.
     pub(crate) uses_history: bool,
     /// The timeout of each request to a node. `None` means a tenth of the TTL.
-    pub(crate) node_budget: Option<Duration>,
+    pub(crate) request_timeout: Option<Duration>,
     pub(crate) drift: Drift,
     pub(crate) wait: Wait,
     pub(crate) head_start: Duration,
@@ -89,7 +89,7 @@ impl Default for LockOptions {
             expected_hold: None,
             learned_ttl: None,
             uses_history: false,
-            node_budget: None,
+            request_timeout: None,
             drift: Drift::default(),
             wait: Wait::Within(Duration::from_secs(10)),
             head_start: Duration::ZERO,
@@ -151,7 +151,7 @@ impl LockOptions {
             let least = self
                 .min_hold
                 .max(self.grace_period.saturating_mul(2))
-                .max(self.node_budget.unwrap_or_default().saturating_mul(2));
+                .max(self.request_timeout.unwrap_or_default().saturating_mul(2));
             let retained = self.retention.unwrap_or(Duration::MAX) / RETENTION_IN_TTLS;
             return advised
                 .max(whole_seconds(least))
@@ -201,10 +201,10 @@ impl LockOptions {
             ttl,
             drift: self.drift.over(ttl),
         })?;
-        let node_budget = self.node_budget.unwrap_or(ttl / 10);
-        if node_budget.is_zero() || node_budget >= ttl {
+        let request_timeout = self.request_timeout.unwrap_or(ttl / 10);
+        if request_timeout.is_zero() || request_timeout >= ttl {
             return Err(ConfigError::NodeBudget {
-                budget: node_budget,
+                budget: request_timeout,
                 ttl,
             });
         }
@@ -223,7 +223,7 @@ impl LockOptions {
             ttl,
             requested_ttl,
             validity,
-            node_budget,
+            request_timeout,
             watchdog: self.watchdog,
             max_hold: self.max_hold,
             min_hold: self.min_hold,
@@ -293,7 +293,7 @@ mod tests {
     fn default_settings() {
         let settings = settings(|_| ()).unwrap();
         assert_eq!(settings.ttl, Duration::from_secs(30));
-        assert_eq!(settings.node_budget, Duration::from_secs(3));
+        assert_eq!(settings.request_timeout, Duration::from_secs(3));
         assert_eq!(settings.validity, Duration::from_millis(30_000 - 300 - 2));
         assert!(settings.watchdog && settings.fencing);
     }
@@ -362,7 +362,7 @@ mod tests {
     #[test]
     fn timeout_and_hold_bounds() {
         for budget in [Duration::ZERO, Duration::from_secs(30), Duration::MAX] {
-            let error = settings(|o| o.node_budget = Some(budget)).unwrap_err();
+            let error = settings(|o| o.request_timeout = Some(budget)).unwrap_err();
             let ttl = Duration::from_secs(30);
             assert_eq!(error, ConfigError::NodeBudget { budget, ttl });
             assert!(error.to_string().contains(&format!("{budget:?}")), "{error}");

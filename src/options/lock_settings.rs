@@ -18,7 +18,7 @@ pub(crate) struct LockSettings {
     /// acquired or renewed it (A5).
     pub(crate) validity: Duration,
     /// The timeout of each request to a node (A3).
-    pub(crate) node_budget: Duration,
+    pub(crate) request_timeout: Duration,
     pub(crate) watchdog: bool,
     pub(crate) max_hold: Option<Duration>,
     /// How long the lock stays held after the start of the successful attempt, even if it is released earlier (L4).

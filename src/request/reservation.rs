@@ -40,7 +40,7 @@ impl Reservation {
         let settings = LockSettings {
             kind: Kind::Reservation,
             ttl: TTL,
-            node_budget: REQUEST_TIMEOUT,
+            request_timeout: REQUEST_TIMEOUT,
             ..*writer
         };
         let requester = Requester::new(context, cleanup, key, context.owner(), &settings, Instant::now());

@@ -200,9 +200,9 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets the default [`node_budget`](crate::LockRequest::node_budget), instead of a tenth of the TTL.
+    /// Sets the default [request timeout](crate::LockRequest::node_budget), instead of a tenth of the TTL.
     pub fn node_budget(mut self, budget: Duration) -> Self {
-        self.defaults.node_budget = Some(budget);
+        self.defaults.request_timeout = Some(budget);
         self
     }
 

@@ -87,11 +87,11 @@ impl Drop for AtRuntimeEnd {
 }
 
 async fn take_over(builder: RedlockBuilder, context: &Context, leases: Vec<Predecessor>) {
-    // The default budget may be too long for a lease with its own TTL.
-    let Some(budget) = leases.iter().map(Predecessor::node_budget).min() else {
+    // The default request timeout may be too long for a lease with its own TTL.
+    let Some(request_timeout) = leases.iter().map(Predecessor::request_timeout).min() else {
         return;
     };
-    let Ok(client) = builder.node_budget(budget).watchdog(true).connect_lazy() else {
+    let Ok(client) = builder.node_budget(request_timeout).watchdog(true).connect_lazy() else {
         return;
     };
     // The configured nodes may have left the set. Only a cluster has further partitions, and its set never changes.

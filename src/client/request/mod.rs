@@ -128,7 +128,12 @@ impl<R> LockRequest<R> {
         let key = options::key(&self.redlock.prefix, resource)?;
         let fails_over = partition.context.set.fails_over;
         let connect_timeout = partition.context.connect_timeout;
-        let deadline = Deadline::new(started, self.options.wait, settings.node_budget, connect_timeout);
+        let deadline = Deadline::new(
+            started,
+            self.options.wait,
+            settings.request_timeout,
+            connect_timeout,
+        );
         Ok(AcquireCall {
             context: partition.context.clone(),
             partition: partition.number,

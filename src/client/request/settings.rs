@@ -28,7 +28,7 @@ impl<R> LockRequest<R> {
     ///
     /// That attempt normally takes one round trip. Split votes get two seconds and eight round trips to resolve. A node that is slow or
     /// connecting is awaited only if the answer depends on it, and never once it is known to be down. Each of these waits lasts
-    /// one [`node_budget`](Self::node_budget) at most. A multi-lock's last attempt takes a round trip for each partition of a cluster.
+    /// one [request timeout](Self::node_budget) at most. A multi-lock's last attempt takes a round trip for each partition of a cluster.
     ///
     /// In the first two seconds of a [burst](crate::docs::guarantees#under-overload), a call may wait for admission beyond its limit.
     pub fn within(mut self, limit: Duration) -> Self {
@@ -138,12 +138,12 @@ impl<R> LockRequest<R> {
         self
     }
 
-    /// Sets the node budget: the timeout of each request to a node. Default a tenth of the TTL.
+    /// Sets the *request timeout*: how long each node may take to answer a request. Default: a tenth of the TTL.
     ///
     /// While nodes are [joining](crate::change), an attempt makes two round trips, each with this timeout. A wait may
     /// then overrun its limit by up to three such timeouts.
     pub fn node_budget(mut self, budget: Duration) -> Self {
-        self.options.node_budget = Some(budget);
+        self.options.request_timeout = Some(budget);
         self
     }
 

@@ -56,7 +56,7 @@ impl AcquireCall {
             requests,
             started,
             until: self.retry.deadline.limit_of_admission(),
-            request_timeout: self.settings.node_budget,
+            request_timeout: self.settings.request_timeout,
         }
     }
 
@@ -82,7 +82,7 @@ impl AcquireCall {
         if let NodeState::Down(fault) = health.state {
             return Some(fault);
         }
-        let after = self.settings.node_budget;
+        let after = self.settings.request_timeout;
         let is_silent = node
             .load(None)
             .is_none_or(|load| load.last_reply.elapsed() >= after);

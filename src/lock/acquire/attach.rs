@@ -63,7 +63,7 @@ impl Attach<'_> {
     /// Extends the lock. If a quorum confirms, returns a lease whose validity counts from before the request was sent (E1).
     pub(crate) async fn attach(self) -> Result<Lease, AttachError> {
         let (mut settings, began) = (self.settings, Instant::now());
-        let (context, request_timeout) = (self.context, settings.node_budget);
+        let (context, request_timeout) = (self.context, settings.request_timeout);
         let clock = &context.clock;
         let min_until = clock.now() + self.min_hold_left();
         let max_until = self
@@ -199,7 +199,7 @@ impl Attach<'_> {
                 }
             }
         };
-        timeout(&self.context.runtime, self.settings.node_budget, compare).await;
+        timeout(&self.context.runtime, self.settings.request_timeout, compare).await;
         // Only the members decide: during a change of the node set, the new nodes can still get a copy of the key (N9).
         nodes.lists().members().filter(|node| may_confirm[*node]).count() < votes.quorum()
     }
@@ -272,7 +272,7 @@ impl Attach<'_> {
     }
 
     async fn read_counter(&self, node: &dyn Voter) -> Result<Option<Counter>, Fault> {
-        let after = self.settings.node_budget;
+        let after = self.settings.request_timeout;
         let read = node.inspect(Arc::from([self.key.clone()]));
         match timeout(&self.context.runtime, after, read).await {
             Some(Ok(states)) => Ok(states.first().and_then(|state| state.counter)),

@@ -46,7 +46,7 @@ async fn raise_lagging(
     settings: &LockSettings,
     mut certification: Certification,
 ) -> (Option<FencingToken>, Votes) {
-    let timeout = settings.node_budget;
+    let timeout = settings.request_timeout;
     let acquire = &claim.round;
     let until = acquire.started + settings.validity;
     let nodes = acquire.answers().len();

@@ -80,7 +80,7 @@ impl LeaseHandle {
             lease.key.clone(),
             Operation::SendControlMessage { owner, message },
         );
-        let mut round = lease.send(&request, lease.settings().node_budget);
+        let mut round = lease.send(&request, lease.settings().request_timeout);
         lease
             .runtime()
             .spawn(async move { round.settle(|_| false).await });

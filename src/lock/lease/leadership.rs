@@ -98,7 +98,7 @@ async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
     let request = Request::new(lease.key.clone(), proclaim);
     let mut has_warned = false;
     loop {
-        let mut round = lease.send(&request, settings.node_budget);
+        let mut round = lease.send(&request, settings.request_timeout);
         // Only stored data that this version cannot read is logged here. Any other fault also affects renewals, which log it.
         let warn = async {
             round.settle(|_| false).await;

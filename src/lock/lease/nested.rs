@@ -22,7 +22,7 @@ impl SharedLease {
         self.change_settings(|own| {
             own.ttl = own.ttl.max(wanted.ttl);
             own.validity = own.validity.max(wanted.validity);
-            own.node_budget = own.node_budget.max(wanted.node_budget);
+            own.request_timeout = own.request_timeout.max(wanted.request_timeout);
         });
         renew(self).await.map(drop)
     }

@@ -32,7 +32,7 @@ impl Lease {
         }
         async move {
             // Nodes that hang must not use up the lease.
-            let limit = lease.settings().node_budget.min(lease.remaining() / 4);
+            let limit = lease.settings().request_timeout.min(lease.remaining() / 4);
             timeout(lease.runtime(), limit, settled.cancelled()).await;
         }
     }
@@ -58,8 +58,10 @@ async fn keep(lease: Arc<SharedLease>, text: Arc<str>, settled: CancellationToke
 async fn store_and_idle(lease: &SharedLease, text: &str, settled: &CancellationToken) {
     let nodes = lease.nodes();
     let mut answers = store(&nodes, &lease.key, &Note::new(lease.owner, text, lease.ttl()));
-    let budget = lease.settings().node_budget;
-    let mut cause = Fault::Timeout { after: budget };
+    let request_timeout = lease.settings().request_timeout;
+    let mut cause = Fault::Timeout {
+        after: request_timeout,
+    };
     let count_answers = async {
         let mut stored = 0;
         while let Some(answer) = answers.next().await {
@@ -72,7 +74,7 @@ async fn store_and_idle(lease: &SharedLease, text: &str, settled: &CancellationT
             }
         }
     };
-    timeout(lease.runtime(), budget, count_answers).await;
+    timeout(lease.runtime(), request_timeout, count_answers).await;
     // Only the first failure is logged, because renewals log the outages that follow.
     if !settled.is_cancelled() {
         tracing::warn!(target: LOG_TARGET, resource = &*lease.resource, %cause, "the lock is held, but no quorum has stored its note");
@@ -90,7 +92,7 @@ async fn finish(lease: &SharedLease, text: &str) {
     let note = Note::new(lease.owner, text, lease.ttl());
     if lease.lock().loss().is_none() {
         let answers = store(&lease.nodes(), &lease.key, &note);
-        timeout(lease.runtime(), settings.node_budget, answers.count()).await;
+        timeout(lease.runtime(), settings.request_timeout, answers.count()).await;
     }
 }
 

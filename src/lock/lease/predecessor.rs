@@ -39,8 +39,8 @@ impl Predecessor {
         Predecessor { lease, _done: sender }
     }
 
-    pub(crate) fn node_budget(&self) -> Duration {
-        self.lease.settings().node_budget
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.lease.settings().request_timeout
     }
 
     /// Attaches this lease with another client, and follows that lease's deadline until one of the two ends. `release` is for work

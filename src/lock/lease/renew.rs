@@ -52,7 +52,7 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
             let votes = round.votes();
             // Recorded before the wait, in case the lease expires during it.
             lease.lock().record_failure(votes.clone());
-            let max_wait = lease.settings().node_budget.min(lease.remaining());
+            let max_wait = lease.settings().request_timeout.min(lease.remaining());
             if !may_retry(&votes, max_wait, &lease.context).await {
                 return Err(ExtendError::NoQuorum { votes });
             }
@@ -90,7 +90,7 @@ async fn extend(lease: &SharedLease, settings: &LockSettings) -> Result<Round, E
 fn send_extension(lease: &SharedLease, settings: &LockSettings) -> Option<Round> {
     let mut state = lease.lock_current();
     let now = lease.now();
-    let request_timeout = settings.node_budget.min(state.remaining(now));
+    let request_timeout = settings.request_timeout.min(state.remaining(now));
     Some(state.keys_if_held(now)?.extend(settings, request_timeout))
 }
 

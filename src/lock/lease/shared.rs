@@ -386,7 +386,8 @@ impl SharedLease {
     pub(super) fn lost(&self, state: &State, reason: LossReason) -> Lost {
         // By now, a watchdog that runs would have had a renewal confirmed, or have seen one time out.
         let settings = state.settings();
-        let is_renewal_overdue = state.deadline().since(self.now()) + settings.node_budget < settings.ttl / 2;
+        let is_renewal_overdue =
+            state.deadline().since(self.now()) + settings.request_timeout < settings.ttl / 2;
         Lost {
             was_stalled: settings.watchdog
                 && is_renewal_overdue

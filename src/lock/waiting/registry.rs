@@ -47,7 +47,7 @@ pub(crate) struct QueueId {
     hash: u64,
     key: Arc<str>,
     ttl: Duration,
-    node_budget: Duration,
+    request_timeout: Duration,
     fencing: bool,
     pub(super) kind: Kind,
     overtakes: bool,
@@ -55,12 +55,12 @@ pub(crate) struct QueueId {
 
 impl QueueId {
     pub(crate) fn new(key: &Arc<str>, settings: &LockSettings) -> QueueId {
-        let times = (settings.ttl.as_nanos() + settings.node_budget.as_nanos()) as u64;
+        let times = (settings.ttl.as_nanos() + settings.request_timeout.as_nanos()) as u64;
         QueueId {
             hash: KEY_HASHER.hash_one((times, &**key)),
             key: key.clone(),
             ttl: settings.ttl,
-            node_budget: settings.node_budget,
+            request_timeout: settings.request_timeout,
             fencing: settings.fencing,
             kind: settings.kind,
             overtakes: settings.overtakes,
@@ -152,7 +152,7 @@ impl LocalQueues {
                 number: number as u32,
                 kind: id.kind,
                 ttl: id.ttl,
-                request_timeout: id.node_budget,
+                request_timeout: id.request_timeout,
             };
             let queue = LocalQueue::new(identity, client.inbox.state());
             SharedQueue::new(client, id.key.clone(), queue, registration)

@@ -65,7 +65,9 @@ impl Requester {
             counts_in_table: settings.counts_in_table,
             token: None,
             ttl: settings.ttl,
-            release_timeout: settings.node_budget.max(settings.ttl.min(MIN_RELEASE_TIMEOUT)),
+            release_timeout: settings
+                .request_timeout
+                .max(settings.ttl.min(MIN_RELEASE_TIMEOUT)),
             started,
             nodes,
         }
@@ -111,7 +113,7 @@ impl Requester {
     /// window: a newly promoted server confirms no attach for that long, by when a stale key has expired (G6).
     pub(crate) fn extend_detached(&mut self, settings: &LockSettings, may_be_released: bool) -> Round {
         let guard = settings.guard.filter(|_| may_be_released);
-        let round = self.extend(settings, settings.node_budget, guard);
+        let round = self.extend(settings, settings.request_timeout, guard);
         // The lease's minimum hold counts from this request, so the keys must use the same origin.
         self.started = round.started;
         round
@@ -146,7 +148,7 @@ impl Requester {
                 .token
                 .map(|token| (self.counting(settings, Instant::now()), token)),
         };
-        self.send(node..node + 1, repair, settings.node_budget)
+        self.send(node..node + 1, repair, settings.request_timeout)
     }
 
     /// Sends a request for the key to some nodes.
@@ -197,5 +199,5 @@ impl Requester {
 /// trip (N9).
 pub(super) fn acquire_timeout(nodes: &Nodes, settings: &LockSettings) -> Duration {
     let round_trips = if nodes.members().len() < nodes.len() { 2 } else { 1 };
-    (round_trips * settings.node_budget).min(settings.ttl)
+    (round_trips * settings.request_timeout).min(settings.ttl)
 }

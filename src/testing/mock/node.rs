@@ -193,10 +193,10 @@ impl Node for MockNode {
         &self.name
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
+    fn call(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
         self.answer(|keyspace| {
             let incarnation = &self.incarnation(keyspace).ok_or(Fault::OtherMemory)?;
-            let latest = keyspace.now.saturating_add(micros(budget));
+            let latest = keyspace.now.saturating_add(micros(timeout));
             let (mut replies, _) = server::serve(keyspace, incarnation, &Exchange { request, latest })?;
             replies.remove(0)
         })

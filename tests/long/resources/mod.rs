@@ -29,7 +29,7 @@ const LEASES: usize = 2_000;
 /// Acquires or releases at a time.
 const AT_A_TIME: usize = 256;
 /// Suffices on a busy machine.
-const BUDGET: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const TRIALS: [&str; 6] = [
     "many_leases_are_renewed_while_a_node_hangs",
@@ -90,7 +90,7 @@ async fn acquire(redlock: &Redlock, count: usize, ttl: Duration) -> Vec<Lease> {
         let lock = redlock
             .lock(format!("r{number}"))
             .ttl(ttl)
-            .node_budget(BUDGET.min(ttl / 3));
+            .node_budget(REQUEST_TIMEOUT.min(ttl / 3));
         acquiring.spawn(async { lock.acquire().await.unwrap() });
     }
     leases.extend(acquiring.join_all().await);

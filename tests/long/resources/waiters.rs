@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::resources::measure::{Usage, resident};
-use crate::resources::{BUDGET, acquire, nothing_is_left, testbed};
+use crate::resources::{REQUEST_TIMEOUT, acquire, nothing_is_left, testbed};
 use common::{eventually, unguarded};
 
 /// Most memory of a waiter in bytes: a third above the measured value.
@@ -40,7 +40,7 @@ pub(crate) async fn wait(waiters: usize, resources: usize) {
         let lock = redlock
             .lock(format!("r{}", number % leases.len()))
             .ttl(TTL)
-            .node_budget(BUDGET);
+            .node_budget(REQUEST_TIMEOUT);
         waiting.spawn(lock.forever().acquire());
     }
     // Each queue has its timer and its subscriptions by then.

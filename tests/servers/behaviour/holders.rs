@@ -104,7 +104,7 @@ async fn a_nested_acquire_is_held_by_this_process(world: &World) {
     let nested = redlock
         .lock(&resource)
         .ttl(world.ttl())
-        .node_budget(world.generous_budget());
+        .node_budget(world.generous_timeout());
     let error = nested.try_acquire().await.unwrap_err();
     assert!(holder(&error).unwrap().is_this_client, "{error}");
     assert!(error.to_string().contains("held by this process"), "{error}");

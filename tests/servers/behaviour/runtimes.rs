@@ -176,7 +176,7 @@ async fn a_lock_needs_no_timers_where_it_is_used(world: &World) {
         assert_eq!(held.release().await, ReleaseOutcome::Released);
         waiting.await.unwrap().unwrap();
         let (redlock, resource) = (redlock.clone(), world.resource("job"));
-        let (ttl, budget) = (world.ttl(), world.generous_budget());
+        let (ttl, budget) = (world.ttl(), world.generous_timeout());
         let calls = async move {
             let lock = || redlock.lock(resource.as_str()).ttl(ttl).node_budget(budget);
             let lease = lock().try_acquire().await.unwrap();

@@ -415,8 +415,8 @@ impl World {
         }
     }
 
-    /// Returns a node budget that suffices on a busy machine.
-    pub(crate) fn generous_budget(&self) -> Duration {
+    /// Returns a request timeout that suffices on a busy machine.
+    pub(crate) fn generous_timeout(&self) -> Duration {
         PATIENCE.min(self.ttl() * 3 / 4)
     }
 

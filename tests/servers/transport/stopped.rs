@@ -58,7 +58,7 @@ async fn resumed_process_extends_on_first_attempt() {
 #[tokio::test]
 async fn resumed_process_reconnects_on_first_attempt() {
     let testbed = testbed(3, false).await;
-    // The node budget bounds the wait for new connections.
+    // The request timeout bounds the wait for new connections.
     let builder = Redlock::builder().urls(testbed.urls()).guard_window(TTL);
     let redlock = builder.node_budget(TTL / 2).connect().await.unwrap();
     for _ in 0..3 {

@@ -41,7 +41,7 @@ fn attempt_that_outlasts_its_max_hold_fails() {
 /// The attempt asks the members, and then the joining nodes (N9).
 #[test]
 fn each_round_trip_under_a_joint_view_has_its_own_budget() {
-    const BUDGET: u64 = 60;
+    const REQUEST_TIMEOUT: u64 = 60;
     run_once(0, &["done"], |seed, ledger| {
         let mut world = World::with_three_nodes(seed, ledger);
         world.start(&NODES, async |_, builder| {
@@ -57,14 +57,14 @@ fn each_round_trip_under_a_joint_view_has_its_own_budget() {
             let _lease = redlock
                 .lock("job")
                 .fencing(false)
-                .node_budget(ms(BUDGET))
+                .node_budget(ms(REQUEST_TIMEOUT))
                 .try_acquire()
                 .await
                 .unwrap();
-            assert!(host.now() - began > BUDGET);
+            assert!(host.now() - began > REQUEST_TIMEOUT);
             host.note("done", "");
         });
-        client.routes.latencies = vec![Latency::Constant(BUDGET / 3); 6];
+        client.routes.latencies = vec![Latency::Constant(REQUEST_TIMEOUT / 3); 6];
         world.pass(5_000);
     });
 }

@@ -159,7 +159,7 @@ impl NodeConfig {
     /// ([`WAIT`](https://redis.io/docs/latest/commands/wait/)). For a single master with a fail-over. Off by default.
     ///
     /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. Keep it below the request
-    /// timeout (the node budget), which covers the whole request and reports only a timeout.
+    /// timeout, which covers the whole request and reports only a timeout.
     ///
     /// This costs a connection, a second round trip to the master, and one to its replicas. The ACL user needs `+wait`.
     /// [The manual](crate::docs::deployments#one-master-with-replicas) explains what this guarantees.

@@ -40,7 +40,7 @@ pub(crate) enum Fault {
     Silent,
     RequestsHeld,
     AnswersHeld,
-    /// Each answer is later than the node budget.
+    /// Each answer is later than the request timeout.
     Slowed,
     ConnectionsDropped,
     /// A node answers with an error: OOM, READONLY, MISCONF.

@@ -16,7 +16,7 @@ use crate::bad_replies::targets::lying_proxy::LyingProxy;
 use crate::bad_replies::targets::resp::Value;
 use common::{connect, eventually, route, unguarded};
 
-const BUDGET: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// If a node grants the lock but answers otherwise, it keeps the key for this long.
 const TTL: Duration = Duration::from_secs(16);
 
@@ -139,8 +139,10 @@ async fn malformed_replies_map_to_correct_faults() {
         eventually("the node's votes count", counts).await;
         lying.store(true, SeqCst);
         // A busy machine may answer late, so the budget is short only where a time-out is right.
-        let budget = match fits(&Fault::Timeout { after: BUDGET }) {
-            true => BUDGET,
+        let budget = match fits(&Fault::Timeout {
+            after: REQUEST_TIMEOUT,
+        }) {
+            true => REQUEST_TIMEOUT,
             false => TTL * 3 / 4,
         };
         let fault = fault(&redlock, &resource, budget).await;

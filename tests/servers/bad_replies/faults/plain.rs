@@ -18,7 +18,7 @@ use crate::bad_replies::targets::resp::Value;
 /// A key that is left behind does not expire during the test.
 const TTL: Duration = Duration::from_secs(600);
 /// The budget where the client has to give up a silent connection.
-const SHORT_BUDGET: Duration = Duration::from_secs(4);
+const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What the proxy sends instead of one reply.
 #[derive(Clone, Debug)]
@@ -199,7 +199,7 @@ async fn tell_each(command: u8, lies: impl IntoIterator<Item = (Lie, Expected)>)
         let name = format!("r{row}");
         let client = Deceived::connect(&testbed, command, lie.clone()).await;
         let budget = if expected == Expected::Lost {
-            SHORT_BUDGET
+            SHORT_REQUEST_TIMEOUT
         } else {
             PATIENCE
         };

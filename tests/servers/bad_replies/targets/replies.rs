@@ -23,10 +23,10 @@ pub(super) const PLAIN: u8 = 0b1000;
 const LOCK: &str = "job";
 /// With an honest quorum, no call waits this long, not even on a busy machine.
 const TTL: Duration = Duration::from_secs(30);
-const BUDGET: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Without an honest quorum, calls do wait for it.
 const SHORT_TTL: Duration = Duration::from_secs(1);
-const SHORT_BUDGET: Duration = Duration::from_millis(100);
+const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 /// One of so many cases waits for the clean-up, which takes a TTL if a node is silent.
 const CLEAN: u64 = 128;
 /// The servers' `appendfsync`: so many of them would wait for the disk.
@@ -209,10 +209,10 @@ async fn used(
 ) -> Option<quorlock::FencingToken> {
     let honest_quorum = plan.count() == 1;
     let (ttl, budget) = match honest_quorum {
-        true => (TTL, BUDGET),
-        false => (SHORT_TTL, SHORT_BUDGET),
+        true => (TTL, REQUEST_TIMEOUT),
+        false => (SHORT_TTL, SHORT_REQUEST_TIMEOUT),
     };
-    let to_connect = if honest_quorum { TTL } else { BUDGET / 10 };
+    let to_connect = if honest_quorum { TTL } else { REQUEST_TIMEOUT / 10 };
     let redlock = match connect(urls, prefix, to_connect).await {
         Ok(redlock) => redlock,
         // If it looks like a mistake in the list of nodes, the error names the lying node.

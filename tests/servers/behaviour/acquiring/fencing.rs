@@ -217,7 +217,7 @@ async fn non_numeric_counter_is_fault_and_leaves_no_lock(world: &World) {
         let counter = format!("{resource}#fence");
         world.tell::<redis::Value>(write, &counter, &[nonsense]).await;
         let request = fenced(world, &resource).await.ttl(world.ttl());
-        let in_table = request.node_budget(world.generous_budget());
+        let in_table = request.node_budget(world.generous_timeout());
         let mut requests = vec![in_table.clone().counter_retention(Duration::MAX)];
         // To plain commands, a list looks like no counter key (A10).
         requests.extend((write == "SET").then_some(in_table));
@@ -254,7 +254,7 @@ async fn acquire_is_one_call_per_node_from_first_use(world: &World) {
         // A watchdog renews a second after the acquire, which would be another call.
         let request = redlock.lock(resource.as_str()).fencing(true).watchdog(false);
         // The script is used if the budget is only a few round trips long.
-        let request = request.ttl(world.ttl()).node_budget(world.generous_budget());
+        let request = request.ttl(world.ttl()).node_budget(world.generous_timeout());
         let mut made = Vec::new();
         for _ in 0..3 {
             let before = unknown(world).await;

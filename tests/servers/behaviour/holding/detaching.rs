@@ -38,7 +38,7 @@ async fn detached_for(world: &World, resource: &str, ttl: Duration) -> DetachedL
     let lock = redlock
         .lock(resource)
         .ttl(ttl)
-        .node_budget(world.generous_budget().min(ttl * 3 / 4));
+        .node_budget(world.generous_timeout().min(ttl * 3 / 4));
     let lease = lock.acquire().await.unwrap();
     world.spread(resource).await;
     let detached = lease.detach().unwrap();

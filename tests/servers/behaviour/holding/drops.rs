@@ -42,7 +42,7 @@ async fn an_acquire_after_a_drop_follows_the_deletion(world: &World) {
     let resource = world.resource("job");
     let lock = || {
         let lock = redlock.lock(resource.as_str()).ttl(world.ttl());
-        lock.node_budget(world.generous_budget())
+        lock.node_budget(world.generous_timeout())
     };
     for _ in 0..20 {
         drop(

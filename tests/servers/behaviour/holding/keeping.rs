@@ -16,7 +16,7 @@ behaviours![
 
 fn lock(world: &World, redlock: &Redlock, resource: &str) -> LockRequest {
     let lock = redlock.lock(resource).ttl(world.ttl());
-    lock.node_budget(world.generous_budget())
+    lock.node_budget(world.generous_timeout())
 }
 
 async fn held(world: &World, resource: &str, min_hold: Duration) -> Lease {

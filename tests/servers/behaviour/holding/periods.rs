@@ -40,7 +40,7 @@ async fn work_is_done_by_the_first_that_succeeds(world: &World) {
                 false => Err("no disk".into()),
             }
         };
-        let lock = lock.node_budget(world.generous_budget());
+        let lock = lock.node_budget(world.generous_timeout());
         runs.push(lock.run_once_per(YEAR, work).await.ok());
         world.gone(&resource).await;
     }

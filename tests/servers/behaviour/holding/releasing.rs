@@ -36,7 +36,7 @@ async fn release_after_takeover_keeps_new_key(world: &World) {
     let mut leases = Vec::new();
     for (redlock, name) in [(&first, &resource), (&second, &other)] {
         let request = redlock.lock(name.as_str()).ttl(world.ttl());
-        let request = request.node_budget(world.generous_budget());
+        let request = request.node_budget(world.generous_timeout());
         let lease = request.watchdog(false).acquire().await.unwrap();
         world.spread(name).await;
         world
@@ -109,7 +109,7 @@ async fn shutdown_awaits_cleanup_then_refuses_locks(world: &World) {
         let lease = redlock
             .lock(resource.as_str())
             .ttl(world.ttl())
-            .node_budget(world.generous_budget())
+            .node_budget(world.generous_timeout())
             .acquire()
             .await
             .unwrap();
@@ -128,7 +128,7 @@ async fn shutdown_does_not_wait_for_unpolled_futures(world: &World) {
     let redlock = world.redlock().await;
     let lock = |resource: &str| {
         let lock = redlock.lock(resource).ttl(world.ttl());
-        Box::pin(lock.node_budget(world.generous_budget()).acquire())
+        Box::pin(lock.node_budget(world.generous_timeout()).acquire())
     };
     let untouched = lock(&world.resource("job"));
     // One poll sends the requests. Where other threads read the answers, it may already return the lease.

@@ -12,7 +12,7 @@ use crate::behaviour::world::World;
 /// Acquires, and waits until every live node has the entry.
 async fn joined(world: &World, request: LockRequest) -> Lease {
     let lease = request
-        .node_budget(world.generous_budget())
+        .node_budget(world.generous_timeout())
         .ttl(world.ttl())
         .forever()
         .acquire()

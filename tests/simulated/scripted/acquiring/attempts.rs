@@ -12,9 +12,9 @@ use crate::scripted::nodes::{Answer, Plan, ScriptedNode, at_once, ms, redlock, s
 use crate::scripted::runs::{one_in, size};
 
 const TTL: Duration = ms(10_000);
-const BUDGET: Duration = ms(1_000);
+const REQUEST_TIMEOUT: Duration = ms(1_000);
 /// The last attempt begins when the timeout ends, and may give a hung node a tenth of a timeout.
-const UNDECIDED_AFTER: RangeInclusive<Duration> = BUDGET..=ms(1_110);
+const UNDECIDED_AFTER: RangeInclusive<Duration> = REQUEST_TIMEOUT..=ms(1_110);
 
 fn held() -> Answer {
     Ok(Reply::Held {
@@ -114,7 +114,7 @@ fn expected(world: &[Behaviour], order: &[usize]) -> (End, Duration, Vec<usize>)
     } else {
         End::NoQuorum
     };
-    (end, BUDGET, heard)
+    (end, REQUEST_TIMEOUT, heard)
 }
 
 fn end_of(outcome: &Result<Lease, AcquireError>) -> End {
@@ -128,7 +128,7 @@ fn end_of(outcome: &Result<Lease, AcquireError>) -> End {
 }
 
 async fn attempt(redlock: &Redlock) -> Result<Lease, AcquireError> {
-    let request = redlock.lock("job").ttl(TTL).node_budget(BUDGET);
+    let request = redlock.lock("job").ttl(TTL).node_budget(REQUEST_TIMEOUT);
     request.watchdog(false).try_acquire().await
 }
 
@@ -298,7 +298,7 @@ async fn hung_minority_adds_no_delay() {
             } else if world.len() - failed < quorum {
                 (End::NoQuorum, Duration::ZERO..=Duration::ZERO)
             } else {
-                (End::NoQuorum, BUDGET..=BUDGET)
+                (End::NoQuorum, REQUEST_TIMEOUT..=REQUEST_TIMEOUT)
             };
             assert!(
                 took.contains(&started.elapsed()),
@@ -321,7 +321,7 @@ async fn deletion_is_retried_until_the_key_expires() {
     drop(attempt(&redlock).await.unwrap());
     redlock.shutdown().await;
     // The key is set at most one request timeout after the acquire was sent (A9).
-    assert_eq!(started.elapsed(), TTL + BUDGET);
+    assert_eq!(started.elapsed(), TTL + REQUEST_TIMEOUT);
     for node in nodes {
         let calls = node.calls();
         assert!(calls.len() > 10, "only {} deletions", calls.len() - 1);

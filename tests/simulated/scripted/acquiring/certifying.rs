@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::scripted::nodes::{Answer, Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes};
 
 const TTL: Duration = ms(1_000);
-const BUDGET: Duration = ms(100);
+const REQUEST_TIMEOUT: Duration = ms(100);
 
 fn token(value: u64) -> FencingToken {
     FencingToken::new(value).unwrap()
@@ -46,7 +46,7 @@ fn counting(
 }
 
 async fn attempt(manager: &Redlock) -> Result<Lease, AcquireError> {
-    let request = manager.lock("job").ttl(TTL).node_budget(BUDGET);
+    let request = manager.lock("job").ttl(TTL).node_budget(REQUEST_TIMEOUT);
     request.watchdog(false).try_acquire().await
 }
 
@@ -133,7 +133,7 @@ async fn a_node_that_does_not_answer_a_raise_does_not_count() {
     let started = Instant::now();
     let lease = attempt(&redlock(&nodes, Redlock::builder())).await.unwrap();
     assert_eq!(lease.fencing_token(), Some(token(9)));
-    assert_eq!(started.elapsed(), BUDGET + ms(5));
+    assert_eq!(started.elapsed(), REQUEST_TIMEOUT + ms(5));
 }
 
 #[tokio::test(start_paused = true)]
@@ -245,7 +245,7 @@ async fn raise_round_is_bounded_by_request_timeout() {
     let nodes = counting(plans, |_, _| Plan::Never);
     let started = Instant::now();
     attempt(&redlock(&nodes, Redlock::builder())).await.unwrap_err();
-    assert_eq!(started.elapsed(), BUDGET);
+    assert_eq!(started.elapsed(), REQUEST_TIMEOUT);
 }
 
 /// Attempts the lock on three nodes. The first grants 7, and the third follows `third`. The second grants 3, but only to the second copy

@@ -66,7 +66,7 @@ async fn a_failed_extension_changes_nothing() {
     sleep(ms(500)).await;
     let error = lease.extend().await.unwrap_err();
     assert!(matches!(error, ExtendError::NoQuorum { .. }), "{error}");
-    assert_eq!(started.elapsed(), ms(800), "a node budget later");
+    assert_eq!(started.elapsed(), ms(800), "a request timeout later");
     assert_eq!(lease.deadline(), (started + VALID).into_std());
     assert!(lease.is_held());
     // A failed extension deletes no keys (E1).

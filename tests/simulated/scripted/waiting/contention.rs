@@ -89,7 +89,7 @@ async fn clients_on_five_nodes_never_overlap() {
     let seeds = seeds(4, 12, 40);
     let runs = seeds.len();
     for seed in seeds {
-        // With the largest latencies, a round trip may exceed the node budget.
+        // With the largest latencies, a round trip may exceed the request timeout.
         let (raises, grants) = world(5, 4, 1 + 20 * (seed % 4), seed).await;
         total = (total.0 + raises, total.1 + grants);
     }

@@ -223,7 +223,7 @@ async fn a_release_that_panics_leaves_no_waiter_asleep() {
     assert!(given_up.elapsed() < ms(500), "{:?}", given_up.elapsed());
 }
 
-/// The first waiter cannot win: its node budget is shorter than a round trip. Waiters with other settings do not share this.
+/// The first waiter cannot win: its request timeout is shorter than a round trip. Waiters with other settings do not share this.
 #[tokio::test(start_paused = true)]
 async fn waiters_with_other_settings_do_not_share_a_failure() {
     let redlock = redlock(&servers(5), seeded());
