@@ -13,12 +13,12 @@ use crate::schedule::period::DoneMark;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reply {
-    /// Acquire, `Heal`: the key holds the owner token.
+    /// Acquire, repair: the key holds the owner token.
     Granted {
         /// The counter after this grant; `None` if the request asked for none.
         counter: Option<FencingToken>,
     },
-    /// Acquire, `Heal`: the key holds another token.
+    /// Acquire, repair: the key holds another token.
     Held {
         /// Until it expires; `None` if it never does.
         remaining: Option<Duration>,

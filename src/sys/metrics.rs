@@ -180,7 +180,7 @@ pub(crate) fn renewal(label: Label, outcome: &'static str) {
 }
 
 /// Counts a repair.
-pub(crate) fn heal(outcome: &'static str) {
+pub(crate) fn repair(outcome: &'static str) {
     count("quorlock_heals_total", &[("outcome", outcome)]);
 }
 

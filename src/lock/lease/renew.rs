@@ -219,7 +219,7 @@ pub(crate) async fn repair_missing(
             biased;
             Some(repaired) = repairs.next() => match repaired {
                 Some((node, answer)) => log_repair(resource, round.nodes()[node].name(), &answer),
-                None => metrics::heal("failed"),
+                None => metrics::repair("failed"),
             },
             Some(node) = round.next_answer() => answered.push(node),
             () = &mut timed_out, if !round.is_over() => round.abandon(),
@@ -255,10 +255,10 @@ fn log_renewal(span: &Span, lease: &SharedLease, outcome: &Result<Moment, Extend
 /// A reply does not show whether the node has lost the key or has never got it, so the messages claim neither.
 fn log_repair(resource: &str, node: &str, answer: &Answer) {
     if answer.as_ref().is_ok_and(Outcome::is_grant) {
-        metrics::heal("healed");
+        metrics::repair("healed");
         tracing::info!(target: LOG_TARGET, resource, node, "key set on a node that lacked it");
     } else {
-        metrics::heal("failed");
+        metrics::repair("failed");
         tracing::debug!(target: LOG_TARGET, resource, node, ?answer, "could not set the key on a node that lacks it");
     }
 }

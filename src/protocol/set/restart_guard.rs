@@ -208,12 +208,12 @@ mod tests {
                 "{case}"
             );
             assert_eq!(guard.is_for_eviction(&record), case == "evicted", "{case}");
-            let heals = if matches!(case, "restarted" | "evicted") {
+            let repairs_from = if matches!(case, "restarted" | "evicted") {
                 205
             } else {
                 0
             };
-            assert_eq!(guard.repairs_from(&record) / SECOND, heals, "{case}");
+            assert_eq!(guard.repairs_from(&record) / SECOND, repairs_from, "{case}");
             assert_eq!(guard.locks_from(&record, None), 0);
             assert_eq!(guard.locks_from(&record, Some(Duration::MAX)), i64::MAX);
         }

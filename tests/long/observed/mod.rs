@@ -114,9 +114,9 @@ async fn panels_have_data_and_alerts_fire_and_end() {
     prometheus.ends("QuorlockNodeGivesNoLocks").await;
     // The next renewal sets the key again.
     killed.command(&["DEL", "quorlock:leader"]).await.unwrap();
-    let healed = "sum(quorlock_heals_total) > 0";
+    let repaired = "sum(quorlock_heals_total) > 0";
     eventually("the key is set again", async || {
-        prometheus.value(healed).await.is_some()
+        prometheus.value(repaired).await.is_some()
     })
     .await;
 

@@ -1,4 +1,4 @@
-//! Three clients on three nodes, for three ticks of a common clock. Each makes one attempt. The first also renews and heals, and the second
+//! Three clients on three nodes, for three ticks of a common clock. Each makes one attempt. The first also renews and repairs, and the second
 //! releases. A lost request is a step that is never taken, and a lost answer is a vote that is never used.
 
 use super::server::{Ask, Edit, Servers};
@@ -92,7 +92,7 @@ pub(super) fn check(shares: [&'static str; 3], edit: Edit) -> Result<usize, &'st
             let asks: &[Ask] = match (phase, client) {
                 (Phase::Asking(_), _) => &[Ask::Acquire],
                 (Phase::Holding(last), 0) if last == world.tick => &[Ask::Extend],
-                (Phase::Holding(_), 0) => &[Ask::Heal],
+                (Phase::Holding(_), 0) => &[Ask::Repair],
                 (Phase::Over, 1) => &[Ask::Release],
                 _ => &[],
             };

@@ -1,7 +1,7 @@
 //! Checks the rules for readers and permits (B) in every interleaving of small worlds, and that weaker rules fail.
 //!
 //! The nodes run the real script (`server.rs`), and a weaker rule is an edit of its text. `exclusion.rs` has leases that expire, are
-//! renewed and are healed. `tokens.rs` has clients that decide with `src/protocol/fencing.rs`.
+//! renewed and are repaired. `tokens.rs` has clients that decide with `src/protocol/fencing.rs`.
 
 mod exclusion;
 mod server;

@@ -26,7 +26,7 @@ pub(super) enum Ask {
     Count,
     Raise(u8),
     Extend,
-    Heal,
+    Repair,
     Release,
 }
 
@@ -140,7 +140,7 @@ fn action(ask: Ask, now: i64) -> Action {
             ttl: TTL,
             guarded: false,
         },
-        Ask::Heal => Action::Heal {
+        Ask::Repair => Action::Heal {
             ttl: TTL,
             fencing: None,
         },

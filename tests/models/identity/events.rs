@@ -27,7 +27,7 @@ impl Search<'_> {
                 if let Some(link) = &mut node.link {
                     ends(&mut link.locks_in);
                     ends(&mut link.renewals_in);
-                    ends(&mut link.heals_in);
+                    ends(&mut link.repairs_in);
                 }
             }
             if ends(&mut known.round.left)

@@ -205,7 +205,7 @@ impl Search<'_> {
             let link = node.link.as_mut().unwrap();
             state.servers[link.server] = verdict.data;
             (link.locks_in, link.renewals_in) = (verdict.locks_in, verdict.renewals_in);
-            link.heals_in = verdict.heals_in;
+            link.repairs_in = verdict.repairs_in;
             link.evictions = verdict.evictions;
             node.is_eligible |= makes_eligible;
         }

@@ -52,7 +52,7 @@ pub(crate) struct Verdict {
     pub(crate) data: DataNumber,
     pub(crate) locks_in: Ticks,
     pub(crate) renewals_in: Ticks,
-    pub(crate) heals_in: Ticks,
+    pub(crate) repairs_in: Ticks,
     /// The count that grants compare.
     pub(crate) evictions: Option<u8>,
     pub(crate) has_other_list: bool,
@@ -201,7 +201,7 @@ impl Library<'_> {
         let verdict = Verdict {
             locks_in: ticks(with_period_unless(Omitted::GuardForOldUsers).locks_from(&node.record, own)),
             renewals_in: ticks(with_period_unless(Omitted::FirstPart).renewals_from(&node.record)),
-            heals_in: ticks(with_period_unless(Omitted::HealsWait).repairs_from(&node.record)),
+            repairs_in: ticks(with_period_unless(Omitted::RepairsWait).repairs_from(&node.record)),
             evictions: guard.evictions.map(|count| count.try_into().unwrap()),
             has_other_list: node.has_other_list(view),
             has_just_joined: NOW < after(guard.joined, window),

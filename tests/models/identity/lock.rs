@@ -2,7 +2,7 @@
 //! decides which votes count.
 //!
 //! The worst case stands for all TTLs up to W: a key that the last confirmation has not counted expires at once, and a holder
-//! heals any free node. A vote counts at once, because a later reply would have the same effect. A lost message is a step that
+//! repairs any free node. A vote counts at once, because a later reply would have the same effect. A lost message is a step that
 //! is not taken.
 
 use crate::identity::rules::Omitted;
@@ -73,7 +73,7 @@ impl Search<'_> {
         let evictions = self.library.data(state.servers[link.server]).evictions;
         let has_evicted = link.evictions.is_some_and(|count| count != evictions);
         if state.holds(client) {
-            let gets_key = state.leases[client].keys.has(link.server) || link.heals_in == 0 && !has_evicted;
+            let gets_key = state.leases[client].keys.has(link.server) || link.repairs_in == 0 && !has_evicted;
             return (is_expected || world.omits(Omitted::IdInRenewals))
                 && gets_key
                 && link.renewals_in == 0

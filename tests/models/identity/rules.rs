@@ -5,7 +5,7 @@
 pub(crate) enum Omitted {
     /// Any incarnation behind a connection grants (M1).
     IdInGrants,
-    /// Any incarnation behind a connection is healed, and confirms renewals (M1).
+    /// Any incarnation behind a connection is repaired, and confirms renewals (M1).
     IdInRenewals,
     /// A new incarnation grants at once (M2).
     Guard,
@@ -13,8 +13,8 @@ pub(crate) enum Omitted {
     GuardForOldUsers,
     /// An incarnation counts for renewals in its first P (M2).
     FirstPart,
-    /// A node is healed right after a durable restart or an eviction (M2).
-    HealsWait,
+    /// A node is repaired right after a durable restart or an eviction (M2).
+    RepairsWait,
     /// A durable restart begins no guard (M2).
     Restart,
     /// Joining a list begins no guard (M2).

@@ -83,7 +83,7 @@ pub(crate) struct Link {
     pub(crate) server: usize,
     pub(crate) locks_in: Ticks,
     pub(crate) renewals_in: Ticks,
-    pub(crate) heals_in: Ticks,
+    pub(crate) repairs_in: Ticks,
     pub(crate) evictions: Option<u8>,
 }
 

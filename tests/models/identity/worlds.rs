@@ -253,14 +253,14 @@ pub(crate) fn weaker() -> Vec<World> {
             .lost()
             .slow_votes()
             .without(Omitted::IdInRenewals),
-        same("M2, heals after a restart")
+        same("M2, repairs after a restart")
             .restarted()
             .slow_votes()
-            .without(Omitted::HealsWait),
-        same("M2, heals after an eviction")
+            .without(Omitted::RepairsWait),
+        same("M2, repairs after an eviction")
             .evicted()
             .slow_votes()
-            .without(Omitted::HealsWait),
+            .without(Omitted::RepairsWait),
         apart("M2").lost().without(Omitted::Guard),
         moved("M2, the guard's P").without(Omitted::GuardForOldUsers),
         moved("M2, the first P for renewals").without(Omitted::FirstPart),

@@ -2,9 +2,9 @@
 
 mod clocks;
 mod guard;
-mod healing;
 mod losses;
 mod records;
+mod repairs;
 mod retention;
 mod unseen;
 

@@ -170,7 +170,7 @@ pub(crate) fn short<U: AsRef<str>>(urls: &[U]) -> RedlockBuilder {
     builder.node_budget(WINDOW / 3).connect_timeout(PATIENCE)
 }
 
-/// Wide windows. Without renewals, no node that lost its key is healed.
+/// Wide windows. Without renewals, no node that lost its key is repaired.
 pub(crate) fn wide<U: AsRef<str>>(urls: &[U]) -> RedlockBuilder {
     let builder = Redlock::builder().urls(urls).ttl(WIDE).guard_window(WIDE);
     builder.watchdog(false).connect_timeout(PATIENCE)

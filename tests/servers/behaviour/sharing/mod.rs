@@ -20,7 +20,7 @@ async fn joined(world: &World, request: LockRequest) -> Lease {
         .unwrap();
     let won = Instant::now();
     common::eventually("the entry is on every node that answers", async || {
-        // A node has refused if it still had an earlier entry. An extension heals that.
+        // A node has refused if it still had an earlier entry. An extension repairs that.
         if won.elapsed() > Duration::from_secs(3) {
             let _ = lease.extend().await;
         }

@@ -96,7 +96,7 @@ async fn a_lock_that_is_broken_on_too_few_nodes_stays_held() {
     assert_eq!(
         few.break_lock("job", lease.owner()).await.unwrap().yes(),
         2,
-        "healed at once"
+        "repaired at once"
     );
 }
 

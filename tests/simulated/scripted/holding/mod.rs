@@ -3,9 +3,9 @@
 mod attaching;
 pub(crate) mod breaking;
 mod failed_reads;
-pub(crate) mod healing;
 pub(crate) mod jumps;
 pub(crate) mod leading;
 pub(crate) mod losing;
 mod marks;
 pub(crate) mod renewing;
+pub(crate) mod repairs;

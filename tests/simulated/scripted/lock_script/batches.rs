@@ -129,8 +129,8 @@ fn exchange(random: &mut Rng) -> Exchange {
         &[
             common,
             extend(2 * TTL),
-            heal(counting, NOW + 5),
-            heal_without_tokens(),
+            repair(counting, NOW + 5),
+            repair_without_tokens(),
         ],
     );
     let request = lock_script::request(KEYS[random.usize(..KEYS.len())], owner(random.u128(1..3)), action);

@@ -59,7 +59,7 @@ fn counter_error_keeps_the_key_of_a_resent_acquire() {
 fn repair_with_failed_raise_leaves_no_key() {
     let mut script = Script::new();
     script.command(&["RPUSH", COUNTER, "item"]);
-    let answer = script.ask(heal(fencing(NOW, None), NOW));
+    let answer = script.ask(repair(fencing(NOW, None), NOW));
     assert_eq!(
         answer,
         Err(Fault::UnknownFormat {
@@ -158,11 +158,11 @@ fn repair_raises_the_counter_without_incrementing() {
         (Some(NOW), NOW + 5, NOW + 5),
         (Some(NOW + 9), NOW + 5, NOW + 9),
     ] {
-        assert_moves(0, before, heal(fencing(NOW, None), to), after);
+        assert_moves(0, before, repair(fencing(NOW, None), to), after);
     }
     let mut script = Script::held("5");
     let other = owner(2);
-    let answer = script.ask_as(other, heal(fencing(NOW, None), 9));
+    let answer = script.ask_as(other, repair(fencing(NOW, None), 9));
     assert!(matches!(answer, Ok(Reply::Held { holder, .. }) if holder == Some(owner(1))));
     assert_eq!(script.state(), (Some(&*owner(1).value()), Some("5")));
 }
@@ -186,7 +186,7 @@ fn new_counter_skips_the_first_second() {
     ] {
         for before in [None, Some(5), Some(after - 1)] {
             assert_moves(since, before, acquire(fencing(time, None)), after);
-            assert_moves(since, before, heal(fencing(time, None), 9), after);
+            assert_moves(since, before, repair(fencing(time, None), 9), after);
         }
     }
     assert_moves(NOW, Some(NOW + LEAD), acquire(fencing(NOW, None)), NOW + LEAD + 1);
@@ -207,7 +207,7 @@ fn counter_expiry_is_renewed_and_never_shortened() {
         // The counter is still 40 s ahead of the time.
         (NOW + 60 * SECOND, minute, hour, 3_640_000),
     ] {
-        for action in [acquire(fencing(later, then)), heal(fencing(later, then), NOW)] {
+        for action in [acquire(fencing(later, then)), repair(fencing(later, then), NOW)] {
             let mut script = Script::new();
             script.ask(acquire(fencing(start, first))).unwrap();
             script.pass(20_000);

@@ -39,8 +39,8 @@ fn other_incarnation_executes_only_releases() {
             acquire(seed),
             plain_acquire(),
             guarded(None),
-            heal(seed, 9),
-            heal_without_tokens(),
+            repair(seed, 9),
+            repair_without_tokens(),
         ] {
             let mut script = changed(Script::new());
             assert_eq!(
@@ -53,7 +53,7 @@ fn other_incarnation_executes_only_releases() {
         for action in [
             acquire(seed),
             plain_acquire(),
-            heal(seed, 9),
+            repair(seed, 9),
             Action::Raise { token: token(9) },
             extend(ms(30_000)),
             Action::Extend {
@@ -116,7 +116,7 @@ fn new_incarnation_is_in_the_restart_guard() {
         let mut script = Script::since(NOW - age * MILLISECOND);
         // The node still sets keys for repairs, and for clients that have turned the restart guard off.
         assert!(script.ask(acquire(seed)).is_ok());
-        assert!(script.ask(heal(seed, NOW)).is_ok());
+        assert!(script.ask(repair(seed, NOW)).is_ok());
         // The node extends the key, but replies with a fault, so that the extension does not count towards a quorum.
         let answer = script.ask(extend(ms(30_000)));
         assert_eq!(answer, restarted(age as u64, remaining), "after {age}");

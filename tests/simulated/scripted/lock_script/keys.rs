@@ -33,7 +33,7 @@ fn other_data_under_the_locks_name_is_not_touched() {
     for action in [
         acquire(seed),
         plain_acquire(),
-        heal(seed, NOW),
+        repair(seed, NOW),
         Action::Raise { token: token(9) },
         extend(TTL),
         release(None),
@@ -219,7 +219,7 @@ fn mark_needs_owner_and_never_decreases() {
 #[test]
 fn a_request_that_comes_too_late_changes_nothing() {
     let seed = fencing(NOW, None);
-    for action in [acquire(seed), heal(seed, NOW), heal_without_tokens()] {
+    for action in [acquire(seed), repair(seed, NOW), repair_without_tokens()] {
         let mut script = Script::new();
         assert_eq!(script.ask_by(owner(1), action, NOW - 1), Err(Fault::TooLate));
         assert_eq!(script.state(), (None, None), "{action:?}");

@@ -70,14 +70,14 @@ fn extend(ttl: Duration) -> Action {
     Action::Extend { ttl, guarded: true }
 }
 
-fn heal(fencing: Fencing, to: i64) -> Action {
+fn repair(fencing: Fencing, to: i64) -> Action {
     Action::Heal {
         ttl: TTL,
         fencing: Some((fencing, token(to))),
     }
 }
 
-fn heal_without_tokens() -> Action {
+fn repair_without_tokens() -> Action {
     Action::Heal {
         ttl: TTL,
         fencing: None,

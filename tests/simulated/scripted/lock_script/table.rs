@@ -106,7 +106,7 @@ fn table_has_no_expiry_and_release_changes_no_counter() {
 fn repair_raises_the_cell_without_incrementing() {
     let time = NOW - 9;
     for (before, to, after) in [(0, 5, time), (0, NOW - 5, NOW - 5), (NOW - 2, NOW - 5, NOW - 2)] {
-        assert_counts((before, None), heal(fencing(time, None), to), (after, None));
+        assert_counts((before, None), repair(fencing(time, None), to), (after, None));
     }
 }
 
@@ -163,7 +163,7 @@ fn cell_ahead_of_the_clock_is_stored_in_the_counter_key() {
         let cell = |before| if lead == HOUR { before } else { after };
         assert_counts(
             (0, None),
-            heal(fencing(NOW, None), after),
+            repair(fencing(NOW, None), after),
             (cell(0), Some((after, life))),
         );
         assert_raises((5, None), after, (cell(5), Some((after, life))));

@@ -53,7 +53,7 @@ impl Call {
         matches!(self.action, Action::Acquire { .. })
     }
 
-    pub(crate) fn is_heal(&self) -> bool {
+    pub(crate) fn is_repair(&self) -> bool {
         matches!(self.action, Action::Heal { .. })
     }
 

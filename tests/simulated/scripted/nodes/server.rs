@@ -27,7 +27,7 @@ pub(super) struct State {
     keyspace: Keyspace,
     incarnation: Incarnation,
     raised: usize,
-    healed: usize,
+    repaired: usize,
     acquires: usize,
     executed: usize,
     pub(super) listeners: Vec<Subscriber>,
@@ -144,8 +144,8 @@ impl Server {
         }
     }
 
-    pub(crate) fn healed(&self) -> usize {
-        self.state().healed
+    pub(crate) fn repaired(&self) -> usize {
+        self.state().repaired
     }
 
     /// Deletes all keys except the incarnation record, so that clients do not notice a data loss.
@@ -194,7 +194,7 @@ impl State {
             keyspace,
             incarnation: Incarnation::of(&record, Duration::ZERO).unwrap(),
             raised: 0,
-            healed: 0,
+            repaired: 0,
             acquires: 0,
             executed: 0,
             listeners: Vec::new(),
@@ -220,7 +220,7 @@ impl State {
         self.executed += 1;
         self.acquires += usize::from(matches!(action, Action::Acquire { .. }));
         match (&answer, action) {
-            (Ok(Reply::Granted { .. }), Action::Heal { .. }) => self.healed += usize::from(!had_it),
+            (Ok(Reply::Granted { .. }), Action::Heal { .. }) => self.repaired += usize::from(!had_it),
             (Ok(Reply::Raised { .. }), _) => self.raised += 1,
             _ => {}
         }

@@ -23,11 +23,15 @@ fn keys(servers: &[Arc<Server>]) -> Vec<usize> {
     servers.iter().map(|server| server.keys()).collect()
 }
 
-fn heals(scripted_nodes: &[Arc<ScriptedNode>]) -> Vec<usize> {
-    let heals = |scripted_node: &Arc<ScriptedNode>| {
-        scripted_node.calls().iter().filter(|call| call.is_heal()).count()
+fn repairs(scripted_nodes: &[Arc<ScriptedNode>]) -> Vec<usize> {
+    let repairs = |scripted_node: &Arc<ScriptedNode>| {
+        scripted_node
+            .calls()
+            .iter()
+            .filter(|call| call.is_repair())
+            .count()
     };
-    scripted_nodes.iter().map(heals).collect()
+    scripted_nodes.iter().map(repairs).collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -47,7 +51,7 @@ async fn renewals_repair_nodes_flushed_in_turn() {
             assert!(token.is_none_or(|token| loser.counter("quorlock:job").unwrap() >= token));
         }
         assert!(lease.is_held());
-        assert_eq!(servers.iter().map(|server| server.healed()).sum::<usize>(), 10);
+        assert_eq!(servers.iter().map(|server| server.repaired()).sum::<usize>(), 10);
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
         redlock.shutdown().await;
         assert_eq!(keys(&servers), [0; 5]);
@@ -87,7 +91,7 @@ async fn no_repair_without_a_quorum() {
         assert!(matches!(error, ExtendError::NoQuorum { .. }), "{error}");
         sleep(ms(400)).await;
     }
-    assert_eq!(heals(&nodes), [0; 5]);
+    assert_eq!(repairs(&nodes), [0; 5]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,7 +104,7 @@ async fn only_nodes_that_reply_missing_are_repaired() {
     let lease = acquire(&redlock(&nodes, Redlock::builder().watchdog(false)), true).await;
     lease.extend().await.unwrap();
     sleep(ms(1_000)).await;
-    assert_eq!(heals(&nodes), [0, 0, 0, 1, 0]);
+    assert_eq!(repairs(&nodes), [0, 0, 0, 1, 0]);
 }
 
 /// A repair may be in flight when the lease ends.
@@ -144,7 +148,7 @@ async fn unanswered_repair_is_cleaned_up() {
     let lease = acquire(&redlock, true).await;
     lease.extend().await.unwrap();
     sleep(ms(1)).await;
-    assert_eq!(heals(&nodes), [0, 0, 1]);
+    assert_eq!(repairs(&nodes), [0, 0, 1]);
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     redlock.shutdown().await;
     // The reply "missing" to a deletion is final only once the repair can no longer arrive.
@@ -163,7 +167,7 @@ async fn a_key_of_another_client_is_not_overwritten() {
     let foreign = theirs.lock("job").ttl(TTL).try_acquire().await.unwrap();
     lease.extend().await.unwrap();
     sleep(ms(10)).await;
-    assert_eq!(servers[0].healed(), 0);
+    assert_eq!(servers[0].repaired(), 0);
     assert!(foreign.extend().await.is_ok());
 }
 
