@@ -27,12 +27,12 @@ struct Entry {
     name: Arc<str>,
     run_id: Arc<str>,
     incarnation: IncarnationId,
-    claim: Claim,
+    claim: ServerUse,
 }
 
 /// A node's claim on its server.
 #[derive(Debug)]
-enum Claim {
+enum ServerUse {
     Held,
     /// At this time, the node's name led to the server with this run ID, which another node has.
     Wants(Arc<str>, Instant),
@@ -65,7 +65,7 @@ impl RunIds {
                 name: name.clone(),
                 run_id: run_id.clone(),
                 incarnation,
-                claim: Claim::Held,
+                claim: ServerUse::Held,
             },
         );
         Ok(())
@@ -91,7 +91,7 @@ impl RunIds {
         loop {
             let seen = self.exchanges.count();
             if let Some(Entry {
-                claim: Claim::MustGiveUp(_),
+                claim: ServerUse::MustGiveUp(_),
                 ..
             }) = lock(&self.entries).get(&node)
             {
@@ -104,9 +104,9 @@ impl RunIds {
     /// Frees the server of a node that is part of an exchange. The node's votes must be void.
     pub(crate) fn give_up(&self, node: usize) {
         if let Some(entry) = lock(&self.entries).get_mut(&node)
-            && let Claim::MustGiveUp(next) = entry.claim
+            && let ServerUse::MustGiveUp(next) = entry.claim
         {
-            entry.claim = Claim::GivenUp(next);
+            entry.claim = ServerUse::GivenUp(next);
         }
     }
 
@@ -114,7 +114,7 @@ impl RunIds {
     pub(crate) fn is_handed_to(&self, node: usize, incarnation: IncarnationId) -> bool {
         let entries = lock(&self.entries);
         let claim = entries.get(&node).map(|entry| &entry.claim);
-        matches!(claim, Some(Claim::MustGiveUp(next) | Claim::GivenUp(next)) if *next == incarnation)
+        matches!(claim, Some(ServerUse::MustGiveUp(next) | ServerUse::GivenUp(next)) if *next == incarnation)
     }
 
     fn reject_duplicate(
@@ -128,15 +128,15 @@ impl RunIds {
         };
         let other = owner.name.clone();
         if let Some(entry) = entries.get_mut(&node)
-            && matches!(entry.claim, Claim::Held | Claim::Wants(..))
+            && matches!(entry.claim, ServerUse::Held | ServerUse::Wants(..))
         {
-            entry.claim = Claim::Wants(run_id.clone(), Instant::now());
+            entry.claim = ServerUse::Wants(run_id.clone(), Instant::now());
         }
         if let Some(cycle) = cycle(entries, node) {
             for (number, next) in cycle {
                 entries
                     .entry(number)
-                    .and_modify(|entry| entry.claim = Claim::MustGiveUp(next));
+                    .and_modify(|entry| entry.claim = ServerUse::MustGiveUp(next));
             }
             self.exchanges.add();
         }
@@ -147,7 +147,7 @@ impl RunIds {
 /// Returns the node that has the server with this run ID.
 fn owner<'a>(entries: &'a BTreeMap<usize, Entry>, run_id: &str) -> Option<(usize, &'a Entry)> {
     let mut entries = entries.iter().map(|(number, entry)| (*number, entry));
-    entries.find(|(_, entry)| *entry.run_id == *run_id && !matches!(entry.claim, Claim::GivenUp(_)))
+    entries.find(|(_, entry)| *entry.run_id == *run_id && !matches!(entry.claim, ServerUse::GivenUp(_)))
 }
 
 /// Follows each node to the owner of the server that it wants. If that leads back to `first`, returns these nodes, each with the
@@ -157,7 +157,7 @@ fn cycle(entries: &BTreeMap<usize, Entry>, first: usize) -> Option<Vec<(usize, I
     let mut node = first;
     while cycle.len() < entries.len() {
         let (next, owner) = match &entries.get(&node)?.claim {
-            Claim::Wants(run_id, at) if at.elapsed() < EXCHANGE_PERIOD => owner(entries, run_id)?,
+            ServerUse::Wants(run_id, at) if at.elapsed() < EXCHANGE_PERIOD => owner(entries, run_id)?,
             _ => return None,
         };
         cycle.push((node, owner.incarnation));
