@@ -4,7 +4,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 
 use super::AcquireCall;
 use super::answer::{log_acquired, report};
-use super::queued::{Next, Waiter};
+use super::queued::{Next, WaitState};
 use crate::error::AcquireError;
 use crate::lock::lease::Lease;
 use crate::options::ConfigError;
@@ -17,7 +17,7 @@ type RunningCall = BoxFuture<'static, Result<Lease, AcquireError>>;
 impl AcquireCall {
     /// Makes attempts until one succeeds, or the call gives up. `admission` is that of the first attempt, if the call has it already.
     pub(super) async fn call(&mut self, mut admission: Option<Admission>) -> Result<Lease, AcquireError> {
-        let mut waiter = Waiter::default();
+        let mut waiter = WaitState::default();
         let mut next = self.first_step(&mut waiter);
         // The rare steps are boxed, so that the future of an uncontended call is small.
         loop {

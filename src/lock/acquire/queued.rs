@@ -25,13 +25,13 @@ pub(super) enum Next {
 
 /// What a call holds while it waits. A single attempt holds none of it.
 #[derive(Default)]
-pub(super) struct Waiter {
+pub(super) struct WaitState {
     gauge: Option<GaugeGuard>,
     reservation: Option<Box<Reservation>>,
     ticket: Option<Ticket>,
 }
 
-impl Waiter {
+impl WaitState {
     pub(super) fn ticket(&self) -> Option<&Ticket> {
         self.ticket.as_ref()
     }
@@ -54,7 +54,7 @@ impl AcquireCall {
         !self.retry.deadline.is_single_attempt() && self.queues.is_busy(&self.queue_id)
     }
 
-    pub(super) fn first_step(&mut self, waiter: &mut Waiter) -> Next {
+    pub(super) fn first_step(&mut self, waiter: &mut WaitState) -> Next {
         if self.retry.deadline.is_single_attempt() {
             self.retry.deadline.end_wait_if_due();
             return Next::LastAttempt;
@@ -66,7 +66,7 @@ impl AcquireCall {
         self.join_queue(waiter)
     }
 
-    fn join_queue(&mut self, waiter: &mut Waiter) -> Next {
+    fn join_queue(&mut self, waiter: &mut WaitState) -> Next {
         let (ticket, plan) = self.queues.join(&self.queue_id, &self.retry);
         waiter.ticket = Some(ticket);
         let Some(plan) = plan else {
@@ -77,7 +77,7 @@ impl AcquireCall {
     }
 
     /// Waits until the queue allows an attempt, or the time is up.
-    pub(super) async fn wait_in_queue(&mut self, waiter: &mut Waiter) -> Next {
+    pub(super) async fn wait_in_queue(&mut self, waiter: &mut WaitState) -> Next {
         let Some(ticket) = &waiter.ticket else {
             return self.join_queue(waiter);
         };
@@ -125,7 +125,7 @@ impl AcquireCall {
     }
 
     /// Records a failed attempt, and decides whether the call goes on.
-    pub(super) fn after_failure(&mut self, waiter: &mut Waiter, failure: AttemptFailure) -> Next {
+    pub(super) fn after_failure(&mut self, waiter: &mut WaitState, failure: AttemptFailure) -> Next {
         if failure.kind == FailureKind::Shed {
             return Next::GiveUp(Box::new(failure));
         }
@@ -154,7 +154,7 @@ impl AcquireCall {
     }
 
     /// Counts the last attempt, and passes its failure to the other waiters whose time is up.
-    pub(super) fn after_last_failure(&mut self, waiter: &Waiter, failure: AttemptFailure) -> Next {
+    pub(super) fn after_last_failure(&mut self, waiter: &WaitState, failure: AttemptFailure) -> Next {
         if failure.kind != FailureKind::Shed {
             self.retry.next_attempt(failure.quorum_reachable(), 0);
         }
