@@ -34,7 +34,7 @@ pub(super) enum Role {
     Late,
 }
 
-struct Waiter {
+struct WaitingTask {
     position: Position,
     role: Role,
     waker: Option<Waker>,
@@ -42,7 +42,7 @@ struct Waiter {
 
 #[derive(Default)]
 pub(super) struct Waiters {
-    line: VecDeque<Waiter>,
+    line: VecDeque<WaitingTask>,
     joined: u64,
     /// The late waiter that asks the nodes for all late waiters.
     final_attempt: Option<Position>,
@@ -64,7 +64,7 @@ impl Waiters {
             arrival,
         };
         let index = self.line.partition_point(|waiter| waiter.position < position);
-        let waiter = Waiter {
+        let waiter = WaitingTask {
             position,
             role: Role::InLine,
             waker: None,
