@@ -13,7 +13,7 @@ use crate::protocol::timeouts::DISCOVERY_BATCH_DELAY;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogicalTime(pub(super) u64);
 
-type Outcome<T> = Shared<BoxFuture<'static, Result<T, Fault>>>;
+type SharedReply<T> = Shared<BoxFuture<'static, Result<T, Fault>>>;
 
 /// A query that many callers repeat.
 pub(super) struct SharedQuery<T> {
@@ -24,7 +24,7 @@ struct Run<T> {
     /// The run uses no reply that was requested before this time.
     since: LogicalTime,
     started: Instant,
-    outcome: Outcome<T>,
+    outcome: SharedReply<T>,
 }
 
 impl<T: Clone + Send + Sync + 'static> SharedQuery<T> {
