@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::endpoint::Endpoint;
-use super::succession::{self, Outcome};
+use super::succession::{self, ProofOutcome};
 use super::time::ClockSample;
 use crate::node::{Fault, Unfit};
 use crate::options::RECORD_SUFFIX;
@@ -214,12 +214,12 @@ async fn decide_fail_over(
     let age = Duration::from_micros(now.abs_diff(since));
     Ok(
         match succession::seek_proof(connection, endpoint, unproven, age).await? {
-            Outcome::Decided => None,
-            Outcome::Proven(clock_lead) => {
+            ProofOutcome::Decided => None,
+            ProofOutcome::Proven(clock_lead) => {
                 tracing::info!(target: LOG_TARGET, node, "the fail-over has lost nothing: the node needs no restart guard");
                 Some(unproven.proven(clock_lead))
             }
-            Outcome::Unproven(cause) => {
+            ProofOutcome::Unproven(cause) => {
                 tracing::info!(target: LOG_TARGET, node, %cause, "the fail-over may have lost locks: the node gets a restart guard");
                 let id = unproven.id.successor(random_uuid().as_u128());
                 Some(Record::new(id, since, unproven.process().clone(), durability))

@@ -26,7 +26,7 @@ use crate::redis::wire::stage::Progress;
 /// A slow reply overstates the lead of a clock, so it is measured up to this often.
 const CLOCK_SAMPLES: usize = 4;
 
-pub(super) enum Outcome {
+pub(super) enum ProofOutcome {
     Proven(Option<ClockLead>),
     Unproven(ProofFailure),
     /// Another client has replaced the unproven record.
@@ -115,7 +115,7 @@ pub(super) async fn seek_proof(
     endpoint: &Endpoint,
     record: &Record,
     age: Duration,
-) -> Result<Outcome, Fault> {
+) -> Result<ProofOutcome, Fault> {
     // A new incarnation confirms no renewal for a heartbeat period, so waiting that long costs no lease.
     let period = PROOF_PERIOD.min(endpoint.heartbeat_period());
     let end = Instant::now() + period.saturating_sub(age);
@@ -124,11 +124,11 @@ pub(super) async fn seek_proof(
         let stored = read(connection, endpoint).await?;
         // If the keys are forbidden, there is neither a record nor a master record, and the time runs out.
         if stored.record.as_ref().is_some_and(|stored| stored != record) {
-            return Ok(Outcome::Decided);
+            return Ok(ProofOutcome::Decided);
         }
         match attempt(connection, endpoint, record, stored).await? {
-            Ok(lead) => return Ok(Outcome::Proven(lead)),
-            Err(cause) if Instant::now() >= end => return Ok(Outcome::Unproven(cause)),
+            Ok(lead) => return Ok(ProofOutcome::Proven(lead)),
+            Err(cause) if Instant::now() >= end => return Ok(ProofOutcome::Unproven(cause)),
             Err(_) => sleep(delay.min(end.saturating_duration_since(Instant::now()))).await,
         }
         delay *= 2;
