@@ -47,7 +47,7 @@
 use super::eligibility::Eligibility;
 use super::event::{Action, ConnectionId, Event, Notice, Probed};
 use super::fault::Fault;
-use super::retry::{Outcome, RetryHistory};
+use super::retry::{ConnectionEnd, RetryHistory};
 use super::uptime::Uptime;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::timeouts::{REPLACEMENT_TIMEOUT, STABLE_CONNECTION_AGE};
@@ -369,7 +369,13 @@ impl NodeMachine {
 
     fn on_connect_failed(&mut self, fault: Fault, now: Uptime, actions: &mut Vec<Action>) {
         let Phase::Connected(connection) = &mut self.phase else {
-            return self.disconnect(Outcome::of_failed_attempt(&fault), fault, false, now, actions);
+            return self.disconnect(
+                ConnectionEnd::of_failed_attempt(&fault),
+                fault,
+                false,
+                now,
+                actions,
+            );
         };
         // Only the replacement has failed. The silent connection may still reply before its deadline.
         if let Liveness::Replacing { is_connecting, .. } = &mut connection.liveness {
@@ -426,9 +432,9 @@ impl NodeMachine {
                 is_connecting,
             } if deadline <= now => {
                 let outcome = if connection.has_replied {
-                    Outcome::Served
+                    ConnectionEnd::Served
                 } else {
-                    Outcome::Hung
+                    ConnectionEnd::Hung
                 };
                 let fault = connection.silence();
                 return self.disconnect(outcome, fault, is_connecting, now, actions);
@@ -450,9 +456,9 @@ impl NodeMachine {
             actions.push(Action::CancelConnect);
         }
         let outcome = if connection.has_served_locks || now.since(connection.opened) > STABLE_CONNECTION_AGE {
-            Outcome::Served
+            ConnectionEnd::Served
         } else {
-            Outcome::Dropped
+            ConnectionEnd::Dropped
         };
         self.disconnect(outcome, fault, false, now, actions);
     }
@@ -460,7 +466,7 @@ impl NodeMachine {
     /// Takes the node down, and schedules the next connection attempt, unless one `is_connecting` already.
     fn disconnect(
         &mut self,
-        outcome: Outcome,
+        outcome: ConnectionEnd,
         fault: Fault,
         is_connecting: bool,
         now: Uptime,

@@ -15,7 +15,7 @@ const MAX_QUICK_RETRIES: u32 = 3;
 
 /// How a connection, or a connection attempt, ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum ConnectionEnd {
     /// The connection served requests, or stayed open for a while.
     Served,
     /// The connection passed the probe, and was closed before it served a request.
@@ -28,13 +28,13 @@ pub(super) enum Outcome {
     TimedOut,
 }
 
-impl Outcome {
+impl ConnectionEnd {
     /// A timeout at an earlier stage has cost the server nothing, so a longer delay would only prolong the outage.
-    pub(super) fn of_failed_attempt(fault: &Fault) -> Outcome {
+    pub(super) fn of_failed_attempt(fault: &Fault) -> ConnectionEnd {
         if fault.is_timeout_after_accept() {
-            Outcome::TimedOut
+            ConnectionEnd::TimedOut
         } else {
-            Outcome::Failed
+            ConnectionEnd::Failed
         }
     }
 }
@@ -55,22 +55,22 @@ impl RetryHistory {
     }
 
     /// Records an outcome, and returns the delay until the next attempt. `jitter` is a uniformly random number.
-    pub(super) fn record(&mut self, outcome: Outcome, jitter: u32) -> Duration {
+    pub(super) fn record(&mut self, outcome: ConnectionEnd, jitter: u32) -> Duration {
         match outcome {
-            Outcome::Served => *self = RetryHistory::default(),
-            Outcome::Dropped => {
+            ConnectionEnd::Served => *self = RetryHistory::default(),
+            ConnectionEnd::Dropped => {
                 self.consecutive_failures = 0;
                 self.drops = self.drops.saturating_add(1);
             }
-            Outcome::Failed | Outcome::TimedOut => {
+            ConnectionEnd::Failed | ConnectionEnd::TimedOut => {
                 self.consecutive_failures = self.consecutive_failures.saturating_add(1)
             }
-            Outcome::Hung => self.hangs = self.hangs.saturating_add(1),
+            ConnectionEnd::Hung => self.hangs = self.hangs.saturating_add(1),
         }
         let after_hang = Backoff::new(MIN_RECONNECT_DELAY_AFTER_HANG, MAX_RECONNECT_DELAY_AFTER_HANG);
-        let delay = if outcome == Outcome::TimedOut {
+        let delay = if outcome == ConnectionEnd::TimedOut {
             after_hang.delay(self.consecutive_failures, jitter)
-        } else if outcome == Outcome::Failed {
+        } else if outcome == ConnectionEnd::Failed {
             Backoff::new(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY).delay(self.consecutive_failures, jitter)
         } else {
             self.has_connected = true;
@@ -88,14 +88,14 @@ impl RetryHistory {
 mod tests {
     use super::*;
 
-    fn delays(history: &mut RetryHistory, outcome: Outcome) -> Vec<Duration> {
+    fn delays(history: &mut RetryHistory, outcome: ConnectionEnd) -> Vec<Duration> {
         (0..20).map(|_| history.record(outcome, u32::MAX)).collect()
     }
 
     #[test]
     fn failures_back_off_up_to_a_limit() {
         let mut history = RetryHistory::default();
-        let delays = delays(&mut history, Outcome::Failed);
+        let delays = delays(&mut history, ConnectionEnd::Failed);
         assert!(delays.is_sorted() && delays[0] < delays[5], "{delays:?}");
         assert_eq!(delays[19], MAX_RECONNECT_DELAY);
     }
@@ -103,35 +103,38 @@ mod tests {
     #[test]
     fn hangs_back_off_for_longer() {
         let mut history = RetryHistory::default();
-        let delays = delays(&mut history, Outcome::Hung);
+        let delays = delays(&mut history, ConnectionEnd::Hung);
         assert!(delays.is_sorted(), "{delays:?}");
         assert!(delays[0] <= MIN_RECONNECT_DELAY_AFTER_HANG * 2);
         assert_eq!(delays[19], MAX_RECONNECT_DELAY_AFTER_HANG);
-        let after_failure = history.record(Outcome::Failed, u32::MAX);
+        let after_failure = history.record(ConnectionEnd::Failed, u32::MAX);
         assert_eq!(after_failure, MAX_RECONNECT_DELAY_AFTER_HANG);
     }
 
     #[test]
     fn timeouts_back_off_with_jitter_within_the_wait_for_a_first_use() {
         let mut history = RetryHistory::default();
-        let delays = delays(&mut history, Outcome::TimedOut);
+        let delays = delays(&mut history, ConnectionEnd::TimedOut);
         assert_eq!(delays[..3], [500, 1_000, 2_000].map(Duration::from_millis));
         assert!(delays[19] < crate::protocol::timeouts::FIRST_USE_DELAY);
         assert_eq!(
-            history.record(Outcome::TimedOut, 0),
+            history.record(ConnectionEnd::TimedOut, 0),
             MIN_RECONNECT_DELAY_AFTER_HANG
         );
-        assert_eq!(history.record(Outcome::Failed, u32::MAX), MAX_RECONNECT_DELAY);
+        assert_eq!(
+            history.record(ConnectionEnd::Failed, u32::MAX),
+            MAX_RECONNECT_DELAY
+        );
     }
 
     #[test]
     fn dropped_connections_reconnect_quickly() {
         let mut history = RetryHistory::default();
-        let delays = delays(&mut history, Outcome::Dropped);
+        let delays = delays(&mut history, ConnectionEnd::Dropped);
         assert_eq!(delays[19], MAX_RECONNECT_DELAY_AFTER_DROP);
         // The server may also drop a connection during the probe.
         for attempt in 1..=MAX_QUICK_RETRIES {
-            assert!(history.record(Outcome::Failed, u32::MAX) < MAX_RECONNECT_DELAY / 4);
+            assert!(history.record(ConnectionEnd::Failed, u32::MAX) < MAX_RECONNECT_DELAY / 4);
             assert_eq!(history.expects_quick_reconnect(), attempt < MAX_QUICK_RETRIES);
         }
     }
@@ -139,8 +142,8 @@ mod tests {
     #[test]
     fn useful_connection_resets_the_history() {
         let mut history = RetryHistory::default();
-        delays(&mut history, Outcome::Hung);
-        assert!(history.record(Outcome::Served, u32::MAX) <= MIN_RECONNECT_DELAY * 2);
+        delays(&mut history, ConnectionEnd::Hung);
+        assert!(history.record(ConnectionEnd::Served, u32::MAX) <= MIN_RECONNECT_DELAY * 2);
         assert!(history.expects_quick_reconnect());
     }
 }
