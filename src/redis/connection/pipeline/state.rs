@@ -12,7 +12,7 @@ use tokio_util::bytes::BytesMut;
 use super::abandoned::LostRequests;
 use super::call::{InFlight, PendingRequest, Sent};
 use super::scripted_cells::ScriptedCells;
-use super::window::{MAX_BATCH_SIZE, MIN_BATCHES, Window, batches_for};
+use super::window::{BatchWindow, MAX_BATCH_SIZE, MIN_BATCHES, batches_for};
 use crate::node::Fault;
 use crate::protocol::load_limit::{Flight, LoadLimit};
 use crate::protocol::node::event::Action;
@@ -48,7 +48,7 @@ pub(super) struct State {
     pub(super) in_flight: VecDeque<InFlight>,
     /// The sum over `in_flight`.
     pub(super) flight: Flight,
-    pub(super) window: Window,
+    pub(super) window: BatchWindow,
     pub(super) limit: LoadLimit,
     /// Wakes the task that admits calls, at the next reply.
     pub(super) awaits_room: Option<Waker>,
@@ -82,7 +82,7 @@ impl State {
             queue: VecDeque::new(),
             needless: Vec::new(),
             flight: Flight::default(),
-            window: Window::default(),
+            window: BatchWindow::default(),
             limit: LoadLimit::new(),
             awaits_room: None,
             prune_at: MIN_PRUNE_LENGTH,

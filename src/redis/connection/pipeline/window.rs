@@ -17,13 +17,13 @@ const TIME_PER_BATCH: Duration = Duration::from_millis(4);
 
 /// Follows the shortest recent round trip, which shows the distance. Longer ones also include the wait for a busy server.
 #[derive(Default)]
-pub(super) struct Window {
+pub(super) struct BatchWindow {
     /// The shortest round trip before the last heartbeat, and the shortest since.
     shortest: [Option<Duration>; 2],
     latest: Option<Duration>,
 }
 
-impl Window {
+impl BatchWindow {
     pub(super) fn observe(&mut self, round_trip: Duration) {
         self.latest = Some(round_trip);
         let current = &mut self.shortest[1];
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn follows_the_distance_and_ignores_slow_replies() {
-        let mut window = Window::default();
+        let mut window = BatchWindow::default();
         for millis in [1, 900] {
             window.observe(Duration::from_millis(millis));
         }
