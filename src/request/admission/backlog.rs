@@ -35,7 +35,7 @@ struct Offer {
 }
 
 #[derive(PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum AdmissionState {
     Asleep,
     Admitted,
     /// The call was woken, but was not polled in time.
@@ -75,15 +75,15 @@ impl Backlog {
     }
 
     /// Takes the call's offer, if it has one. `waker` is woken for a later offer.
-    pub(super) fn poll(&mut self, lane: Lane, place: Place, waker: &Waker) -> Standing {
+    pub(super) fn poll(&mut self, lane: Lane, place: Place, waker: &Waker) -> AdmissionState {
         if self.take_offer(place) {
-            return Standing::Admitted;
+            return AdmissionState::Admitted;
         }
         let Some(sleeper) = self.lanes[lane as usize].get_mut(&place) else {
-            return Standing::PassedOver;
+            return AdmissionState::PassedOver;
         };
         sleeper.waker.clone_from(waker);
-        Standing::Asleep
+        AdmissionState::Asleep
     }
 
     pub(super) fn remove(&mut self, lane: Lane, place: Place) {

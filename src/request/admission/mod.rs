@@ -27,7 +27,7 @@ use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 pub(crate) use backlog::Lane;
-use backlog::{Backlog, Place, Standing};
+use backlog::{AdmissionState, Backlog, Place};
 use room::Room;
 
 /// How many requests are admitted after one look at the nodes, and so by how many the nodes' limits may be exceeded.
@@ -299,11 +299,11 @@ impl WaitingCall<'_> {
         let mut state = lock(&self.control.state);
         match state.backlog.poll(self.demand.lane, self.place, waker) {
             _ if state.has_ended => Poll::Ready(()),
-            Standing::Admitted => Poll::Ready(()),
-            Standing::Asleep => Poll::Pending,
+            AdmissionState::Admitted => Poll::Ready(()),
+            AdmissionState::Asleep => Poll::Pending,
             // Without the tolerance, a task on a slow executor would miss every offer.
-            Standing::PassedOver if self.control.room(None).requests > -TOLERANCE => Poll::Ready(()),
-            Standing::PassedOver => {
+            AdmissionState::PassedOver if self.control.room(None).requests > -TOLERANCE => Poll::Ready(()),
+            AdmissionState::PassedOver => {
                 self.control.enqueue(state, &self.demand, self.place, waker);
                 Poll::Pending
             }
