@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::node::votes::{Votes, once_each, short};
 use crate::node::{self, Fault, ListConflict};
 use crate::options::ConfigError;
-use crate::sys::runtime::Unfit;
+use crate::sys::runtime::RuntimeError;
 
 /// [`Redlock::connect`](crate::Redlock::connect) failed. No lock was taken.
 #[derive(Debug, thiserror::Error)]
@@ -58,12 +58,12 @@ pub enum ConnectError {
     NoThread,
 }
 
-impl From<Unfit> for ConnectError {
-    fn from(unfit: Unfit) -> ConnectError {
-        match unfit {
-            Unfit::NoThread => ConnectError::NoThread,
-            Unfit::Missing => ConnectError::NoRuntime,
-            Unfit::BuiltWithout(needs) => ConnectError::IncompleteRuntime { needs },
+impl From<RuntimeError> for ConnectError {
+    fn from(error: RuntimeError) -> ConnectError {
+        match error {
+            RuntimeError::NoThread => ConnectError::NoThread,
+            RuntimeError::Missing => ConnectError::NoRuntime,
+            RuntimeError::BuiltWithout(needs) => ConnectError::IncompleteRuntime { needs },
         }
     }
 }

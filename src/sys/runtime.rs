@@ -21,7 +21,7 @@ use super::supervisor::{Supervision, Supervisor};
 
 /// Why a client cannot use the current runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unfit {
+pub(crate) enum RuntimeError {
     /// The caller is not inside a tokio runtime.
     Missing,
     /// The runtime was built without calling this builder method.
@@ -52,16 +52,16 @@ struct OwnThread {
 
 impl Runtime {
     /// Returns the current runtime, which must have timers.
-    pub(crate) fn current() -> Result<Runtime, Unfit> {
-        let handle = Handle::try_current().map_err(|_| Unfit::Missing)?;
+    pub(crate) fn current() -> Result<Runtime, RuntimeError> {
+        let handle = Handle::try_current().map_err(|_| RuntimeError::Missing)?;
         if !has_timers() {
-            return Err(Unfit::BuiltWithout("enable_time"));
+            return Err(RuntimeError::BuiltWithout("enable_time"));
         }
         Ok(Runtime::new(handle, None))
     }
 
     /// Starts a runtime on a new thread. It ends with the work of [`watch`](Self::watch), or with its last handle.
-    pub(crate) fn on_own_thread() -> Result<Runtime, Unfit> {
+    pub(crate) fn on_own_thread() -> Result<Runtime, RuntimeError> {
         let stop = CancellationToken::new();
         let stopped = stop.clone().cancelled_owned();
         let (started, handle) = mpsc::channel();
@@ -80,7 +80,7 @@ impl Runtime {
             stop,
             thread: Mutex::new(thread.ok()),
         };
-        let handle = handle.recv().map_err(|_| Unfit::NoThread)?;
+        let handle = handle.recv().map_err(|_| RuntimeError::NoThread)?;
         Ok(Runtime::new(handle, Some(own_thread)))
     }
 
@@ -95,10 +95,10 @@ impl Runtime {
     }
 
     /// Returns the current runtime, which must have timers and I/O.
-    pub(crate) fn current_with_io() -> Result<Runtime, Unfit> {
+    pub(crate) fn current_with_io() -> Result<Runtime, RuntimeError> {
         let runtime = Runtime::current()?;
         if !has_io() {
-            return Err(Unfit::BuiltWithout("enable_io"));
+            return Err(RuntimeError::BuiltWithout("enable_io"));
         }
         Ok(runtime)
     }

@@ -35,7 +35,7 @@ use crate::request::{self, NodeSet, Nodes};
 use crate::sys::clock::Clock;
 use crate::sys::metrics;
 use crate::sys::mutex::lock;
-use crate::sys::runtime::{Runtime, Unfit};
+use crate::sys::runtime::{Runtime, RuntimeError};
 
 /// Resolves once every partition that is connected at startup has a quorum, or has failed to get one.
 type QuorumWait = BoxFuture<'static, Result<(), ConnectError>>;
@@ -262,7 +262,7 @@ impl RedlockBuilder {
         Ok((books, settings))
     }
 
-    fn runtime(&self, of_caller: fn() -> Result<Runtime, Unfit>) -> Result<Runtime, Unfit> {
+    fn runtime(&self, of_caller: fn() -> Result<Runtime, RuntimeError>) -> Result<Runtime, RuntimeError> {
         if self.has_own_thread {
             Runtime::on_own_thread()
         } else {

@@ -68,9 +68,9 @@ async fn raise_lagging(
                     target = Some(token);
                     timer.set(claim.round.sleep_until(until.min(Instant::now() + timeout)));
                 }
-                let is_unfit = |node: &usize| settings.counts_in_table && claim.was_sent_twice(*node);
-                let unfit = certification.behind(token).find(is_unfit);
-                if let Some(node) = unfit {
+                let was_resent = |node: &usize| settings.counts_in_table && claim.was_sent_twice(*node);
+                let resent = certification.behind(token).find(was_resent);
+                if let Some(node) = resent {
                     // The first copy of the acquire may set the key again after another attempt has certified this token there. A cell
                     // that is at least the token would then prove nothing (F3).
                     certification.exclude(node);
