@@ -149,11 +149,11 @@ impl Tallies {
 
     /// Returns the outcome of a request about a held lock. During a change of the node set, a no from the new list
     /// never ends the lease, because joining nodes may not have been given the key yet.
-    pub(crate) fn standing(&self) -> HoldVerdict {
-        match (self.members.standing(), self.target.verdict()) {
+    pub(crate) fn hold_verdict(&self) -> HoldVerdict {
+        match (self.members.hold_verdict(), self.target.verdict()) {
             (HoldVerdict::Confirmed, Verdict::Pending) => HoldVerdict::Pending,
             (HoldVerdict::Confirmed, Verdict::Lost) => HoldVerdict::Unclear,
-            (standing, _) => standing,
+            (hold_verdict, _) => hold_verdict,
         }
     }
 
@@ -218,7 +218,7 @@ impl Tally {
     }
 
     /// Returns the outcome of a request about a held lock. Only no votes can end a lease; node failures cannot.
-    pub(crate) const fn standing(&self) -> HoldVerdict {
+    pub(crate) const fn hold_verdict(&self) -> HoldVerdict {
         let need = quorum(self.nodes);
         // This many no votes rule out a quorum, even if every node that failed or has not replied holds the key.
         let enough_to_refuse = self.nodes - need + 1;
@@ -405,7 +405,7 @@ mod tests {
                 }
                 let agreed = ends.iter().all(|end| *end == ends[0]).then_some(ends[0]);
                 assert_eq!(
-                    tally.standing(),
+                    tally.hold_verdict(),
                     agreed.unwrap_or(HoldVerdict::Pending),
                     "{world:?}"
                 );

@@ -79,13 +79,13 @@ impl Attach<'_> {
             mut requester,
             mut round,
         } = self.extend().await;
-        if round.tally().standing() == HoldVerdict::Unclear
+        if round.tally().hold_verdict() == HoldVerdict::Unclear
             && !round.tally().needs_copies()
             && may_retry(&round.votes(), request_timeout, context).await
         {
             Extended { requester, round } = self.extend().await;
         }
-        if round.tally().members.standing() == HoldVerdict::Confirmed {
+        if round.tally().members.hold_verdict() == HoldVerdict::Confirmed {
             self.check_token(round.nodes().clone(), round.votes()).await?;
             let needs_copies = round.tally().lacks_only_target();
             let valid_until = round.t0 + settings.first_validity();
@@ -118,7 +118,7 @@ impl Attach<'_> {
         }
         self.check_not_ended(&own)?;
         let mut votes = round.votes();
-        match round.tally().standing() {
+        match round.tally().hold_verdict() {
             HoldVerdict::Confirmed => {}
             HoldVerdict::Refused => return Err(self.lost(LossReason::Gone(votes)).into()),
             HoldVerdict::Unclear | HoldVerdict::Pending => {
@@ -230,7 +230,7 @@ impl Attach<'_> {
         let may_be_released = !self.predecessor.is_some_and(SharedLease::is_held);
         let mut round = requester.extend_detached(&self.settings, may_be_released);
         round
-            .settle(|tally| tally.standing() != HoldVerdict::Pending)
+            .settle(|tally| tally.hold_verdict() != HoldVerdict::Pending)
             .await;
         round.void_stale_votes();
         Extended { requester, round }

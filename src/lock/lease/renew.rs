@@ -65,7 +65,7 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
         }
         round = extend(lease, &settings).await?;
     }
-    match round.tally().standing() {
+    match round.tally().hold_verdict() {
         HoldVerdict::Confirmed => confirmed(lease, round, settings),
         HoldVerdict::Refused => Err(refused(lease, round.votes())),
         HoldVerdict::Unclear | HoldVerdict::Pending => {
@@ -80,7 +80,7 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
 async fn extend(lease: &SharedLease, settings: &LockSettings) -> Result<Round, ExtendError> {
     let mut round = send_extension(lease, settings).ok_or_else(|| lease.ended_error())?;
     round
-        .settle(|tally| tally.standing() != HoldVerdict::Pending)
+        .settle(|tally| tally.hold_verdict() != HoldVerdict::Pending)
         .await;
     round.void_stale_votes();
     Ok(round)
@@ -96,7 +96,7 @@ fn send_extension(lease: &SharedLease, settings: &LockSettings) -> Option<Round>
 
 /// Returns whether the extension failed for lack of replies, and may succeed at once if it is sent again.
 fn is_worth_retrying(round: &Round, retries: usize) -> bool {
-    if round.tally().standing() != HoldVerdict::Unclear || round.tally().needs_copies() {
+    if round.tally().hold_verdict() != HoldVerdict::Unclear || round.tally().needs_copies() {
         return false;
     }
     // After the first retry, continue only if that retry used a connection that had been closed unnoticed.

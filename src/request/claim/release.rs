@@ -60,7 +60,7 @@ impl Release {
     /// Waits until the replies decide the outcome, and leaves the rest to the clean-up (L1). Cancel safe.
     pub(crate) async fn outcome(&mut self) -> ReleaseResult {
         let round = &mut self.round;
-        let (outcome, denial) = match standing(round).await {
+        let (outcome, denial) = match hold_verdict(round).await {
             HoldVerdict::Confirmed => (ReleaseOutcome::Released, None),
             HoldVerdict::Refused => (ReleaseOutcome::AlreadyGone, Some(final_denial(round).await)),
             // Boxed, so that this rare case does not make every release's future larger.
@@ -199,10 +199,10 @@ impl GivenUpKey {
 }
 
 /// Waits for the verdict of the members. A node that is joining the node set may never have had the key.
-async fn standing(round: &mut Round) -> HoldVerdict {
-    let is_decided = |tally: &Tallies| tally.members.standing() != HoldVerdict::Pending;
+async fn hold_verdict(round: &mut Round) -> HoldVerdict {
+    let is_decided = |tally: &Tallies| tally.members.hold_verdict() != HoldVerdict::Pending;
     round.settle(is_decided).await;
-    round.tally().members.standing()
+    round.tally().members.hold_verdict()
 }
 
 /// Returns the outcome of a release that no quorum has confirmed. If a slot has just changed its master, first repeats the failed
@@ -211,7 +211,7 @@ async fn follow_redirection(round: &mut Round) -> ReleaseOutcome {
     let votes = round.votes();
     let is_redirected = votes.any_fault(Fault::is_slot_moving);
     while is_redirected && round.repeat_after(REDIRECTION_PAUSE, Result::is_err).await {
-        match standing(round).await {
+        match hold_verdict(round).await {
             HoldVerdict::Confirmed => return ReleaseOutcome::Released,
             // That shows no loss of the lease: an earlier deletion may have been executed without a reply.
             HoldVerdict::Refused => break,
