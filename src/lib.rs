@@ -84,6 +84,7 @@ pub use {
     node::scan::ScanProgress,
     node::votes::causes,
     protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip},
+    protocol::validity::default_request_timeout,
     redis::connection::probe::finding::{Finding, Severity},
 };
 

@@ -13,7 +13,7 @@ use crate::protocol::backoff::Backoff;
 use crate::protocol::group::{Kind, MAX_PERMITS};
 use crate::protocol::set::restart_guard::Window;
 use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
-use crate::protocol::validity::{Drift, validity};
+use crate::protocol::validity::{Drift, default_request_timeout, validity};
 use crate::sys::metrics::Label;
 
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
@@ -201,7 +201,7 @@ impl LockOptions {
             ttl,
             drift: self.drift.over(ttl),
         })?;
-        let request_timeout = self.request_timeout.unwrap_or(ttl / 10);
+        let request_timeout = self.request_timeout.unwrap_or(default_request_timeout(ttl));
         if request_timeout.is_zero() || request_timeout >= ttl {
             return Err(ConfigError::NodeBudget {
                 budget: request_timeout,

@@ -6,7 +6,7 @@
 //! | entry | decides |
 //! |---|---|
 //! | `quorum.rs` | whether a round of votes has succeeded |
-//! | `validity.rs`, `expiry.rs` | until when a lease is valid, and when its keys expire |
+//! | `validity.rs`, `expiry.rs` | how long a node may take to answer, until when a lease is valid, and when its keys expire |
 //! | `fencing.rs`, `token.rs` | which fencing token a lease gets |
 //! | `tie_break.rs`, `split_vote.rs` | which client continues after a split vote, and what each contender does next |
 //! | `group.rs` | which readers, permits and writers may hold a lock together |

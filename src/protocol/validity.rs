@@ -1,5 +1,4 @@
-//! Computes how long a lease is valid: its TTL minus an allowance for clock drift, as in the Redlock specification
-//! (A5).
+//! The two times that follow from a TTL: how long a node may take to answer (A3), and how long a lease is valid (A5).
 
 use std::time::Duration;
 
@@ -50,10 +49,16 @@ impl Default for Drift {
     }
 }
 
+/// Returns how long each node may take to answer, unless the user has chosen a timeout (A3). A node that hangs can then use up only
+/// a small part of the lease.
+pub fn default_request_timeout(ttl: Duration) -> Duration {
+    ttl / 10
+}
+
 /// Returns how long a lease is valid: the TTL minus the drift. `None` if the drift uses up the whole TTL (A5).
 ///
-/// The caller counts this time from just before the request was sent, so the deadline is safe however slow the replies
-/// are.
+/// The caller counts this time from just before the request was sent, which subtracts the elapsed time. So the deadline is safe
+/// however slow the replies are.
 pub(crate) fn validity(ttl: Duration, drift: Drift) -> Option<Duration> {
     ttl.checked_sub(drift.over(ttl)).filter(|left| !left.is_zero())
 }

@@ -7,10 +7,8 @@ use super::rights::MissingRight;
 use crate::node::{Fault, Unfit};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::poll::Count;
+use crate::protocol::validity::default_request_timeout;
 use crate::redis::connection::probe::info::Info;
-
-/// A lock request times out after the TTL divided by this number (A3).
-const TTL_PER_REQUEST_TIMEOUT: u32 = 10;
 
 /// All facts that the doctor has collected about a node set, or about all partitions of a Redis Cluster.
 #[derive(Debug)]
@@ -166,7 +164,7 @@ impl SetFacts {
 
     /// Returns the timeout for a lock request with this TTL.
     pub(crate) fn request_timeout(&self) -> Duration {
-        self.ttl / TTL_PER_REQUEST_TIMEOUT
+        default_request_timeout(self.ttl)
     }
 }
 

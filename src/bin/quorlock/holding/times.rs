@@ -118,7 +118,10 @@ mod tests {
             let lead = Times::new(ttl, Some(longest), None).unwrap().lead();
             let validity = ttl - quorlock::Drift::default().over(ttl);
             // A renewal starts after a third of the TTL.
-            assert!(ttl / 3 + ttl / 10 + lead < validity, "{ttl:?}");
+            assert!(
+                ttl / 3 + quorlock::default_request_timeout(ttl) + lead < validity,
+                "{ttl:?}"
+            );
         }
     }
 

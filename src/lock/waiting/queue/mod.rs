@@ -35,6 +35,7 @@ use crate::node::{
     WakeUp,
 };
 use crate::protocol::group::Kind;
+use crate::protocol::validity::default_request_timeout;
 use crate::request::claim::ReleaseEffects;
 use crowd::Crowd;
 use grants::{Grant, Grants};
@@ -200,7 +201,8 @@ impl LocalQueue {
         let has_turn = self.schedule.has_turn() && !self.is_listening();
         let may_bypass = has_turn || (self.others == OtherWaiters::Unlikely && !expects_others);
         let may_park = self.id.kind == Kind::Exclusive && self.inbox != InboxState::Closed && !may_bypass;
-        let limit = (self.turn() + PARKED_BEYOND_TURN).min(self.id.request_timeout.min(self.id.ttl / 10));
+        let timeout = self.id.request_timeout.min(default_request_timeout(self.id.ttl));
+        let limit = (self.turn() + PARKED_BEYOND_TURN).min(timeout);
         let is_worth_parking = self.parking.attempt_began();
         Some(AttemptPlan {
             queue: Some(QueueChange::Wait {

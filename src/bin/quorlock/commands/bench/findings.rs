@@ -117,7 +117,7 @@ fn voting_problem(results: &Results, node: &MeasuredNode) -> Option<BenchFinding
     // node.
     let failed = node.failures.iter().last();
     match latencies.median().or(node.warm_up_latency) {
-        Some(median) if median >= plan.args.ttl / 10 => {
+        Some(median) if median >= quorlock::default_request_timeout(plan.args.ttl) => {
             let facts = format!("{name} is too slow to vote: it usually takes {} ms", ms(median));
             Some(advice(
                 "node_late",
@@ -206,7 +206,7 @@ fn ttl_finding(results: &Results, voting: &[&MeasuredNode]) -> Option<BenchFindi
 /// `took`.
 fn with_ttl_advice(ttl: Duration, facts: &str, took: Duration) -> String {
     let enough = format_duration(quorlock::ttl_for_round_trip(took));
-    let timeout = format_duration(ttl / 10);
+    let timeout = format_duration(quorlock::default_request_timeout(ttl));
     let ttl = format_duration(ttl);
     format!(
         "{facts}, and with a TTL of {ttl} the request timeout is {timeout} (a tenth of the TTL). Use a TTL of {enough} or more."
