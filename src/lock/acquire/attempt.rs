@@ -20,6 +20,7 @@ use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
 use crate::protocol::group::{Barrier, distance};
 use crate::protocol::quorum::{Verdict, Vote};
+use crate::protocol::split_vote::RoundStatus;
 use crate::protocol::token::FencingToken;
 use crate::request::admission::Admission;
 use crate::request::claim::PendingClaim;
@@ -150,7 +151,7 @@ impl AcquireCall {
             if let Some(limit) = claim.round.outstanding.request().parking_limit() {
                 claim = Box::pin(self.await_release(claim, limit)).await?;
             }
-            if self.verdict(&mut claim).await != Verdict::Won {
+            if self.await_quorum(&mut claim).await != Verdict::Won {
                 return Err(Box::pin(self.accept_refusal(&mut claim)).await);
             }
             let (token, votes) = if settings.fencing {
@@ -190,6 +191,18 @@ impl AcquireCall {
             }
             Ok(self.start_lease(claim, token, votes, expiries))
         })
+    }
+
+    /// Waits until the attempt has won, or must give its grants back (A4). By then, a quorum has replied, or none can.
+    ///
+    /// Cancel safe: keys that were set are deleted when `claim` is dropped.
+    async fn await_quorum(&self, claim: &mut PendingClaim) -> Verdict {
+        claim.round.settle(|tally| tally.responsive().is_some()).await;
+        if split_vote::round_status(&claim.round) != RoundStatus::Decided {
+            // Boxed, so that this rare case does not make every attempt's future larger.
+            Box::pin(self.resolve_split(claim)).await;
+        }
+        claim.round.tally().verdict()
     }
 
     /// Turns a claim that has passed all checks into a lease.

@@ -7,7 +7,7 @@
 //! | `call.rs` | the whole call: be admitted, attempt, resolve a split, wait, and answer |
 //! | `admission.rs` | waits until the nodes have room for an attempt |
 //! | `attempt.rs` | one attempt, from the request to the lease |
-//! | `split_vote.rs` | waits for the attempt's verdict, and breaks ties between contenders |
+//! | `split_vote.rs` | breaks the tie if several contenders have grants, and none has a quorum |
 //! | `parked.rs` | waits for a release to execute the attempt's parked request |
 //! | `undecided.rs` | waits for the outcome of a split vote before the caller is told "held" |
 //! | `certify.rs` | agrees on the attempt's fencing token |

@@ -1,4 +1,4 @@
-//! Waits for an attempt's verdict, and resolves split votes, in which several contenders have grants but none has a quorum (W3).
+//! Resolves split votes, in which several contenders have grants but none has a quorum (W3).
 //!
 //! Each contender sees in the replies which owner holds which node, and applies the same tie-break to them. The losers delete their keys,
 //! and the winner asks those nodes again. This file reads the replies, and `src/protocol/split_vote.rs` decides.
@@ -32,19 +32,8 @@ enum Rival {
 }
 
 impl AcquireCall {
-    /// Waits until the attempt has won, or must give its grants back (A4). By then, a quorum has replied, or none can.
-    ///
-    /// Cancel safe: keys that were set are deleted when `claim` is dropped.
-    pub(super) async fn verdict(&self, claim: &mut PendingClaim) -> Verdict {
-        claim.round.settle(|tally| tally.responsive().is_some()).await;
-        if round_status(&claim.round) != RoundStatus::Decided {
-            // Boxed, so that this rare case does not make every attempt's future larger.
-            Box::pin(self.resolve_split(claim)).await;
-        }
-        claim.round.tally().verdict()
-    }
-
-    async fn resolve_split(&self, claim: &mut PendingClaim) {
+    /// Waits for further replies, or asks again, until the attempt has won or must give its grants back.
+    pub(super) async fn resolve_split(&self, claim: &mut PendingClaim) {
         let mut repeats = 0;
         loop {
             let role = self.role(claim, repeats);
@@ -159,7 +148,7 @@ fn mark_unresponsive(round: &Round) {
     }
 }
 
-fn round_status(round: &Round) -> RoundStatus {
+pub(super) fn round_status(round: &Round) -> RoundStatus {
     let tally = round.tally();
     match (tally.verdict(), tally.responsive()) {
         (Verdict::Won, _) | (_, Some(false)) => RoundStatus::Decided,
