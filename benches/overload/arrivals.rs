@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::child::Setting;
 use crate::client::Client;
 use crate::common::Outcome;
 use crate::common::memory::anonymous_kib;
+use crate::measurement::Setting;
 
 const CAPACITY_TASKS: usize = 256;
 const CAPACITY_TIME: Duration = Duration::from_secs(3);

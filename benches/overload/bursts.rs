@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::child::{Measurement, Setting};
 use crate::client::{Client, Failures};
 use crate::common::report::{Report, Row};
 use crate::common::stats::median;
+use crate::measurement::{Measurement, Setting};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Figures {

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use quorlock::{Lease, Redlock, ReleaseOutcome};
 use rslock::LockManager;
-use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::child::Setting;
 use crate::common::Outcome;
+use crate::measurement::{Library, Setting};
 
 const TTL: Duration = Duration::from_secs(30);
 /// Tokens of a new key prefix's first second are ahead of the clock, which leaves counter keys and rules out plain commands.
@@ -21,12 +20,6 @@ const SETTLING: Duration = Duration::from_millis(1_100);
 
 /// The numbers of calls, by the kind of their error or of their release's outcome.
 pub(crate) type Failures = BTreeMap<String, u64>;
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum Library {
-    Quorlock,
-    Rslock,
-}
 
 enum Locks {
     Quorlock(Redlock),

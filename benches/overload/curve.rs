@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::arrivals::{completion_rate, offer};
-use crate::child::{Measurement, Setting};
-use crate::client::{Client, Library};
+use crate::client::Client;
 use crate::common::Outcome;
 use crate::common::charts::{Panel, canvas};
 use crate::common::report::{Report, Row};
+use crate::measurement::{Library, Measurement, Setting};
 
 const LIBRARIES: [(Library, &str); 2] = [(Library::Quorlock, "quorlock"), (Library::Rslock, "rslock")];
 /// The offered rates, as shares of quorlock's capacity.

@@ -7,11 +7,11 @@ use quorlock::{Lease, ReleaseOutcome};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::child::{Measurement, Setting};
 use crate::client::Client;
 use crate::common::Outcome;
 use crate::common::memory::anonymous_kib;
 use crate::common::report::{Report, Row};
+use crate::measurement::{Measurement, Setting};
 
 const LEASES: usize = 10_000;
 const AT_A_TIME: usize = 100;

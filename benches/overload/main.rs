@@ -21,6 +21,7 @@ mod client;
 mod common;
 mod curve;
 mod leases;
+mod measurement;
 mod spike;
 
 use std::time::{Duration, Instant};
@@ -30,9 +31,9 @@ use quorlock::testbed::Testbed;
 use tokio::time::sleep;
 
 use arguments::{Arguments, Part};
-use child::Setting;
 use common::report::{self, RSLOCK_VERSION, Report};
 use common::{Outcome, info};
+use measurement::Setting;
 
 /// Servers trust no counter from before their start, whose time is known only to a few seconds.
 const UP_FOR: Duration = Duration::from_secs(4);

@@ -7,11 +7,11 @@ use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::arrivals::{Sample, completion_rate, offer};
-use crate::child::{Measurement, Setting};
 use crate::client::{Client, Failures};
 use crate::common::Outcome;
 use crate::common::memory::anonymous_kib;
 use crate::common::report::{Report, Row};
+use crate::measurement::{Measurement, Setting};
 
 /// Rates, as shares of the capacity.
 const CALM_LOAD: f64 = 0.3;

@@ -333,6 +333,7 @@ fn imports_point_down_and_never_in_a_circle() {
     assert_points_down(&redis, REDIS, 80);
     assert_points_down(&inside(&redis, "connection"), CONNECTION, 10);
     assert_eq!(circle(&library), None);
+    assert_eq!(circle(&graph("benches/overload")), None);
 }
 
 #[test]

@@ -1,0 +1,113 @@
+//! Runs each measurement in a process of its own, so that neither a collapse nor its memory can spoil the next.
+
+use std::env;
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+
+use crate::common::Outcome;
+use crate::common::report::Report;
+use crate::common::stats::median;
+
+/// The variable that holds a child's setting and measurement.
+pub(crate) const ORDER: &str = "QUORLOCK_BENCH_MEASUREMENT";
+/// On shared cores, single rounds can differ by half.
+const CAPACITY_ROUNDS: usize = 5;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Library {
+    Quorlock,
+    Rslock,
+}
+
+/// What the measurements on one set of nodes share.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Setting {
+    pub(crate) urls: Vec<String>,
+    pub(crate) quick: bool,
+    #[serde(skip)]
+    capacity: OnceCell<Option<f64>>,
+}
+
+impl Setting {
+    pub(crate) fn new(urls: Vec<String>, quick: bool) -> Setting {
+        Setting {
+            urls,
+            quick,
+            capacity: OnceCell::new(),
+        }
+    }
+
+    /// Returns the median capacity. It is measured once, so that all shares of it can be compared.
+    pub(crate) async fn capacity(&self, report: &mut Report) -> Option<f64> {
+        let measure = || async move {
+            let mut rates = Vec::new();
+            for _ in 0..CAPACITY_ROUNDS {
+                rates.push(Measurement::Capacity.run::<f64>(self, report).await?);
+            }
+            eprintln!("capacities: {rates:.0?}");
+            Some(median(rates))
+        };
+        *self.capacity.get_or_init(measure).await
+    }
+
+    /// Shortens a time in a quick run.
+    pub(crate) fn time(&self, full: Duration) -> Duration {
+        if self.quick { full / 25 } else { full }
+    }
+
+    pub(crate) fn name(&self) -> String {
+        match self.urls.len() {
+            1 => "1 node".into(),
+            nodes => format!("{nodes} nodes"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Measurement {
+    Capacity,
+    Spike { capacity: f64 },
+    Burst { calls: u64 },
+    Leases { are_dropped: bool },
+    Steady { library: Library, rate: f64 },
+}
+
+impl Measurement {
+    /// Returns the figures of a child process. If the child fails or hangs, the report says so.
+    pub(crate) async fn run<T: DeserializeOwned>(self, setting: &Setting, report: &mut Report) -> Option<T> {
+        let label = format!("{}: {self:?}", setting.name());
+        eprintln!("{label}");
+        let figures = self.ask_child(setting).await;
+        figures
+            .inspect_err(|error| report.failed(format!("{label}: {error}")))
+            .ok()
+    }
+
+    async fn ask_child<T: DeserializeOwned>(self, setting: &Setting) -> Outcome<T> {
+        let child = Command::new(env::current_exe()?)
+            .env(ORDER, serde_json::to_string(&(setting, self))?)
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        let limit = self.time_limit();
+        let ended = timeout(limit, child.wait_with_output()).await;
+        let output = ended.map_err(|_| format!("no result within {limit:?}"))??;
+        if !output.status.success() {
+            return Err(format!("the client ended with {}", output.status).into());
+        }
+        Ok(serde_json::from_slice(&output.stdout)?)
+    }
+
+    fn time_limit(self) -> Duration {
+        match self {
+            Measurement::Spike { .. } => Duration::from_secs(50),
+            _ => Duration::from_secs(20),
+        }
+    }
+}
