@@ -27,10 +27,10 @@ struct Entry {
     name: Arc<str>,
     run_id: Arc<str>,
     incarnation: IncarnationId,
-    claim: ServerUse,
+    server_use: ServerUse,
 }
 
-/// A node's claim on its server.
+/// Whether a node keeps its server, or exchanges that server with another node.
 #[derive(Debug)]
 enum ServerUse {
     Held,
@@ -65,7 +65,7 @@ impl RunIds {
                 name: name.clone(),
                 run_id: run_id.clone(),
                 incarnation,
-                claim: ServerUse::Held,
+                server_use: ServerUse::Held,
             },
         );
         Ok(())
@@ -91,7 +91,7 @@ impl RunIds {
         loop {
             let seen = self.exchanges.count();
             if let Some(Entry {
-                claim: ServerUse::MustGiveUp(_),
+                server_use: ServerUse::MustGiveUp(_),
                 ..
             }) = lock(&self.entries).get(&node)
             {
@@ -104,17 +104,17 @@ impl RunIds {
     /// Frees the server of a node that is part of an exchange. The node's votes must be void.
     pub(crate) fn give_up(&self, node: usize) {
         if let Some(entry) = lock(&self.entries).get_mut(&node)
-            && let ServerUse::MustGiveUp(next) = entry.claim
+            && let ServerUse::MustGiveUp(next) = entry.server_use
         {
-            entry.claim = ServerUse::GivenUp(next);
+            entry.server_use = ServerUse::GivenUp(next);
         }
     }
 
     /// Returns whether `node` gets this incarnation in an exchange. Such a server has been a node all along, and has missed no locks.
     pub(crate) fn is_handed_to(&self, node: usize, incarnation: IncarnationId) -> bool {
         let entries = lock(&self.entries);
-        let claim = entries.get(&node).map(|entry| &entry.claim);
-        matches!(claim, Some(ServerUse::MustGiveUp(next) | ServerUse::GivenUp(next)) if *next == incarnation)
+        let server_use = entries.get(&node).map(|entry| &entry.server_use);
+        matches!(server_use, Some(ServerUse::MustGiveUp(next) | ServerUse::GivenUp(next)) if *next == incarnation)
     }
 
     fn reject_duplicate(
@@ -128,15 +128,15 @@ impl RunIds {
         };
         let other = owner.name.clone();
         if let Some(entry) = entries.get_mut(&node)
-            && matches!(entry.claim, ServerUse::Held | ServerUse::Wants(..))
+            && matches!(entry.server_use, ServerUse::Held | ServerUse::Wants(..))
         {
-            entry.claim = ServerUse::Wants(run_id.clone(), Instant::now());
+            entry.server_use = ServerUse::Wants(run_id.clone(), Instant::now());
         }
         if let Some(cycle) = cycle(entries, node) {
             for (number, next) in cycle {
                 entries
                     .entry(number)
-                    .and_modify(|entry| entry.claim = ServerUse::MustGiveUp(next));
+                    .and_modify(|entry| entry.server_use = ServerUse::MustGiveUp(next));
             }
             self.exchanges.add();
         }
@@ -147,7 +147,7 @@ impl RunIds {
 /// Returns the node that has the server with this run ID.
 fn owner<'a>(entries: &'a BTreeMap<usize, Entry>, run_id: &str) -> Option<(usize, &'a Entry)> {
     let mut entries = entries.iter().map(|(number, entry)| (*number, entry));
-    entries.find(|(_, entry)| *entry.run_id == *run_id && !matches!(entry.claim, ServerUse::GivenUp(_)))
+    entries.find(|(_, entry)| *entry.run_id == *run_id && !matches!(entry.server_use, ServerUse::GivenUp(_)))
 }
 
 /// Follows each node to the owner of the server that it wants. If that leads back to `first`, returns these nodes, each with the
@@ -156,7 +156,7 @@ fn cycle(entries: &BTreeMap<usize, Entry>, first: usize) -> Option<Vec<(usize, I
     let mut cycle = Vec::new();
     let mut node = first;
     while cycle.len() < entries.len() {
-        let (next, owner) = match &entries.get(&node)?.claim {
+        let (next, owner) = match &entries.get(&node)?.server_use {
             ServerUse::Wants(run_id, at) if at.elapsed() < EXCHANGE_PERIOD => owner(entries, run_id)?,
             _ => return None,
         };
