@@ -37,7 +37,7 @@ fn stored(error: &ConnectError) -> Option<usize> {
     })
 }
 
-/// Returns the lines of `CLIENT LIST` about the connections of managers.
+/// Returns the lines of `CLIENT LIST` about the connections of clients.
 async fn connections(server: &TestNode) -> Vec<String> {
     let list = tell(server, &["CLIENT", "LIST"]).await;
     let lines = list.as_str().unwrap().lines();

@@ -36,7 +36,7 @@ const TRIALS: [&str; 6] = [
     "many_wait_for_one_resource",
     "many_wait_for_many_resources",
     "leftovers_of_a_node_that_is_away",
-    "many_managers_listen",
+    "many_clients_listen",
     "all_locks_are_listed_in_bounded_memory",
 ];
 
@@ -68,7 +68,7 @@ fn run(trial: &str) {
         "many_wait_for_one_resource" => runtime.block_on(waiters::wait(count / 10, 1)),
         "many_wait_for_many_resources" => runtime.block_on(waiters::wait(count / 10, count / 100)),
         "leftovers_of_a_node_that_is_away" => runtime.block_on(away::leftovers(count)),
-        "many_managers_listen" => runtime.block_on(listening::listen()),
+        "many_clients_listen" => runtime.block_on(listening::listen()),
         "all_locks_are_listed_in_bounded_memory" => runtime.block_on(listing::list(10 * count)),
         other => panic!("no trial {other}"),
     }

@@ -1,4 +1,4 @@
-//! Calls from any runtime or from none, also after the manager's runtime has ended (T6).
+//! Calls from any runtime or from none, also after the client's runtime has ended (T6).
 
 use std::future::Future;
 use std::pin::pin;
@@ -143,7 +143,7 @@ async fn a_lease_may_be_taken_from_another_runtime(world: &World) {
         let lock = redlock.lock(resource.as_str());
         let elsewhere = spawn_blocking(move || whole().block_on(lock.acquire()).unwrap());
         let lease = elsewhere.await.unwrap();
-        // The caller's runtime has ended before all answers came. The lease uses the manager's.
+        // The caller's runtime has ended before all answers came. The lease uses the client's.
         assert!(lease.extend().await.is_ok());
         drop(lease);
         world.gone(&resource).await;
@@ -272,7 +272,7 @@ async fn waiters_learn_that_the_runtime_has_ended(world: &World) {
             let runtime = whole();
             let redlock = runtime.block_on(builder.connect()).unwrap();
             let mut waiting = Box::pin(redlock.lock(resource).forever().acquire());
-            // The wait begins on the manager's runtime, and goes on elsewhere.
+            // The wait begins on the client's runtime, and goes on elsewhere.
             runtime.block_on(async {
                 let waits = tokio::time::timeout(Duration::from_millis(50), &mut waiting);
                 waits.await.map(drop).unwrap_err();

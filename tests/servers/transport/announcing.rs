@@ -123,15 +123,15 @@ fn turns() -> usize {
     if common::is_thorough() { 50 } else { 15 }
 }
 
-/// Lets each manager take the lock this many times. Panics if two hold it at once, or one waits in vain.
-async fn contend(managers: Vec<Redlock>, times: usize) {
+/// Lets each client take the lock this many times. Panics if two hold it at once, or one waits in vain.
+async fn contend(clients: Vec<Redlock>, times: usize) {
     let held = Arc::new(AtomicBool::new(false));
     let mut lives = JoinSet::new();
-    for manager in managers {
+    for client in clients {
         let held = held.clone();
         lives.spawn(async move {
             for _ in 0..times {
-                let lease = timeout(PATIENCE, manager.lock("job").forever().acquire())
+                let lease = timeout(PATIENCE, client.lock("job").forever().acquire())
                     .await
                     .unwrap()
                     .unwrap();
@@ -174,9 +174,9 @@ async fn stopped_waiters_do_not_block_others() {
 #[tokio::test]
 async fn pubsub_connections_may_be_cut_at_any_time() {
     let testbed = testbed(3, false).await;
-    let mut managers = Vec::new();
+    let mut clients = Vec::new();
     for _ in 0..4 {
-        managers.push(connect(&testbed).await);
+        clients.push(connect(&testbed).await);
     }
     let cut = async {
         loop {
@@ -188,9 +188,9 @@ async fn pubsub_connections_may_be_cut_at_any_time() {
     };
     // How many connections are cut during one grant depends on the machine.
     let granted = async {
-        contend(managers.clone(), turns()).await;
+        contend(clients.clone(), turns()).await;
         eventually("waiters subscribe again and again", async || {
-            contend(managers.clone(), 5).await;
+            contend(clients.clone(), 5).await;
             common::calls(&testbed.nodes()[0], "subscribe").await > 10
         })
         .await;
@@ -212,11 +212,11 @@ async fn locks_work_without_pubsub_rights() {
             assert_eq!(node.command(&rights).await.unwrap().as_str(), Some("OK"));
             urls.push(format!("redis://app:pw@{}", node.addr()));
         }
-        let mut managers = Vec::new();
+        let mut clients = Vec::new();
         for _ in 0..2 {
-            managers.push(unguarded(&urls).connect().await.unwrap());
+            clients.push(unguarded(&urls).connect().await.unwrap());
         }
-        let warned = managers[0].nodes().iter().any(
+        let warned = clients[0].nodes().iter().any(
             |node| matches!(&node.state, quorlock::node::NodeState::Up { warnings } if warnings.iter().any(|warning| warning.contains("+publish"))),
         );
         assert_eq!(
@@ -226,10 +226,10 @@ async fn locks_work_without_pubsub_rights() {
         );
         if missing == "-publish" {
             // A waiter elsewhere would find the lock only with its next poll, after up to 16 s.
-            let lease = managers[0].lock("job").acquire().await.unwrap();
+            let lease = clients[0].lock("job").acquire().await.unwrap();
             assert_eq!(lease.release().await, ReleaseOutcome::Released);
         } else {
-            contend(managers, 5).await;
+            contend(clients, 5).await;
         }
         for node in testbed.nodes() {
             assert!(common::calls(node, "subscribe").await < 20, "{missing}");

@@ -194,7 +194,7 @@ async fn locks_work_on_connections_killed_again_and_again() {
 
 /// The client library keeps its task and socket when its client is dropped, so quorlock ends them.
 #[tokio::test]
-async fn dropping_the_manager_closes_every_connection() {
+async fn dropping_the_client_closes_every_connection() {
     let testbed = testbed(3, false).await;
     // Without the connection that asks.
     async fn clients(testbed: &Testbed) -> usize {

@@ -16,7 +16,7 @@ use common::{PATIENCE, connect, unguarded};
 const SHORTLY: Duration = Duration::from_millis(20);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-async fn managers(testbed: &Testbed) -> Vec<(Duration, Redlock)> {
+async fn new_clients(testbed: &Testbed) -> Vec<(Duration, Redlock)> {
     // With shorter TTLs, a busy machine may need longer to connect than the lease has left.
     let ttls = env::var("QUORLOCK_TTLS").unwrap_or("6 10 15 20 30".into());
     let connected = ttls.split(' ').map(async |ttl| {
@@ -35,8 +35,8 @@ fn strand(testbed: &Testbed) {
     proxies.for_each(|proxy| proxy.strand());
 }
 
-async fn acquire(managers: &[(Duration, Redlock)]) -> Vec<Lease> {
-    let acquired = managers
+async fn acquire(clients: &[(Duration, Redlock)]) -> Vec<Lease> {
+    let acquired = clients
         .iter()
         .map(async |(ttl, redlock)| redlock.lock(format!("{ttl:?}")).acquire().await.unwrap());
     join_all(acquired).await
@@ -56,12 +56,12 @@ async fn release(testbed: &Testbed, leases: Vec<Lease>) {
 #[tokio::test]
 async fn leases_survive_connection_loss_around_renewal() {
     let testbed = testbed(3, true).await;
-    let managers = managers(&testbed).await;
-    let leases = acquire(&managers).await;
+    let clients = new_clients(&testbed).await;
+    let leases = acquire(&clients).await;
     let start = Instant::now();
     let deadlines: Vec<_> = leases.iter().map(|lease| lease.deadline()).collect();
     strand(&testbed);
-    for (ttl, _) in &managers {
+    for (ttl, _) in &clients {
         sleep_until(start + *ttl / 3 - SHORTLY).await;
         strand(&testbed);
     }
@@ -77,9 +77,9 @@ async fn leases_survive_connection_loss_around_renewal() {
 #[tokio::test]
 async fn acquire_survives_dead_idle_connections() {
     let testbed = testbed(3, true).await;
-    let managers = managers(&testbed).await;
+    let clients = new_clients(&testbed).await;
     strand(&testbed);
-    let leases = acquire(&managers).await;
+    let leases = acquire(&clients).await;
     strand(&testbed);
     release(&testbed, leases).await;
 }
@@ -88,14 +88,14 @@ async fn acquire_survives_dead_idle_connections() {
 #[tokio::test]
 async fn acquire_survives_connection_loss_in_flight() {
     let testbed = testbed(3, true).await;
-    let managers = managers(&testbed).await;
+    let clients = new_clients(&testbed).await;
     let proxies = || testbed.nodes().iter().filter_map(|node| node.proxy());
     proxies().for_each(|proxy| proxy.blackhole_from_server());
-    let acquired = acquire(&managers);
+    let acquired = acquire(&clients);
     let stranded = async {
         for node in testbed.nodes() {
             // An attempt that times out deletes its key, but its counter stays.
-            let all = managers.len() as u64;
+            let all = clients.len() as u64;
             eventually("the keys were set", async || grants(node).await == all).await;
         }
         strand(&testbed);
@@ -187,9 +187,9 @@ async fn waiters_resubscribe_after_connection_loss() {
     let testbed = testbed(3, true).await;
     let direct = testbed.nodes().iter().map(|node| node.direct_url());
     let holder = unguarded(direct).connect().await.unwrap();
-    let managers = managers(&testbed).await;
+    let clients = new_clients(&testbed).await;
     let mut waiting = Vec::new();
-    for (ttl, redlock) in &managers {
+    for (ttl, redlock) in &clients {
         let resource = format!("{ttl:?}");
         // No watchdog: its subscription would be counted below.
         let held = holder
@@ -214,10 +214,10 @@ async fn waiters_resubscribe_after_connection_loss() {
             .await;
         }
     };
-    listening(managers.len()).await;
+    listening(clients.len()).await;
     strand(&testbed);
     // The servers still count the dead connections.
-    listening(2 * managers.len()).await;
+    listening(2 * clients.len()).await;
     let mut leases = Vec::new();
     for (ttl, held, waiter) in waiting {
         let released = Instant::now();

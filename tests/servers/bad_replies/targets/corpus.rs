@@ -177,7 +177,7 @@ pub(crate) fn options() -> Corpus {
         for (setting, bytes) in variation {
             settings[setting] = bytes;
         }
-        all.extend([0, 1].map(|at_manager| [settings.concat(), vec![at_manager]].concat()));
+        all.extend([0, 1].map(|at_client| [settings.concat(), vec![at_client]].concat()));
     }
     all
 }

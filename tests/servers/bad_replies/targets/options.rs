@@ -39,8 +39,8 @@ struct Settings {
     backoff: Backoff,
     lead: Duration,
     held: bool,
-    /// Whether the settings are made at the manager, or at the lock.
-    at_manager: bool,
+    /// Whether the settings are made at the client, or at the lock.
+    at_client: bool,
 }
 
 pub(crate) fn run(data: &[u8]) {
@@ -67,7 +67,7 @@ pub(crate) fn run(data: &[u8]) {
         backoff: Backoff::new(duration(&mut bytes), duration(&mut bytes)),
         lead: duration(&mut bytes),
         held: bytes.flag(),
-        at_manager: bytes.flag(),
+        at_client: bytes.flag(),
     };
     on_paused_clock(check(&settings));
 }
@@ -79,7 +79,7 @@ async fn check(settings: &Settings) {
         .backoff(settings.backoff)
         .drift(settings.drift)
         .restart_guard(settings.guard.unwrap_or(true));
-    if settings.at_manager {
+    if settings.at_client {
         builder = builder.ttl(settings.ttl);
         builder = with(builder, settings.budget, |builder, budget| {
             builder.node_budget(budget)
@@ -92,7 +92,7 @@ async fn check(settings: &Settings) {
     let redlock = match builder.custom_nodes(vec![node.clone() as Arc<dyn Node>]) {
         Ok(redlock) => redlock,
         // With the default TTL, they may be invalid already.
-        Err(ConnectError::Config(_)) if !settings.at_manager => return,
+        Err(ConnectError::Config(_)) if !settings.at_client => return,
         Err(ConnectError::Config(error)) => {
             return assert!(!are_valid(settings), "{error} for {settings:?}");
         }
@@ -102,7 +102,7 @@ async fn check(settings: &Settings) {
         .lock("r")
         .watchdog(settings.watchdog)
         .fencing(settings.fencing);
-    if !settings.at_manager {
+    if !settings.at_client {
         lock = lock.ttl(settings.ttl);
         lock = with(lock, settings.budget, |lock, budget| lock.node_budget(budget));
         lock = with(lock, settings.max_hold, |lock, most| lock.max_hold(most));
@@ -175,13 +175,9 @@ fn whole_millis(ttl: Duration) -> Duration {
     Duration::from_millis(ttl.as_millis() as u64)
 }
 
-/// Returns the longest TTL of the manager's locks, for which nodes are left out. The default TTL is no longer than the window.
+/// Returns the longest TTL of the client's locks, for which nodes are left out. The default TTL is no longer than the window.
 fn longest_ttl(settings: &Settings) -> Duration {
-    let own = if settings.at_manager {
-        settings.ttl
-    } else {
-        MIN_TTL
-    };
+    let own = if settings.at_client { settings.ttl } else { MIN_TTL };
     settings.window.max(own)
 }
 

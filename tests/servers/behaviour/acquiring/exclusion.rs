@@ -16,7 +16,7 @@ basic_behaviours![
 ];
 
 behaviours![
-    settings_of_a_call_override_those_of_the_manager,
+    settings_of_a_call_override_those_of_the_client,
     clients_that_collide_never_both_win,
 ];
 
@@ -90,7 +90,7 @@ async fn second_client_is_refused_with_all_votes(world: &World) {
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
-async fn settings_of_a_call_override_those_of_the_manager(world: &World) {
+async fn settings_of_a_call_override_those_of_the_client(world: &World) {
     let redlock = world
         .builder()
         .ttl(Duration::from_secs(50))

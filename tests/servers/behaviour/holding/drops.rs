@@ -14,7 +14,7 @@ use common::{eventually, keys};
 behaviours![
     drop_outside_runtime_deletes_keys,
     an_acquire_after_a_drop_follows_the_deletion,
-    a_lease_outlives_its_manager,
+    a_lease_outlives_its_client,
 ];
 
 on_own_nodes![acquires_dropped_at_any_poll_leave_nothing,];
@@ -68,7 +68,7 @@ async fn an_acquire_after_a_drop_follows_the_deletion(world: &World) {
     redlock.shutdown().await;
 }
 
-async fn a_lease_outlives_its_manager(world: &World) {
+async fn a_lease_outlives_its_client(world: &World) {
     let resource = world.resource("job");
     let lease = world
         .redlock()

@@ -36,12 +36,12 @@ async fn an_acquire_dropped_at_any_poll_leaves_nothing() {
     let mut most = 0;
     for polls in 0.. {
         let servers = servers();
-        let manager = redlock(&servers, Redlock::builder().ttl(TTL));
+        let client = redlock(&servers, Redlock::builder().ttl(TTL));
         let started = Instant::now();
-        let acquired = polled(manager.lock("job").acquire(), polls).await;
+        let acquired = polled(client.lock("job").acquire(), polls).await;
         let done = acquired.is_some();
         drop(acquired);
-        manager.shutdown().await;
+        client.shutdown().await;
         assert!(started.elapsed() < ms(1_000));
         assert_clean(&servers, polls);
         if done {
@@ -57,11 +57,11 @@ async fn an_acquire_dropped_at_any_poll_leaves_nothing() {
 async fn shutdown_cleans_up_unpolled_acquire() {
     for polls in 0.. {
         let servers = servers();
-        let manager = redlock(&servers, Redlock::builder().ttl(TTL));
-        let mut kept = Box::pin(manager.lock("job").acquire());
+        let client = redlock(&servers, Redlock::builder().ttl(TTL));
+        let mut kept = Box::pin(client.lock("job").acquire());
         let acquired = polled(&mut kept, polls).await;
         let started = Instant::now();
-        manager.shutdown().await;
+        client.shutdown().await;
         assert!(started.elapsed() < ms(1_000), "after {polls} polls");
         if acquired.is_some() {
             break;
@@ -80,11 +80,11 @@ async fn acquire_dropped_during_raise_leaves_nothing() {
         for (server, counter) in servers.iter().zip([7, 3, 9, 8, 1]) {
             server.set_counter_ahead("quorlock:job", counter);
         }
-        let manager = redlock(&servers, Redlock::builder().ttl(TTL));
-        let acquired = polled(manager.lock("job").acquire(), polls).await;
+        let client = redlock(&servers, Redlock::builder().ttl(TTL));
+        let acquired = polled(client.lock("job").acquire(), polls).await;
         let done = acquired.is_some();
         drop(acquired);
-        manager.shutdown().await;
+        client.shutdown().await;
         assert_clean(&servers, polls);
         raised += usize::from(!done && servers.iter().any(|server| server.raised() > 0));
         if done {
@@ -117,12 +117,12 @@ async fn cancelled_waiter_does_not_affect_the_holder() {
 async fn a_release_dropped_at_any_poll_goes_on() {
     for polls in 0.. {
         let servers = servers();
-        let manager = redlock(&servers, Redlock::builder().ttl(TTL));
-        let lease = manager.lock("job").acquire().await.unwrap();
+        let client = redlock(&servers, Redlock::builder().ttl(TTL));
+        let lease = client.lock("job").acquire().await.unwrap();
         let handle = lease.handle();
         let done = polled(lease.release(), polls).await;
         assert!(!handle.is_held());
-        manager.shutdown().await;
+        client.shutdown().await;
         assert_clean(&servers, polls);
         if done.is_some() {
             assert!(polls > 3);
@@ -135,15 +135,15 @@ async fn a_release_dropped_at_any_poll_goes_on() {
 async fn dropped_extension_leaves_lease_unchanged() {
     for polls in 0.. {
         let servers = servers();
-        let manager = redlock(&servers, Redlock::builder().ttl(TTL).watchdog(false));
-        let lease = manager.lock("job").acquire().await.unwrap();
+        let client = redlock(&servers, Redlock::builder().ttl(TTL).watchdog(false));
+        let lease = client.lock("job").acquire().await.unwrap();
         let before = lease.deadline();
         sleep(ms(100)).await;
         let done = polled(lease.extend(), polls).await;
         assert!(lease.is_held());
         assert_eq!(lease.deadline() > before, done.is_some());
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
-        manager.shutdown().await;
+        client.shutdown().await;
         assert_clean(&servers, polls);
         if done.is_some() {
             assert!(polls > 3);
@@ -156,13 +156,13 @@ async fn dropped_extension_leaves_lease_unchanged() {
 async fn a_run_dropped_at_any_poll_leaves_nothing() {
     for polls in 0.. {
         let servers = servers();
-        let manager = redlock(&servers, Redlock::builder().ttl(TTL));
-        let running = manager.lock("job").run(|_| async {
+        let client = redlock(&servers, Redlock::builder().ttl(TTL));
+        let running = client.lock("job").run(|_| async {
             sleep(ms(50)).await;
             7
         });
         let done = polled(running, polls).await;
-        manager.shutdown().await;
+        client.shutdown().await;
         assert_clean(&servers, polls);
         if let Some(outcome) = done {
             assert_eq!(outcome.unwrap(), 7);
@@ -176,9 +176,9 @@ async fn a_run_dropped_at_any_poll_leaves_nothing() {
 async fn dropped_shutdown_lets_cleanup_continue() {
     for polls in 0..5 {
         let servers = servers();
-        let manager = redlock(&servers, Redlock::builder().ttl(TTL));
-        drop(manager.lock("job").acquire().await.unwrap());
-        polled(manager.shutdown(), polls).await;
+        let client = redlock(&servers, Redlock::builder().ttl(TTL));
+        drop(client.lock("job").acquire().await.unwrap());
+        polled(client.shutdown(), polls).await;
         sleep(ms(200)).await;
         assert_clean(&servers, polls);
     }

@@ -45,8 +45,8 @@ fn counting(
     })
 }
 
-async fn attempt(manager: &Redlock) -> Result<Lease, AcquireError> {
-    let request = manager.lock("job").ttl(TTL).node_budget(REQUEST_TIMEOUT);
+async fn attempt(client: &Redlock) -> Result<Lease, AcquireError> {
+    let request = client.lock("job").ttl(TTL).node_budget(REQUEST_TIMEOUT);
     request.watchdog(false).try_acquire().await
 }
 
@@ -149,8 +149,8 @@ async fn uncertified_token_fails_and_is_cleaned_up() {
         let plans = vec![at_once(granted(7)), at_once(granted(3)), at_once(gone())];
         let plan = answer.clone();
         let nodes = counting(plans, move |_, _| plan.clone());
-        let manager = redlock(&nodes, Redlock::builder());
-        let error = attempt(&manager).await.unwrap_err();
+        let client = redlock(&nodes, Redlock::builder());
+        let error = attempt(&client).await.unwrap_err();
         match &error {
             AcquireError::Undecided { .. } => assert!(has_quorum_answered, "{answer:?}: {error}"),
             AcquireError::NoQuorum { .. } => assert!(!has_quorum_answered, "{answer:?}: {error}"),
@@ -162,7 +162,7 @@ async fn uncertified_token_fails_and_is_cleaned_up() {
             !matches!(second, Ok(Reply::Granted { .. })),
             "not the node's last answer: {votes}"
         );
-        manager.shutdown().await;
+        client.shutdown().await;
         for node in &nodes {
             assert!(node.calls().last().unwrap().is_release());
         }
@@ -182,9 +182,9 @@ async fn token_certified_after_deadline_is_rejected() {
         let nodes = counting(plans, move |_, token| {
             Plan::Answer(ms(after), raised(token.get()))
         });
-        let manager = redlock(&nodes, Redlock::builder());
+        let client = redlock(&nodes, Redlock::builder());
         let started = Instant::now();
-        let request = manager.lock("job").ttl(TTL).node_budget(budget).watchdog(false);
+        let request = client.lock("job").ttl(TTL).node_budget(budget).watchdog(false);
         match request.try_acquire().await {
             Ok(lease) => assert!(valid && lease.is_held()),
             Err(AcquireError::TooLate { .. }) => assert!(!valid),
@@ -201,22 +201,22 @@ async fn token_certified_after_deadline_is_rejected() {
 async fn a_grant_without_a_counter_is_a_fault_of_the_node() {
     let plans = vec![at_once(Ok(Reply::Granted { counter: None })); 3];
     let nodes = counting(plans, |_, _| Plan::Never);
-    let manager = redlock(&nodes, Redlock::builder());
-    let error = attempt(&manager).await.unwrap_err();
+    let client = redlock(&nodes, Redlock::builder());
+    let error = attempt(&client).await.unwrap_err();
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
     // The node may still have set the key, so it must be deleted there (A6).
-    manager.shutdown().await;
+    client.shutdown().await;
     assert!(nodes.iter().all(|node| node.calls().last().unwrap().is_release()));
     // With fencing off, it is a grant with a counter that is invalid.
     let nodes = counting(vec![at_once(granted(7)); 3], |_, _| Plan::Never);
-    let manager = redlock(&nodes, Redlock::builder().fencing(false));
-    let error = attempt(&manager).await.unwrap_err();
+    let client = redlock(&nodes, Redlock::builder().fencing(false));
+    let error = attempt(&client).await.unwrap_err();
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
     let nodes = counting(vec![at_once(Ok(Reply::Granted { counter: None })); 3], |_, _| {
         Plan::Never
     });
-    let manager = redlock(&nodes, Redlock::builder().fencing(false));
-    assert_eq!(attempt(&manager).await.unwrap().fencing_token(), None);
+    let client = redlock(&nodes, Redlock::builder().fencing(false));
+    assert_eq!(attempt(&client).await.unwrap().fencing_token(), None);
 }
 
 /// If this counter were accepted, it would be copied to all nodes and exhaust the range of tokens (F5).
@@ -265,12 +265,12 @@ async fn attempt_with_resend(
         (_, other) => at_once(Ok(yes(other))),
     });
     nodes[1].connect(1);
-    let manager = redlock(&nodes, builder);
+    let client = redlock(&nodes, builder);
     let reconnect = async {
         sleep(ms(5)).await;
         nodes[1].connect(2);
     };
-    let (lease, ()) = tokio::join!(attempt(&manager), reconnect);
+    let (lease, ()) = tokio::join!(attempt(&client), reconnect);
     let acquires = nodes[1].calls().into_iter().filter(|call| call.is_acquire());
     assert_eq!(acquires.count(), 2, "the acquire was not resent");
     (
@@ -344,9 +344,9 @@ async fn a_repeated_grant_makes_all_counters_equal() {
 
 /// Asserts that one grant, without a raise, sets the token and all counters to the time plus `repeats`.
 async fn assert_grant_equalises(servers: &[Arc<Server>], builder: RedlockBuilder, repeats: u64) {
-    let manager = redlock(servers, builder);
+    let client = redlock(servers, builder);
     let time = servers[0].with_keyspace(|keyspace| token(keyspace.now as u64 + repeats));
-    let lease = manager.lock("job").acquire().await.unwrap();
+    let lease = client.lock("job").acquire().await.unwrap();
     assert_eq!(lease.fencing_token(), Some(time));
     sleep(ms(100)).await;
     lease.extend().await.unwrap();
@@ -356,7 +356,7 @@ async fn assert_grant_equalises(servers: &[Arc<Server>], builder: RedlockBuilder
         "an extension changed the token"
     );
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
-    manager.shutdown().await;
+    client.shutdown().await;
     assert_eq!(counters(servers), [time; 5]);
     assert!(servers.iter().all(|server| server.raised() == 0));
 }
@@ -366,14 +366,14 @@ async fn assert_grant_equalises(servers: &[Arc<Server>], builder: RedlockBuilder
 async fn high_counters_converge_when_time_passes_them() {
     let ahead = servers([1], 0)[0].with_keyspace(|keyspace| keyspace.now as u64) + 1_000_000;
     let servers = servers([4, 2, 20].map(|more| ahead + more), 10);
-    let manager = redlock(&servers, Redlock::builder());
-    let lease = manager.lock("job").acquire().await.unwrap();
+    let client = redlock(&servers, Redlock::builder());
+    let lease = client.lock("job").acquire().await.unwrap();
     assert_eq!(lease.fencing_token(), Some(token(ahead + 5)));
     sleep(ms(100)).await;
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
     sleep(ms(1_000)).await;
     assert_eq!(counters(&servers), [5, 5, 21].map(|more| token(ahead + more)));
-    let lease = manager.lock("job").acquire().await.unwrap();
+    let lease = client.lock("job").acquire().await.unwrap();
     sleep(ms(100)).await;
     assert_eq!(counters(&servers), [lease.fencing_token().unwrap(); 3]);
 }

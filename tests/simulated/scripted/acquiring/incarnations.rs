@@ -25,8 +25,8 @@ fn nodes(action_that_takes_long: fn(&Action) -> bool) -> Vec<Arc<ScriptedNode>> 
 async fn data_loss_voids_a_grant() {
     for (node, is_won) in [(None, true), (Some(0), false), (Some(1), false), (Some(2), true)] {
         let nodes = nodes(|action| matches!(action, Action::Acquire { .. }));
-        let manager = redlock(&nodes, Redlock::builder());
-        let request = manager.lock("job").ttl(TTL).watchdog(false);
+        let client = redlock(&nodes, Redlock::builder());
+        let request = client.lock("job").ttl(TTL).watchdog(false);
         let begins_anew = async {
             sleep(ms(20)).await;
             if let Some(node) = node {
@@ -48,8 +48,8 @@ async fn data_loss_voids_a_grant() {
 async fn data_loss_voids_a_renewal() {
     for (node, is_renewed) in [(None, true), (Some(0), false), (Some(2), true)] {
         let nodes = nodes(|action| matches!(action, Action::Extend { .. }));
-        let manager = redlock(&nodes, Redlock::builder());
-        let request = manager.lock("job").ttl(TTL).watchdog(false);
+        let client = redlock(&nodes, Redlock::builder());
+        let request = client.lock("job").ttl(TTL).watchdog(false);
         let lease = request.try_acquire().await.unwrap();
         let deadline = lease.deadline();
         sleep(ms(100)).await;

@@ -6,7 +6,7 @@ use quorlock::{AcquireError, ConfigError, Redlock, ReleaseOutcome};
 use tokio::time::{sleep, timeout};
 
 use crate::scripted::nodes::{Plan, at_once, ms, redlock, scripted_nodes, yes};
-use crate::scripted::waiting::crowd::{assert_nothing_left, is_free, manager, scattered, servers};
+use crate::scripted::waiting::crowd::{assert_nothing_left, is_free, new_client, scattered, servers};
 use common::polled::polled;
 
 #[tokio::test(start_paused = true)]
@@ -14,8 +14,8 @@ async fn the_last_lease_releases_once_in_any_order() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         for dropped in 0..8 {
             let nodes = scripted_nodes(3, |_, action| at_once(Ok(yes(action))));
-            let manager = redlock(&nodes, Redlock::builder());
-            let scope = manager.scope();
+            let client = redlock(&nodes, Redlock::builder());
+            let scope = client.scope();
             let first = scope.lock("x").acquire().await.unwrap();
             let nested = || scope.lock("x").acquire().now_or_never().unwrap().unwrap();
             let mut leases = [first, nested(), nested()].map(Some);
@@ -31,7 +31,7 @@ async fn the_last_lease_releases_once_in_any_order() {
                     assert_eq!(lease.release().await, expected);
                 }
             }
-            manager.shutdown().await;
+            client.shutdown().await;
             assert!(matches!(&nodes[0].calls()[..], [_, last] if last.is_release()));
         }
     }
@@ -41,14 +41,14 @@ async fn the_last_lease_releases_once_in_any_order() {
 async fn nested_work_dropped_at_any_poll_leaves_nothing() {
     for polls in 0.. {
         let servers = scattered(1, 1_000..=9_000, None);
-        let manager = manager(&servers);
-        let scope = manager.scope();
+        let client = new_client(&servers);
+        let scope = client.scope();
         let work = scope
             .lock("x")
             .ttl(ms(5_000))
             .run(|_| scope.lock_all(["w", "x"]).run(|_| sleep(ms(5))));
         let outcome = polled(work, polls).await;
-        assert_nothing_left(&manager, &servers).await;
+        assert_nothing_left(&client, &servers).await;
         if let Some(outcome) = outcome {
             outcome.unwrap().unwrap();
             return assert!(polls > 10, "{polls}");
@@ -58,7 +58,7 @@ async fn nested_work_dropped_at_any_poll_leaves_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn nested_leases_use_longest_ttl_and_any_watchdog() {
-    let scope = manager(&servers(3)).scope();
+    let scope = new_client(&servers(3)).scope();
     let lock = async |ttl, watchdog| {
         scope
             .lock("x")
@@ -92,8 +92,8 @@ async fn extension_uses_ttl_it_was_sent_with() {
 #[tokio::test(start_paused = true)]
 async fn waiting_tasks_of_one_scope_get_the_lock_together() {
     let servers = servers(3);
-    let other = manager(&servers).lock("x").acquire().await.unwrap();
-    let scope = manager(&servers).scope();
+    let other = new_client(&servers).lock("x").acquire().await.unwrap();
+    let scope = new_client(&servers).scope();
     let [one, two] = [(); 2].map(|()| tokio::spawn(scope.lock("x").acquire()));
     sleep(ms(500)).await;
     drop(other);
@@ -104,8 +104,8 @@ async fn waiting_tasks_of_one_scope_get_the_lock_together() {
 #[tokio::test(start_paused = true)]
 async fn waiting_multi_lock_does_not_own_the_scopes_locks() {
     let servers = servers(3);
-    let a = manager(&servers).lock("a").acquire().await.unwrap();
-    let scope = manager(&servers).scope();
+    let a = new_client(&servers).lock("a").acquire().await.unwrap();
+    let scope = new_client(&servers).scope();
     let b = scope.lock("b").acquire().await.unwrap();
     let both = tokio::spawn(
         scope
@@ -123,7 +123,7 @@ async fn waiting_multi_lock_does_not_own_the_scopes_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_lease_gets_no_new_token_from_scope() {
-    let scope = manager(&servers(3)).scope();
+    let scope = new_client(&servers(3)).scope();
     let lost = scope.lock("x").watchdog(false).acquire().await.unwrap();
     sleep(lost.ttl()).await;
     assert_eq!(scope.lock("x").acquire().await.unwrap_err().kind(), "scope_lost");
@@ -134,7 +134,7 @@ async fn lost_lease_gets_no_new_token_from_scope() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_nested_work_keeps_outer_deadline() {
-    let scope = manager(&servers(3)).scope();
+    let scope = new_client(&servers(3)).scope();
     let outer = scope.lock("x").max_hold(ms(1_000)).acquire().await.unwrap();
     scope.lock("x").run(|_| sleep(ms(5_000))).await.unwrap_err();
     assert!(outer.is_held());
@@ -143,7 +143,7 @@ async fn cancelled_nested_work_keeps_outer_deadline() {
 #[tokio::test(start_paused = true)]
 async fn a_nested_minimum_hold_counts_from_its_request() {
     let servers = servers(3);
-    let scope = manager(&servers).scope();
+    let scope = new_client(&servers).scope();
     let outer = scope.lock("x").watchdog(false).acquire().await.unwrap();
     sleep(ms(25_000)).await;
     drop((
@@ -156,7 +156,7 @@ async fn a_nested_minimum_hold_counts_from_its_request() {
 
 #[tokio::test(start_paused = true)]
 async fn nested_lease_needs_a_token_and_cannot_detach() {
-    let scope = manager(&servers(3)).scope();
+    let scope = new_client(&servers(3)).scope();
     let plain = scope.lock("x").fencing(false);
     let outer = plain.clone().acquire().await.unwrap();
     let refused = scope.lock("x").acquire().await;
@@ -168,9 +168,9 @@ async fn nested_lease_needs_a_token_and_cannot_detach() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_installed_scope_counts_for_its_own_manager_only() {
+async fn an_installed_scope_counts_for_its_own_client_only() {
     let servers = servers(3);
-    let (own, other) = (manager(&servers), manager(&servers));
+    let (own, other) = (new_client(&servers), new_client(&servers));
     let scope = own.scope();
     let _lease = scope.lock("x").acquire().await.unwrap();
     assert!(scope.enter(other.lock("x").try_acquire()).await.is_err());
@@ -190,7 +190,7 @@ async fn an_installed_scope_counts_for_its_own_manager_only() {
 
 #[tokio::test(start_paused = true)]
 async fn two_tasks_of_a_scope_do_a_periods_work_once() {
-    let scope = manager(&servers(3)).scope();
+    let scope = new_client(&servers(3)).scope();
     let once = || {
         scope.lock("x").run_once(crate::scripted::nodes::today(), |_| {
             sleep(ms(100)).map(Ok::<_, quorlock::RunError>)

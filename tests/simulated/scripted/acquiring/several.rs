@@ -11,7 +11,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::scripted::nodes::{Plan, Server, ms, redlock, scripted_nodes, seeded, yes};
 use crate::scripted::runs::{one_in, reseed, seeds};
-use crate::scripted::waiting::crowd::{ONE_WAY, assert_nothing_left, is_free, manager, scattered, servers};
+use crate::scripted::waiting::crowd::{
+    ONE_WAY, assert_nothing_left, is_free, new_client, scattered, servers,
+};
 use common::polled::polled;
 
 const TTL: Duration = ms(3_000);
@@ -21,7 +23,7 @@ const ROUND_TRIP: Duration = ms(2 * ONE_WAY + 3);
 type Acquiring = Pin<Box<dyn Future<Output = Result<MultiLease, AcquireError>> + Send>>;
 
 async fn hold(servers: &[Arc<Server>], resource: &str) -> Lease {
-    manager(servers).lock(resource).acquire().await.unwrap()
+    new_client(servers).lock(resource).acquire().await.unwrap()
 }
 
 /// Polls an acquire, and asserts that it is still waiting.
@@ -35,11 +37,11 @@ async fn half_way(
     set: impl FnOnce(LockRequest<Several>) -> LockRequest<Several>,
 ) -> (Acquiring, Lease) {
     let a = hold(servers, "a").await;
-    let mut acquiring = set(manager(servers).lock_all(["b", "a"]).ttl(TTL))
+    let mut acquiring = set(new_client(servers).lock_all(["b", "a"]).ttl(TTL))
         .acquire()
         .boxed();
     waits(&mut acquiring, ms(500)).await;
-    let b = manager(servers)
+    let b = new_client(servers)
         .lock("b")
         .try_acquire()
         .await
@@ -61,8 +63,8 @@ async fn half_way(
 #[tokio::test(start_paused = true)]
 async fn free_resources_take_one_round_trip() {
     for count in [1, 2, 8, 64] {
-        let (manager, began) = (manager(&servers(5)), Instant::now());
-        let lease = manager
+        let (client, began) = (new_client(&servers(5)), Instant::now());
+        let lease = client
             .lock_all((0..count).map(|number| number.to_string()))
             .acquire()
             .await
@@ -82,7 +84,7 @@ async fn free_resources_take_one_round_trip() {
 async fn multi_lock_holds_keys_only_in_order() {
     let servers = servers(5);
     let b = hold(&servers, "b").await;
-    let mut acquiring = manager(&servers).lock_all(["a", "b"]).acquire().boxed();
+    let mut acquiring = new_client(&servers).lock_all(["a", "b"]).acquire().boxed();
     waits(&mut acquiring, ms(500)).await;
     let _a = hold(&servers, "a").await;
     drop(b);
@@ -105,7 +107,7 @@ async fn unpolled_multi_lock_expires_and_starts_over() {
     let servers = servers(5);
     let (acquiring, b) = half_way(&servers, |set| set).await;
     sleep(TTL).await;
-    let between = manager(&servers)
+    let between = new_client(&servers)
         .lock("a")
         .try_acquire()
         .await
@@ -149,12 +151,12 @@ async fn timeout_releases_all_and_names_the_missing_resource() {
 
 #[tokio::test(start_paused = true)]
 async fn multi_lock_does_not_overtake_a_local_waiter() {
-    let manager = manager(&servers(5));
-    let first = manager.lock_all(["a", "b"]).acquire().await.unwrap();
-    let waiter = tokio::spawn(manager.lock("b").acquire());
+    let client = new_client(&servers(5));
+    let first = client.lock_all(["a", "b"]).acquire().await.unwrap();
+    let waiter = tokio::spawn(client.lock("b").acquire());
     sleep(ms(100)).await;
     drop(first);
-    waits(&mut manager.lock_all(["a", "b"]).acquire().boxed(), ms(500)).await;
+    waits(&mut client.lock_all(["a", "b"]).acquire().boxed(), ms(500)).await;
     assert!(waiter.is_finished());
 }
 
@@ -163,7 +165,7 @@ async fn multi_lock_gets_resources_that_are_never_free_together() {
     reseed(7);
     let (servers, names) = (servers(3), ["a", "b", "c", "d"]);
     for (number, name) in names.into_iter().chain(names).enumerate() {
-        let request = manager(&servers).lock(name);
+        let request = new_client(&servers).lock(name);
         tokio::spawn(async move {
             while request
                 .clone()
@@ -175,7 +177,7 @@ async fn multi_lock_gets_resources_that_are_never_free_together() {
     }
     sleep(ms(500)).await;
     // Five queues, with two others in each.
-    let set = manager(&servers).lock_all(names).within(5 * 2 * ms(1_100));
+    let set = new_client(&servers).lock_all(names).within(5 * 2 * ms(1_100));
     assert!(set.acquire().await.unwrap().is_held());
 }
 
@@ -184,7 +186,7 @@ async fn dining_philosophers_do_not_starve() {
     for seed in seeds(1, 3, 5) {
         let servers = scattered(seed, 500..=8_000, None);
         let dine = async |seat: usize| {
-            let forks = manager(&servers).lock_all([seat.to_string(), ((seat + 1) % 5).to_string()]);
+            let forks = new_client(&servers).lock_all([seat.to_string(), ((seat + 1) % 5).to_string()]);
             for _ in 0..10 {
                 forks
                     .clone()
@@ -204,7 +206,7 @@ async fn cancelled_multi_lock_leaves_no_keys() {
     for is_kept in [false, true] {
         for polls in (0..).filter(|_| is_chosen()) {
             let servers = scattered(1, 1_000..=9_000, None);
-            let (manager, other) = (manager(&servers), manager(&servers));
+            let (client, other) = (new_client(&servers), new_client(&servers));
             let a = other.lock("a").acquire().await.unwrap();
             let disturb = async {
                 sleep(ms(100)).await;
@@ -215,14 +217,14 @@ async fn cancelled_multi_lock_leaves_no_keys() {
                 other.shutdown().await;
             };
             let acquire = async {
-                let mut acquiring = manager.lock_all(["a", "b", "c"]).acquire().boxed();
+                let mut acquiring = client.lock_all(["a", "b", "c"]).acquire().boxed();
                 let is_done = polled(&mut acquiring, polls).await.map(Result::unwrap).is_some();
                 let kept = is_kept.then_some(acquiring);
-                manager.shutdown().await;
+                client.shutdown().await;
                 (is_done, kept)
             };
             let ((is_done, _kept), ()) = tokio::join!(acquire, disturb);
-            assert_nothing_left(&manager, &servers).await;
+            assert_nothing_left(&client, &servers).await;
             if is_done {
                 assert!(polls > 10, "{polls}");
                 break;
@@ -276,10 +278,10 @@ async fn a_holder_is_reported_although_only_one_of_its_resources_shows_a_quorum(
     for (blocked, other) in [("a", "b"), ("b", "a")] {
         let mut servers = servers(5);
         leave_stale_keys(&servers, blocked);
-        let _holder = manager(&servers).lock_all(["a", "b"]).await.unwrap();
+        let _holder = new_client(&servers).lock_all(["a", "b"]).await.unwrap();
         servers[4] = Server::new(4, || ms(100_000));
 
-        let rival = manager(&servers).lock_all(["a", "b"]);
+        let rival = new_client(&servers).lock_all(["a", "b"]);
         let error = rival.try_acquire().await.unwrap_err();
         assert!(
             matches!(&error, AcquireError::Held { resource, .. } if &**resource == other),
@@ -294,7 +296,7 @@ async fn if_no_multi_lock_can_win_one_caller_is_told_to_retry() {
         for blocked in ["a", "b"] {
             let servers = scattered(seed, 100..=5_000, Some(4));
             leave_stale_keys(&servers, blocked);
-            let attempts = (0..3).map(|_| manager(&servers).lock_all(["a", "b"]).try_acquire());
+            let attempts = (0..3).map(|_| new_client(&servers).lock_all(["a", "b"]).try_acquire());
             let outcomes = join_all(attempts).await;
             let kinds = Vec::from_iter(outcomes.into_iter().map(|outcome| outcome.unwrap_err().kind()));
             assert!(kinds.contains(&"undecided"), "seed {seed}: {kinds:?}");

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::scripted::nodes::{Plan, ms, redlock, scripted_nodes, yes};
 use crate::scripted::runs::{reseed, seeds};
-use crate::scripted::waiting::crowd::{manager, scattered};
+use crate::scripted::waiting::crowd::{new_client, scattered};
 
 /// Two contenders have two grants each. The fifth node could decide, but it hangs, and is not waited for.
 #[tokio::test(start_paused = true)]
@@ -20,9 +20,9 @@ async fn hung_node_does_not_delay_split_vote() {
     for seed in 0..50 {
         reseed(seed);
         let servers = scattered(seed, 9_000..=11_000, Some(4));
-        let managers: Vec<Redlock> = (0..3).map(|_| manager(&servers)).collect();
+        let clients: Vec<Redlock> = (0..3).map(|_| new_client(&servers)).collect();
         let started = Instant::now();
-        let tries = managers.iter().map(|manager| manager.lock("job").try_acquire());
+        let tries = clients.iter().map(|client| client.lock("job").try_acquire());
         let outcomes = join_all(tries).await;
         // The request timeout is three seconds.
         assert!(
@@ -47,10 +47,10 @@ async fn a_hung_node_does_not_keep_the_lock_from_its_contenders() {
         let started = Instant::now();
         let mut contenders = JoinSet::new();
         for number in 0..4 {
-            let manager = manager(&servers);
+            let client = new_client(&servers);
             contenders.spawn(async move {
                 for _ in 0..5 {
-                    let lease = manager
+                    let lease = client
                         .lock("job")
                         .ttl(ms(10_000))
                         .forever()
@@ -79,8 +79,8 @@ async fn a_split_vote_is_settled_in_the_same_attempt() {
     let runs = seeds.len();
     for seed in seeds {
         let servers = scattered(seed, 9_000..=11_000, None);
-        let managers: Vec<Redlock> = (0..3).map(|_| manager(&servers)).collect();
-        let tries = managers.iter().map(|manager| manager.lock("job").try_acquire());
+        let clients: Vec<Redlock> = (0..3).map(|_| new_client(&servers)).collect();
+        let tries = clients.iter().map(|client| client.lock("job").try_acquire());
         let outcomes = join_all(tries).await;
         let won = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
         assert!(won <= 1, "seed {seed}");
@@ -114,9 +114,9 @@ async fn tie_break_winner_counts_from_its_first_request() {
         };
         Plan::Answer(ms(100), Ok(reply))
     });
-    let manager = redlock(&nodes, Redlock::builder().simulated_owner_tokens(|| 1));
+    let client = redlock(&nodes, Redlock::builder().simulated_owner_tokens(|| 1));
     let started = Instant::now();
-    let lease = manager.lock("job").ttl(ms(10_000)).try_acquire().await.unwrap();
+    let lease = client.lock("job").ttl(ms(10_000)).try_acquire().await.unwrap();
     let acquires = nodes.iter().map(|node| node.calls().len());
     assert_eq!(
         acquires.collect::<Vec<_>>(),
@@ -147,9 +147,9 @@ async fn own_key_that_is_being_deleted_makes_no_outage() {
     });
     let tokens = AtomicU64::new(1);
     let builder = Redlock::builder().simulated_owner_tokens(move || tokens.fetch_add(1, Relaxed).into());
-    let manager = redlock(&nodes, builder);
-    drop(manager.lock("job").try_acquire().await.unwrap());
+    let client = redlock(&nodes, builder);
+    drop(client.lock("job").try_acquire().await.unwrap());
     sleep(ms(10)).await;
-    let error = manager.lock("job").try_acquire().await.unwrap_err();
+    let error = client.lock("job").try_acquire().await.unwrap_err();
     assert!(error.is_held(), "{error}");
 }

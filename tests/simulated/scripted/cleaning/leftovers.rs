@@ -58,9 +58,9 @@ fn once_silent(number: usize) -> Arc<ScriptedNode> {
 
 /// Acquires the lock, and returns how long that took.
 async fn get(nodes: &[Arc<ScriptedNode>]) -> Duration {
-    let manager = redlock(nodes, seeded().ttl(ms(10_000)));
+    let client = redlock(nodes, seeded().ttl(ms(10_000)));
     let started = Instant::now();
-    let waiting = manager.lock("job").within(ms(60_000)).acquire();
+    let waiting = client.lock("job").within(ms(60_000)).acquire();
     drop(waiting.await.unwrap());
     started.elapsed()
 }
@@ -101,9 +101,9 @@ async fn recovered_node_completes_quorum_despite_leftover() {
 async fn wait_ends_at_the_request_timeout() {
     let silent = ScriptedNode::new(2, |_| Plan::Never);
     let nodes = [free(0, ms(1)), left_behind(1, ms(95), 0), silent];
-    let manager = redlock(&nodes, seeded().ttl(ms(1_000)));
+    let client = redlock(&nodes, seeded().ttl(ms(1_000)));
     let started = Instant::now();
-    manager.lock("job").try_acquire().await.unwrap_err();
+    client.lock("job").try_acquire().await.unwrap_err();
     assert!(started.elapsed() <= ms(101), "{:?}", started.elapsed());
 }
 

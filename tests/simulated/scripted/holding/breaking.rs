@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::scripted::nodes::{ms, redlock, seeded};
-use crate::scripted::waiting::crowd::{ONE_WAY, manager, servers};
+use crate::scripted::waiting::crowd::{ONE_WAY, new_client, servers};
 
 /// Four one-way trips: the deletion, its announcement, the holder's renewal, and the reply.
 const BOTH_WAYS: u64 = 4 * ONE_WAY + 8;
@@ -17,7 +17,7 @@ const BOTH_WAYS: u64 = 4 * ONE_WAY + 8;
 async fn holder_and_waiter_notice_a_break_at_once() {
     for nodes in [1, 3, 5] {
         let servers = servers(nodes);
-        let (holder, waiter, operator) = (manager(&servers), manager(&servers), manager(&servers));
+        let (holder, waiter, operator) = (new_client(&servers), new_client(&servers), new_client(&servers));
         let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();
         let waiting = tokio::spawn(waiter.lock("job").forever().acquire());
         // The holder subscribes after one second.
@@ -39,7 +39,7 @@ async fn holder_and_waiter_notice_a_break_at_once() {
 async fn lease_at_max_hold_notices_a_break() {
     for (max_hold, at) in [(35_000, 25_000), (20_000, 2_500)] {
         let servers = servers(3);
-        let (holder, operator) = (manager(&servers), manager(&servers));
+        let (holder, operator) = (new_client(&servers), new_client(&servers));
         let lock = holder.lock("job").ttl(ms(30_000)).max_hold(ms(max_hold));
         let lease = lock.acquire().await.unwrap();
         sleep(ms(at)).await;
@@ -54,7 +54,7 @@ async fn lease_at_max_hold_notices_a_break() {
 #[tokio::test(start_paused = true)]
 async fn break_before_subscribing_is_noticed() {
     let servers = servers(3);
-    let (holder, operator) = (manager(&servers), manager(&servers));
+    let (holder, operator) = (new_client(&servers), new_client(&servers));
     let begun = Instant::now();
     let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();
     sleep_until(begun + ms(1_000 - ONE_WAY - 5)).await;
@@ -71,7 +71,7 @@ async fn break_before_subscribing_is_noticed() {
 #[tokio::test(start_paused = true)]
 async fn a_holder_subscribes_after_a_second() {
     let servers = servers(3);
-    let holder = manager(&servers);
+    let holder = new_client(&servers);
     let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();
     sleep(ms(900)).await;
     assert!(servers.iter().all(|server| server.listeners() == 0));
@@ -86,10 +86,10 @@ async fn a_holder_subscribes_after_a_second() {
 #[tokio::test(start_paused = true)]
 async fn a_lock_that_is_broken_on_too_few_nodes_stays_held() {
     let servers = servers(5);
-    let holder = manager(&servers);
+    let holder = new_client(&servers);
     let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();
     sleep(ms(2_500)).await;
-    let few = manager(&servers[..2]);
+    let few = new_client(&servers[..2]);
     assert_eq!(few.break_lock("job", lease.owner()).await.unwrap().yes(), 2);
     sleep(ms(1_000)).await;
     assert!(lease.is_held());
@@ -104,7 +104,7 @@ async fn a_lock_that_is_broken_on_too_few_nodes_stays_held() {
 #[tokio::test(start_paused = true)]
 async fn forged_deletions_cause_no_loss_or_flood() {
     let servers = servers(3);
-    let holder = manager(&servers);
+    let holder = new_client(&servers);
     let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();
     sleep(ms(11_000)).await;
     let before = servers[0].executed();
@@ -132,7 +132,7 @@ async fn acknowledging_holder_gets_time_to_stop() {
         (false, 100_000, false, 3_000..4_000),
     ] {
         let servers = servers(3);
-        let (holder, operator) = (manager(&servers), manager(&servers));
+        let (holder, operator) = (new_client(&servers), new_client(&servers));
         let lease = holder.lock("job").ttl(ms(30_000)).acquire().await.unwrap();
         let (handle, begun) = (lease.handle(), Instant::now());
         tokio::spawn(async move {
@@ -155,7 +155,7 @@ async fn acknowledging_holder_gets_time_to_stop() {
 #[tokio::test(start_paused = true)]
 async fn a_request_to_stop_fires_the_token_and_the_operator_waits_for_the_release() {
     let servers = servers(3);
-    let (holder, operator) = (manager(&servers), manager(&servers));
+    let (holder, operator) = (new_client(&servers), new_client(&servers));
     let lease = holder.lock("job").acquire().await.unwrap();
     let (handle, stop) = (lease.handle(), lease.cancellation_token());
     let work = tokio::spawn(async move {
@@ -175,7 +175,7 @@ async fn a_request_to_stop_fires_the_token_and_the_operator_waits_for_the_releas
 async fn a_deletion_is_noticed_at_once_after_a_request_to_stop() {
     for asks_for in (1_100..4_000).step_by(170).chain([10_010]) {
         let servers = servers(3);
-        let (holder, operator) = (manager(&servers), manager(&servers));
+        let (holder, operator) = (new_client(&servers), new_client(&servers));
         let lease = holder.lock("job").acquire().await.unwrap();
         assert_eq!(
             operator.ask_to_stop("job", lease.owner(), ms(asks_for)).await,
@@ -195,7 +195,7 @@ async fn a_deletion_is_noticed_at_once_after_a_request_to_stop() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_its_token_stops_stays_a_candidate() {
     let servers = servers(3);
-    let (candidate, operator) = (manager(&servers), manager(&servers));
+    let (candidate, operator) = (new_client(&servers), new_client(&servers));
     let (begun, mut terms) = mpsc::unbounded_channel();
     let leading = tokio::spawn(candidate.election("job").lead(move |leadership| {
         begun.send(leadership.owner()).unwrap();

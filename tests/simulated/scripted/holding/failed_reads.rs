@@ -13,7 +13,7 @@ use quorlock::{AcquireError, Redlock};
 use tokio::time::{Instant, sleep};
 
 use crate::scripted::nodes::{Answer, Reachable, Server, ms, redlock, seeded};
-use crate::scripted::waiting::crowd::{manager, servers};
+use crate::scripted::waiting::crowd::{new_client, servers};
 
 const TTL: Duration = ms(120_000);
 
@@ -77,7 +77,7 @@ async fn stalled(servers: &[Arc<Server>], owner: OwnerToken) -> Redlock {
 #[tokio::test(start_paused = true)]
 async fn holder_gets_its_ttl_to_stop_although_the_first_read_stalls() {
     let servers = servers(3);
-    let lease = manager(&servers).lock("job").ttl(TTL).acquire().await.unwrap();
+    let lease = new_client(&servers).lock("job").ttl(TTL).acquire().await.unwrap();
     let owner = lease.owner();
     tokio::spawn(async move {
         lease.asked_to_stop().await;
@@ -91,7 +91,7 @@ async fn holder_gets_its_ttl_to_stop_although_the_first_read_stalls() {
 #[tokio::test(start_paused = true)]
 async fn stalled_lookup_does_not_make_the_holder_anonymous() {
     let servers = servers(3);
-    let lease = manager(&servers).lock("job").acquire().await.unwrap();
+    let lease = new_client(&servers).lock("job").acquire().await.unwrap();
     let operator = stalled(&servers, lease.owner()).await;
     let Err(AcquireError::Held {
         holder: Some(holder), ..

@@ -5,7 +5,7 @@ use quorlock::{AcquireError, Redlock};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::scripted::nodes::{at_once, ms, redlock, scripted_nodes, yes};
-use crate::scripted::waiting::crowd::{ONE_WAY, assert_nothing_left, manager, servers};
+use crate::scripted::waiting::crowd::{ONE_WAY, assert_nothing_left, new_client, servers};
 use common::log::Log;
 
 /// Returns a client whose nodes fail during this range of seconds from now.
@@ -57,8 +57,8 @@ async fn work_stops_within_term_and_restarts_in_next() {
 #[tokio::test(start_paused = true)]
 async fn successor_leads_one_round_trip_after_resignation() {
     let servers = servers(5);
-    let first = manager(&servers).election("cron").campaign().await.unwrap();
-    let (term, election) = (first.term(), manager(&servers).election("cron"));
+    let first = new_client(&servers).election("cron").campaign().await.unwrap();
+    let (term, election) = (first.term(), new_client(&servers).election("cron"));
     let next = tokio::spawn(election.campaign());
     sleep(ms(5_000)).await;
     let _ = first.resign().await;
@@ -79,8 +79,8 @@ async fn term_ignores_client_defaults_and_scope() {
         .watchdog(false)
         .fencing(false)
         .max_hold(ms(1_000));
-    let manager = redlock(&servers(3), defaults);
-    let (scope, election) = (manager.scope(), manager.election("cron"));
+    let client = redlock(&servers(3), defaults);
+    let (scope, election) = (client.scope(), client.election("cron"));
     let leadership = scope.enter(election.campaign()).await.unwrap();
     timeout(ms(100_000), scope.enter(election.campaign()))
         .await
@@ -91,14 +91,14 @@ async fn term_ignores_client_defaults_and_scope() {
 #[tokio::test(start_paused = true)]
 async fn stop_resigns_even_if_leadership_was_moved() {
     let servers = servers(3);
-    let manager = manager(&servers);
-    let (election, mut kept) = (manager.election("cron"), None);
+    let client = new_client(&servers);
+    let (election, mut kept) = (client.election("cron"), None);
     let led = election.lead_until(sleep(ms(1_000)), |leadership| {
         kept = Some(leadership);
         std::future::pending::<()>()
     });
     assert_eq!(led.await.unwrap(), None);
-    assert_nothing_left(&manager, &servers).await;
+    assert_nothing_left(&client, &servers).await;
     assert!(!kept.unwrap().is_leader());
     assert!(matches!(election.campaign().await, Err(AcquireError::ShutDown)));
 }

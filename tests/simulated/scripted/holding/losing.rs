@@ -7,7 +7,7 @@ use quorlock::{Lease, LockRequest, LossReason, Redlock, RunError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::scripted::nodes::{Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes};
-use crate::scripted::waiting::crowd::{manager, servers};
+use crate::scripted::waiting::crowd::{new_client, servers};
 
 const TTL: u64 = 3_000;
 
@@ -39,9 +39,9 @@ fn each_kind(redlock: &Redlock) -> [LockRequest; 3] {
 #[tokio::test(start_paused = true)]
 async fn lost_lease_keeps_keys_until_drop_or_release() {
     let servers = servers(3);
-    let manager = manager(&servers);
+    let client = new_client(&servers);
     for is_dropped in [true, false] {
-        for request in each_kind(&manager) {
+        for request in each_kind(&client) {
             let lease = request.acquire().await.unwrap();
             lose(&servers, lease.lost()).await;
             // A handle does not own the lease, so it does not keep the keys from being deleted.
@@ -62,7 +62,7 @@ async fn lost_lease_keeps_keys_until_drop_or_release() {
 #[tokio::test(start_paused = true)]
 async fn lost_term_keeps_keys_until_resignation() {
     let servers = servers(3);
-    let election = manager(&servers).election("cron").ttl(ms(TTL));
+    let election = new_client(&servers).election("cron").ttl(ms(TTL));
     let leadership = election.campaign().await.unwrap();
     lose(&servers, leadership.lost()).await;
     assert!(has_key(&servers[2], "cron"));
@@ -74,7 +74,7 @@ async fn lost_term_keeps_keys_until_resignation() {
 #[tokio::test(start_paused = true)]
 async fn remaining_keys_of_lock_all_stay_until_it_is_dropped() {
     let servers = servers(3);
-    let request = manager(&servers).lock_all(["a", "b"]).ttl(ms(TTL));
+    let request = new_client(&servers).lock_all(["a", "b"]).ttl(ms(TTL));
     let lease = request.acquire().await.unwrap();
     lose(&servers, lease.lost()).await;
     assert_eq!(servers[2].keys(), 2);
@@ -86,8 +86,8 @@ async fn remaining_keys_of_lock_all_stay_until_it_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn lost_lease_blocks_own_process_at_most_one_ttl() {
     let servers = servers(3);
-    let manager = manager(&servers);
-    for request in [manager.lock("writer"), manager.semaphore("permit", 1)] {
+    let client = new_client(&servers);
+    for request in [client.lock("writer"), client.semaphore("permit", 1)] {
         let request = request.ttl(ms(TTL));
         let lost = request.clone().acquire().await.unwrap();
         let waiter = tokio::spawn(request.acquire());
@@ -101,10 +101,10 @@ async fn lost_lease_blocks_own_process_at_most_one_ttl() {
 #[tokio::test(start_paused = true)]
 async fn lost_permit_does_not_hide_another_process_releasing_it() {
     let servers = servers(3);
-    let permit = manager(&servers).semaphore("pool", 1);
+    let permit = new_client(&servers).semaphore("pool", 1);
     let lost = permit.clone().acquire().await.unwrap();
     lose(&servers, lost.lost()).await;
-    let other = manager(&servers).semaphore("pool", 1).acquire().await.unwrap();
+    let other = new_client(&servers).semaphore("pool", 1).acquire().await.unwrap();
     let waiter = tokio::spawn(permit.acquire());
     sleep(ms(15_000)).await;
     let _ = other.release().await;
@@ -114,7 +114,7 @@ async fn lost_permit_does_not_hide_another_process_releasing_it() {
 #[tokio::test(start_paused = true)]
 async fn detaching_a_lost_lease_leaves_its_keys_to_expire() {
     let servers = servers(3);
-    let lease = manager(&servers).lock("job").acquire().await.unwrap();
+    let lease = new_client(&servers).lock("job").acquire().await.unwrap();
     lose(&servers, lease.lost()).await;
     assert!(lease.detach().is_none());
     requests_arrive().await;
@@ -143,7 +143,7 @@ async fn expired_lease_keeps_its_keys() {
 #[tokio::test(start_paused = true)]
 async fn a_loss_by_max_hold_deletes_the_keys_at_once() {
     let servers = servers(3);
-    let request = manager(&servers).lock("job").ttl(ms(TTL)).max_hold(ms(500));
+    let request = new_client(&servers).lock("job").ttl(ms(TTL)).max_hold(ms(500));
     let lease = request.acquire().await.unwrap();
     assert_eq!(lease.lost().await.reason, LossReason::MaxHold);
     requests_arrive().await;
@@ -244,9 +244,9 @@ async fn run_reports_only_conflicting_rivals() {
         for min_hold in [0, TTL] {
             let servers = servers(3);
             let mut rival_lease = None;
-            let outcome = own(&manager(&servers)).min_hold(ms(min_hold)).run(async |_| {
+            let outcome = own(&new_client(&servers)).min_hold(ms(min_hold)).run(async |_| {
                 servers.iter().for_each(|server| server.forget());
-                rival_lease = Some(rival(&manager(&servers)).acquire().await.unwrap());
+                rival_lease = Some(rival(&new_client(&servers)).acquire().await.unwrap());
             });
             let is_lost = matches!(outcome.await, Err(RunError::Lost(_)));
             assert_eq!(is_lost, is_excluded, "case {number}, min_hold {min_hold}");
@@ -258,9 +258,9 @@ async fn run_reports_only_conflicting_rivals() {
 async fn the_holder_of_another_permit_is_no_rival() {
     let servers = servers(3);
     let mut others = Vec::new();
-    let outcome = manager(&servers).semaphore("job", 2).run(async |own| {
+    let outcome = new_client(&servers).semaphore("job", 2).run(async |own| {
         servers.iter().for_each(|server| server.forget());
-        let permit = manager(&servers).semaphore("job", 2);
+        let permit = new_client(&servers).semaphore("job", 2);
         others.push(permit.clone().acquire().await.unwrap());
         others.push(permit.acquire().await.unwrap());
         others.retain(|other| other.permit() != own.permit());
@@ -275,10 +275,10 @@ async fn lock_all_and_run_once_report_loss_at_release() {
     let servers = servers(3);
     let take_over = async || {
         servers.iter().for_each(|server| server.forget());
-        let rival = manager(&servers).lock("b").acquire().await.unwrap();
+        let rival = new_client(&servers).lock("b").acquire().await.unwrap();
         rival.detach().unwrap();
     };
-    let outcome = manager(&servers)
+    let outcome = new_client(&servers)
         .lock_all(["a", "b"])
         .run(async |_| take_over().await)
         .await;
@@ -288,7 +288,7 @@ async fn lock_all_and_run_once_report_loss_at_release() {
     );
 
     servers.iter().for_each(|server| server.forget());
-    let once = manager(&servers)
+    let once = new_client(&servers)
         .lock("b")
         .run_once(crate::scripted::nodes::today(), async |_| {
             take_over().await;

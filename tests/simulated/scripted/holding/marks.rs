@@ -205,7 +205,7 @@ async fn a_drain_outlasts_an_outage_beside_a_minority_that_refuses_the_mark() {
 
 #[tokio::test(start_paused = true)]
 async fn run_once_keeps_its_client_open_during_the_work() {
-    let redlock = crowd::manager(&crowd::servers(3));
+    let redlock = crowd::new_client(&crowd::servers(3));
     let observer = redlock.election("other").observe().unwrap();
     let job = redlock.lock("job").run_once(monday(), async |_| {
         sleep(ms(100)).await;

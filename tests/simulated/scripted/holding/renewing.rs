@@ -270,10 +270,10 @@ async fn no_renewal_follows_release_or_drop() {
 #[tokio::test(start_paused = true)]
 async fn max_hold_is_kept_to_the_millisecond() {
     let nodes = extending(|_| at_once(Ok(Reply::Extended)));
-    let manager = redlock(&nodes, Redlock::builder());
+    let client = redlock(&nodes, Redlock::builder());
     let most = ms(7_777);
     let started = Instant::now();
-    let request = manager.lock("job").ttl(TTL).max_hold(most);
+    let request = client.lock("job").ttl(TTL).max_hold(most);
     let lease = request.acquire().await.unwrap();
     let lost = lease.lost().await;
     assert_eq!(started.elapsed(), most);
@@ -296,9 +296,9 @@ async fn expiring_comes_one_lead_time_before_deadline() {
 async fn work_is_cancelled_just_before_the_deadline() {
     for watchdog in [false, true] {
         let nodes = extending(|_| at_once(fault()));
-        let manager = redlock(&nodes, Redlock::builder());
+        let client = redlock(&nodes, Redlock::builder());
         let started = Instant::now();
-        let request = manager.lock("job").ttl(TTL).watchdog(watchdog);
+        let request = client.lock("job").ttl(TTL).watchdog(watchdog);
         let outcome = request.run(|_| std::future::pending::<()>()).await;
         assert!(matches!(outcome, Err(RunError::Lost(_))), "{outcome:?}");
         assert_eq!(started.elapsed(), VALID - TTL / 100);

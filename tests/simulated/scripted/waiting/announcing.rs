@@ -11,7 +11,7 @@ use quorlock::{AcquireError, Backoff, Lease, Redlock};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::crowd::{ONE_WAY, asked, manager, servers};
+use super::crowd::{ONE_WAY, asked, new_client, servers};
 use crate::scripted::nodes::{FaultyLine, Server, at_once, ms, redlock, scripted_nodes, seeded, yes};
 use crate::scripted::runs::{one_in, reseed, size};
 
@@ -25,7 +25,7 @@ fn released(kind: ReleaseKind) -> Announcement {
 }
 
 async fn held_and_waited_for(servers: &[Arc<Server>]) -> (Lease, Waiting) {
-    let (holder, waiter) = (manager(servers), manager(servers));
+    let (holder, waiter) = (new_client(servers), new_client(servers));
     let lease = holder.lock("job").acquire().await.unwrap();
     (lease, tokio::spawn(waiter.lock("job").acquire()))
 }
@@ -46,7 +46,7 @@ async fn nobody_asks(servers: &[Arc<Server>], before: usize) {
 async fn a_waiter_of_another_process_is_notified_and_asks_at_once() {
     reseed(7);
     let servers = servers(5);
-    let (holder, waiter) = (manager(&servers), manager(&servers));
+    let (holder, waiter) = (new_client(&servers), new_client(&servers));
     for _ in 0..20 {
         let lease = holder.lock("job").acquire().await.unwrap();
         let waiting = tokio::spawn(waiter.lock("job").acquire());
@@ -70,7 +70,7 @@ async fn a_waiter_of_another_process_is_notified_and_asks_at_once() {
 #[tokio::test(start_paused = true)]
 async fn waiters_learn_that_kept_keys_expire_earlier() {
     let servers = servers(5);
-    let (holder, waiter) = (manager(&servers), manager(&servers));
+    let (holder, waiter) = (new_client(&servers), new_client(&servers));
     let kept_until = Instant::now() + ms(3_000);
     let lease = holder.lock("job").min_hold(ms(3_000)).acquire().await.unwrap();
     let waiting = tokio::spawn(waiter.lock("job").acquire());
@@ -84,9 +84,9 @@ async fn waiters_learn_that_kept_keys_expire_earlier() {
 #[tokio::test(start_paused = true)]
 async fn without_a_release_no_waiter_asks() {
     let servers = servers(5);
-    let holder = manager(&servers);
+    let holder = new_client(&servers);
     let _lease = holder.lock("job").acquire().await.unwrap();
-    let waiters: Vec<Redlock> = (0..4).map(|_| manager(&servers)).collect();
+    let waiters: Vec<Redlock> = (0..4).map(|_| new_client(&servers)).collect();
     let mut waiting = JoinSet::new();
     for waiter in waiters.iter().chain([&holder]) {
         for _ in 0..8 {
@@ -106,9 +106,9 @@ async fn without_a_release_no_waiter_asks() {
 #[tokio::test(start_paused = true)]
 async fn waiters_do_not_ask_while_their_process_holds_the_lock() {
     let servers = servers(5);
-    let manager = manager(&servers);
+    let client = new_client(&servers);
     let works = (0..50).map(|_| async {
-        let lease = manager.lock("job").acquire().await.unwrap();
+        let lease = client.lock("job").acquire().await.unwrap();
         sleep(ms(1_000)).await;
         let _ = lease.release().await;
     });
@@ -160,7 +160,7 @@ async fn forged_announcements_do_not_hide_an_expired_lock() {
         let servers = servers(nodes);
         let holder = redlock(&servers, seeded().ttl(ms(3_000)).watchdog(false));
         let lease = holder.lock("job").acquire().await.unwrap();
-        let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
+        let waiting = tokio::spawn(new_client(&servers).lock("job").acquire());
         sleep(ms(1_000)).await;
         std::mem::forget(lease);
         let saying = tokio::spawn({
@@ -188,11 +188,11 @@ async fn asked_in_an_overload(listening: bool) -> usize {
         Server::new(number, move || ms(if slow.load(Relaxed) { 15 } else { 1 }))
     };
     let servers: Vec<_> = (0..3).map(server).collect();
-    // A node's budget is a tenth of it.
-    let manager = || redlock(&servers, seeded().ttl(ms(200)).within(ms(600_000)));
-    let lease = manager().lock("job").acquire().await.unwrap();
+    // The request timeout is a tenth of the TTL.
+    let new_client = || redlock(&servers, seeded().ttl(ms(200)).within(ms(600_000)));
+    let lease = new_client().lock("job").acquire().await.unwrap();
     let waiting: Vec<_> = (0..20)
-        .map(|_| tokio::spawn(manager().lock("job").forever().acquire()))
+        .map(|_| tokio::spawn(new_client().lock("job").forever().acquire()))
         .collect();
     sleep(ms(2_000)).await;
     servers.iter().for_each(|server| server.mute(!listening));
@@ -242,7 +242,7 @@ async fn a_release_while_nobody_listens_yet_is_not_missed() {
     let mut is_chosen = one_in(3, 1);
     for after in (0..120).filter(|_| is_chosen()) {
         let servers = servers(5);
-        let lease = manager(&servers).lock("job").acquire().await.unwrap();
+        let lease = new_client(&servers).lock("job").acquire().await.unwrap();
         // An early poll would find the release, too.
         let rarely = Backoff::new(ms(5_000), ms(5_000));
         let waiter = redlock(&servers, seeded().backoff(rarely));
@@ -259,7 +259,7 @@ async fn a_release_while_nobody_listens_yet_is_not_missed() {
 async fn a_holder_that_died_is_waited_for_until_its_keys_expire_and_no_longer() {
     let servers = servers(5);
     let holder = redlock(&servers, seeded().ttl(ms(3_000)).watchdog(false));
-    let waiter = manager(&servers);
+    let waiter = new_client(&servers);
     std::mem::forget(holder.lock("job").acquire().await.unwrap());
     let started = Instant::now();
     let _ = waiter.lock("job").acquire().await.unwrap();
@@ -271,11 +271,11 @@ async fn a_holder_that_died_is_waited_for_until_its_keys_expire_and_no_longer() 
 #[tokio::test(start_paused = true)]
 async fn a_leaked_lease_of_the_same_process_is_waited_for_until_its_keys_expire() {
     let servers = servers(5);
-    let manager = redlock(&servers, seeded().ttl(ms(3_000)).watchdog(false));
+    let client = redlock(&servers, seeded().ttl(ms(3_000)).watchdog(false));
     for _ in 0..3 {
-        std::mem::forget(manager.lock("job").acquire().await.unwrap());
+        std::mem::forget(client.lock("job").acquire().await.unwrap());
         let started = Instant::now();
-        let waits = (0..3).map(|_| manager.lock("job").forever().acquire());
+        let waits = (0..3).map(|_| client.lock("job").forever().acquire());
         let first = futures_util::future::select_all(waits.map(Box::pin));
         let (lease, _, others) = timeout(ms(10_000), first).await.unwrap();
         let waited = started.elapsed();
@@ -289,8 +289,8 @@ async fn a_leaked_lease_of_the_same_process_is_waited_for_until_its_keys_expire(
 #[tokio::test(start_paused = true)]
 async fn a_process_without_waiters_unsubscribes() {
     let servers = servers(5);
-    // A dropped manager does not listen either, so both are kept.
-    let (holder, waiter) = (manager(&servers), manager(&servers));
+    // A dropped client does not listen either, so both are kept.
+    let (holder, waiter) = (new_client(&servers), new_client(&servers));
     let lease = holder.lock("job").acquire().await.unwrap();
     let waiting = tokio::spawn(waiter.lock("job").acquire());
     // Only the waiter's inbox is open yet.
@@ -308,7 +308,7 @@ async fn a_process_without_waiters_unsubscribes() {
 async fn a_waiter_that_is_not_polled_leaves_the_channel_and_goes_on_later() {
     for polled_for in (500..500 + 12 * ONE_WAY).step_by(ONE_WAY as usize).chain([700]) {
         let servers = servers(3);
-        let (holder, waiter) = (manager(&servers), manager(&servers));
+        let (holder, waiter) = (new_client(&servers), new_client(&servers));
         let lease = holder.lock("job").acquire().await.unwrap();
         let mut waiting = Box::pin(waiter.lock("job").forever().acquire());
         assert!(timeout(ms(polled_for), &mut waiting).await.is_err());
@@ -333,14 +333,14 @@ async fn a_waiter_that_is_not_polled_leaves_the_channel_and_goes_on_later() {
 #[tokio::test(start_paused = true)]
 async fn a_process_unsubscribes_some_time_after_its_last_wait() {
     let servers = servers(3);
-    let (other, manager) = (manager(&servers), manager(&servers));
+    let (other, client) = (new_client(&servers), new_client(&servers));
     let lease = other.lock("job").acquire().await.unwrap();
-    let waited = manager.lock("job").within(ms(300)).acquire().await;
+    let waited = client.lock("job").within(ms(300)).acquire().await;
     assert!(waited.is_err());
     assert!(servers.iter().all(|server| server.listeners() == 1));
     let _ = lease.release().await;
     for _ in 0..50 {
-        let lease = manager.lock("job").acquire().await.unwrap();
+        let lease = client.lock("job").acquire().await.unwrap();
         sleep(ms(200)).await;
         let _ = lease.release().await;
         sleep(ms(200)).await;
@@ -354,11 +354,11 @@ const AT_ONCE: Duration = ms(4 * ONE_WAY + 8);
 #[tokio::test(start_paused = true)]
 async fn a_successor_that_is_cancelled_passes_its_turn_on() {
     let servers = servers(5);
-    let holder = manager(&servers);
+    let holder = new_client(&servers);
     let lease = holder.lock("job").acquire().await.unwrap();
     let mut waiting = Vec::new();
     for _ in 0..2 {
-        waiting.push(tokio::spawn(manager(&servers).lock("job").forever().acquire()));
+        waiting.push(tokio::spawn(new_client(&servers).lock("job").forever().acquire()));
         sleep(ms(500)).await;
     }
     let given_up = Instant::now();
@@ -400,7 +400,7 @@ async fn a_waiter_that_asked_too_early_is_notified_again() {
             })
         });
         let holder = redlock(&lines, seeded());
-        let waiter = manager(&servers);
+        let waiter = new_client(&servers);
         let lease = holder.lock("job").acquire().await.unwrap();
         let waiting = tokio::spawn(waiter.lock("job").acquire());
         sleep(ms(2_000)).await;
@@ -421,7 +421,7 @@ async fn waiters_that_time_out_share_their_last_attempts() {
     for (apart, most) in [(5, 50), (0, 1)] {
         reseed(7);
         let servers = servers(5);
-        let (holder, waiter) = (manager(&servers), manager(&servers));
+        let (holder, waiter) = (new_client(&servers), new_client(&servers));
         let lease = holder.lock("job").acquire().await.unwrap();
         let front = tokio::spawn(waiter.lock("job").acquire());
         sleep(ms(2_000)).await;
@@ -447,7 +447,7 @@ async fn waiters_that_time_out_share_their_last_attempts() {
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_ends_all_waiting_even_if_the_front_waiter_is_not_polled() {
     let servers = servers(5);
-    let (holder, waiter) = (manager(&servers), manager(&servers));
+    let (holder, waiter) = (new_client(&servers), new_client(&servers));
     let _lease = holder.lock("job").acquire().await.unwrap();
     let mut front = Box::pin(waiter.lock("job").forever().acquire());
     assert!(timeout(ms(500), &mut front).await.is_err());
@@ -462,7 +462,7 @@ async fn a_shutdown_ends_all_waiting_even_if_the_front_waiter_is_not_polled() {
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_ends_all_waiting() {
     let servers = servers(5);
-    let (one, other) = (manager(&servers), manager(&servers));
+    let (one, other) = (new_client(&servers), new_client(&servers));
     let _held_here = one.lock("here").acquire().await.unwrap();
     let _held_elsewhere = other.lock("elsewhere").acquire().await.unwrap();
     let mut waiting = JoinSet::new();

@@ -44,12 +44,12 @@ fn servers(nodes: usize, seed: u64, slowest: u64) -> Vec<Arc<Server>> {
 }
 
 /// Runs one client: it acquires the lock four times, and each time releases it, drops it or lets it expire.
-async fn live(servers: &[Arc<Server>], watch: &Watch, seed: u64, client: u64) {
-    let mut random = fastrand::Rng::with_seed(seed.rotate_left(17) ^ client);
-    let manager = redlock(servers, seeded().ttl(TTL).within(ms(600_000)));
+async fn live(servers: &[Arc<Server>], watch: &Watch, seed: u64, number: u64) {
+    let mut random = fastrand::Rng::with_seed(seed.rotate_left(17) ^ number);
+    let client = redlock(servers, seeded().ttl(TTL).within(ms(600_000)));
     for _ in 0..4 {
         let watchdog = random.bool();
-        let request = manager.lock("job").watchdog(watchdog);
+        let request = client.lock("job").watchdog(watchdog);
         let lease = request.acquire().await.unwrap();
         watch.enter(lease.handle(), seed);
         match random.u8(0..4) {
@@ -64,7 +64,7 @@ async fn live(servers: &[Arc<Server>], watch: &Watch, seed: u64, client: u64) {
         }
         sleep(ms(random.u64(0..50))).await;
     }
-    manager.shutdown().await;
+    client.shutdown().await;
 }
 
 /// Returns how often a second round trip was needed for a raise, and the number of grants.
@@ -116,8 +116,8 @@ async fn of_clients_that_start_in_the_same_moment_at_most_one_wins_and_soon_one_
     for seed in seeds(10, 60, 100) {
         let nodes = 1 + (seed % 5) as usize;
         let servers = servers(nodes, seed, 3);
-        let managers: Vec<Redlock> = (0..6).map(|_| redlock(&servers, seeded())).collect();
-        let tries = managers.iter().map(|manager| manager.lock("job").try_acquire());
+        let clients: Vec<Redlock> = (0..6).map(|_| redlock(&servers, seeded())).collect();
+        let tries = clients.iter().map(|client| client.lock("job").try_acquire());
         let leases: Vec<_> = join_all(tries)
             .await
             .into_iter()
@@ -129,15 +129,15 @@ async fn of_clients_that_start_in_the_same_moment_at_most_one_wins_and_soon_one_
             .collect();
         assert!(leases.len() <= 1, "seed {seed}");
         drop(leases);
-        for manager in &managers {
-            manager.shutdown().await;
+        for client in &clients {
+            client.shutdown().await;
         }
         assert!(servers.iter().all(|server| server.keys() == 0), "seed {seed}");
 
-        let managers: Vec<Redlock> = (0..6).map(|_| redlock(&servers, seeded())).collect();
-        let waits = managers
+        let clients: Vec<Redlock> = (0..6).map(|_| redlock(&servers, seeded())).collect();
+        let waits = clients
             .iter()
-            .map(|manager| Box::pin(manager.lock("job").within(ms(5_000)).acquire()));
+            .map(|client| Box::pin(client.lock("job").within(ms(5_000)).acquire()));
         let (first, _, _) = futures_util::future::select_all(waits).await;
         assert!(first.is_ok(), "no client got the lock, seed {seed}");
     }

@@ -12,7 +12,7 @@ pub(crate) fn servers(nodes: usize) -> Vec<Arc<Server>> {
     Server::several(nodes, ms(ONE_WAY))
 }
 
-pub(crate) fn manager(servers: &[Arc<Server>]) -> Redlock {
+pub(crate) fn new_client(servers: &[Arc<Server>]) -> Redlock {
     redlock(servers, seeded().within(ms(600_000)))
 }
 
@@ -33,9 +33,9 @@ pub(crate) fn asked(servers: &[Arc<Server>]) -> usize {
     servers.iter().map(|server| server.acquires()).sum()
 }
 
-/// Shuts the manager down. Asserts that all keys were deleted, and that none had to expire.
-pub(crate) async fn assert_nothing_left(manager: &Redlock, servers: &[Arc<Server>]) {
-    manager.shutdown().await;
+/// Shuts the client down. Asserts that all keys were deleted, and that none had to expire.
+pub(crate) async fn assert_nothing_left(client: &Redlock, servers: &[Arc<Server>]) {
+    client.shutdown().await;
     for server in servers {
         assert_eq!((server.keys(), server.expired()), (0, 0), "{server:?}");
     }
@@ -43,7 +43,7 @@ pub(crate) async fn assert_nothing_left(manager: &Redlock, servers: &[Arc<Server
 
 /// Returns whether another process gets the lock now.
 pub(crate) async fn is_free(servers: &[Arc<Server>], resource: &str) -> bool {
-    match manager(servers).lock(resource).try_acquire().await {
+    match new_client(servers).lock(resource).try_acquire().await {
         Ok(lease) => lease.release().await == quorlock::ReleaseOutcome::Released,
         Err(_) => false,
     }

@@ -7,7 +7,7 @@ use quorlock::AcquireError;
 use quorlock::simulation::{OwnerToken, Reply};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::crowd::{manager, servers};
+use super::crowd::{new_client, servers};
 use super::turns::work;
 use crate::scripted::nodes::{Server, ms};
 use crate::scripted::runs::{reseed, seeds, size};
@@ -37,7 +37,7 @@ async fn acquires_that_are_not_polled_block_nobody_and_go_on_later() {
     for (count, polled_for, most) in [(1, 300, 300), (1_000, 300, 300), (1, 5, 3_300)] {
         reseed(1);
         let servers = servers(5);
-        let (holder, client) = (manager(&servers), manager(&servers));
+        let (holder, client) = (new_client(&servers), new_client(&servers));
         let lease = holder.lock("job").acquire().await.unwrap();
         let mut kept = Vec::from_iter((0..count).map(|_| Box::pin(client.lock("job").acquire())));
         assert!(timeout(ms(polled_for), join_all(&mut kept)).await.is_err());
@@ -51,7 +51,7 @@ async fn acquires_that_are_not_polled_block_nobody_and_go_on_later() {
 #[tokio::test(start_paused = true)]
 async fn search_for_the_last_permit_that_is_not_polled_blocks_nobody() {
     let servers = servers(5);
-    let (holder, client) = (manager(&servers), manager(&servers));
+    let (holder, client) = (new_client(&servers), new_client(&servers));
     let lease = holder.semaphore("job", 1).acquire().await.unwrap();
     let mut kept = Box::pin(client.semaphore("job", 1).acquire());
     assert!(timeout(ms(5), &mut kept).await.is_err());
@@ -66,7 +66,7 @@ async fn timeout_names_the_current_holder() {
     for has_older_task in [false, true] {
         reseed(1);
         let servers = servers(5);
-        let clients = [(); 6].map(|()| manager(&servers));
+        let clients = [(); 6].map(|()| new_client(&servers));
         let first = clients[0].lock("job").acquire().await.unwrap();
         let mut others = Vec::new();
         for client in &clients[1..4 + usize::from(has_older_task)] {
@@ -95,7 +95,7 @@ async fn timeout_does_not_call_a_free_lock_held() {
         reseed(1);
         let servers = servers(5);
         on_all(&servers, &["SET", QUEUE, &dead_waiters(100, '?')]);
-        let client = manager(&servers);
+        let client = new_client(&servers);
         // The release shows the client that others wait, so its later acquires do not bypass the queue.
         let _ = client.lock("job").acquire().await.unwrap().release().await;
         for request in [
@@ -117,7 +117,7 @@ async fn busy_processes_without_subscriptions_share_the_lock() {
         reseed(1);
         let servers = Server::several(3, ms(1));
         servers.iter().for_each(|server| server.mute(true));
-        let clients = Vec::from_iter((0..processes).map(|_| manager(&servers)));
+        let clients = Vec::from_iter((0..processes).map(|_| new_client(&servers)));
         let until = Instant::now() + ms(length as u64);
         let waits =
             join_all((0..processes * tasks).map(|task| work(clients[task % processes].clone(), until))).await;
@@ -143,7 +143,7 @@ async fn queue_that_cannot_be_read_stays_and_fails_no_request() {
         let servers = servers(3);
         on_all(&servers, &command);
         let (before, until) = (queue_of(&servers[0]), Instant::now() + ms(2_000));
-        let waits = join_all((0..2).map(|_| work(manager(&servers), until))).await;
+        let waits = join_all((0..2).map(|_| work(new_client(&servers), until))).await;
         assert!(waits.iter().all(|waits| waits.len() > 5), "{waits:?}");
         assert_eq!(queue_of(&servers[0]), before);
     }
@@ -160,7 +160,7 @@ async fn damaged_entries_fail_no_request() {
         }
         on_all(&servers, &["SET", QUEUE, str::from_utf8(&value).unwrap()]);
         let until = Instant::now() + ms(300);
-        let works = join_all((0..2).map(|_| work(manager(&servers), until)));
+        let works = join_all((0..2).map(|_| work(new_client(&servers), until)));
         assert!(timeout(ms(20_000), works).await.is_ok(), "seed {seed}");
     }
 }
@@ -183,9 +183,9 @@ fn kill_waiters(servers: &[Arc<Server>]) {
 #[tokio::test(start_paused = true)]
 async fn waiter_polls_beside_a_full_queue() {
     let (servers, full) = (servers(1), dead_waiters(1_024, '?'));
-    let lease = manager(&servers).lock("job").acquire().await.unwrap();
+    let lease = new_client(&servers).lock("job").acquire().await.unwrap();
     add_silent_waiters(&servers, &full);
-    let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
+    let waiting = tokio::spawn(new_client(&servers).lock("job").acquire());
     sleep(ms(2_000)).await;
     assert_eq!(queue_of(&servers[0]), Some(full));
     kill_waiters(&servers);
@@ -202,7 +202,7 @@ async fn dead_waiters_hide_no_release_of_an_outsider() {
         &["SET", KEY, &OwnerToken::from(1).value(), "PX", "30000"],
     );
     add_silent_waiters(&servers, &dead_waiters(2, '?'));
-    let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
+    let waiting = tokio::spawn(new_client(&servers).lock("job").acquire());
     sleep(ms(2_000)).await;
     kill_waiters(&servers);
     on_all(&servers, &["DEL", KEY]);
@@ -215,10 +215,10 @@ async fn writer_behind_a_dead_one_keeps_the_readers_of_outsiders_out() {
     let readers = format!("v2 group {}:r:9999999999999", OwnerToken::from(1).value());
     on_all(&servers, &["SET", KEY, &readers]);
     add_silent_waiters(&servers, &dead_waiters(1, '?'));
-    let _waiting = tokio::spawn(manager(&servers).lock("job").acquire());
+    let _waiting = tokio::spawn(new_client(&servers).lock("job").acquire());
     sleep(ms(5_000)).await;
     assert!(
-        manager(&servers)
+        new_client(&servers)
             .lock("job")
             .shared()
             .try_acquire()
@@ -231,7 +231,7 @@ async fn writer_behind_a_dead_one_keeps_the_readers_of_outsiders_out() {
 #[tokio::test(start_paused = true)]
 async fn older_waiter_with_a_lower_limit_keeps_no_permit_idle() {
     let servers = servers(3);
-    let permit = |limit| manager(&servers).semaphore("job", limit).acquire();
+    let permit = |limit| new_client(&servers).semaphore("job", limit).acquire();
     let (_low, high) = (permit(1).await.unwrap(), permit(2).await.unwrap());
     let _older = tokio::spawn(permit(1));
     sleep(ms(200)).await;
@@ -244,14 +244,14 @@ async fn older_waiter_with_a_lower_limit_keeps_no_permit_idle() {
 #[tokio::test(start_paused = true)]
 async fn node_without_the_holders_key_causes_no_flood_of_attempts() {
     let servers = servers(3);
-    let _lease = manager(&servers)
+    let _lease = new_client(&servers)
         .lock("job")
         .watchdog(false)
         .acquire()
         .await
         .unwrap();
     for _ in 0..30 {
-        tokio::spawn(manager(&servers).lock("job").shared().acquire());
+        tokio::spawn(new_client(&servers).lock("job").shared().acquire());
         sleep(ms(100)).await;
     }
     on_all(&servers[..1], &["DEL", KEY]);
@@ -281,7 +281,7 @@ async fn crowd_without_queue_and_subscriptions_polls_more_slowly() {
         let _ = lease.release().await;
     };
     let started = Instant::now();
-    join_all((0..WAITERS).map(|_| waiter(manager(&servers)))).await;
+    join_all((0..WAITERS).map(|_| waiter(new_client(&servers)))).await;
     let (attempts, took) = (servers[0].acquires() / WAITERS, started.elapsed());
     println!("{attempts} attempts for a grant, {took:?}");
     assert!(attempts < 50 && took < ms(65_000), "{attempts} {took:?}");
@@ -291,7 +291,7 @@ async fn crowd_without_queue_and_subscriptions_polls_more_slowly() {
 async fn busy_crowd_without_queue_shares_the_lock() {
     let servers = without_queue(false);
     let until = Instant::now() + ms(4_000);
-    let waits = join_all((0..40).map(|_| work(manager(&servers), until))).await;
+    let waits = join_all((0..40).map(|_| work(new_client(&servers), until))).await;
     let grants = Vec::from_iter(waits.iter().map(Vec::len));
     let (most, all) = (grants.iter().max().unwrap(), grants.iter().sum::<usize>());
     let attempts = servers[0].acquires() / all;

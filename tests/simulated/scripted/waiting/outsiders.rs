@@ -4,7 +4,7 @@ use quorlock::simulation::{Announcement, OwnerToken, ReleaseKind, ReleaseNotice}
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::crowd::{asked, manager, servers};
+use super::crowd::{asked, new_client, servers};
 use crate::scripted::nodes::{ms, redlock};
 use crate::scripted::runs::reseed;
 
@@ -26,7 +26,7 @@ async fn only_the_two_oldest_waiters_watch_an_outsider() {
         let (servers, mut waiters) = (servers(1), JoinSet::new());
         servers[0].with_keyspace(|keyspace| keyspace.execute(&["SET", KEY, &value, "PX", "60000"]));
         for number in 0..WAITERS {
-            let request = manager(&servers).lock("job");
+            let request = new_client(&servers).lock("job");
             waiters.spawn(async move { (request.acquire().await.unwrap(), number) });
             sleep(ms(100)).await;
         }
@@ -59,7 +59,7 @@ async fn waiter_listens_if_any_permit_has_an_outsider() {
             &servers,
             quorlock::Redlock::builder().simulated_owner_tokens(|| 1 << 100),
         );
-        let (client, mut held) = (manager(&servers), Vec::new());
+        let (client, mut held) = (new_client(&servers), Vec::new());
         for holder in [&earlier, &client, &client] {
             held.push(
                 holder
@@ -70,7 +70,7 @@ async fn waiter_listens_if_any_permit_has_an_outsider() {
                     .unwrap(),
             );
         }
-        let waiting = tokio::spawn(manager(&servers).semaphore("job", 3).acquire());
+        let waiting = tokio::spawn(new_client(&servers).semaphore("job", 3).acquire());
         sleep(ms(2_000)).await;
         servers[0].with_keyspace(|keyspace| keyspace.execute(&["DEL", KEY]));
         servers[0].say(KEY, Announcement::Release(held[0].owner(), FREE));
@@ -84,13 +84,13 @@ async fn release_that_wakes_nobody_is_noticed() {
     for (hold, within) in [(200, 450), (3_000, 30)] {
         reseed(1);
         let servers = servers(1);
-        let lease = manager(&servers)
+        let lease = new_client(&servers)
             .lock("job")
             .watchdog(false)
             .acquire()
             .await
             .unwrap();
-        let waiting = tokio::spawn(manager(&servers).lock("job").acquire());
+        let waiting = tokio::spawn(new_client(&servers).lock("job").acquire());
         sleep(ms(hold)).await;
         servers[0].with_keyspace(|keyspace| keyspace.execute(&["DEL", KEY]));
         servers[0].say(KEY, Announcement::Release(lease.owner(), FREE));

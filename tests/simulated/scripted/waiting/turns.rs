@@ -9,17 +9,17 @@ use quorlock::Redlock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::crowd::{asked, manager, servers};
+use super::crowd::{asked, new_client, servers};
 use super::worlds::{Figures, World};
 use crate::scripted::nodes::{Server, ms};
 use crate::scripted::runs::{one_in, reseed, seeds, size};
 
 /// Acquires the lock, holds it for 5 ms, and starts again at once. Returns how long each acquire waited.
-pub(super) async fn work(manager: Redlock, until: Instant) -> Vec<Duration> {
+pub(super) async fn work(client: Redlock, until: Instant) -> Vec<Duration> {
     let mut waits = Vec::new();
     while Instant::now() < until {
         let asked = Instant::now();
-        let lease = manager.lock("job").acquire().await.unwrap();
+        let lease = client.lock("job").acquire().await.unwrap();
         waits.push(asked.elapsed());
         sleep(ms(5)).await;
         let _ = lease.release().await;
@@ -40,11 +40,11 @@ async fn crowd<F: Future>(
 ) -> (Vec<Arc<Server>>, Vec<F::Output>) {
     reseed(7);
     let servers = Server::several(5, ms(1));
-    let managers: Vec<Redlock> = (0..processes).map(|_| manager(&servers)).collect();
+    let clients: Vec<Redlock> = (0..processes).map(|_| new_client(&servers)).collect();
     let until = Instant::now() + ms(crowd_millis() as u64);
-    let lives = managers
+    let lives = clients
         .iter()
-        .flat_map(|manager| (0..workers).map(|_| life(manager.clone(), until)));
+        .flat_map(|client| (0..workers).map(|_| life(client.clone(), until)));
     let lives = join_all(lives).await;
     (servers, lives)
 }
@@ -86,12 +86,12 @@ async fn processes_that_begin_to_wait_one_after_the_other_soon_take_turns() {
         let servers = Server::several(5, ms(1));
         let (grants, until) = (Cell::new(0), Instant::now() + ms(500));
         let contend = async |process: u64| {
-            let manager = manager(&servers);
+            let client = new_client(&servers);
             sleep(ms(process * stagger_ms)).await;
             let mut most_ahead = 0;
             while Instant::now() < until {
                 let before = grants.get();
-                let lease = manager.lock("job").acquire().await.unwrap();
+                let lease = client.lock("job").acquire().await.unwrap();
                 most_ahead = most_ahead.max(grants.get() - before);
                 grants.set(grants.get() + 1);
                 let _ = lease.release().await;
@@ -189,11 +189,11 @@ async fn a_waiter_that_gives_up_leaves_no_other_asleep() {
     for seed in seeds(1, 6, 100) {
         let mut random = fastrand::Rng::with_seed(seed);
         let servers = servers(5);
-        let managers: Vec<Redlock> = (0..3).map(|_| manager(&servers)).collect();
+        let clients: Vec<Redlock> = (0..3).map(|_| new_client(&servers)).collect();
         let idle: Arc<Mutex<Idle>> = Arc::default();
         let mut lives = JoinSet::new();
         for life in 0..9 {
-            let manager = managers[life % 3].clone();
+            let client = clients[life % 3].clone();
             let mut random = random.fork();
             let idle = idle.clone();
             let change = move |wanted, held| idle.lock().unwrap().change(wanted, held);
@@ -201,7 +201,7 @@ async fn a_waiter_that_gives_up_leaves_no_other_asleep() {
                 for _ in 0..20 {
                     let cancel_after = ms(random.u64(0..400));
                     change(1, 0);
-                    let outcome = timeout(cancel_after, manager.lock("job").acquire()).await;
+                    let outcome = timeout(cancel_after, client.lock("job").acquire()).await;
                     if let Ok(lease) = outcome {
                         let lease = lease.unwrap();
                         change(-1, 1);
@@ -225,8 +225,8 @@ async fn a_waiter_that_gives_up_leaves_no_other_asleep() {
         // A task may give up just after its grant: the deletion takes some round trips.
         assert!(idle < ms(500), "seed {seed}: {idle:?}");
         longest = longest.max(idle);
-        for manager in &managers {
-            manager.shutdown().await;
+        for client in &clients {
+            client.shutdown().await;
         }
         assert!(servers.iter().all(|server| server.keys() == 0), "seed {seed}");
     }
@@ -234,10 +234,10 @@ async fn a_waiter_that_gives_up_leaves_no_other_asleep() {
 }
 
 /// As [`work`], but drops the leases. Returns the number of grants.
-async fn carefree_work(manager: Redlock, until: Instant) -> usize {
+async fn carefree_work(client: Redlock, until: Instant) -> usize {
     let mut grants = 0;
     while Instant::now() < until {
-        let lease = manager.lock("job").acquire().await.unwrap();
+        let lease = client.lock("job").acquire().await.unwrap();
         grants += 1;
         sleep(ms(5)).await;
         drop(lease);
@@ -293,16 +293,16 @@ mod thorough {
             reseed(7);
             let servers = Server::several(5, ms(1));
             let until = Instant::now() + ms(size(6_000, 6_000, 60_000));
-            let staying = manager(&servers);
+            let staying = new_client(&servers);
             let stay = join_all((0..4).map(|_| work(staying.clone(), until)));
             let visits = (0..visitors).map(|number| {
-                let (manager, mut random) = (manager(&servers), fastrand::Rng::with_seed(number));
+                let (client, mut random) = (new_client(&servers), fastrand::Rng::with_seed(number));
                 async move {
                     let mut longest = Duration::ZERO;
                     while Instant::now() < until {
                         sleep(ms(random.u64(1_500..4_500))).await;
                         let asked = Instant::now();
-                        let lease = manager.lock("job").acquire().await.unwrap();
+                        let lease = client.lock("job").acquire().await.unwrap();
                         longest = longest.max(asked.elapsed());
                         sleep(ms(5)).await;
                         let _ = lease.release().await;

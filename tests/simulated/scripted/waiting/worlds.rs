@@ -80,7 +80,7 @@ impl fmt::Display for Figures {
     }
 }
 
-/// Returns a manager that reaches the servers over this distance, within 20 %.
+/// Returns a client that reaches the servers over this distance, within 20 %.
 fn at(servers: &[Arc<Server>], number: u64, one_way: u64) -> Redlock {
     let way = |(node, server)| {
         let random = Mutex::new(fastrand::Rng::with_seed(number * 10 + node as u64));
@@ -108,16 +108,16 @@ impl World {
     pub(crate) async fn run(&self) -> Figures {
         reseed(7);
         let servers = Server::several(self.servers, ms(0));
-        let managers: Vec<Redlock> = (0..)
+        let clients: Vec<Redlock> = (0..)
             .zip(&self.processes)
             .map(|(number, (one_way, _))| at(&servers, number, *one_way))
             .collect();
         let mut frozen = Vec::new();
         if self.frozen.0 > 0 {
-            let lease = managers[0].lock("job").acquire().await.unwrap();
+            let lease = clients[0].lock("job").acquire().await.unwrap();
             for number in 0..self.frozen.0 {
-                let manager = at(&servers, 1_000 + number as u64, self.frozen.1);
-                frozen.push(Box::pin(manager.lock("job").acquire()));
+                let client = at(&servers, 1_000 + number as u64, self.frozen.1);
+                frozen.push(Box::pin(client.lock("job").acquire()));
             }
             let begin = frozen.iter_mut().map(|waiting| timeout(ms(1_500), waiting));
             assert!(join_all(begin).await.iter().all(Result::is_err));
@@ -126,14 +126,14 @@ impl World {
         let executed = || servers.iter().map(|server| server.executed()).sum::<usize>();
         let before = executed();
         let until = Instant::now() + Duration::from_secs(self.length);
-        let lives = managers.iter().enumerate().map(|(number, manager)| {
+        let lives = clients.iter().enumerate().map(|(number, client)| {
             let life = move |task: usize| {
                 let mut random = fastrand::Rng::with_seed((number * 100 + task) as u64);
                 async move {
                     let (mut grants, mut longest) = (0, Duration::ZERO);
                     while Instant::now() < until {
                         let asked = Instant::now();
-                        let asking = timeout(until - asked, manager.lock("job").acquire());
+                        let asking = timeout(until - asked, client.lock("job").acquire());
                         let lease = asking.await;
                         longest = longest.max(asked.elapsed());
                         let Ok(lease) = lease else {
