@@ -1,4 +1,7 @@
-//! The commands for lock requests and their replies, for tests that execute them without a server (feature `simulation`).
+//! Gives the mock and the tests the client's own encoders and decoders, so that they can run the lock script without a server or a
+//! connection (feature `simulation`).
+//!
+//! A test creates a request, wraps it in an `Exchange`, encodes it with `arguments`, runs the script, and decodes the answer with `read`.
 //!
 //! Not part of the public interface.
 
@@ -29,7 +32,7 @@ use crate::request::{self, Acquire, Counting, Deletion, Encoded, Operation};
 
 const PREFIX: &str = "quorlock:";
 
-/// The script's text.
+/// The Lua source of the lock script.
 pub const TEXT: &str = crate::redis::scripts::LOCK;
 
 /// The [incarnation](crate::docs::glossary) that a client expects of a server.
@@ -54,7 +57,7 @@ impl Incarnation {
         Some(Incarnation(Target::new(PREFIX, 0, record), guard))
     }
 
-    /// Returns its id.
+    /// Returns the incarnation's ID.
     pub fn id(&self) -> IncarnationId {
         self.0.record.id
     }
@@ -117,7 +120,7 @@ impl Exchange {
             request: &self.request.original,
             latest: self.latest,
             guard: &incarnation.1,
-            // A custom node's replies have no room for a nonce.
+            // A parked request is identified by a nonce, and the public type `Reply` cannot carry a nonce.
             parking: Parking::Forbidden,
             encoded,
         }
@@ -190,7 +193,7 @@ pub fn request_for_share(key: &str, owner: OwnerToken, action: Action, share: &s
     request
 }
 
-/// Returns the request as a client sends it that counts in the table of fencing counters.
+/// Makes the request use the lock's cell as its fencing counter, as clients do by default. Otherwise it uses the lock's counter key.
 pub fn counting_in_table(mut request: Request) -> Request {
     match &mut request.original.operation {
         Operation::Acquire(Acquire {
@@ -207,7 +210,7 @@ pub fn counting_in_table(mut request: Request) -> Request {
     request
 }
 
-/// Returns a raise as an attempt sends it whose acquire has proposed this time.
+/// Adds the acquire's proposed time to a request that raises a fencing counter, as a real attempt does.
 pub fn proposing(time: FencingToken, mut request: Request) -> Request {
     if let Operation::Raise { proposed_time, .. } = &mut request.original.operation {
         *proposed_time = Some(time);
@@ -215,7 +218,7 @@ pub fn proposing(time: FencingToken, mut request: Request) -> Request {
     request
 }
 
-/// Returns the request as a client resends it over a new connection.
+/// Marks the request as a second copy, which a client sends after it has lost the connection.
 pub fn resent(request: Request) -> Request {
     Request {
         is_resent: true,
@@ -228,7 +231,7 @@ pub fn cell_of(key: &str) -> (String, u64) {
     (table_key(PREFIX), Cell::of(PREFIX, key).bit_offset())
 }
 
-/// Keys or arguments of a call.
+/// The byte strings of a Redis command, or a script's keys or arguments.
 pub type Words = Vec<Vec<u8>>;
 
 /// Encodes requests as the script's `KEYS` and `ARGV`.
@@ -265,13 +268,14 @@ fn commands(mut bytes: &[u8]) -> Vec<Words> {
 /// What is left to do after [`try_plain`].
 #[derive(Debug)]
 pub enum Plain {
-    /// Nothing: the lock is granted. Has the node's time, too.
+    /// The plain commands have granted the lock. The second field is the node's time, in microseconds.
     Granted(Reply, Option<i64>),
-    /// The script must execute these requests. The last one is the original request.
+    /// The script must execute these requests: a deletion if the plain commands have left a void vote, and then the original request.
     Script(Vec<Exchange>),
 }
 
-/// Sends a request as plain commands if a connection would, and judges the replies. `now` is what the client knows of the node's time.
+/// Tries the request as a plain acquire, if a real connection would do so. `execute` runs one command, and returns its reply. `now` is
+/// the client's estimate of the node's time.
 ///
 /// # Errors
 ///
@@ -284,7 +288,8 @@ pub fn try_plain(
 ) -> Result<Plain, Fault> {
     let encoded = OnceLock::new();
     let (target, item) = (&incarnation.0, exchange.item(incarnation, &encoded));
-    // A late first copy of a resent acquire could restore a deleted key between the commands, and so pass the check of the owner (F1).
+    // A resent acquire needs the script, which is atomic. Between plain commands, the delayed first copy could set a deleted key again.
+    // The client would then believe that it had held the key while the counter advanced (F1).
     if exchange.request.is_resent || !plain::is_suitable(&item, target, now) {
         return Ok(Plain::Script(vec![exchange.clone()]));
     }
@@ -334,14 +339,14 @@ pub fn decode(bytes: &[u8]) -> Result<Option<(Value, usize)>, Fault> {
     resp::decode(bytes)
 }
 
-/// Returns the fault that an error reply to the whole call stands for.
+/// Converts a server's error reply, such as `NOSCRIPT`, into a fault.
 pub fn fault(error: &str) -> Fault {
     crate::redis::wire::fault::from_message(error)
 }
 
-/// Returns the channel of a subscription to `key`.
+/// Returns the pub/sub channel for `key`: the lock's channel for a lock's key, and the inbox for a client's key.
 pub fn channel(key: &str) -> String {
-    // The script finds an inbox by the prefix of its record, whatever the client's prefix is.
+    // The script takes an inbox's prefix from the key of the incarnation record. Here that key always has the default prefix.
     match key.strip_suffix(CLIENT_SUFFIX).and_then(ClientId::at_end_of) {
         Some(client) => announcement::channel(&format!("{PREFIX}{client}{CLIENT_SUFFIX}"), 0),
         None => announcement::channel(key, 0),

@@ -47,7 +47,7 @@ pub(crate) struct LockOptions {
     /// Whether the TTL is computed before each acquire from how long this client has recently held the lock. The result goes into
     /// `learned_ttl`.
     pub(crate) uses_history: bool,
-    /// The timeout of each request to a node. `None` means a tenth of the TTL.
+    /// The timeout of each request to a node. `None` means [`default_request_timeout`]. Users set it with `node_budget`.
     pub(crate) request_timeout: Option<Duration>,
     pub(crate) drift: Drift,
     pub(crate) wait: Wait,

@@ -1,7 +1,7 @@
 //! One attempt to acquire a lock: the Redlock algorithm itself (A1 to A6).
 //!
 //! The attempt sends the acquire to all nodes, waits for a quorum of grants, agrees on a fencing token, and checks that validity is
-//! left. If any step fails, dropping the claim deletes the keys that were set.
+//! left. If any step fails, dropping the claim deletes the keys that were set. Start at `run_attempt`, which has those steps.
 
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ use crate::sys::spans::{Instrument, Span};
 use crate::sys::timer::timeout;
 use crate::sys::{host, spans};
 
-/// Behind this many entries, a waiter does not look up a holder that has had the lock for less than `NEW_HOLD`.
+/// A refused waiter looks up the holder's name, for its error message. It skips that request if this many waiters are ahead of it, and
+/// the holder has had the lock for less than `NEW_HOLD`.
 const FAR_BACK: u16 = 4;
 const NEW_HOLD: Duration = Duration::from_millis(40);
 
@@ -131,6 +132,7 @@ impl AcquireCall {
         outcome
     }
 
+    /// Asks all nodes, awaits a quorum, certifies the fencing token, and checks the validity.
     #[inline(never)]
     fn run_attempt(
         &self,
@@ -148,6 +150,7 @@ impl AcquireCall {
                 queue,
                 settings,
             );
+            // Only the next waiter for a busy lock asks the nodes to park its request (P1).
             if let Some(limit) = claim.round.outstanding.request().parking_limit() {
                 claim = Box::pin(self.await_release(claim, limit)).await?;
             }
@@ -159,6 +162,7 @@ impl AcquireCall {
             } else {
                 (None, claim.round.votes())
             };
+            // The validity counts from before the request was sent, so the elapsed time is subtracted.
             // Nothing is awaited on the way to success from here on, so this check of the deadline stays valid (A5).
             let started = claim.round.t0;
             let now = clock.now();
@@ -246,7 +250,7 @@ impl AcquireCall {
             token,
             started,
             expiries,
-            // To users, a single attempt means that the lock was free.
+            // Users read one attempt as "the lock was free", so a parked attempt counts as two.
             attempts: self.retry.attempts() + 1 + u32::from(parked_for.is_some()),
             waited: self.retry.waited(),
         };
@@ -264,7 +268,8 @@ impl AcquireCall {
     async fn accept_refusal(&self, claim: &mut PendingClaim) -> AttemptFailure {
         let was_just_queued = claim.entry().is_some() && claim.round.parked_for.is_none();
         if was_just_queued && claim.round.tally().responsive() == Some(true) {
-            // Otherwise the slower nodes might not get the entry, and would each need a deletion.
+            // Wait briefly for the slower nodes. Ending now would cancel the requests that store this waiter's entry there, and each
+            // node that has not answered would need a deletion.
             let limit = SLOW_REPLIES.max(claim.round.round_trip());
             timeout(&self.context.runtime, limit, claim.round.settle(|_| false)).await;
         }

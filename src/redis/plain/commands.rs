@@ -1,4 +1,8 @@
-//! Encodes a batch of acquires as plain commands. The writes come first, so that the reads behind them cover all that has happened.
+//! Encodes a batch of acquires as plain commands (A10).
+//!
+//! `SET NX PX` takes each lock, and `BITFIELD` advances the fencing counters. `MGET` and `TIME` follow those writes, so their replies show
+//! whether the node still had its incarnation and the owner's key, and whether the writes were in time. Other acquires, such as a
+//! waiter's, run the same `SET` in `src/redis/scripts/modules/acquire.lua`.
 
 use tokio_util::bytes::BytesMut;
 

@@ -1,6 +1,7 @@
 //! Claims: guards that delete the keys of one owner token, whatever happens to the task that set them (A6, L1, L2).
 //!
-//! An attempt has a [`PendingClaim`], which becomes the [`Claim`] of a lease. Both wrap a [`Requester`], and end in `release.rs`.
+//! An attempt has a [`PendingClaim`], which becomes the [`Claim`] of a lease. Both make their requests through a
+//! [`Requester`] (`requester.rs`). `release.rs` sends the deletions, and `src/redis/scripts/lock.lua` deletes a key only for its owner.
 
 mod release;
 mod requester;
@@ -47,9 +48,9 @@ impl ReleaseEffects {
     }
 }
 
-/// Whose key a claim has.
+/// What has set the claim's keys. That decides what their deletion tells the waiters.
 enum Claimant {
-    /// With the entry that a node stores if it refuses the attempt.
+    /// An attempt that has not won yet. If a node refuses the attempt, the node adds this entry to its queue.
     Attempt(Option<Entry>),
     /// A lease or a reservation.
     Owner,
@@ -182,7 +183,7 @@ impl Claim {
         })
     }
 
-    /// Returns the effects of the release of a claim that knows no local waiters.
+    /// Returns what to tell the waiters if this claim is dropped, or its attempt has failed. A lease's release passes its own effects.
     fn own_effects(&self) -> ReleaseEffects {
         let (notice, queue) = match self.claimant {
             Claimant::Owner => (Some(ReleaseNotice::FREE), None),
@@ -206,6 +207,7 @@ impl Claim {
 }
 
 impl Drop for Claim {
+    /// This releases the partial grants of an attempt that has failed, was cancelled or has panicked (A6).
     fn drop(&mut self) {
         if self.is_responsible {
             self.release_in_background(self.own_effects());

@@ -41,7 +41,7 @@ pub(crate) struct Round {
     pub(crate) t0: Moment,
     /// The same time as `t0`, for use with timers.
     pub(crate) started: Instant,
-    /// Each node's state at that time.
+    /// Each node's baseline at that time. A later change can make the node's vote void, or shorten the life of its key.
     pub(crate) baselines: PerNode<Baseline>,
     /// The request timeout, which counts from `started` for all nodes.
     pub(crate) timeout: Duration,
@@ -112,7 +112,8 @@ impl Round {
         }
     }
 
-    /// Sends the request to these nodes, with the rest of the round's timeout.
+    /// Sends the request to these nodes, with the rest of the round's timeout. This only queues the request on each node's connection,
+    /// and awaits no reply, so the nodes work in parallel.
     pub(crate) fn send_to(&mut self, numbers: Range<usize>) {
         let timeout = self.ends.saturating_duration_since(self.sent_at);
         if self.sent_at > self.started {
@@ -182,7 +183,7 @@ impl Round {
         Some(number)
     }
 
-    /// Takes the answers that have arrived. The others wake `cx`, as soon as they could decide something.
+    /// Takes the answers that have arrived. `cx` is woken when a quorum has answered, or sooner by a refusal or a fault.
     fn take_answers(&mut self, cx: &mut task::Context<'_>) {
         self.outstanding.poll_calls(cx);
         let mut has_answer = false;
@@ -195,7 +196,7 @@ impl Round {
             }
             has_answer = true;
         }
-        // At the timeout, the answers of a minority may be old.
+        // A minority's grants do not wake the task. If the timeout has woken it, the elapsed time is therefore no round trip.
         if has_answer
             && let Some(elapsed) = Some(self.sent_at.elapsed()).filter(|elapsed| *elapsed < self.timeout)
         {
@@ -203,7 +204,7 @@ impl Round {
         }
     }
 
-    /// Takes the answers that have arrived. Those after a quorum's are no sample of the round trip.
+    /// Takes the answers that have arrived. If a quorum had answered before, the measured round trip stays that of the quorum.
     pub(crate) fn take_late_answers(&mut self, cx: &mut task::Context<'_>) {
         let of_quorum = self.tally.responsive().map(|_| self.round_trip);
         self.take_answers(cx);

@@ -78,7 +78,7 @@ impl Observers {
         }
     }
 
-    /// Asserts that the observers saw terms rise, and no term that never was. How many they see depends on the machine's speed.
+    /// Asserts that the observed terms rise, and that each belongs to a real leader. How many they see depends on the machine's speed.
     pub(crate) async fn check(self, history: &Client, killed_tasks: usize) {
         self.redlock.shutdown().await;
         let seen = timeout(PATIENCE, self.terms.join_all()).await.unwrap();

@@ -1,4 +1,7 @@
-//! When the head of a queue asks the nodes next (W4, W5, W7, W9).
+//! Decides when a waiting client makes its next attempt (W4, W5, W7, W9).
+//!
+//! Normally the nodes wake the client when its turn comes. But a holder can crash, and a wake-up can be lost, so each refusal also sets a
+//! time at which the client asks without a wake-up. Only the oldest task of a local queue asks.
 
 use std::time::Duration;
 
@@ -10,42 +13,49 @@ use crate::node::OwnerToken;
 use crate::protocol::tie_break;
 use crate::request::reservation::RENEWED_WITHIN;
 
-/// The turn of a client with a round trip of zero. It covers the scheduling delays of a busy host. `wake_ups.lua` has the same time.
+/// The length of a turn, before the client's round trips are added. A busy host may need this long to run the woken task.
+/// `wake_ups.lua` has the same constant.
 pub(super) const SHORTEST_TURN: Duration = Duration::from_millis(50);
-/// The resolution of the nodes' times.
+/// The nodes report times in whole milliseconds. A waiter adds this much, so that it does not ask just before an expiry.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
-/// How long after the first wake-up a client asks without a quorum of them. The other nodes may be down, or lack the entry.
+/// After one node's wake-up, how long a client waits for wake-ups from a quorum. The wait is short, because the other nodes may be down,
+/// or may lack the client's entry.
 const WAKE_UP_DELAY: Duration = Duration::from_millis(5);
-/// How much later than the entry before it a waiter asks unprompted, so that a crowd does not ask at once.
+/// A waiter that asks without a wake-up adds this delay for each older entry, so that the waiters do not all ask at once.
 pub(super) const STAGGER: Duration = Duration::from_millis(10);
-/// The youngest entry is a backup, so it counts at most this many entries before it.
+/// The youngest waiter adds `STAGGER` for at most this many entries. That waiter is a backup, and must ask soon if the older waiters
+/// have died.
 const MOST_AHEAD_OF_BACKUP: u32 = 30;
-/// How often the youngest entry asks while an outsider holds the lock, in case the two listening entries have died.
+/// How often the youngest waiter asks while an outsider holds the lock. Only the two oldest waiters listen for an outsider's release, and
+/// both may have died.
 const POLL_BEHIND_OUTSIDER: Duration = Duration::from_millis(500);
 /// Even with a very long back-off, a waiter asks this often, which keeps its entry and its inbox alive.
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 
-/// What a waiter relies on, instead of polling.
+/// The subscription through which a waiter expects to hear of a release. While that subscription works, the waiter does not poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signal {
+    /// The client's own channel, in which the nodes wake only this client.
     Inbox,
+    /// The lock's channel, in which every release is announced.
     Channel,
 }
 
 #[derive(Default)]
 pub(super) struct Schedule {
-    /// The earliest of the reasons to ask.
+    /// When to ask at the latest. Until the next attempt, events only move this time earlier.
     due: Option<Instant>,
-    /// When to ask, unless the `signal` works.
+    /// When to ask if there is no `signal`, or if the client is not subscribed to the signal.
     poll: Option<Instant>,
     signal: Option<Signal>,
+    /// Overrides `due` and `poll`. For example, a busy client leaves the lock free for a while, so that an outsider can take it (W8).
     not_before: Option<Instant>,
     delays: Delays,
     /// How much later the next attempt is made, because a crowd waits without a queue (W9).
     crowd_delay: Duration,
     /// The nodes that have sent a wake-up since the last attempt began, each with the permit that it has offered.
     woken_by: Vec<(usize, u16)>,
-    /// Zero until the first refusal.
+    /// How many nodes must send a wake-up to give this client its turn. Zero until the first refusal.
     quorum: usize,
     /// The permit that this client has released last.
     released: Option<u16>,
@@ -68,6 +78,7 @@ impl Schedule {
         self.delays.next_backoff
     }
 
+    /// Schedules the next attempt for `at`, unless an attempt is due earlier.
     pub(super) fn ask_by(&mut self, at: Instant) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
@@ -94,7 +105,7 @@ impl Schedule {
         if self.is_in_crowd() {
             return self.ask_by(now + self.crowd_delay);
         }
-        // Somebody has used the gap.
+        // Another client has had its turn, so this client need not leave the lock free any longer.
         self.pause_until(now);
         self.woken(node, permit, now);
     }
@@ -120,18 +131,21 @@ impl Schedule {
         self.ask_by(now);
     }
 
-    /// Records the start of an attempt, which covers all earlier events. Returns the permit that is known to be free, if any.
+    /// Records the start of an attempt. That attempt will see each earlier release, so earlier wake-ups need no further attempt.
+    /// Returns the permit that is known to be free, if any.
     pub(super) fn asked(&mut self) -> Option<u16> {
         self.due = None;
         let offered = tie_break::first(self.woken_by.drain(..).map(|(_, permit)| permit).collect());
         self.released.take().or(offered.map(|(_, permit)| permit))
     }
 
+    /// Plans the next attempt after a refusal.
     pub(super) fn refused(&mut self, refusal: &RefusedAttempt, delays: Delays, now: Instant) {
         self.delays = delays;
         self.quorum = refusal.quorum;
         if refusal.cause == Cause::Fault {
-            // If attempts fail because there are too many, their deletions must not cause the next ones.
+            // Forget the wake-ups. A failed attempt deletes its keys, which wakes waiters. On overloaded nodes, each failure would
+            // otherwise cause the next attempt at once.
             self.asked();
         } else if self.has_turn() {
             self.ask_by(now);
@@ -155,11 +169,13 @@ impl Schedule {
             }
         }
         if refusal.ahead.is_some() {
-            // A crowd that arrives at once slows the nodes down, and would poll many times before it has subscribed.
+            // Many new waiters slow the nodes down. Without this lower bound, each waiter would poll many times before its subscription
+            // is confirmed.
             poll = poll.max(2 * refusal.round_trip);
         }
         self.poll = Some(now + poll + self.crowd_delay);
         self.ask_by(now + longest);
+        // A crashed holder wakes nobody, so ask when the holder's keys expire.
         if let Some(expires_in) = refusal.expires_in {
             let ahead = if refusal.is_last {
                 ahead.min(MOST_AHEAD_OF_BACKUP)
@@ -168,13 +184,16 @@ impl Schedule {
             };
             self.ask_by(now + expires_in + TICK + STAGGER * ahead + self.crowd_delay);
         }
+        // A writer's reservation expires unless an attempt renews it (B7).
         if refusal.must_reserve {
             self.ask_by(now + RENEWED_WITHIN);
         }
+        // A backup also asks in case the waiters before it have died (W5).
         match refusal.cause {
             _ if !refusal.is_backup() => {}
             Cause::Outsider if !refusal.is_in_front() => self.ask_by(now + POLL_BEHIND_OUTSIDER),
-            // The queue checks now, and the result needs watching.
+            // The lock is free, but no waiter has a turn. This client now makes the nodes start a turn (W6), and asks again in case the
+            // woken waiter misses that turn.
             Cause::Turn(Duration::ZERO) => {
                 self.ask_by(now + delays.backoff.max(poll).max(SHORTEST_TURN + TICK))
             }

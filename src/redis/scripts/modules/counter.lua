@@ -1,24 +1,35 @@
--- Fencing counters (F1, F3, F5, F7).
+-- Advances the counters from which fencing tokens are taken (F1, F3, F5, F7).
 --
--- A lock's counter is the larger of its cell in the table and its counter key. A request has the number of the `cell`, the client's
--- `proposed` time, and `least`, a lower bound for the counter. `in_table` is 1 if the client counts in the cell, and 0 if it counts in
--- the key. Times are in microseconds, and expiries in milliseconds.
--- This file has what most grants need. counter_key.lua and raise.lua have the rest.
+-- A lock's counter can be stored in two places, and the larger value counts:
+--   * in a cell of the node's table of counters, which is the normal place;
+--   * in the lock's own counter key, NAME#fence. Older versions, and clients with a retention or restricted rights, count there.
+-- Each grant lifts the counter to the current time, so a node that has lost a counter still continues above the lost value.
+--
+-- A request has these fields. Times are in microseconds, and expiries in milliseconds.
+--   cell           the number of the lock's cell
+--   proposed       the proposed time, which is the same for all nodes, so that their counters agree
+--   least          a further lower bound; a repair passes its lease's token
+--   in_table       1 to count in the cell, and 0 to count in the counter key
+--   first_second   the end of the incarnation's first second
+--
+-- This file has what most grants need. counter_key.lua counts in the key, and raise.lua lifts a counter that is behind the other nodes.
 
 local call = require('call')
--- The module's table, as in queue.lua.
+-- The functions call each other through this table, which is filled at the end. queue.lua explains why.
 local counters
 
--- A cell has 64 bits, and its counter is the last 53 of them.
+-- A cell has 64 bits, and its counter is the last 53 of them, because Lua's numbers are exact only up to 2^53.
 local function bit_offset(cell) return ('%d'):format(64 * cell + 64 - 53) end
 
 -- Sets a cell to the larger of `least` and its value plus `step`, and returns the result. Returns false if BITFIELD fails, for example
--- because the user has lost the right to it. The caller then counts in the key, and meets any other error again there.
+-- because the user may not run that command. The caller then counts in the counter key. If the whole node is failing, that write fails
+-- too, and reports the error.
 local function advance_cell(cell, step, least)
   local offset = counters.bit_offset(cell)
-  -- BITFIELD has no maximum. But the first INCRBY stops at zero, so the two leave max(cell + step, least).
+  -- BITFIELD cannot compute a maximum. So subtract `least`, which stops at zero, and add `least` again: that is max(cell + step, least).
   local reply = redis.pcall('BITFIELD', counters.TABLE, 'OVERFLOW', 'SAT',
     'INCRBY', 'u53', offset, call.digits(step - least), 'INCRBY', 'u53', offset, call.digits(least))
+  -- counter_key.lua caches the table, and that copy is now outdated.
   call.cells = nil
   return not reply.err and reply[2]
 end
@@ -31,11 +42,13 @@ local function is_far_ahead(cell, value, clock, is_parked)
   return type(shared) == 'number' and value - shared > MAX_LEAD
 end
 
--- Returns the node's time, or the proposed time if the node's clock is far off (F4).
+-- Returns the node's time, or the proposed time if the two differ by over a second. The proposed time is the median of the
+-- nodes' clocks, so this node's clock is then taken to be wrong (F4).
 local function trusted_clock(time, proposed) return math.abs(proposed - time) > 1000000 and proposed or time end
 
--- Stores a cell's value in the counter key, which is all that earlier versions read: if the key exists (`left` is its PTTL), or if the
--- value is ahead of the `clock` from which those versions would start. Returns an error's text, or false.
+-- Copies a cell's value to the counter key, because older versions read only that key (F7). If the key is missing, those versions start
+-- from the `clock`, so a value that is not ahead of the clock needs no new key. `left` is the key's PTTL, which is -2 for a missing key.
+-- Returns an error's text, or false.
 local function copy_to_key(counter, left, value, clock)
   if left == -2 and value <= clock then return false end
   return require('counter_key').store_copy(counter, left, value, clock)
@@ -47,10 +60,12 @@ local function count(request)
   local is_grant = request.operation == 'a'
   local try, TEN_YEARS = redis.pcall, counters.TEN_YEARS
   local now, proposed, cell = call.micros(), request.proposed, request.cell
-  -- A lost counter may have been a second ahead, so skip the rest of the incarnation's first second, which ends at `first_second`.
-  -- Afterwards that rest is negative. 1000001 is COUNTER_LEAD of incarnation.rs.
+  -- A new incarnation may have lost a counter that was up to a second ahead of the clock. So during the incarnation's first second,
+  -- count from the end of that second (F5). Later, the time that is left is negative. incarnation.rs has the same constant.
+  local COUNTER_LEAD = 1000001
+  local left_of_first_second = math.min(request.first_second - now, COUNTER_LEAD)
   local clock = counters.trusted_clock(now, proposed)
-  local time = math.max(proposed, clock + math.min(request.first_second - now, 1000001))
+  local time = math.max(proposed, clock + left_of_first_second)
   local counter, step = request.key .. '#fence', is_grant and 1 or 0
   local left, stored = try('PTTL', counter), step
   if left ~= -2 then
@@ -59,10 +74,12 @@ local function count(request)
     stored = is_grant and try('INCR', counter) or try('INCRBY', counter, '0')
     if call.failed(stored) then return require('counter_key').error(counter, stored) end
   end
-  -- Clients reject a counter that is ten years ahead. Neither copy it nor renew its expiry, or their attempts would keep it for ever.
+  -- A counter that is ten years ahead is corrupt, and clients reject it. Return before the counter is copied or its expiry is renewed,
+  -- so that the counter key can expire.
   if stored - time >= TEN_YEARS then return stored end
   local least = math.max(stored, time, request.least)
 
+  -- `value` is false if the request counts in the counter key, or if BITFIELD has failed.
   local value = request.in_table > 0
     and (counters.is_far_ahead(cell, least, time, request.is_parked) and least or counters.advance_cell(cell, step, least))
   if not value then return require('counter_key').count(request, counter, left, step, least, time) end
