@@ -8,6 +8,7 @@
 //! * `agreed_view.rs`: the node list that the nodes store once the node set has been changed.
 //! * `acceptor.rs`: the Paxos acceptor with which nodes agree on the next node list.
 //! * `poll.rs`: which server is the master of a Sentinel group, or of a cluster's hash slot.
+//! * `succession.rs`: whether a promoted server has all of the old master's keys, and so needs no restart guard.
 //! * `partitions.rs`: whether a client's partition count matches the one stored in the cluster.
 
 pub(crate) mod acceptor;

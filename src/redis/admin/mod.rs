@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `handle.rs` | what these requests and the heartbeat have of each node |
 //! | `inspection.rs` | reads the state of locks, and scans keys |
+//! | `bulk.rs` | reads many locks at once, for a listing |
 //! | `queues.rs` | reads who waits for locks |
 //! | `notes.rs` | encodes and decodes the notes of holders |
 //! | `counters.rs` | decodes a table of fencing counters, and resets a corrupt counter |

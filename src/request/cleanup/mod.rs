@@ -1,7 +1,8 @@
 //! Deletes, in the background, the keys that attempts and leases leave on the nodes (A6).
 //!
 //! The first deletion of a key is normally sent at once, by the caller. One task per node (`worker.rs`) awaits the reply, and retries
-//! until the node confirms the deletion or the key has expired.
+//! until the node confirms the deletion or the key has expired. `leftover.rs` describes one such key, and `listener.rs` tells the next
+//! local waiter of the deletion.
 
 mod leftover;
 mod listener;
