@@ -112,6 +112,7 @@ async fn only_nodes_that_reply_missing_are_repaired() {
 async fn repair_racing_with_the_release_is_deleted() {
     let mut is_chosen = one_in(3, 1);
     for dropped in [false, true] {
+        let mut repairs_in_flight = 0;
         for after in (0..120).filter(|_| is_chosen()) {
             let servers = Server::several(5, ms(20));
             let redlock = redlock(&servers, Redlock::builder().watchdog(false));
@@ -120,6 +121,7 @@ async fn repair_racing_with_the_release_is_deleted() {
             let extending = lease.handle();
             tokio::spawn(async move { extending.extend().await });
             sleep(ms(after)).await;
+            let repaired_before = servers[2].repaired();
             if dropped {
                 drop(lease);
             } else {
@@ -128,7 +130,12 @@ async fn repair_racing_with_the_release_is_deleted() {
             redlock.shutdown().await;
             sleep(ms(100)).await;
             assert_eq!(keys(&servers), [0; 5], "ended after {after} ms");
+            repairs_in_flight += servers[2].repaired() - repaired_before;
         }
+        assert!(
+            repairs_in_flight > 0,
+            "no repair has set its key after the lease's end"
+        );
     }
 }
 
