@@ -28,6 +28,9 @@
 //!
 //! Read [the library's guide](docs::library) next, and [production](docs::production) and the [guarantees](docs::guarantees) before you
 //! deploy. [The manual](docs) lists all pages.
+//!
+//! To review the source, start at `run_attempt` in `src/lock/acquire/attempt.rs`. [The walk through an acquire](docs::design::walk) names
+//! the code of each step.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod any_error;

@@ -176,3 +176,49 @@ fn the_reviewers_table_counts_the_lines_of_its_files() {
         assert!(counted.abs_diff(stated) <= 100, "{counted} lines: {row}");
     }
 }
+
+/// Returns the function and the file of each link such as [`settle`](src/request/round/mod.rs).
+fn linked_functions(text: &str) -> Vec<(&str, &str)> {
+    let links = text
+        .split("[`")
+        .skip(1)
+        .filter_map(|rest| rest.split(')').next()?.split_once("`]("));
+    links.filter(|(_, file)| file.contains("src/")).collect()
+}
+
+#[test]
+fn linked_functions_are_in_their_files() {
+    for page in pages() {
+        for (function, file) in linked_functions(&fs::read_to_string(&page).unwrap()) {
+            let code = fs::read_to_string(page.with_file_name(file)).unwrap();
+            let is_defined = ['(', '<']
+                .iter()
+                .any(|next| code.contains(&format!("fn {function}{next}")));
+            assert!(
+                is_defined,
+                "{}: {file} has no function {function}",
+                page.display()
+            );
+        }
+    }
+}
+
+#[test]
+fn each_step_of_the_readme_links_to_a_function_on_the_reviewers_list() {
+    let readme = fs::read_to_string(root().join("README.md")).unwrap();
+    let design = fs::read_to_string(root().join("docs/design/README.md")).unwrap();
+    let (_, section) = readme.split_once("## How it works").unwrap();
+    let mut steps = section
+        .split("\n\n")
+        .find(|text| text.starts_with("1. "))
+        .unwrap();
+    for number in (1..=5).rev() {
+        let (earlier, step) = steps.rsplit_once(&format!("{number}. ")).unwrap();
+        let functions = linked_functions(step);
+        assert!(!functions.is_empty(), "{step}");
+        for (_, file) in functions {
+            assert!(paths(&design).contains(&file), "{file}");
+        }
+        steps = earlier;
+    }
+}
