@@ -3,6 +3,7 @@
 // | file | job |
 // |---|---|
 // | `votes.rs`, `reply.rs` | all nodes' answers to one request, as errors show them |
+// | `advice.rs` | puts the key prefix into the advice about the restart guard |
 // | `admin.rs` | the trait for operators' commands |
 // | `scan.rs` | the cursor and the progress of a scan |
 // | `inspection.rs`, `client.rs`, `agreement.rs` | what inspections and changes of the node set read |
@@ -11,6 +12,7 @@
 #![cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 
 pub(crate) mod admin;
+mod advice;
 pub(crate) mod agreement;
 pub(crate) mod announcement;
 mod client;
@@ -22,12 +24,13 @@ pub(crate) mod scan;
 pub(crate) mod votes;
 
 #[doc(hidden)]
-pub use crate::options::with_key_prefix;
-#[doc(hidden)]
 pub use crate::protocol::node::fault::guard_advice;
 pub use crate::protocol::node::fault::{Fault, ListConflict, Unfit};
 pub use crate::protocol::node::machine::NodeState;
 pub(crate) use admin::Admin;
+pub(crate) use advice::DEFAULT_KEY_PREFIX;
+#[doc(hidden)]
+pub use advice::with_key_prefix;
 pub(crate) use agreement::{Agreement, Export, StoredMark, Swap};
 pub(crate) use announcement::{
     Announcement, ControlMessage, EventSink, LONGEST_SLOT, LockEvent, Place, ReleaseKind, ReleaseNotice,

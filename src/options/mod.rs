@@ -23,7 +23,6 @@ pub use error::ConfigError;
 pub use limits::*;
 pub(crate) use lock_options::*;
 pub(crate) use lock_settings::LockSettings;
-pub use names::with_key_prefix;
 pub(crate) use names::*;
 pub(crate) use not_a_url::not_a_url;
 pub(crate) use suffixes::*;

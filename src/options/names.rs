@@ -8,9 +8,6 @@ use smallvec::SmallVec;
 use super::error::ConfigError;
 use super::limits::{MAX_NAME_BYTES, MAX_NODES, MAX_PREFIX_BYTES, MAX_RESOURCE_BYTES};
 use super::suffixes::RESERVED;
-use crate::sys::text::shell_quoted;
-
-pub(crate) const DEFAULT_KEY_PREFIX: &str = "quorlock:";
 
 /// Validates a resource name, and returns its Redis key: the prefix followed by the name.
 pub(crate) fn key(prefix: &str, resource: &str) -> Result<Arc<str>, ConfigError> {
@@ -37,25 +34,6 @@ pub(crate) fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
         return Err(ConfigError::LongPrefix { bytes: prefix.len() });
     }
     Ok(())
-}
-
-/// Adds `key_prefix` to the command `quorlock init` in `advice`, because that command ends the restart guard for only one prefix.
-pub fn with_key_prefix(advice: &str, key_prefix: &str) -> String {
-    if key_prefix == DEFAULT_KEY_PREFIX {
-        return advice.to_owned();
-    }
-    let is_printable = |c: char| c.is_ascii_graphic() || c.is_alphanumeric() || c == ' ';
-    let word = if key_prefix.chars().all(is_printable) {
-        shell_quoted(key_prefix)
-    } else {
-        format!("$'{}'", key_prefix.as_bytes().escape_ascii())
-    };
-    // As a separate word, such a prefix would be read as an option.
-    let separator = if key_prefix.starts_with('-') { '=' } else { ' ' };
-    advice.replace(
-        "`quorlock init`",
-        &format!("`quorlock init --key-prefix{separator}{word}`"),
-    )
 }
 
 /// Checks the number of nodes, and that each address occurs once.
@@ -113,23 +91,6 @@ mod tests {
     #[test]
     fn literal_escapes_glob_characters() {
         assert_eq!(literal("app[1]*:"), "app\\[1\\]\\*:");
-    }
-
-    #[test]
-    fn advised_prefix_is_one_word_for_a_shell() {
-        for (prefix, option) in [
-            ("quorlock:", ""),
-            ("app:", " --key-prefix app:"),
-            ("", " --key-prefix ''"),
-            ("-app", " --key-prefix=-app"),
-            ("{ä} $(it's)", r" --key-prefix '{ä} $(it'\''s)'"),
-            ("it's\x1b\r", r" --key-prefix $'it\'s\x1b\r'"),
-        ] {
-            assert_eq!(
-                with_key_prefix("run `quorlock init`", prefix),
-                format!("run `quorlock init{option}`")
-            );
-        }
     }
 
     #[test]

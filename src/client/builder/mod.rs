@@ -153,7 +153,7 @@ impl RedlockBuilder {
             first_resources: Vec::new(),
             accepts_eviction: false,
             chosen_guard: None,
-            prefix: options::DEFAULT_KEY_PREFIX.to_owned(),
+            prefix: crate::node::DEFAULT_KEY_PREFIX.to_owned(),
             connect_timeout: Duration::from_secs(5),
             connect_within: Duration::ZERO,
             master_within: None,
