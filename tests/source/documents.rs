@@ -183,7 +183,9 @@ fn linked_functions(text: &str) -> Vec<(&str, &str)> {
         .split("[`")
         .skip(1)
         .filter_map(|rest| rest.split(')').next()?.split_once("`]("));
-    links.filter(|(_, file)| file.contains("src/")).collect()
+    links
+        .filter(|(name, file)| name.starts_with(char::is_lowercase) && file.contains("src/"))
+        .collect()
 }
 
 #[test]
