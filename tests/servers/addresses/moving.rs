@@ -64,7 +64,7 @@ async fn node_follows_dns_change() {
     let (at_a, at_b) = (open(at_a, a), open(at_b, b));
     lead("moves.test", &[at_a]);
     let builder = builder(format!("redis://moves.test:{}", at_a.port()));
-    // With a short budget, a slow answer would have the connection replaced before the name is followed.
+    // With a short request timeout, a slow answer would have the connection replaced before the name is followed.
     let builder = builder.ttl(Duration::from_secs(3));
     let redlock = builder
         .node_budget(Duration::from_secs(2))

@@ -35,7 +35,7 @@ async fn black_holed_address_does_not_exclude_node() {
         "the system sorts the addresses differently, so this test shows nothing"
     );
     let builder = builder(format!("redis://{url}"));
-    // The default budget of so short a TTL is too short for a busy machine.
+    // The default request timeout of so short a TTL is too short for a busy machine.
     let redlock = builder
         .guard_window(Duration::from_secs(60))
         .connect()

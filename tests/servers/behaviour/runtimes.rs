@@ -176,9 +176,14 @@ async fn a_lock_needs_no_timers_where_it_is_used(world: &World) {
         assert_eq!(held.release().await, ReleaseOutcome::Released);
         waiting.await.unwrap().unwrap();
         let (redlock, resource) = (redlock.clone(), world.resource("job"));
-        let (ttl, budget) = (world.ttl(), world.generous_timeout());
+        let (ttl, request_timeout) = (world.ttl(), world.generous_timeout());
         let calls = async move {
-            let lock = || redlock.lock(resource.as_str()).ttl(ttl).node_budget(budget);
+            let lock = || {
+                redlock
+                    .lock(resource.as_str())
+                    .ttl(ttl)
+                    .node_budget(request_timeout)
+            };
             let lease = lock().try_acquire().await.unwrap();
             let waiting = lock().within(Duration::from_millis(20)).acquire().await;
             assert!(matches!(waiting, Err(AcquireError::Held { .. })), "{waiting:?}");

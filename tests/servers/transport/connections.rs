@@ -281,7 +281,7 @@ async fn flood_into_stopped_node_is_cleaned_up() {
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
-/// One short budget is enough to notice a hang, whatever the other budgets are (T4).
+/// One short request timeout is enough to notice a hang, whatever the other request timeouts are (T4).
 #[tokio::test]
 async fn one_short_timeout_detects_hung_connection() {
     let testbed = testbed(1, true).await;
@@ -302,7 +302,7 @@ async fn one_short_timeout_detects_hung_connection() {
     .await;
 }
 
-/// A hang is noticed even if all budgets are long (T4).
+/// A hang is noticed even if all request timeouts are long (T4).
 #[tokio::test]
 async fn hung_connection_is_detected_with_long_timeouts() {
     let testbed = testbed(3, false).await;

@@ -181,7 +181,7 @@ async fn acquire_arriving_after_delete_is_deleted_again(path: Path) {
     let lock = redlock.lock("overtaken").ttl(Duration::from_secs(60));
     let mut attempt = Box::pin(lock.node_budget(Duration::from_secs(5)).try_acquire());
     assert!((&mut attempt).now_or_never().is_none());
-    // This request's short budget makes the client give up the connection.
+    // This request's short timeout makes the client give up the connection.
     let hasty = redlock.lock("hasty").node_budget(Duration::from_millis(50));
     hasty.try_acquire().await.unwrap_err();
     drop(attempt);
@@ -211,7 +211,7 @@ async fn resent_acquire_is_not_sent_after_its_deletion(path: Path) {
     let node = &servers.testbed.nodes()[0];
     let attempt = |name| {
         let lock = redlock.lock(name).ttl(Duration::from_secs(600));
-        // The clean-up lasts for as long as the budget.
+        // The clean-up lasts for as long as the request timeout.
         Box::pin(lock.node_budget(Duration::from_secs(4)).try_acquire())
     };
     node.command(&["SCRIPT", "FLUSH"]).await.unwrap();

@@ -28,7 +28,7 @@ async fn deletion_follows_plain_acquire_on_abandoned_connection() {
     assert_eq!(keys(node).await, 0);
 }
 
-/// The other nodes decide the attempt. The stopped server then grants it within the budget (A6).
+/// The other nodes decide the attempt. The stopped server then grants it within the request timeout (A6).
 #[tokio::test]
 async fn late_grant_of_resumed_server_is_deleted() {
     for fencing in [true, false] {

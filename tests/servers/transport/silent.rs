@@ -44,7 +44,7 @@ async fn acquire(clients: &[(Duration, Redlock)]) -> Vec<Lease> {
 
 async fn release(testbed: &Testbed, leases: Vec<Lease>) {
     for outcome in join_all(leases.into_iter().map(Lease::release)).await {
-        // Connecting may outlast the release's budget. The deletion goes on then.
+        // Connecting may outlast the release's request timeout. The deletion goes on then.
         let goes_on = matches!(outcome, ReleaseOutcome::Released | ReleaseOutcome::Uncertain(_));
         assert!(goes_on, "{outcome}");
     }

@@ -40,7 +40,7 @@ fn attempt_that_outlasts_its_max_hold_fails() {
 
 /// The attempt asks the members, and then the joining nodes (N9).
 #[test]
-fn each_round_trip_under_a_joint_view_has_its_own_budget() {
+fn each_round_trip_under_a_joint_view_has_its_own_timeout() {
     const REQUEST_TIMEOUT: u64 = 60;
     run_once(0, &["done"], |seed, ledger| {
         let mut world = World::with_three_nodes(seed, ledger);

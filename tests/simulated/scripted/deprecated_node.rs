@@ -49,8 +49,8 @@ impl Node for Current {
         self.line.name()
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
-        self.line.call(request, budget)
+    fn call(&self, request: Request, request_timeout: Duration) -> BoxFuture<'static, Answer> {
+        self.line.call(request, request_timeout)
     }
 
     fn admin(&self) -> &dyn simulation::Admin {
@@ -140,10 +140,10 @@ impl Node for Wrapper {
         self.inner.name()
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
+    fn call(&self, request: Request, request_timeout: Duration) -> BoxFuture<'static, Answer> {
         match self.status() {
             NodeState::Down(fault) => ready(Err(fault)).boxed(),
-            _ => self.inner.call(request, budget),
+            _ => self.inner.call(request, request_timeout),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::chaos::history::{lock_name, resources};
 use common::server::{settings, shift};
 use common::{MOMENT, PATIENCE, eventually, open};
 
-/// Twice this is more than the node's budget, a tenth of the TTL.
+/// Twice this is more than the node's request timeout, a tenth of the TTL.
 const SLOW: Duration = Duration::from_millis(80);
 
 /// Sets each lock's key that is free to other data. The keys are the locks' names with the default prefix.

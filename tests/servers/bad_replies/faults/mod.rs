@@ -38,8 +38,8 @@ async fn lying_proxy(testbed: &Testbed, said: &[u8], then: Afterwards) -> (Lying
     (LyingProxy::start(server, Box::new(forge_reply)).await, lying)
 }
 
-async fn fault(redlock: &Redlock, resource: &str, budget: Duration) -> Fault {
-    let lock = redlock.lock(resource).ttl(TTL).node_budget(budget);
+async fn fault(redlock: &Redlock, resource: &str, request_timeout: Duration) -> Fault {
+    let lock = redlock.lock(resource).ttl(TTL).node_budget(request_timeout);
     match lock.try_acquire().await {
         Err(AcquireError::NoQuorum { votes, .. }) => {
             let answer = votes.iter().next().unwrap().answer.clone();
@@ -138,14 +138,14 @@ async fn malformed_replies_map_to_correct_faults() {
         let counts = async || redlock.nodes()[0].left_out.is_none();
         eventually("the node's votes count", counts).await;
         lying.store(true, SeqCst);
-        // A busy machine may answer late, so the budget is short only where a time-out is right.
-        let budget = match fits(&Fault::Timeout {
+        // A busy machine may answer late, so the request timeout is short only where a time-out is right.
+        let request_timeout = match fits(&Fault::Timeout {
             after: REQUEST_TIMEOUT,
         }) {
             true => REQUEST_TIMEOUT,
             false => TTL * 3 / 4,
         };
-        let fault = fault(&redlock, &resource, budget).await;
+        let fault = fault(&redlock, &resource, request_timeout).await;
         lying.store(false, SeqCst);
         // The client may have to connect again, and the clean-up of the first attempt to finish.
         let forgiven = format!("counts again after {}", said.escape_ascii());

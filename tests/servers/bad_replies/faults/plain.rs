@@ -17,7 +17,7 @@ use crate::bad_replies::targets::resp::Value;
 
 /// A key that is left behind does not expire during the test.
 const TTL: Duration = Duration::from_secs(600);
-/// The budget where the client has to give up a silent connection.
+/// The request timeout where the client has to give up a silent connection.
 const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What the proxy sends instead of one reply.
@@ -138,14 +138,19 @@ impl Deceived {
         }
     }
 
-    async fn try_acquire(&self, name: &str, budget: Duration) -> Result<Lease, AcquireError> {
+    async fn try_acquire(&self, name: &str, request_timeout: Duration) -> Result<Lease, AcquireError> {
         set_up("the acquire was sent as plain commands", async || {
             eventually("the node's votes count", async || {
                 self.redlock.nodes()[0].left_out.is_none()
             })
             .await;
             self.progress.lock().unwrap().is_armed = true;
-            let outcome = self.redlock.lock(name).node_budget(budget).try_acquire().await;
+            let outcome = self
+                .redlock
+                .lock(name)
+                .node_budget(request_timeout)
+                .try_acquire()
+                .await;
             if self.progress.lock().unwrap().replies > 0 {
                 return Some(outcome);
             }
@@ -198,12 +203,12 @@ async fn tell_each(command: u8, lies: impl IntoIterator<Item = (Lie, Expected)>)
     let judged = lies.map(async |(row, (lie, expected))| {
         let name = format!("r{row}");
         let client = Deceived::connect(&testbed, command, lie.clone()).await;
-        let budget = if expected == Expected::Lost {
+        let request_timeout = if expected == Expected::Lost {
             SHORT_REQUEST_TIMEOUT
         } else {
             PATIENCE
         };
-        let outcome = client.try_acquire(&name, budget).await;
+        let outcome = client.try_acquire(&name, request_timeout).await;
         let by_script = client.progress.lock().unwrap().by_script.clone();
         let mut wrong = Vec::new();
         if !expected.fits(&outcome, &by_script) {

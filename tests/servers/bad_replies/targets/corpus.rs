@@ -100,7 +100,7 @@ pub(crate) fn options() -> Corpus {
     let [more, less, tenfold] = [2, 3, 5];
     let [
         ttl,
-        budget,
+        request_timeout,
         drift,
         within,
         watchdog,
@@ -153,7 +153,7 @@ pub(crate) fn options() -> Corpus {
         [zero, shortest + less, shortest, longest, longest + more, max].map(|time| vec![(ttl, vec![time])]),
     );
     let bounds = [
-        (budget, vec![zero, s30 + less, s30]),
+        (request_timeout, vec![zero, s30 + less, s30]),
         (max_hold, vec![zero, nano, max]),
         (
             retention,

@@ -27,7 +27,7 @@ const BOUNDS: [Duration; 9] = [
 #[derive(Debug)]
 struct Settings {
     ttl: Duration,
-    budget: Option<Duration>,
+    request_timeout: Option<Duration>,
     drift: Drift,
     within: Option<Duration>,
     watchdog: bool,
@@ -48,7 +48,7 @@ pub(crate) fn run(data: &[u8]) {
     let duration = |bytes: &mut Bytes<'_>| bytes.duration(&BOUNDS);
     let settings = Settings {
         ttl: duration(&mut bytes),
-        budget: bytes.flag().then(|| duration(&mut bytes)),
+        request_timeout: bytes.flag().then(|| duration(&mut bytes)),
         drift: match bytes.byte() % 3 {
             0 => Drift::default(),
             1 => Drift::from_ppm(bytes.u64() as u32 % 1_100_000, duration(&mut bytes)),
@@ -81,8 +81,8 @@ async fn check(settings: &Settings) {
         .restart_guard(settings.guard.unwrap_or(true));
     if settings.at_client {
         builder = builder.ttl(settings.ttl);
-        builder = with(builder, settings.budget, |builder, budget| {
-            builder.node_budget(budget)
+        builder = with(builder, settings.request_timeout, |builder, request_timeout| {
+            builder.node_budget(request_timeout)
         });
         builder = with(builder, settings.max_hold, |builder, most| builder.max_hold(most));
         builder = with(builder, settings.retention, |builder, time| {
@@ -104,7 +104,9 @@ async fn check(settings: &Settings) {
         .fencing(settings.fencing);
     if !settings.at_client {
         lock = lock.ttl(settings.ttl);
-        lock = with(lock, settings.budget, |lock, budget| lock.node_budget(budget));
+        lock = with(lock, settings.request_timeout, |lock, request_timeout| {
+            lock.node_budget(request_timeout)
+        });
         lock = with(lock, settings.max_hold, |lock, most| lock.max_hold(most));
         lock = with(lock, settings.retention, |lock, time| {
             lock.counter_retention(time)
@@ -200,8 +202,8 @@ fn are_valid(settings: &Settings) -> bool {
     let retention = settings.retention.unwrap_or(Duration::MAX);
     settings.drift.over(ttl) < ttl
         && settings
-            .budget
-            .is_none_or(|budget| !budget.is_zero() && budget < ttl)
+            .request_timeout
+            .is_none_or(|request_timeout| !request_timeout.is_zero() && request_timeout < ttl)
         && settings.max_hold.is_none_or(|most| !most.is_zero())
         && settings.window <= MAX_TTL
         && ttl_in_use(settings) <= longest_ttl(settings)

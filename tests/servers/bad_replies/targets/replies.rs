@@ -208,7 +208,7 @@ async fn used(
     clean: bool,
 ) -> Option<quorlock::FencingToken> {
     let honest_quorum = plan.count() == 1;
-    let (ttl, budget) = match honest_quorum {
+    let (ttl, request_timeout) = match honest_quorum {
         true => (TTL, REQUEST_TIMEOUT),
         false => (SHORT_TTL, SHORT_REQUEST_TIMEOUT),
     };
@@ -236,7 +236,7 @@ async fn used(
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     plan.is_acquiring.store(true, Relaxed);
-    let mut lock = redlock.lock(LOCK).ttl(ttl).node_budget(budget);
+    let mut lock = redlock.lock(LOCK).ttl(ttl).node_budget(request_timeout);
     if !plan.is_plain {
         // Not for the whole client, which would change the replies that `from` counts.
         lock = lock.counter_retention(10 * TTL);

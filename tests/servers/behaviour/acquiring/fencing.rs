@@ -253,7 +253,7 @@ async fn acquire_is_one_call_per_node_from_first_use(world: &World) {
         let resource = world.resource("job");
         // A watchdog renews a second after the acquire, which would be another call.
         let request = redlock.lock(resource.as_str()).fencing(true).watchdog(false);
-        // The script is used if the budget is only a few round trips long.
+        // The script is used if the request timeout is only a few round trips long.
         let request = request.ttl(world.ttl()).node_budget(world.generous_timeout());
         let mut made = Vec::new();
         for _ in 0..3 {

@@ -251,9 +251,9 @@ async fn hung_node_does_not_delay_attach() {
         .await
         .detach()
         .unwrap();
-    let budget = detached.ttl() / 2;
+    let request_timeout = detached.ttl() / 2;
     let other = common::unguarded(testbed.urls())
-        .node_budget(budget)
+        .node_budget(request_timeout)
         .connect()
         .await
         .unwrap();
@@ -261,5 +261,5 @@ async fn hung_node_does_not_delay_attach() {
     testbed.nodes()[0].stop().unwrap();
     let began = Instant::now();
     let _lease = other.attach(&detached).await.unwrap();
-    assert!(began.elapsed() < budget / 3, "{:?}", began.elapsed());
+    assert!(began.elapsed() < request_timeout / 3, "{:?}", began.elapsed());
 }

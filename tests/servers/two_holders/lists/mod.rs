@@ -64,9 +64,9 @@ async fn second_is_refused(first: &[usize], away: &[usize], how: Absence, second
     let (ours, theirs) = (urls(&testbed, first), urls(&testbed, second));
     let away = || away.iter().map(|&node| &testbed.nodes()[node]);
     // Stopped nodes are given up after a few requests.
-    let budget = Duration::from_millis(300);
+    let request_timeout = Duration::from_millis(300);
     let holders = Holders::default();
-    let mut first = Client::connected("the first list", || wide(&ours).node_budget(budget)).await;
+    let mut first = Client::connected("the first list", || wide(&ours).node_budget(request_timeout)).await;
     all_up(first.redlock()).await;
     try_join_all(away().map(|node| how.begin(node))).await.unwrap();
     let lease = first.acquire("job", &holders).await;

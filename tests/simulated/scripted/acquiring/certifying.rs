@@ -172,7 +172,7 @@ async fn uncertified_token_fails_and_is_cleaned_up() {
 /// The lease's deadline also limits the round that raises counters (A5).
 #[tokio::test(start_paused = true)]
 async fn token_certified_after_deadline_is_rejected() {
-    let budget = ms(900);
+    let request_timeout = ms(900);
     for (after, valid) in [(600, true), (900, false)] {
         let plans = vec![
             Plan::Answer(ms(300), granted(7)),
@@ -184,7 +184,11 @@ async fn token_certified_after_deadline_is_rejected() {
         });
         let client = redlock(&nodes, Redlock::builder());
         let started = Instant::now();
-        let request = client.lock("job").ttl(TTL).node_budget(budget).watchdog(false);
+        let request = client
+            .lock("job")
+            .ttl(TTL)
+            .node_budget(request_timeout)
+            .watchdog(false);
         match request.try_acquire().await {
             Ok(lease) => assert!(valid && lease.is_held()),
             Err(AcquireError::TooLate { .. }) => assert!(!valid),

@@ -192,8 +192,8 @@ impl Node for ReusedAllocation {
         self.nodes[self.current.load(SeqCst)].name()
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
-        self.nodes[self.current.load(SeqCst)].call(request, budget)
+    fn call(&self, request: Request, request_timeout: Duration) -> BoxFuture<'static, Answer> {
+        self.nodes[self.current.load(SeqCst)].call(request, request_timeout)
     }
 }
 
@@ -216,10 +216,10 @@ async fn new_node_inherits_no_open_write_from_a_removed_node() {
         .custom_set(nodes[..3].to_vec(), Arc::new(known))
         .unwrap();
     network.begin(&[0, 1, 3]).await.unwrap();
-    let (started, budget) = (Instant::now(), TTL / 2);
+    let (started, request_timeout) = (Instant::now(), TTL / 2);
     let lease = client
         .lock("r")
-        .node_budget(budget)
+        .node_budget(request_timeout)
         .watchdog(false)
         .acquire()
         .await
@@ -232,7 +232,10 @@ async fn new_node_inherits_no_open_write_from_a_removed_node() {
     network.begin(&[0, 1, 4]).await.unwrap();
     lease.extend().await.unwrap();
     sleep(ms(10)).await;
-    assert!(started.elapsed() < budget, "the lost write is past its deadline");
+    assert!(
+        started.elapsed() < request_timeout,
+        "the lost write is past its deadline"
+    );
     let server = &network.servers[4];
     assert_eq!(server.keys(), 1);
     assert_eq!(lease.release().await, ReleaseOutcome::Released);

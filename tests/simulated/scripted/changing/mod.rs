@@ -178,8 +178,8 @@ impl Node for Wire {
         self.line.name()
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
-        let call = self.check().map(|()| self.line.call(request, budget));
+    fn call(&self, request: Request, request_timeout: Duration) -> BoxFuture<'static, Answer> {
+        let call = self.check().map(|()| self.line.call(request, request_timeout));
         async { call?.await }.boxed()
     }
 

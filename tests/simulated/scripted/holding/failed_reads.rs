@@ -47,8 +47,8 @@ impl Node for Stalling {
         self.line.clock()
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
-        self.line.call(request, budget)
+    fn call(&self, request: Request, request_timeout: Duration) -> BoxFuture<'static, Answer> {
+        self.line.call(request, request_timeout)
     }
 
     fn inspect(&self, _: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {

@@ -104,10 +104,10 @@ impl Node for Line {
         u64::try_from(micros()).ok()
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
+    fn call(&self, request: Request, request_timeout: Duration) -> BoxFuture<'static, Answer> {
         let exchange = Exchange {
             request,
-            latest: micros() + budget.as_micros() as i64,
+            latest: micros() + request_timeout.as_micros() as i64,
         };
         let (there, back) = (self.one_way(), self.one_way());
         // A request never overtakes an earlier one on the same connection (T1).
@@ -210,18 +210,18 @@ impl Node for FaultyLine {
         self.line.clock()
     }
 
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Answer> {
+    fn call(&self, request: Request, request_timeout: Duration) -> BoxFuture<'static, Answer> {
         let Some(delay) = (self.delay)(request.action) else {
             let reason = "lost".into();
             return Box::pin(std::future::ready(Err(Fault::ConnectionLost { reason })));
         };
         if delay.is_zero() {
-            return self.line.call(request, budget);
+            return self.line.call(request, request_timeout);
         }
         let line = self.line.clone();
         let called = tokio::spawn(async move {
             sleep(delay).await;
-            line.call(request, budget).await
+            line.call(request, request_timeout).await
         });
         Box::pin(async move { called.await.unwrap() })
     }

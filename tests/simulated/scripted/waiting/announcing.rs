@@ -179,7 +179,7 @@ async fn forged_announcements_do_not_hide_an_expired_lock() {
     }
 }
 
-/// Returns the number of acquires while nodes exceed their budgets, so that no attempt can succeed.
+/// Returns the number of acquires while nodes exceed their request timeouts, so that no attempt can succeed.
 async fn asked_in_an_overload(listening: bool) -> usize {
     reseed(7);
     let slow = Arc::new(AtomicBool::new(false));

@@ -22,7 +22,7 @@ impl Workload {
         let calm = self.plan.profile == Profile::Calm;
         let tasks: usize = self.plan.tasks.iter().sum();
         let bound = ((resources.len() + 1) * tasks) as u64 * TURN;
-        // In a calm run, each node answers within its budget.
+        // In a calm run, each node answers within its request timeout.
         let ttl = self.plan.ttl.0.max(if calm { 500 } else { 0 });
         let names = resources.iter().map(|resource| self.name(*resource));
         let is_scoped = rng.u8(..4) == 0;
