@@ -115,7 +115,7 @@ impl Redlock {
     }
 
     #[cfg(feature = "blocking")]
-    pub(super) fn runtime(&self) -> &crate::sys::runtime::Runtime {
+    fn runtime(&self) -> &crate::sys::runtime::Runtime {
         &self.inner.context.runtime
     }
 }

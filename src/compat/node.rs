@@ -26,16 +26,16 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
 
     /// Sends `request`, and returns a future of the reply.
     ///
-    /// * **Timeout.** The caller waits for `budget`, and then drops the future.
+    /// * **Timeout.** The caller waits for `timeout`, and then drops the future.
     /// * **Order.** The request is queued *during this call*, not when the future is first polled. As long as the connection lasts,
     ///   requests are executed in the order of the calls.
     /// * **Cancellation.** Dropping the future does not undo a request that was sent. A request that is still queued is discarded.
-    /// * **Lateness.** The node rejects an acquire that it would execute later than `budget` from now.
+    /// * **Lateness.** The node rejects an acquire that it would execute later than `timeout` from now.
     /// * A node that is known to be unreachable fails at once, with [`Fault::Disconnected`] or a more specific fault.
     ///
     /// Called within a tokio runtime. A renewal calls it while the lease is locked, so it must return promptly, and must not use the
     /// lease or its handles. The returned future has no such limits.
-    fn call(&self, request: Request, budget: Duration) -> BoxFuture<'static, Result<Reply, Fault>>;
+    fn call(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Result<Reply, Fault>>;
 
     /// Holds requests back until the returned value is dropped, and then sends them together. `None` if the node cannot batch.
     fn batch(&self) -> Option<Box<dyn Send + '_>> {

@@ -99,7 +99,7 @@ pub enum ConfigError {
     #[error(
         "a TTL of {ttl:?} is longer than the set's guard window of {window:?} (how long a restarted node waits before \
          it grants locks): use a shorter TTL, which is renewed while the holder lives, or raise the window (quorlock \
-         window). {}",
+         window) for this key prefix. {}",
         cost_of_window(*ttl)
     )]
     #[non_exhaustive]
@@ -113,7 +113,7 @@ pub enum ConfigError {
     #[error(
         "{relying} relies on the TTL of {ttl:?}, which was shortened to {window:?}, because no TTL may exceed the \
          guard window (how long a restarted node waits before it grants locks): {}set a window of {ttl:?} for all \
-         clients of these nodes (quorlock window) for this key prefix. {}",
+         clients of these nodes and this key prefix (quorlock window). {}",
         if *relying == LONG_MIN_HOLD { COOL_DOWN_ADVICE } else { "" },
         cost_of_window(*ttl)
     )]

@@ -224,3 +224,20 @@ fn each_step_of_the_readme_links_to_a_function_on_the_reviewers_list() {
         steps = earlier;
     }
 }
+
+#[test]
+fn the_pages_and_the_source_name_one_place_to_start() {
+    for file in [
+        "README.md",
+        "docs/design/walk.md",
+        "src/lib.rs",
+        "src/lock/mod.rs",
+        "src/lock/acquire/mod.rs",
+    ] {
+        let text = fs::read_to_string(root().join(file))
+            .unwrap()
+            .to_lowercase()
+            .replace('[', "");
+        assert!(text.contains("start at `run_attempt`"), "{file}");
+    }
+}

@@ -141,7 +141,7 @@ impl AcquireCall {
     ) -> BoxFuture<'_, Result<Lease, AttemptFailure>> {
         Box::pin(async move {
             let (settings, clock) = (&self.settings, &self.context.clock);
-            // Every early return drops `claim`, which deletes the keys (A6).
+            // Send the acquire to all nodes (A2). Every early return drops `claim`, which deletes the keys (A6).
             let mut claim = PendingClaim::acquire(
                 &self.context,
                 &self.cleanup,
@@ -150,7 +150,7 @@ impl AcquireCall {
                 queue,
                 settings,
             );
-            // Only the next waiter for a busy lock asks the nodes to park its request (P1).
+            // A waiter for a busy lock may ask the nodes to park its request. They do so only for the next waiter (P1).
             if let Some(limit) = claim.round.outstanding.request().parking_limit() {
                 claim = Box::pin(self.await_release(claim, limit)).await?;
             }
@@ -203,6 +203,7 @@ impl AcquireCall {
     async fn await_quorum(&self, claim: &mut PendingClaim) -> Verdict {
         claim.round.settle(|tally| tally.responsive().is_some()).await;
         if split_vote::round_status(&claim.round) != RoundStatus::Decided {
+            // A quorum has replied, but some nodes have refused. Wait for further replies, or break the tie (W3).
             // Boxed, so that this rare case does not make every attempt's future larger.
             Box::pin(self.resolve_split(claim)).await;
         }

@@ -1,8 +1,8 @@
 //! Encodes a batch of acquires as plain commands (A10).
 //!
 //! `SET NX PX` takes each lock, and `BITFIELD` advances the fencing counters. `MGET` and `TIME` follow those writes, so their replies show
-//! whether the node still had its incarnation and the owner's key, and whether the writes were in time. Other acquires, such as a
-//! waiter's, run the same `SET` in `src/redis/scripts/modules/acquire.lua`.
+//! whether the node still had its incarnation and the owner's key, and whether the writes were in time. An exclusive acquire
+//! that needs the script, for example to yield to older waiters, runs the same `SET` in `src/redis/scripts/modules/acquire.lua`.
 
 use tokio_util::bytes::BytesMut;
 
@@ -87,8 +87,8 @@ pub(super) fn owner<'a>(item: &Item<'a>, target: &Target) -> &'a [u8] {
     &encoded(item, target).0[OWNER_WORD.len()..][..36]
 }
 
-/// Appends the two operations that set the lock's cell to the larger of `cell + 1` and the proposed time: the subtraction of
-/// `time - 1` stops at zero (F1).
+/// Appends the two operations that set the lock's cell to the larger of `cell + 1` and the proposed time. The first subtracts
+/// `time - 1`, which `OVERFLOW SAT` stops at zero, and the second adds `time` (F1).
 fn advance_cell(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     let Some(counting) = item.request.counting() else {
         return;

@@ -34,7 +34,8 @@ for i = 1, #ARGV - 1 do
   local letter, token, text, start = unpack_fields('<c1c36s', bytes)
   local answer, announcement, request
 
-  -- Execute the request. Only the owner's release deletes a key (L1). No answer means success.
+  -- Execute the request. No answer means success.
+  -- A release (r), a hand-over (h) and a give-back (b) delete the key only if its value is `token`, the owner token (L1).
   local is_release = letter == 'r' or letter == 'h' or letter == 'b'
   if is_release and try('GET', key) == token then
     local deleted = try('DEL', key)

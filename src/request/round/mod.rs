@@ -1,6 +1,7 @@
 //! A round: one request that is sent to all nodes at once, and the count of their replies (A2 to A4).
 //!
-//! [`Round::start`] sends the request. [`Round::verdict`] and [`Round::settle`] wait until enough nodes have replied, or until the
+//! [`Round::send_to`] sends the request. An acquire calls it through [`Round::send_to_members_first`].
+//! [`Round::verdict`] and [`Round::settle`] wait until enough nodes have replied, or until the
 //! request times out. This folder does not depend on claims, leases or waiting.
 //! `overdue.rs` decides whether a failed round is worth repeating.
 

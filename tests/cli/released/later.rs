@@ -101,7 +101,7 @@ async fn newer_counter_gives_no_token_and_is_kept() {
     set(first, key, LATER).await;
     tell(&first[0], &["DEL", "quorlock:job"]).await;
     let before = common::calls(&first[0], "del").await;
-    eventually("a heal has set the key, and has taken it back", async || {
+    eventually("a repair has set the key, and has taken it back", async || {
         lease.extend().await.unwrap();
         assert_kept(first, key, LATER).await;
         common::calls(&first[0], "del").await > before

@@ -86,7 +86,7 @@ async fn metrics_and_routes_are_unchanged() {
         .collect();
     let give_up = Instant::now() + PATIENCE;
     let mut facts = loop {
-        // Heals the third node.
+        // Repairs the third node.
         lease.extend().await.unwrap();
         let facts = facts(&(recorder.handle().render() + &get(&url, "/metrics").await.1));
         let is_seen = |name: &str| facts.iter().any(|fact| fact.split(' ').next() == Some(name));

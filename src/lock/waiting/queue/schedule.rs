@@ -48,7 +48,8 @@ pub(super) struct Schedule {
     /// When to ask if there is no `signal`, or if the client is not subscribed to the signal.
     poll: Option<Instant>,
     signal: Option<Signal>,
-    /// Overrides `due` and `poll`. For example, a busy client leaves the lock free for a while, so that an outsider can take it (W8).
+    /// The earliest time to ask, even if `due` or `poll` is earlier. For example, a busy client leaves the lock free for a while,
+    /// so that an outsider can take it (W8).
     not_before: Option<Instant>,
     delays: Delays,
     /// How much later the next attempt is made, because a crowd waits without a queue (W9).

@@ -3,7 +3,8 @@
 -- A lock's counter can be stored in two places, and the larger value counts:
 --   * in a cell of the node's table of counters, which is the normal place;
 --   * in the lock's own counter key, NAME#fence. Older versions, and clients with a retention or restricted rights, count there.
--- Each grant lifts the counter to the current time, so a node that has lost a counter still continues above the lost value.
+-- Each grant lifts the counter to the current time, so a node that has lost a counter still continues above the lost value,
+-- if the clocks are right and that value was not ahead of them (F5).
 --
 -- A request has these fields. Times are in microseconds, and expiries in milliseconds.
 --   cell           the number of the lock's cell
