@@ -1,4 +1,6 @@
-//! Deprecated names from version 0.1, kept so that `Node` implementations written for that version still compile.
+//! Deprecated names from version 0.1, which `Node` implementations written for that version use.
+//!
+//! Those implementations also need the edits that `docs/reference/upgrading.md` lists.
 #![allow(deprecated)]
 
 use crate::node::{Announcement, Listener, OwnerToken, ReleaseKind, ReleaseNotice};
