@@ -18,6 +18,7 @@ use crate::client::{NodeStatus, Redlock};
 use crate::error::ConnectError;
 use crate::lock::inspect::Leak;
 use crate::node::{Fault, NodeState};
+use crate::protocol::node::fault::reason::Stage;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::redis::admin::registrations::NodeList;
@@ -173,10 +174,7 @@ impl RedlockBuilder {
                         NodeState::Down(fault) => Some(fault),
                         // The examination only reads, and so may pass on a server whose writes are slow.
                         NodeState::Connecting => Some(match &server {
-                            Ok(_) => Fault::disconnected(format!(
-                                "timed out while {}",
-                                Fault::AWAITING_FIRST_REPLIES
-                            )),
+                            Ok(_) => Fault::timed_out(Stage::Reply),
                             Err(fault) => fault.clone(),
                         })
                         .filter(|_| write.is_err()),

@@ -9,9 +9,9 @@ use super::replicas::{several_servers, several_servers_twice};
 use crate::error::ConnectError;
 use crate::node::votes::{NodeVote, Votes, short};
 use crate::node::{Fault, ListConflict, NodeState, Unfit};
+use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MAX_TIMER_DELAY, MAX_WAIT_FOR_MASTER};
-use crate::redis::wire::refusal::is_refusal;
 use crate::redis::{Participation, RedisConnector, Settings};
 use crate::request::health::{self, Health};
 use crate::request::{NodeHealth, NodeSet, Nodes};
@@ -284,7 +284,7 @@ fn is_replica(node: &NodeHealth) -> bool {
 
 /// Returns whether nothing listens at the node's address.
 fn has_refused(node: &NodeHealth) -> bool {
-    matches!(&node.state, NodeState::Down(fault) if is_refusal(fault))
+    matches!(&node.state, NodeState::Down(fault) if fault.has_cause(Cause::Refused))
 }
 
 /// Returns whether the node is down for a reason that waiting does not fix, such as a wrong password or certificate.

@@ -5,8 +5,8 @@
 
 use crate::node::{Fault, Unfit};
 use crate::node::{guard_advice, with_key_prefix};
+use crate::protocol::node::fault::reason::{self, Cause};
 use crate::redis::connection::probe::finding::Finding;
-use crate::redis::discovery;
 
 pub(crate) const MEMORY_ADVICE: &str = "give the server more memory, and look for keys without an expiry";
 const UPGRADE_ADVICE: &str = "upgrade this client, or give all clients another key prefix; delete the key only if no later version has written it";
@@ -23,7 +23,7 @@ pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on
 pub(crate) fn finding(fault: &Fault, was_used: bool, prefix: &str) -> Finding {
     let seen = fault.to_string();
     if let Fault::Disconnected { .. } = fault
-        && let Some((cause, cure)) = discovery::advice::split(&seen)
+        && let Some((cause, cure)) = reason::split_advice(&seen)
     {
         return Finding::error(code(fault), cause, cure.to_owned());
     }
@@ -38,7 +38,7 @@ pub(crate) fn finding(fault: &Fault, was_used: bool, prefix: &str) -> Finding {
             format!("{DISK_ADVICE}. If a snapshot has failed, then run BGSAVE"),
         ),
         // Some hosted services ignore plain text on a port for TLS.
-        Fault::Disconnected { .. } if fault.is_slow_to_reply() => Finding::error(
+        Fault::Disconnected { .. } if fault.has_cause(Cause::SlowReply) => Finding::error(
             code(fault),
             seen,
             format!("{SLOW_ADVICE}. If the port is for TLS, the URL needs rediss://"),
@@ -123,7 +123,7 @@ fn advice(fault: &Fault) -> &'static str {
         Fault::ClusterDown => {
             "bring the cluster's masters back; cluster-require-full-coverage no lets the other shards go on"
         }
-        fault if fault.is_slow_to_reply() => SLOW_ADVICE,
+        fault if fault.has_cause(Cause::SlowReply) => SLOW_ADVICE,
         Fault::Disconnected { .. } | Fault::ConnectionLost { .. } => {
             "start the server, or correct its address; look for firewalls"
         }

@@ -47,6 +47,7 @@
 use super::eligibility::Eligibility;
 use super::event::{Action, ConnectionId, Event, Notice, Probed};
 use super::fault::Fault;
+use super::fault::reason::Cause;
 use super::retry::{ConnectionEnd, RetryHistory};
 use super::uptime::Uptime;
 use crate::protocol::set::incarnation::IncarnationId;
@@ -520,8 +521,8 @@ impl NodeMachine {
     /// Returns whether the connection, or the attempt, that ends with `fault` shows a server that hangs. No caller waits for it (D3).
     fn hangs(&self, fault: &Fault) -> bool {
         match &self.phase {
-            Phase::Connected(_) => self.is_suspect() && fault.is_slow_to_reply(),
-            _ => !self.is_reconnecting || fault.is_connect_timeout(),
+            Phase::Connected(_) => self.is_suspect() && fault.has_cause(Cause::SlowReply),
+            _ => !self.is_reconnecting || fault.has_cause(Cause::ConnectTimeout),
         }
     }
 
@@ -531,7 +532,10 @@ impl NodeMachine {
             // A migrating slot is the more helpful explanation, so a later event does not replace it.
             Phase::Connected(connection)
                 if connection.probed.id == id
-                    && !connection.stale.as_ref().is_some_and(Fault::is_slot_moving) =>
+                    && !connection
+                        .stale
+                        .as_ref()
+                        .is_some_and(|fault| fault.has_cause(Cause::SlotMoving)) =>
             {
                 connection.stale = Some(fault);
             }
@@ -607,10 +611,10 @@ impl NodeMachine {
 impl Connection {
     /// The name of a slot or a group does not tell which server is silent.
     fn silence(&self) -> Fault {
-        Fault::disconnected(match &self.probed.master {
-            Some(master) => format!("its master {master}: {}", Fault::SILENT),
-            None => Fault::SILENT.to_owned(),
-        })
+        match &self.probed.master {
+            Some(master) => Fault::silence().at_server(&format!("its master {master}")),
+            None => Fault::silence(),
+        }
     }
 
     /// If two connections in a row hang after the probe, the server is at fault, and a third would hang as well (R3).

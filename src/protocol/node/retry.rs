@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::fault::Fault;
+use super::fault::reason::Cause;
 use crate::protocol::backoff::Backoff;
 use crate::protocol::timeouts::{
     MAX_RECONNECT_DELAY, MAX_RECONNECT_DELAY_AFTER_DROP, MAX_RECONNECT_DELAY_AFTER_HANG, MIN_RECONNECT_DELAY,
@@ -31,7 +32,7 @@ pub(super) enum ConnectionEnd {
 impl ConnectionEnd {
     /// A timeout at an earlier stage has cost the server nothing, so a longer delay would only prolong the outage.
     pub(super) fn of_failed_attempt(fault: &Fault) -> ConnectionEnd {
-        if fault.is_timeout_after_accept() {
+        if fault.has_cause(Cause::TimeoutAfterAccept) {
             ConnectionEnd::TimedOut
         } else {
             ConnectionEnd::Failed

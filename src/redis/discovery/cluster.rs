@@ -13,7 +13,6 @@ use super::peer_connections::PeerConnections;
 use super::route::Route;
 use crate::node::Fault;
 use crate::redis::config::node_config::NodeConfig;
-use crate::redis::wire::fault;
 use crate::redis::wire::hedge::hedge_dials;
 use crate::redis::wire::pool::{Pool, Server};
 use crate::redis::wire::shared_connection::SharedConnection;
@@ -106,7 +105,7 @@ impl Cluster {
                     None => {
                         let shared = SharedConnection::new(connection);
                         *entry = Arc::downgrade(&shared);
-                        return shared.channel().map_err(fault::as_disconnected);
+                        return shared.channel().map_err(Fault::into_disconnected);
                     }
                 }
             }
@@ -114,7 +113,7 @@ impl Cluster {
         drop(entry);
         // Authenticate again: each hash slot on the shared connection re-authenticates shortly before the credentials in
         // its own `route` expire, so the connection must not be using older ones.
-        let mut channel = shared.channel().map_err(fault::as_disconnected)?;
+        let mut channel = shared.channel().map_err(Fault::into_disconnected)?;
         channel.introduce(&route.config, client_name).await?;
         Ok(channel)
     }

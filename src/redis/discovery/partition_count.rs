@@ -13,13 +13,13 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::advice;
 use super::peer_connections::PeerConnections;
 use super::poll::DiscoveryPeers;
 use super::question::Question;
 use super::shared_query::{LogicalTime, SharedQuery};
 use crate::node::{Fault, Unfit};
 use crate::options::PARTITIONS_SUFFIX;
+use crate::protocol::node::fault::reason;
 use crate::protocol::set::partitions::{PartitionCheck, judge};
 use crate::protocol::set::poll::Master;
 use crate::protocol::timeouts::{DISCOVERY_RETRY_DELAY, METADATA_GRACE_PERIOD, METADATA_REPORT_TIMEOUT};
@@ -266,7 +266,7 @@ impl PartitionCount {
             Err(Fault::Unfit(Unfit::ClusterMember)) => {
                 return Err(Fault::disconnected("the slot is moving to another server"));
             }
-            Err(fault) => return Err(advice::at_master(&master, fault)),
+            Err(fault) => return Err(fault.confined_to_master(&master)),
         };
         stored.map(Some).ok_or_else(|| fault::unknown_format(key))
     }
@@ -321,18 +321,8 @@ impl SlotReplies {
         let problems: Vec<String> = (0..Slot::METADATA.len())
             .filter_map(|slot| self.problem(slot))
             .collect();
-        // Slots often fail for one reason, so give each advice once, at the end.
-        let mut causes = Vec::new();
-        let mut cures = Vec::new();
-        for problem in &problems {
-            let (cause, cure) = advice::split(problem).unwrap_or((problem, ""));
-            causes.push(cause);
-            if !cure.is_empty() && !cures.contains(&cure) {
-                cures.push(cure);
-            }
-        }
         Fault::HomeSlots {
-            reason: advice::join(causes.join("; "), &cures).into(),
+            reason: reason::merge(&problems).into(),
         }
     }
 

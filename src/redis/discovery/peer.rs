@@ -70,9 +70,11 @@ impl Server {
         let config = self.node.for_discovery_peer(&self.address).await?;
         let addresses = self.addresses.get_or_init(|| Addresses::new(&config));
         let choice = addresses.resolve(LOOK_UP_WAIT).await?;
-        let explain = |fault| {
-            let fault = advice::at_mapping(choice.fallback.as_deref(), fault);
-            advice::at_mapping(advice::mapping(&self.node, &self.address).as_deref(), fault)
+        let explain = |fault: Fault| {
+            let mapping = advice::mapping(&self.node, &self.address);
+            fault
+                .at_mapping(choice.fallback.as_deref())
+                .at_mapping(mapping.as_deref())
         };
         let opened = Connection::open(&config, choice.peer, &self.client_name).await;
         let mut connection = opened.map_err(explain)?;

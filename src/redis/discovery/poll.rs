@@ -17,6 +17,7 @@ use super::peer_connections::PeerConnections;
 use super::question::{Answer, Question};
 use super::shared_query::LogicalTime;
 use crate::node::{Fault, Unfit};
+use crate::protocol::node::fault::reason;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::poll::{Count, Master, PeerReport, UNKNOWN_HOST};
 use crate::protocol::timeouts::{DISCOVERY_RETRY_DELAY, SEED_GRACE_PERIOD};
@@ -24,7 +25,6 @@ use crate::redis::config::credentials::Credentials;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, HostAndPort, shown};
 use crate::redis::wire::hedge::hedge_every;
-use crate::redis::wire::refusal::is_refusal;
 use crate::redis::wire::stage::Stage;
 use crate::sys::mutex::lock;
 
@@ -321,7 +321,7 @@ impl Poll {
                 count.master,
                 count.needed()
             ),
-            (None, Some(failure)) => return Err(advice::at_server(&failure.server(), failure.fault.clone())),
+            (None, Some(failure)) => return Err(failure.fault.clone().at_server(&failure.server())),
             (None, None) => format!("none of {whose} {peers} answers"),
         };
         Err(self.explain(reason))
@@ -329,12 +329,14 @@ impl Poll {
 
     /// Describes each address that gave no usable answer.
     pub(crate) fn failures(&self) -> Vec<String> {
+        reason::list_servers(&self.failed_servers())
+    }
+
+    fn failed_servers(&self) -> Vec<(String, &Fault)> {
         let failures = self.failures.iter();
-        // Refusals come first, so that the whole list counts as a refusal only if it has no other failure.
-        let sorted: BTreeSet<_> = failures
-            .map(|failure| (!is_refusal(&failure.fault), failure.describe()))
-            .collect();
-        sorted.into_iter().map(|(_, text)| text).collect()
+        failures
+            .map(|failure| (failure.server(), &failure.fault))
+            .collect()
     }
 
     /// Returns the fault with this `summary`, followed by what each server has contributed, and by advice.
@@ -354,14 +356,13 @@ impl Poll {
             ));
             cures.push(advice::UNKNOWN_HOST);
         }
-        causes.extend(self.failures());
         if self.failures.iter().any(Failure::is_unreachable_as_announced) {
-            cures.push(advice::UNREACHABLE);
+            cures.push(reason::UNREACHABLE_ADVICE);
         }
         if self.may_count_replaced_sentinels() {
             cures.push(advice::REPLACED_SENTINELS);
         }
-        Fault::disconnected(advice::join(causes.join("; "), &cures))
+        reason::of_poll(causes, &self.failed_servers(), &cures)
     }
 
     /// Describes who names which master. Empty if all answers agree.
@@ -418,10 +419,6 @@ impl Failure {
             Some(announcer) => format!("{} (announced by {})", shown(&self.address), shown(announcer)),
             None => shown(&self.address),
         }
-    }
-
-    fn describe(&self) -> String {
-        format!("{}: {}", self.server(), self.fault)
     }
 
     fn is_unreachable_as_announced(&self) -> bool {

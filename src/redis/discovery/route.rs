@@ -13,13 +13,13 @@ use futures_util::future::BoxFuture;
 use super::advice;
 use super::poll::DiscoveryPeers;
 use crate::node::Fault;
+use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::set::poll::Master;
 use crate::protocol::timeouts::{LOOK_UP_WAIT, REPLACEMENT_LOOK_UP_WAIT};
 use crate::redis::config::credentials::{Credentials, CredentialsProvider};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::pool::Server;
-use crate::redis::wire::refusal::is_refusal;
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::Stage;
 use crate::sys::mutex::lock;
@@ -101,8 +101,7 @@ impl Route {
     async fn resolved_by(mut self, addresses: Arc<Addresses>, max_wait: Duration) -> Result<Route, Fault> {
         let choice = addresses.resolve(max_wait).await;
         let choice = choice.map_err(|fault| match &self.master {
-            // As with a single address: a fail-over may follow, so the node as a whole has not refused.
-            Some(master) if is_refusal(&fault) => advice::at_master(master, self.explain(fault)),
+            Some(master) if fault.has_cause(Cause::Refused) => self.explain(fault).confined_to_master(master),
             _ => self.explain(fault),
         })?;
         self.peer = choice.peer.or_else(|| self.configured_address());
@@ -164,7 +163,8 @@ impl Route {
 
     /// Names the entry of the address map and the failed look-up in a failure to connect, because either may be the cause.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
-        let fault = advice::at_mapping(self.fallback.as_deref(), fault);
-        advice::at_mapping(self.mapping.as_deref(), fault)
+        fault
+            .at_mapping(self.fallback.as_deref())
+            .at_mapping(self.mapping.as_deref())
     }
 }

@@ -21,7 +21,6 @@ use crate::redis::connection::authentication::renew_credentials;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::{Link, Opened};
 use crate::redis::heartbeat::Heartbeat;
-use crate::redis::wire::fault;
 use crate::redis::wire::socket::{Reader, authentication};
 
 const LOG_TARGET: &str = "quorlock::redis::master::reconnect";
@@ -152,7 +151,7 @@ impl Driver {
             biased;
             served = if_present(serving) => match served {
                 Ok(()) => Wakeup::MachineChanged,
-                Err(fault) => Wakeup::Event(Event::ConnectionBroken(fault::as_disconnected(fault))),
+                Err(fault) => Wakeup::Event(Event::ConnectionBroken(fault.into_disconnected())),
             },
             Some(wakeup) = rare_event.next() => wakeup,
         }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::blocking::on_a_thread;
 use super::hedge::hedge;
-use super::refusal;
+use super::socket_error;
 use super::stage::Stage;
 use crate::node::Fault;
 use crate::protocol::timeouts::{CONNECTION_ATTEMPT_DELAY, LOOK_UP_RETRY_DELAY};
@@ -307,7 +307,7 @@ where
             ended = attempts.next() => match ended {
                 Some((address, Ok(()))) => return Ok(address),
                 Some((address, Err(error))) => errors.push((address, error)),
-                None => return Err(refusal::describe_all(errors)),
+                None => return Err(socket_error::describe_all(errors)),
             },
             () = sleep(CONNECTION_ATTEMPT_DELAY), if waiting.len() > 0 => {}
         }

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::refusal;
+use super::socket_error;
 use crate::node::{Fault, Unfit};
 use crate::options::literal;
 use crate::sys::mutex::lock;
@@ -118,10 +118,10 @@ pub(crate) fn from_io(error: &io::Error) -> Fault {
     }
     #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     if let Some(causes) = explain_passing_alert(error) {
-        return Fault::connection_lost(&format!("{} {causes}", Fault::HANDSHAKE_REFUSED));
+        return Fault::handshake_refused(causes);
     }
     Fault::ConnectionLost {
-        reason: short(&refusal::describe(error)),
+        reason: short(&socket_error::classify(error).to_string()),
     }
 }
 
@@ -216,15 +216,6 @@ fn explain_passing_alert(error: &io::Error) -> Option<&'static str> {
     }
 }
 
-/// Turns `ConnectionLost` into `Disconnected`. For callers that had no lock request in flight, so that the failure
-/// cannot have left a key on the server.
-pub(crate) fn as_disconnected(fault: Fault) -> Fault {
-    match fault {
-        Fault::ConnectionLost { reason } => Fault::Disconnected { reason },
-        other => other,
-    }
-}
-
 /// Awaits `answer`. A server that takes longer than `limit` counts as not connected.
 pub(crate) async fn within<T>(
     limit: Duration,
@@ -245,7 +236,7 @@ pub(crate) fn of_first_script(fault: Fault) -> Fault {
         Fault::Server { message } if ErrKind::of(&fault) == Some(ErrKind::UnknownCommand) => {
             Fault::Unfit(Unfit::NoScripts { reply: message })
         }
-        other => as_disconnected(other),
+        other => other.into_disconnected(),
     }
 }
 
@@ -362,7 +353,7 @@ CA==
     fn only_alerts_about_certificates_blame_the_certificate() {
         for number in 0..=u8::MAX {
             let alert = rustls::AlertDescription::from(number);
-            let fault = as_disconnected(from_io(&io::Error::other(rustls::Error::AlertReceived(alert))));
+            let fault = from_io(&io::Error::other(rustls::Error::AlertReceived(alert))).into_disconnected();
             // The numbers are those of RFC 8446, section 6.
             let ends_wait = matches!(number, 42 | 45 | 48 | 51 | 116);
             let is_possible = ends_wait || matches!(number, 40 | 43 | 44 | 46 | 49);

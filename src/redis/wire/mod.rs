@@ -19,7 +19,7 @@
 //! | `long_lists.rs` | decodes a list that is too long for one reply, entry by entry |
 //! | `long_values.rs` | skips values that are too long for the decoder |
 //! | `fault.rs` | classifies error replies and I/O errors; its tests use `fault_samples.tsv` |
-//! | `refusal.rs` | words and recognises a refused connection |
+//! | `socket_error.rs` | tells what a socket's error says about the server |
 //! | `blocking.rs` | runs DNS look-ups and file reads on their own threads |
 
 pub(crate) mod address;
@@ -32,11 +32,11 @@ pub(crate) mod long_lists;
 mod long_values;
 pub(crate) mod node_url;
 pub(crate) mod pool;
-pub(crate) mod refusal;
 pub(crate) mod resp;
 pub(crate) mod reusable;
 pub(crate) mod shared_connection;
 pub(crate) mod socket;
+mod socket_error;
 pub(crate) mod stage;
 #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub(crate) mod tls;

@@ -13,7 +13,6 @@ use futures_util::future::{FutureExt, select_ok};
 use tokio::time::timeout;
 use tokio_util::bytes::BytesMut;
 
-use super::fault::as_disconnected;
 use super::handshake::Handshakes;
 use super::hedge::hedge_dials;
 use super::resp::Value;
@@ -77,7 +76,7 @@ impl ReusableConnection {
                 connection,
                 has_succeeded: false,
             };
-            let channel = request.connection.channel().map_err(as_disconnected)?;
+            let channel = request.connection.channel().map_err(Fault::into_disconnected)?;
             let (_, answer) = exchange(channel).await?;
             request.has_succeeded = true;
             Ok(answer)

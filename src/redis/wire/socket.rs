@@ -222,13 +222,7 @@ impl Connection {
             let mut connection = Connection::connect(config, peer).await?;
             let is_tcp = matches!(config.server, ServerConfig::Centralized { .. });
             match connection.introduce(config, client_name).await {
-                // A TLS port closes a plain-text connection, but so does a proxy without a backend. The message names both
-                // causes.
-                Err(Fault::Disconnected { reason }) if !config.uses_tls() && is_tcp => {
-                    Err(Fault::disconnected(format!(
-                        "{reason} during the first commands; if the port is for TLS, write rediss://; if it belongs to a proxy, run quorlock doctor"
-                    )))
-                }
+                Err(fault) if !config.uses_tls() && is_tcp => Err(fault.during_plain_text_login()),
                 outcome => outcome.map(|()| connection),
             }
         })
@@ -237,7 +231,7 @@ impl Connection {
     /// Connects, including the TLS handshake, but sends no command.
     pub(crate) async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<Connection, Fault> {
         Stage::Connecting.enter();
-        let socket = connect(config, peer).await.map_err(fault::as_disconnected)?;
+        let socket = connect(config, peer).await.map_err(Fault::into_disconnected)?;
         let (read, write) = tokio::io::split(socket);
         Ok(Connection::new(
             Source::Socket(FramedRead::new(read, ReplyDecoder::default())),
@@ -306,7 +300,7 @@ impl Connection {
             return None;
         }
         let fault = poll_fn(|cx| self.reader.poll_reply(cx)).await.err()?;
-        Some(fault::as_disconnected(fault)).filter(|fault| fault.rejection_advice().is_some())
+        Some(fault.into_disconnected()).filter(|fault| fault.rejection_advice().is_some())
     }
 
     /// Lets `lists` decode all further replies that are lists. Has no effect on a channel of a shared socket.
@@ -341,9 +335,9 @@ impl Connection {
         poll_fn(|cx| {
             while replies.len() < commands.len() {
                 if let Poll::Ready(Err(fault)) = self.writer.poll_flush(cx) {
-                    return Poll::Ready(Err(fault::as_disconnected(fault)));
+                    return Poll::Ready(Err(fault.into_disconnected()));
                 }
-                let reply = ready!(self.reader.poll_reply(cx)).map_err(fault::as_disconnected)?;
+                let reply = ready!(self.reader.poll_reply(cx)).map_err(Fault::into_disconnected)?;
                 replies.push(reply);
             }
             Poll::Ready(Ok(()))

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use crate::node::Fault;
+pub(crate) use crate::protocol::node::fault::reason::Stage;
 use crate::protocol::timeouts::MAX_TIMER_DELAY;
 use crate::sys::mutex::lock;
 
@@ -15,35 +16,10 @@ tokio::task_local! {
     static PROGRESS: Progress;
 }
 
-/// What a connection attempt is waiting for.
-#[derive(Clone, Copy, Default)]
-pub(crate) enum Stage {
-    Discovery,
-    Resolving,
-    Credentials,
-    #[default]
-    Connecting,
-    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-    Tls,
-    Reply,
-}
-
 impl Stage {
     /// Records that the calling attempt has reached this stage. Does nothing outside of [`Progress::track`].
     pub(crate) fn enter(self) {
         let _ = PROGRESS.try_with(|progress| *lock(&progress.0) = self);
-    }
-
-    fn activity(self) -> &'static str {
-        match self {
-            Stage::Discovery => "asking the sentinels or the cluster for the master",
-            Stage::Resolving => "resolving the host name",
-            Stage::Credentials => "fetching the credentials",
-            Stage::Connecting => "connecting",
-            #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
-            Stage::Tls => Fault::AWAITING_HANDSHAKE,
-            Stage::Reply => Fault::AWAITING_FIRST_REPLIES,
-        }
     }
 }
 
@@ -80,13 +56,14 @@ impl Progress {
 
     /// Returns the fault of an attempt that is given up at its present stage.
     pub(crate) fn timed_out(&self) -> Fault {
-        Fault::disconnected(format!("{} {}", Fault::TIMED_OUT, lock(&self.0).activity()))
+        Fault::timed_out(*lock(&self.0))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::node::fault::reason::Cause;
 
     #[tokio::test(start_paused = true)]
     async fn only_a_timeout_of_the_reply_shows_a_slow_server() {
@@ -96,7 +73,7 @@ mod tests {
                 std::future::pending::<Result<(), Fault>>().await
             };
             let outcome = Progress::default().within(Duration::from_secs(1), hanging).await;
-            assert_eq!(outcome.unwrap_err().is_slow_to_reply(), is_slow);
+            assert_eq!(outcome.unwrap_err().has_cause(Cause::SlowReply), is_slow);
         }
     }
 }

@@ -12,6 +12,7 @@ use super::requester::Requester;
 use crate::error::ReleaseOutcome;
 use crate::node::Fault;
 use crate::node::votes::Votes;
+use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::quorum::{HoldVerdict, Tallies, quorum};
 use crate::request::cleanup::{DeletionListener, Leftover, SentLatch, deletion_answered};
 use crate::request::key::{NextStep, NodeId, PerNode};
@@ -209,7 +210,7 @@ async fn hold_verdict(round: &mut Round) -> HoldVerdict {
 /// deletions until the round's timeout.
 async fn follow_redirection(round: &mut Round) -> ReleaseOutcome {
     let votes = round.votes();
-    let is_redirected = votes.any_fault(Fault::is_slot_moving);
+    let is_redirected = votes.any_fault(|fault| fault.has_cause(Cause::SlotMoving));
     while is_redirected && round.repeat_after(REDIRECTION_PAUSE, Result::is_err).await {
         match hold_verdict(round).await {
             HoldVerdict::Confirmed => return ReleaseOutcome::Released,

@@ -2,12 +2,15 @@
 //!
 //! [`Fault`] covers failed connections, error replies, and the safety rules that exclude a node for a while. `unfit.rs`
 //! lists why a server cannot be used as a node at all. `list_conflict.rs` describes two clients that use different
-//! lists of nodes. `duration.rs` formats the times in messages.
+//! lists of nodes. `reason.rs` owns the causes of a failed connection. `duration.rs` formats the times in messages.
 //!
 //! A fault is usually displayed after its node's address, so some messages begin with a verb.
 
 mod duration;
 mod list_conflict;
+pub(crate) mod reason;
+#[cfg(test)]
+mod reason_tests;
 #[cfg(test)]
 mod tests;
 mod unfit;
@@ -18,6 +21,7 @@ use std::time::Duration;
 use crate::protocol::set::agreed_view::AgreedView;
 use duration::seconds;
 pub use list_conflict::ListConflict;
+use reason::Cause;
 pub use unfit::Unfit;
 
 /// Advice for a possibly new node in its restart guard. A flushed server looks the same as a new one, so only the user can
@@ -27,10 +31,6 @@ const ADVICE_IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on n
 /// Advice for a previously used node in its restart guard. Skipping the wait with `quorlock init` would be unsafe,
 /// because the locks of its clients may still be held.
 const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held";
-
-// The reasons of `Disconnected` that the client acts on. Programs match that variant in full, so it can have no field for a kind.
-const SLOT_MOVING: &str =
-    "the slot is moving to another master; if that lasts, let redis-cli --cluster fix finish the move";
 
 /// Why a node gave no vote on a request. A held lock or a missing key is a regular "no" vote, and not a fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -262,18 +262,6 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The last stage of a connection attempt, as the reason of a timeout names it.
-    pub(crate) const AWAITING_FIRST_REPLIES: &str = "waiting for the reply to the first commands";
-
-    /// The stage before, on a connection with TLS.
-    pub(crate) const AWAITING_HANDSHAKE: &str = "waiting for the TLS handshake";
-
-    /// Why a connection that has stopped replying is given up.
-    pub(crate) const SILENT: &str = "no answer for too long";
-
-    /// Begins the reason for a TLS alert that may be about the client's certificate, and that ends no wait for the node.
-    pub(crate) const HANDSHAKE_REFUSED: &str = "the server refuses the TLS handshake";
-
     /// What a user needs whose ACL allows only other databases (Valkey 9.1).
     pub(crate) const DATABASE_ACCESS: &str = "access to the URL's database (0 if the URL names none)";
 
@@ -327,44 +315,8 @@ impl Fault {
         )
     }
 
-    pub(crate) fn slot_moving() -> Fault {
-        Fault::disconnected(SLOT_MOVING)
-    }
-
-    pub(crate) fn is_slot_moving(&self) -> bool {
-        matches!(self, Fault::Disconnected { reason } if &**reason == SLOT_MOVING)
-    }
-
     pub(crate) fn is_database_denied(&self) -> bool {
         matches!(self, Fault::NoPermission { needs } if *needs == Fault::DATABASE_ACCESS)
-    }
-
-    /// Begins the reason of a connection attempt that has used up its time.
-    pub(crate) const TIMED_OUT: &str = "timed out while";
-
-    pub(crate) fn is_connect_timeout(&self) -> bool {
-        matches!(self, Fault::Disconnected { reason } if reason.contains(Fault::TIMED_OUT))
-    }
-
-    /// Returns whether a connection attempt has timed out after the server had accepted it.
-    pub(crate) fn is_timeout_after_accept(&self) -> bool {
-        let stages = [Fault::AWAITING_HANDSHAKE, Fault::AWAITING_FIRST_REPLIES];
-        matches!(self, Fault::Disconnected { reason } if stages.iter().any(|stage| reason.ends_with(stage)))
-    }
-
-    /// Returns whether a connection was given up only because it had stopped replying.
-    pub(crate) fn is_silence(&self) -> bool {
-        matches!(self, Fault::Disconnected { reason } if reason.ends_with(Fault::SILENT))
-    }
-
-    /// Returns whether a server has accepted the connection, and has not replied in time: the server is slow, or hangs.
-    pub(crate) fn is_slow_to_reply(&self) -> bool {
-        match self {
-            Fault::Disconnected { reason } => [Fault::AWAITING_FIRST_REPLIES, Fault::SILENT]
-                .iter()
-                .any(|text| reason.contains(text)),
-            fault => matches!(fault, Fault::Timeout { .. }),
-        }
     }
 
     /// Returns whether the server's role, permissions or data have changed since they were checked on connecting (R1,
@@ -464,7 +416,7 @@ impl Fault {
                 "correct the user name in the URL, or the password: in the URL, the password file or the password command"
             }
             Fault::Tls { .. } => "correct the certificates, or the scheme and port in the URL",
-            Fault::Disconnected { reason } if reason.contains(Fault::HANDSHAKE_REFUSED) => {
+            _ if self.has_cause(Cause::HandshakeRefused) => {
                 "give a client certificate that the server accepts (--tls-cert, --tls-key), or look for another cause in the log of the server or its proxy"
             }
             Fault::NoPermission { .. } if self.is_database_denied() => Fault::DATABASE_ADVICE,

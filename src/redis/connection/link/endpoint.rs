@@ -13,6 +13,7 @@ use super::run_ids::RunIds;
 use super::time::ServerTime;
 use super::window::StoredWindow;
 use crate::node::Fault;
+use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::set::incarnation::{ClockLead, IncarnationId};
 use crate::protocol::set::poll::Master;
 use crate::redis::config::node_config::NodeConfig;
@@ -23,7 +24,6 @@ use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::hedge::ConnectHedge;
-use crate::redis::wire::refusal::{is_refusal, is_refusal_by};
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::{Progress, Stage};
 use crate::sys::changes::ChangeCount;
@@ -108,7 +108,7 @@ impl Endpoint {
             && self
                 .addresses
                 .last_used()
-                .is_some_and(|peer| is_refusal_by(fault, peer))
+                .is_some_and(|peer| fault.has_cause(Cause::RefusedAt(&peer.to_string())))
         {
             self.signs_of_move.add();
         }
@@ -150,7 +150,10 @@ impl Endpoint {
             }
             None => route.dial(&self.client_name).await,
         };
-        if dialled.as_ref().is_err_and(is_refusal) {
+        if dialled
+            .as_ref()
+            .is_err_and(|fault| fault.has_cause(Cause::Refused))
+        {
             self.signs_of_move.add();
         }
         dialled

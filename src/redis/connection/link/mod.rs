@@ -37,7 +37,6 @@ use crate::protocol::node::event::{ConnectionId, Probed};
 use crate::protocol::set::incarnation::{IncarnationId, Process, Record};
 use crate::protocol::set::poll::Master;
 use crate::protocol::set::restart_guard::Guard;
-use crate::redis::discovery::advice;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::lock::{self, Dialect, Target};
 use crate::redis::scripts::table::{CELL_TYPE, TableAccess};
@@ -407,7 +406,7 @@ fn empty_call(target: &Target, digest: Option<&str>) -> BytesMut {
 /// become `Disconnected`, because a fail-over resolves them.
 fn name_master_in_fault(route: &Route, fault: Fault) -> Fault {
     match (&route.master, &fault) {
-        (Some(master), Fault::Disconnected { .. } | Fault::Tls { .. }) => advice::at_master(master, fault),
+        (Some(master), Fault::Disconnected { .. } | Fault::Tls { .. }) => fault.confined_to_master(master),
         (Some(master), Fault::Unfit(Unfit::Replica)) => {
             let reason = format!("{master} is still named as its master, but is a replica");
             route.explain(Fault::disconnected(reason))

@@ -12,6 +12,7 @@ use super::call::{Route, Sent};
 use crate::node::{Fault, NodeState};
 use crate::protocol::load_limit::Flight;
 use crate::protocol::node::event::{Action, Event};
+use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::redis::connection::link::Link;
 use crate::redis::wire::given_up::GivenUp;
@@ -74,7 +75,7 @@ impl Pipeline {
             let missing_replies = state.in_flight.iter().map(|sent| sent.replies).sum();
             let abandoned = abandoned.map(|(link, writer)| (link, GivenUp::new(writer, missing_replies)));
             state.silent = match (action, &abandoned) {
-                (Action::Disconnect(fault), Some((_, connection))) if fault.is_silence() => {
+                (Action::Disconnect(fault), Some((_, connection))) if fault.has_cause(Cause::Silence) => {
                     Some(connection.clone())
                 }
                 _ => None,

@@ -162,6 +162,24 @@ mod tests {
     }
 
     #[test]
+    fn warnings_about_persistence_are_recognised_by_their_text() {
+        let always = ("appendfsync", "always");
+        for (info, fsync) in [
+            ("aof_enabled:0", vec![]),
+            ("", vec![]),
+            ("", vec![("appendfsync", "no")]),
+            ("", vec![always, ("no-appendfsync-on-rewrite", "yes")]),
+            ("redis_version:8.0.0\r\nio_threads_active:1", vec![always]),
+        ] {
+            let fsync = Vec::from_iter(fsync.into_iter().map(|(name, value)| (name.into(), value.into())));
+            let seen = durability(&Info::read(info), &fsync).1.unwrap().seen;
+            assert!(Finding::is_about_persistence(&seen), "{seen}");
+        }
+        let evicting = eviction(&Info::read("maxmemory_policy:allkeys-lru")).unwrap();
+        assert!(!Finding::is_about_persistence(&evicting.seen));
+    }
+
+    #[test]
     fn appendonly_advice_keeps_data() {
         let (_, finding) = durability(&Info::read("aof_enabled:0\r\n"), &[]);
         assert!(

@@ -167,7 +167,7 @@ fn settings(timeout: Duration) -> ConnectionConfig {
 /// set. That holds because lock requests never go through fred.
 fn refusal(error: Error) -> Fault {
     match error.kind() {
-        ErrorKind::Timeout => Fault::disconnected("no answer for too long"),
+        ErrorKind::Timeout => Fault::silence(),
         ErrorKind::IO | ErrorKind::Canceled => Fault::disconnected(reason(&error)),
         _ => fault::named(error.details()).unwrap_or_else(|| unknown(&error)),
     }

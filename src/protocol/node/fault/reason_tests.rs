@@ -1,0 +1,140 @@
+//! Which causes each reason has, plain and under each wrapper. Back-offs and fail-overs depend on this table.
+
+use std::time::Duration;
+
+use super::Fault;
+use super::reason::Cause::*;
+use super::reason::{self, Cause, SocketFailure, Stage};
+use crate::protocol::set::poll::Master;
+
+const ADDRESS: &str = "10.0.0.1:7";
+const REFUSED_AT: Cause = RefusedAt(ADDRESS);
+const ALL: [Cause; 8] = [
+    SlotMoving,
+    Refused,
+    REFUSED_AT,
+    ConnectTimeout,
+    TimeoutAfterAccept,
+    Silence,
+    SlowReply,
+    HandshakeRefused,
+];
+
+type Causes = &'static [Cause<'static>];
+type Wrapper = fn(Fault) -> Fault;
+
+fn causes(fault: &Fault) -> Vec<Cause<'static>> {
+    ALL.into_iter().filter(|cause| fault.has_cause(*cause)).collect()
+}
+
+fn refused() -> Fault {
+    Fault::disconnected(SocketFailure::Refused.to_string())
+}
+
+fn two_addresses(first: SocketFailure, second: SocketFailure) -> Fault {
+    let failures = vec![(ADDRESS.into(), first), (format!("1{ADDRESS}"), second)];
+    Fault::disconnected(reason::of_addresses(failures))
+}
+
+fn poll(faults: &[Fault], advice: &[&str]) -> Fault {
+    let failures = Vec::from_iter(["a:1", "b:1"].map(String::from).into_iter().zip(faults));
+    reason::of_poll(vec!["no master".into()], &failures, advice)
+}
+
+fn plain_faults() -> Vec<(Fault, Causes)> {
+    let unroutable = || SocketFailure::Unroutable("no route".into());
+    let other = || SocketFailure::Other("reset".into());
+    vec![
+        (Fault::not_connected_yet(), &[]),
+        (Fault::server_changed(), &[]),
+        (Fault::slot_moving(), &[SlotMoving]),
+        (refused(), &[Refused]),
+        (
+            two_addresses(SocketFailure::Refused, SocketFailure::Refused),
+            &[Refused, REFUSED_AT],
+        ),
+        (
+            two_addresses(SocketFailure::Refused, unroutable()),
+            &[Refused, REFUSED_AT],
+        ),
+        (two_addresses(unroutable(), SocketFailure::Refused), &[Refused]),
+        (two_addresses(SocketFailure::Refused, other()), &[REFUSED_AT]),
+        (two_addresses(other(), SocketFailure::Refused), &[]),
+        (two_addresses(unroutable(), unroutable()), &[]),
+        (Fault::timed_out(Stage::Discovery), &[ConnectTimeout]),
+        (Fault::timed_out(Stage::Resolving), &[ConnectTimeout]),
+        (Fault::timed_out(Stage::Credentials), &[ConnectTimeout]),
+        (Fault::timed_out(Stage::Connecting), &[ConnectTimeout]),
+        (
+            Fault::timed_out(Stage::Tls),
+            &[ConnectTimeout, TimeoutAfterAccept],
+        ),
+        (
+            Fault::timed_out(Stage::Reply),
+            &[ConnectTimeout, TimeoutAfterAccept, SlowReply],
+        ),
+        (Fault::silence(), &[Silence, SlowReply]),
+        (
+            Fault::handshake_refused("(alert)").into_disconnected(),
+            &[HandshakeRefused],
+        ),
+    ]
+}
+
+/// Returns each wrapper, with the causes that it drops.
+fn wrappers() -> Vec<(Wrapper, Causes)> {
+    const OF_WHOLE_NODE: Causes = &[SlotMoving, Refused, TimeoutAfterAccept, Silence];
+    fn announced() -> Master {
+        Master {
+            announced_by: Some("s:1".into()),
+            ..Master::at("m", 1)
+        }
+    }
+    vec![
+        (|fault| fault, &[]),
+        (Fault::into_disconnected, &[]),
+        (|fault| fault.at_mapping(None), &[]),
+        (
+            |fault| fault.at_mapping(Some("a:1 is mapped to b:1")),
+            &[SlotMoving],
+        ),
+        (|fault| fault.at_server("a:1"), &[SlotMoving]),
+        (|fault| poll(&[fault], &[]), &[SlotMoving]),
+        (|fault| poll(&[fault, refused()], &[]), &[SlotMoving]),
+        (|fault| poll(&[refused(), fault], &[]), &[SlotMoving]),
+        (|fault| poll(&[fault], &["Wait"]), OF_WHOLE_NODE),
+        (
+            |fault| fault.confined_to_master(&Master::at("m", 1)),
+            OF_WHOLE_NODE,
+        ),
+        (|fault| fault.confined_to_master(&announced()), OF_WHOLE_NODE),
+        (Fault::during_plain_text_login, OF_WHOLE_NODE),
+    ]
+}
+
+#[test]
+fn each_wrapper_keeps_all_causes_but_those_listed_for_it() {
+    for (fault, plain) in plain_faults() {
+        for (inner, dropped_by_inner) in wrappers() {
+            for (outer, dropped_by_outer) in wrappers() {
+                let wrapped = outer(inner(fault.clone()));
+                let mut expected = plain.to_vec();
+                expected
+                    .retain(|cause| !dropped_by_inner.contains(cause) && !dropped_by_outer.contains(cause));
+                assert_eq!(causes(&wrapped), expected, "{wrapped}");
+                let is_rejected = plain.contains(&HandshakeRefused);
+                assert_eq!(wrapped.rejection_advice().is_some(), is_rejected, "{wrapped}");
+            }
+        }
+    }
+}
+
+#[test]
+fn among_the_other_faults_only_a_timeout_has_a_cause() {
+    let after = Duration::from_secs(1);
+    assert_eq!(causes(&Fault::Timeout { after }), [SlowReply]);
+    for (fault, _) in plain_faults() {
+        assert_eq!(causes(&Fault::connection_lost(&fault.to_string())), []);
+        assert_eq!(causes(&Fault::protocol(fault.to_string())), []);
+    }
+}
