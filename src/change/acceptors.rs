@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::node_data::{NodeData, RequestTimeout};
@@ -16,6 +16,7 @@ use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 use crate::request::{Connector, Voter};
+use crate::sys::join::join_all;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
@@ -94,27 +95,24 @@ impl Acceptors {
 
     /// Reads the current nodes, and the `candidates` for joining. If they store a later view of this set, adopts that view and
     /// reads again.
-    #[inline(never)]
-    pub(super) fn survey<'a>(&'a mut self, candidates: &'a [Arc<str>]) -> BoxFuture<'a, Survey> {
-        Box::pin(async move {
-            loop {
-                let in_view = self.view.addresses();
-                let addresses = self.connect_with(candidates);
-                let survey = self.update(addresses, |_| None).await;
-                let stored: Vec<_> = survey
-                    .snapshots
-                    .iter()
-                    .filter_map(|(address, snapshot)| {
-                        let view = snapshot.as_ref().ok()?.acceptor.view.clone()?;
-                        (in_view.contains(address) || view.is_of_same_set(&self.view)).then_some(view)
-                    })
-                    .collect();
-                match self.view.view_to_follow(&stored) {
-                    Some(view) => self.view = view.clone(),
-                    None => return survey,
-                }
+    pub(super) async fn survey(&mut self, candidates: &[Arc<str>]) -> Survey {
+        loop {
+            let in_view = self.view.addresses();
+            let addresses = self.connect_with(candidates);
+            let survey = self.update(addresses, |_| None).await;
+            let stored: Vec<_> = survey
+                .snapshots
+                .iter()
+                .filter_map(|(address, snapshot)| {
+                    let view = snapshot.as_ref().ok()?.acceptor.view.clone()?;
+                    (in_view.contains(address) || view.is_of_same_set(&self.view)).then_some(view)
+                })
+                .collect();
+            match self.view.view_to_follow(&stored) {
+                Some(view) => self.view = view.clone(),
+                None => return survey,
             }
-        })
+        }
     }
 
     /// Reads every node that this proposer has connected to, including nodes that have been removed from the set.
@@ -162,7 +160,7 @@ impl Acceptors {
     pub(super) async fn update(
         &self,
         addresses: Vec<Arc<str>>,
-        change: impl Fn(&NodeSnapshot) -> Option<Acceptor>,
+        change: impl Fn(&NodeSnapshot) -> Option<Acceptor> + Sync,
     ) -> Survey {
         let snapshots = join_all(addresses.iter().map(|address| self.update_one(address, &change))).await;
         let stored = snapshots

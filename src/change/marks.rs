@@ -6,8 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
-
 use super::node_data::{MARKS_PER_REQUEST, NodeData, RequestTimeout};
 use crate::node::{Fault, StoredMark};
 use crate::options::DONE_SUFFIX;
@@ -15,6 +13,7 @@ use crate::protocol::set::restart_guard::Window;
 use crate::redis::scripts::marks::backup_number;
 use crate::request::{Nodes, Voter};
 use crate::schedule::notes::is_note;
+use crate::sys::join::join_all;
 
 /// What [`Redlock::copy_marks`](crate::Redlock::copy_marks) has done on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,13 +6,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join_all};
-
 use super::acceptors::Acceptors;
 use super::survey::Survey;
 use crate::node::Fault;
 use crate::node::scan::Cursor;
 use crate::options::RECORD_SUFFIX;
+use crate::sys::join::join_all;
 
 /// A node's address, and why its search has failed.
 type FailedNode = (Arc<str>, Fault);
@@ -22,29 +21,23 @@ type FailedNode = (Arc<str>, Fault);
 ///
 /// This also searches the nodes that stay in the set: a node that is being removed may be dead, and the remaining nodes
 /// have the same prefixes.
-#[inline(never)]
-pub(super) fn search<'a>(
-    acceptors: &'a Acceptors,
-    survey: &'a Survey,
-) -> BoxFuture<'a, (Vec<Arc<str>>, Vec<FailedNode>)> {
-    Box::pin(async move {
-        let searches = survey.snapshots.values().flatten().map(|snapshot| async {
-            (
-                snapshot.address.clone(),
-                prefixes_on(acceptors, &snapshot.address).await,
-            )
-        });
-        let mut prefixes = BTreeSet::new();
-        let mut unsearched = Vec::new();
-        for (address, found) in join_all(searches).await {
-            match found {
-                Ok(found) => prefixes.extend(found),
-                Err(fault) => unsearched.push((address, fault)),
-            }
+pub(super) async fn search(acceptors: &Acceptors, survey: &Survey) -> (Vec<Arc<str>>, Vec<FailedNode>) {
+    let searches = survey.snapshots.values().flatten().map(|snapshot| async {
+        (
+            snapshot.address.clone(),
+            prefixes_on(acceptors, &snapshot.address).await,
+        )
+    });
+    let mut prefixes = BTreeSet::new();
+    let mut unsearched = Vec::new();
+    for (address, found) in join_all(searches).await {
+        match found {
+            Ok(found) => prefixes.extend(found),
+            Err(fault) => unsearched.push((address, fault)),
         }
-        prefixes.remove(&acceptors.prefix);
-        (prefixes.into_iter().collect(), unsearched)
-    })
+    }
+    prefixes.remove(&acceptors.prefix);
+    (prefixes.into_iter().collect(), unsearched)
 }
 
 async fn prefixes_on(acceptors: &Acceptors, address: &str) -> Result<Vec<Arc<str>>, Fault> {

@@ -14,7 +14,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::acceptors::Acceptors;
@@ -142,30 +141,23 @@ impl Proposer {
     /// # Errors
     /// Those of [`plan`](Self::plan). [`ChangeError::OtherChange`] if another change was decided since the plan was made.
     pub async fn begin(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
-        self.begin_boxed(plan).await
-    }
-
-    #[inline(never)]
-    fn begin_boxed<'a>(&'a mut self, plan: &'a Plan) -> BoxFuture<'a, Result<Arc<AgreedView>, ChangeError>> {
-        Box::pin(async move {
-            // Use the plan's estimate instead of measuring again. A client with an outdated node list may keep announcing
-            // on an added node that it may hold leases there, and the wait would never end.
-            let remaining = plan.leftover_wait.saturating_sub(plan.made_at.elapsed());
-            if !remaining.is_zero() {
-                (self.on_step)(Step::WaitsForLeftovers(remaining));
-                self.acceptors.sleep(remaining).await;
-            }
-            let mut retry_deadline = None;
-            while let Err(error) = self.try_begin(plan).await {
-                self.back_off(error, &mut retry_deadline).await?;
-            }
-            let view = self.complete_pending_step().await?;
-            if plan.is_destination_of(&view) {
-                Ok(view)
-            } else {
-                Err(ChangeError::OtherChange(view))
-            }
-        })
+        // Use the plan's estimate instead of measuring again. A client with an outdated node list may keep announcing
+        // on an added node that it may hold leases there, and the wait would never end.
+        let remaining = plan.leftover_wait.saturating_sub(plan.made_at.elapsed());
+        if !remaining.is_zero() {
+            (self.on_step)(Step::WaitsForLeftovers(remaining));
+            self.acceptors.sleep(remaining).await;
+        }
+        let mut retry_deadline = None;
+        while let Err(error) = self.try_begin(plan).await {
+            self.back_off(error, &mut retry_deadline).await?;
+        }
+        let view = self.complete_pending_step().await?;
+        if plan.is_destination_of(&view) {
+            Ok(view)
+        } else {
+            Err(ChangeError::OtherChange(view))
+        }
     }
 
     /// Finishes the change that is under way, if any. Waits for earlier leases in full, even if another proposer has
@@ -188,33 +180,23 @@ impl Proposer {
     /// # Errors
     /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
     pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
-        self.undo_boxed().await
-    }
-
-    #[inline(never)]
-    fn undo_boxed(&mut self) -> BoxFuture<'_, Result<Arc<AgreedView>, ChangeError>> {
-        Box::pin(async move {
-            let view = self.view_to_end().await?;
-            let floor = if self.acceptors.may_force() {
-                self.transfer_and_wait(&view, &view.members).await?
-            } else {
-                view.floor
-            };
-            self.end(&view, &view.members, floor).await
-        })
+        let view = self.view_to_end().await?;
+        let floor = if self.acceptors.may_force() {
+            self.transfer_and_wait(&view, &view.members).await?
+        } else {
+            view.floor
+        };
+        self.end(&view, &view.members, floor).await
     }
 
     /// Returns the latest view, from which a finish or an undo starts. If the beginning of a change was proposed but not
     /// completed, completes it first.
-    #[inline(never)]
-    fn view_to_end(&mut self) -> BoxFuture<'_, Result<Arc<AgreedView>, ChangeError>> {
-        Box::pin(async move {
-            let view = self.survey().await.view;
-            match view.target {
-                Some(_) => Ok(view),
-                None => self.complete_pending_step().await,
-            }
-        })
+    async fn view_to_end(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
+        let view = self.survey().await.view;
+        match view.target {
+            Some(_) => Ok(view),
+            None => self.complete_pending_step().await,
+        }
     }
 
     /// Waits for the restart guard, and then proposes to begin the change. Does nothing if the stored view has changed since
@@ -254,12 +236,9 @@ impl Proposer {
         self.decide(joint.into()).await
     }
 
-    #[inline(never)]
-    fn finish_from(&mut self, joint: Arc<AgreedView>) -> BoxFuture<'_, Result<Arc<AgreedView>, ChangeError>> {
-        Box::pin(async move {
-            let floor = self.transfer_and_wait(&joint, joint.destination()).await?;
-            self.end(&joint, joint.destination(), floor).await
-        })
+    async fn finish_from(&mut self, joint: Arc<AgreedView>) -> Result<Arc<AgreedView>, ChangeError> {
+        let floor = self.transfer_and_wait(&joint, joint.destination()).await?;
+        self.end(&joint, joint.destination(), floor).await
     }
 
     /// Copies the completion marks to the nodes of `list`, and waits until all leases from before a membership change have ended.

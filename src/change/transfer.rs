@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::acceptors::Acceptors;
@@ -23,6 +22,7 @@ use crate::protocol::quorum::quorum;
 use crate::protocol::set::agreed_view::List;
 use crate::protocol::set::restart_guard::Window;
 use crate::redis::scripts::marks::backup_number;
+use crate::sys::join::join_all;
 
 /// Copies the completion marks to a quorum of `list`, and returns a lower bound for future fencing tokens. `survey` must show a
 /// change that is under way.

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -275,19 +274,12 @@ impl Election {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn state(&self) -> Result<ElectionState, ConfigError> {
-        self.state_boxed().await
-    }
-
-    #[inline(never)]
-    fn state_boxed(&self) -> BoxFuture<'_, Result<ElectionState, ConfigError>> {
-        Box::pin(async move {
-            self.request
-                .redlock
-                .partitions
-                .connected(&self.request.resources.0)
-                .await;
-            Ok(self.observer()?.admit_and_read().await)
-        })
+        self.request
+            .redlock
+            .partitions
+            .connected(&self.request.resources.0)
+            .await;
+        Ok(self.observer()?.admit_and_read().await)
     }
 
     /// Returns a watch channel with the current leader. The caller does not have to campaign. The value is

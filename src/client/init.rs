@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::Redlock;
@@ -71,16 +71,9 @@ impl Redlock {
     /// Some nodes may keep their guard.
     // Never shorten the wait for registrations (M8): a server without connections may have a holder that is about to reconnect.
     pub async fn declare_new(&self) -> Result<(), InitError> {
-        self.declare_new_boxed().await
-    }
-
-    #[inline(never)]
-    fn declare_new_boxed(&self) -> BoxFuture<'_, Result<(), InitError>> {
-        Box::pin(async move {
-            self.check_new().await?;
-            let declared = self.ask_all_nodes(|node| node.admin().declare_new()).await;
-            declared.map(drop).map_err(unavailable)
-        })
+        self.check_new().await?;
+        let declared = self.ask_all_nodes(|node| node.admin().declare_new()).await;
+        declared.map(drop).map_err(unavailable)
     }
 
     /// Makes the checks of [`declare_new`](Self::declare_new), but declares nothing.
@@ -91,37 +84,30 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn check_new(&self) -> Result<(), InitError> {
-        self.check_new_boxed().await
-    }
-
-    #[inline(never)]
-    fn check_new_boxed(&self) -> BoxFuture<'_, Result<(), InitError>> {
-        Box::pin(async move {
-            self.check_addresses().await?;
-            let first = self.check_records().await?;
-            // Emptied nodes look new until the running clients have registered there again. Each client does so with its heartbeat,
-            // at least every `MAX_HEARTBEAT_PERIOD`, so the deciding scan begins only after that time.
-            let youngest = first.iter().map(|node| node.age).min().unwrap_or_default();
-            if youngest < MAX_HEARTBEAT_PERIOD {
-                let runtime = &self.inner.context.runtime;
-                let wait = MAX_HEARTBEAT_PERIOD - youngest;
-                let end = Instant::now() + wait;
-                // A scan during the wait refuses early, and sees keys that are about to expire.
-                timeout(runtime, wait, self.check_keys()).await.transpose()?;
-                sleep_until(runtime, end).await;
+        self.check_addresses().await?;
+        let first = self.check_records().await?;
+        // Emptied nodes look new until the running clients have registered there again. Each client does so with its heartbeat,
+        // at least every `MAX_HEARTBEAT_PERIOD`, so the deciding scan begins only after that time.
+        let youngest = first.iter().map(|node| node.age).min().unwrap_or_default();
+        if youngest < MAX_HEARTBEAT_PERIOD {
+            let runtime = &self.inner.context.runtime;
+            let wait = MAX_HEARTBEAT_PERIOD - youngest;
+            let end = Instant::now() + wait;
+            // A scan during the wait refuses early, and sees keys that are about to expire.
+            timeout(runtime, wait, self.check_keys()).await.transpose()?;
+            sleep_until(runtime, end).await;
+        }
+        self.check_keys().await?;
+        // A scan can take minutes, in which a node may be used or emptied.
+        for node in self.check_records().await? {
+            if !first.iter().any(|before| before.incarnation == node.incarnation) {
+                return Err(InitError::InUse {
+                    node: node.name,
+                    sign: "was emptied or restarted during the check".into(),
+                });
             }
-            self.check_keys().await?;
-            // A scan can take minutes, in which a node may be used or emptied.
-            for node in self.check_records().await? {
-                if !first.iter().any(|before| before.incarnation == node.incarnation) {
-                    return Err(InitError::InUse {
-                        node: node.name,
-                        sign: "was emptied or restarted during the check".into(),
-                    });
-                }
-            }
-            Ok(())
-        })
+        }
+        Ok(())
     }
 
     /// Checks that each node's address leads to one server. [`check_new`](Self::check_new) includes this check.
@@ -130,19 +116,12 @@ impl Redlock {
     /// [`InitError::Unfit`], or [`InitError::Unavailable`] if an address cannot be resolved.
     #[doc(hidden)]
     pub async fn check_addresses(&self) -> Result<(), InitError> {
-        self.check_addresses_boxed().await
-    }
-
-    #[inline(never)]
-    fn check_addresses_boxed(&self) -> BoxFuture<'_, Result<(), InitError>> {
-        Box::pin(async move {
-            let checked = self.ask_all_nodes_within(MAX_TTL, |node| node.admin().check_address());
-            match checked.await {
-                Ok(_) => Ok(()),
-                Err((node, Fault::Unfit(unfit))) => Err(InitError::Unfit { node, unfit }),
-                Err(failure) => Err(unavailable(failure)),
-            }
-        })
+        let checked = self.ask_all_nodes_within(MAX_TTL, |node| node.admin().check_address());
+        match checked.await {
+            Ok(_) => Ok(()),
+            Err((node, Fault::Unfit(unfit))) => Err(InitError::Unfit { node, unfit }),
+            Err(failure) => Err(unavailable(failure)),
+        }
     }
 
     /// Scans all nodes at once. Fails if a key shows that clients have used a node.

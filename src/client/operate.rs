@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use super::Redlock;
 use crate::change::{self, CopiedMarks, RequestTimeout};
@@ -20,6 +20,7 @@ use crate::options::{self, ConfigError, LockOptions};
 use crate::protocol::group::Kind;
 use crate::request::Voter;
 use crate::schedule::occurrence::Occurrence;
+use crate::sys::join::join_all;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
 
@@ -30,7 +31,7 @@ pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 impl Redlock {
     /// Sends a request to every node of every partition. Returns all answers, or the name and fault of the first node in the list
     /// that failed.
-    pub(super) async fn ask_all_nodes<T>(
+    pub(super) async fn ask_all_nodes<T: Send>(
         &self,
         ask: impl Fn(&Arc<dyn Voter>) -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<Vec<T>, (Arc<str>, Fault)> {
@@ -38,7 +39,7 @@ impl Redlock {
     }
 
     /// As [`ask_all_nodes`](Self::ask_all_nodes), with another timeout.
-    pub(super) async fn ask_all_nodes_within<T>(
+    pub(super) async fn ask_all_nodes_within<T: Send>(
         &self,
         limit: Duration,
         ask: impl Fn(&Arc<dyn Voter>) -> BoxFuture<'static, Result<T, Fault>>,
@@ -252,24 +253,17 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe: the next call copies the rest.
     pub async fn copy_marks(&self) -> Vec<CopiedMarks> {
-        self.copy_marks_boxed().await
-    }
-
-    #[inline(never)]
-    fn copy_marks_boxed(&self) -> BoxFuture<'_, Vec<CopiedMarks>> {
-        Box::pin(async move {
-            let mut copies = Vec::new();
-            for partition in self.inner.partitions.all() {
-                let context = &partition.context;
-                context.connected().await;
-                let timeout = RequestTimeout {
-                    runtime: context.runtime.clone(),
-                    after: ADMIN_TIMEOUT,
-                };
-                copies.push(change::marks::copy(context.nodes(), timeout));
-            }
-            join_all(copies).await.concat()
-        })
+        let mut copies = Vec::new();
+        for partition in self.inner.partitions.all() {
+            let context = &partition.context;
+            context.connected().await;
+            let timeout = RequestTimeout {
+                runtime: context.runtime.clone(),
+                after: ADMIN_TIMEOUT,
+            };
+            copies.push(change::marks::copy(context.nodes(), timeout));
+        }
+        join_all(copies).await.concat()
     }
 
     /// Tests whether each node accepts writes, by writing and deleting a temporary key. Returns the latency or the
@@ -304,20 +298,13 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn identify(&self, holder: Holder) -> Holder {
-        self.identify_boxed(holder).await
-    }
-
-    #[inline(never)]
-    fn identify_boxed(&self, holder: Holder) -> BoxFuture<'_, Holder> {
-        Box::pin(async move {
-            // A client stores its name, host and process ID only on the partitions that it uses, so query every connected partition.
-            let partitions = self.inner.partitions.started();
-            let lookups: Vec<_> = partitions
-                .map(|partition| partition.clients.identify(holder.clone()))
-                .collect();
-            let info = join_all(lookups).await.into_iter().find_map(|found| found.info);
-            Holder { info, ..holder }
-        })
+        // A client stores its name, host and process ID only on the partitions that it uses, so query every connected partition.
+        let partitions = self.inner.partitions.started();
+        let lookups: Vec<_> = partitions
+            .map(|partition| partition.clients.identify(holder.clone()))
+            .collect();
+        let info = join_all(lookups).await.into_iter().find_map(|found| found.info);
+        Holder { info, ..holder }
     }
 }
 

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Redlock;
 use super::partitions::Partition;
 use crate::options::MAX_TTL;
+use crate::sys::join::join_all;
 use crate::sys::mutex::lock;
 use crate::sys::running_calls::End;
 use crate::sys::timer::{sleep_until, timeout};

@@ -89,44 +89,41 @@ impl Redlock {
         self.store_window(window, true).await
     }
 
-    #[inline(never)]
-    fn store_window(&self, window: Duration, is_forced: bool) -> BoxFuture<'_, Result<(), WindowError>> {
-        Box::pin(async move {
-            if !(MIN_TTL..=MAX_TTL).contains(&window) {
-                return Err(WindowError::OutOfBounds { window });
+    async fn store_window(&self, window: Duration, is_forced: bool) -> Result<(), WindowError> {
+        if !(MIN_TTL..=MAX_TTL).contains(&window) {
+            return Err(WindowError::OutOfBounds { window });
+        }
+        // A client's registration outlasts its leases. Under the new window, it lasts at most that window plus a heartbeat
+        // period.
+        let longest = window + heartbeat_period(window);
+        if is_forced {
+            // Shorten the registrations first, even if a dead node then fails this call. Replacing that node may have to wait
+            // until they have expired.
+            self.shorten_registrations(longest).await?;
+        }
+        let states = self.read_states().await?;
+        let stored = states
+            .iter()
+            .filter_map(|state| state.window)
+            .reduce(Window::strictest);
+        if !is_forced {
+            check_registrations(&states, longest)?;
+            self.check_node_list(&states)?;
+            if stored.is_some() {
+                self.check_guards(longest)?;
             }
-            // A client's registration outlasts its leases. Under the new window, it lasts at most that window plus a heartbeat
-            // period.
-            let longest = window + heartbeat_period(window);
-            if is_forced {
-                // Shorten the registrations first, even if a dead node then fails this call. Replacing that node may have to wait
-                // until they have expired.
-                self.shorten_registrations(longest).await?;
-            }
-            let states = self.read_states().await?;
-            let stored = states
-                .iter()
-                .filter_map(|state| state.window)
-                .reduce(Window::strictest);
-            if !is_forced {
-                check_registrations(&states, longest)?;
-                self.check_node_list(&states)?;
-                if stored.is_some() {
-                    self.check_guards(longest)?;
-                }
-            }
-            // Store the stricter of the old and new values first, so that no client uses a longer TTL before all nodes wait long enough
-            // after a restart for such a lock to expire.
-            let old = stored.unwrap_or(longest_registration(&states).max(DEFAULT_GUARD_WINDOW).into());
-            self.store_on_all_nodes(old.strictest(window.into())).await?;
-            // A client with a longer TTL may have connected in the meantime.
-            if is_forced {
-                self.shorten_registrations(longest).await?;
-            } else {
-                check_registrations(&self.read_states().await?, longest)?;
-            }
-            self.store_on_all_nodes(window.into()).await
-        })
+        }
+        // Store the stricter of the old and new values first, so that no client uses a longer TTL before all nodes wait long enough
+        // after a restart for such a lock to expire.
+        let old = stored.unwrap_or(longest_registration(&states).max(DEFAULT_GUARD_WINDOW).into());
+        self.store_on_all_nodes(old.strictest(window.into())).await?;
+        // A client with a longer TTL may have connected in the meantime.
+        if is_forced {
+            self.shorten_registrations(longest).await?;
+        } else {
+            check_registrations(&self.read_states().await?, longest)?;
+        }
+        self.store_on_all_nodes(window.into()).await
     }
 
     /// Fails if the operator has listed only some of the nodes. Compares only lengths, because an address has many spellings.
@@ -174,7 +171,7 @@ impl Redlock {
         Ok(())
     }
 
-    async fn on_all_nodes<T>(
+    async fn on_all_nodes<T: Send>(
         &self,
         ask: impl Fn(&Arc<dyn Voter>) -> BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<Vec<T>, WindowError> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fred::types::config::{Config, ServerConfig};
-use futures_util::future::{BoxFuture, FutureExt, join_all};
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::foreign_keys;
@@ -33,6 +33,7 @@ use crate::redis::wire::address::Addresses;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::{Connection, authentication};
 use crate::redis::wire::stage::Progress;
+use crate::sys::join::join_all;
 
 /// The number of round trips to measure. The fastest one counts.
 const ROUND_TRIP_SAMPLES: usize = 3;

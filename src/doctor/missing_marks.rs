@@ -6,12 +6,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::change::RequestTimeout;
 use crate::change::marks::{Comparison, keys_of};
 use crate::request::Nodes;
+use crate::sys::join::join_all;
 use crate::sys::runtime::Runtime;
 
 /// The scan of a node ends once it has found this many marks.

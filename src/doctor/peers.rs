@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::judge::{PeerFacts, Shard};
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::discovery::peer_connections::PeerConnections;
 use crate::redis::discovery::question::Question;
 use crate::redis::wire::address::HostAndPort;
 use crate::redis::wire::resp;
+use crate::sys::join::join_all;
 
 /// The name of the doctor's connections, as `CLIENT LIST` shows it.
 const CLIENT_NAME: &str = "quorlock/doctor";

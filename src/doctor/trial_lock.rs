@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use crate::node::{Fault, OwnerToken};
 use crate::redis::admin::write_probe::ProbeKey;
 use crate::request::{Acquire, Counting, Deletion, Nodes, Operation, Outcome, Outstanding, Request};
+use crate::sys::join::join_all;
 
 /// The lock expires after this time if its release fails.
 const TTL: Duration = Duration::from_secs(10);

@@ -25,7 +25,7 @@ pub(crate) enum Event {
 /// Dropping it unsubscribes.
 pub(crate) struct Subscription {
     current: Arc<Mutex<Weak<Sink>>>,
-    _task: AbortOnDropHandle<Option<()>>,
+    _task: AbortOnDropHandle<()>,
 }
 
 /// Receives the events of one view's nodes.

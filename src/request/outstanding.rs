@@ -8,7 +8,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -20,6 +19,7 @@ use super::voters::nodes::Nodes;
 use super::voters::voter::Voter;
 use crate::node::Fault;
 use crate::sys::mutex::lock;
+use crate::sys::runtime::Runtime;
 
 /// The nodes that owe an answer to one request. Dropping this cancels the request where it is not sent yet (T3).
 ///
@@ -154,7 +154,7 @@ impl Outstanding {
     }
 
     /// Lets the request continue. Only the tracked key learns the answers. Returns the task that polls custom nodes, if any.
-    pub(crate) fn detach(mut self, runtime: &Handle) -> Option<DetachedCalls> {
+    pub(crate) fn detach(mut self, runtime: &Runtime) -> Option<DetachedCalls> {
         if !std::mem::take(&mut self.numbers).is_empty() {
             self.broadcast.forget_wakers();
         }

@@ -5,6 +5,7 @@
 //! * `clock.rs`: the clock for lease deadlines, which keeps running while the machine is suspended.
 //! * `deferred.rs`: starts tasks later, because most are cancelled before they have work.
 //! * `host.rs`: random IDs, the wall clock and the process ID, which a simulation can replace.
+//! * `join.rs`: awaits a list of futures.
 //! * `metrics.rs`, `spans.rs`: the library's metrics and tracing spans.
 //! * `mutex.rs`: locking that ignores poisoning.
 //! * `reports.rs`: logging from destructors, also while a thread exits.
@@ -20,6 +21,7 @@ pub(crate) mod changes;
 pub(crate) mod clock;
 pub(crate) mod deferred;
 pub(crate) mod host;
+pub(crate) mod join;
 pub(crate) mod metrics;
 pub(crate) mod mutex;
 pub(crate) mod reports;

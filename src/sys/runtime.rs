@@ -10,9 +10,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use futures_util::future::FutureExt;
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::net::UdpSocket;
 use tokio::runtime::{Builder, Handle, RuntimeFlavor};
+use tokio::task;
 use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -142,11 +143,20 @@ impl Runtime {
         }
     }
 
+    /// Spawns `work`, and discards its output. Boxed, because tokio compiles a whole task for each type of future.
+    pub(crate) fn spawn(&self, work: impl Future + Send + 'static) -> task::JoinHandle<()> {
+        self.spawn_boxed(work.map(drop).boxed())
+    }
+
+    pub(crate) fn spawn_boxed<T: Send + 'static>(&self, work: BoxFuture<'static, T>) -> task::JoinHandle<T> {
+        self.0.handle.spawn(work)
+    }
+
     /// Spawns one of the few tasks on which all leases depend.
     pub(crate) fn spawn_supervised(&self, work: impl Future + Send + 'static) {
         match &self.0.supervisor {
             Some(supervisor) => supervisor.spawn(work.map(drop).boxed()),
-            None => drop(self.spawn(work.map(drop))),
+            None => drop(self.spawn(work)),
         }
     }
 
@@ -154,7 +164,7 @@ impl Runtime {
     pub(crate) fn spawn_pooled(&self, work: impl Future<Output = ()> + Send + 'static) {
         match &self.0.supervisor {
             Some(supervisor) => supervisor.add_to_pool(work.boxed()),
-            None => drop(self.spawn(work)),
+            None => drop(self.spawn_boxed(work.boxed())),
         }
     }
 
@@ -169,6 +179,11 @@ impl Runtime {
         Handle::try_current().is_ok_and(|current| current.id() == self.0.handle.id())
             && !self.0.has_ended.load(SeqCst)
     }
+}
+
+/// As [`Runtime::spawn`], on the caller's runtime.
+pub(crate) fn spawn(work: impl Future + Send + 'static) -> task::JoinHandle<()> {
+    tokio::spawn(work.map(drop).boxed())
 }
 
 impl Deref for Runtime {

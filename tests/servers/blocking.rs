@@ -31,6 +31,17 @@ fn until(what: &str, is: impl Fn() -> bool) {
 }
 
 #[test]
+fn async_client_behind_a_blocking_one_needs_no_timers_or_io() {
+    let runtime = runtime();
+    let testbed = runtime.block_on(Testbed::start(1)).unwrap();
+    let redlock = unguarded(testbed.urls()).connect_blocking().unwrap();
+    let _lease = redlock.lock("job").acquire().unwrap();
+    let executor = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let lock = executor.block_on(redlock.as_async().inspect("job")).unwrap();
+    assert!(lock.holder.unwrap().is_this_client);
+}
+
+#[test]
 fn blocking_lease_renews_and_releases() {
     let runtime = runtime();
     let testbed = runtime.block_on(Testbed::start(3)).unwrap();

@@ -1,6 +1,7 @@
 //! A listing reads plain locks in bulk, and must agree with the inspection of each.
 
 use common::{PATIENCE, tell, unguarded};
+use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use quorlock::Inspection;
 use quorlock::testbed::Testbed;
@@ -58,4 +59,19 @@ async fn listing_agrees_with_inspections_whatever_the_rights() {
         }
         assert_eq!((count, locks.faults().count()), (402, 0));
     }
+}
+
+#[tokio::test]
+async fn stream_yields_each_matching_lock_once() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let redlock = unguarded(testbed.urls()).connect().await.unwrap();
+    let _leases = redlock.lock_all(["job:1", "job:2", "other"]).await.unwrap();
+    let names = redlock
+        .locks("job:*")
+        .into_stream()
+        .map(|lock| lock.resource.to_string());
+    let mut names: Vec<_> = names.collect().await;
+    names.sort();
+    assert_eq!(names, ["job:1", "job:2"]);
+    assert_eq!(redlock.locks("none:*").into_stream().count().await, 0);
 }

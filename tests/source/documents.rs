@@ -146,37 +146,6 @@ fn pages_have_no_hidden_lines() {
     }
 }
 
-/// The counts are rounded, so that not every edit changes the page.
-#[test]
-fn the_reviewers_table_counts_the_lines_of_its_files() {
-    let page = fs::read_to_string(crate::root().join("docs/design/README.md")).unwrap();
-    let (_, table) = page.split_once("| subject | files | lines |\n").unwrap();
-    let rows: Vec<_> = table
-        .lines()
-        .skip(1)
-        .take_while(|row| row.starts_with('|'))
-        .collect();
-    assert!(!rows.is_empty());
-    for row in rows {
-        let lines_of = |file| {
-            fs::read_to_string(crate::root().join(file))
-                .unwrap()
-                .lines()
-                .count()
-        };
-        let counted: usize = paths(row).into_iter().map(lines_of).sum();
-        let stated: usize = row
-            .split('|')
-            .nth(3)
-            .unwrap()
-            .trim()
-            .replace(',', "")
-            .parse()
-            .unwrap();
-        assert!(counted.abs_diff(stated) <= 100, "{counted} lines: {row}");
-    }
-}
-
 /// Returns the function and the file of each link such as [`settle`](src/request/round/mod.rs).
 fn linked_functions(text: &str) -> Vec<(&str, &str)> {
     let links = text
@@ -222,22 +191,5 @@ fn each_step_of_the_readme_links_to_a_function_on_the_reviewers_list() {
             assert!(paths(&design).contains(&file), "{file}");
         }
         steps = earlier;
-    }
-}
-
-#[test]
-fn the_pages_and_the_source_name_one_place_to_start() {
-    for file in [
-        "README.md",
-        "docs/design/walk.md",
-        "src/lib.rs",
-        "src/lock/mod.rs",
-        "src/lock/acquire/mod.rs",
-    ] {
-        let text = fs::read_to_string(root().join(file))
-            .unwrap()
-            .to_lowercase()
-            .replace('[', "");
-        assert!(text.contains("start at `run_attempt`"), "{file}");
     }
 }

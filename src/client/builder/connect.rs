@@ -8,7 +8,7 @@ use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +33,7 @@ use crate::redis::{
 use crate::request::context::{Connecting, Context, Limits};
 use crate::request::{self, NodeSet, Nodes};
 use crate::sys::clock::Clock;
+use crate::sys::join::join_all;
 use crate::sys::metrics;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::{Runtime, RuntimeError};
@@ -292,32 +293,25 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn registrations(self) -> Result<Registrations, ConfigError> {
-        self.registrations_boxed().await
-    }
-
-    #[inline(never)]
-    fn registrations_boxed(self) -> BoxFuture<'static, Result<Registrations, ConfigError>> {
-        Box::pin(async move {
-            options::check_prefix(&self.prefix)?;
-            let book = AddressBook {
-                own: check_nodes(self.nodes)?,
-                spare: Vec::new(),
-                follows: false,
-            };
-            let books = book.partitions(&self.prefix)?;
-            if let Err(unfit) = Runtime::current_with_io() {
-                let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
-                let mut unreachable = Registrations::default();
-                for config in books.iter().flat_map(|book| &book.own) {
-                    let reason = reason.clone();
-                    unreachable
-                        .faults
-                        .push((config.name().clone(), Fault::Disconnected { reason }));
-                }
-                return Ok(unreachable);
+        options::check_prefix(&self.prefix)?;
+        let book = AddressBook {
+            own: check_nodes(self.nodes)?,
+            spare: Vec::new(),
+            follows: false,
+        };
+        let books = book.partitions(&self.prefix)?;
+        if let Err(unfit) = Runtime::current_with_io() {
+            let reason: Arc<str> = ConnectError::from(unfit).to_string().into();
+            let mut unreachable = Registrations::default();
+            for config in books.iter().flat_map(|book| &book.own) {
+                let reason = reason.clone();
+                unreachable
+                    .faults
+                    .push((config.name().clone(), Fault::Disconnected { reason }));
             }
-            Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
-        })
+            return Ok(unreachable);
+        }
+        Ok(registrations(&books, &self.prefix, self.connect_timeout).await)
     }
 
     /// Returns a proposer, which [changes](crate::change) the set of these nodes. It connects in the background.

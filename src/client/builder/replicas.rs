@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use futures_util::future::{FutureExt, join_all};
+use futures_util::future::FutureExt;
 use tokio::time::Instant;
 
 use crate::node::votes::Votes;
 use crate::node::{Fault, Unfit};
 use crate::protocol::timeouts::MAX_WAIT_FOR_ONE_SERVER;
 use crate::request::Nodes;
+use crate::sys::join::join_all;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::panic::Location;
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::inner::Inner;
@@ -25,6 +25,7 @@ use crate::lock::deadline::Deadline;
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{QueueId, Retry, outage_limit};
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
+use crate::sys::join::join_all;
 use crate::sys::spans::Span;
 
 /// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the client's.

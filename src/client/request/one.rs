@@ -42,22 +42,26 @@ impl LockRequest<One> {
     /// attempt that it has already sent may still be granted. That grant blocks the lock until the future is polled or dropped, for a
     /// TTL at most.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
-        let started = Instant::now();
-        match self.scope() {
-            Some(scope) => self.acquire_in(scope, started).await,
-            None => self.acquire_unscoped(started).await,
-        }
+        self.acquire_boxed().await
     }
 
     #[inline(never)]
-    fn acquire_in(&self, scope: ScopeLeases, started: Instant) -> BoxFuture<'_, Result<Lease, AcquireError>> {
+    fn acquire_boxed(self) -> BoxFuture<'static, Result<Lease, AcquireError>> {
         Box::pin(async move {
-            let partition = self.redlock.partitions.connected(&self.resources.0).await;
-            let acquiring = Box::pin(scope.acquire(vec![self.prepared(partition, started)?]));
-            let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
-            self.store_note(&leases).await;
-            Ok(leases.remove(0))
+            let started = Instant::now();
+            match self.scope() {
+                Some(scope) => self.acquire_in(scope, started).await,
+                None => self.acquire_new_lease(started).await,
+            }
         })
+    }
+
+    async fn acquire_in(&self, scope: ScopeLeases, started: Instant) -> Result<Lease, AcquireError> {
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+        let acquiring = Box::pin(scope.acquire(vec![self.prepared(partition, started)?]));
+        let mut leases = self.redlock.acquires.of_several.run(acquiring).await??;
+        self.store_note(&leases).await;
+        Ok(leases.remove(0))
     }
 
     fn prepared(&self, partition: &Partition, started: Instant) -> Result<AcquireCall, ConfigError> {
@@ -67,13 +71,15 @@ impl LockRequest<One> {
     /// Acquires the lock, ignoring any re-entrant scope: a lease that the caller already holds is never reused.
     #[inline(never)]
     pub(crate) fn acquire_unscoped(&self, started: Instant) -> BoxFuture<'_, Result<Lease, AcquireError>> {
-        Box::pin(async move {
-            let partition = self.redlock.partitions.connected(&self.resources.0).await;
-            let call = AcquireCall::start(|| self.prepared(partition, started)).await?;
-            let lease = self.redlock.acquires.of_one.run(call).await??;
-            self.store_note(std::slice::from_ref(&lease)).await;
-            Ok(lease)
-        })
+        Box::pin(self.acquire_new_lease(started))
+    }
+
+    async fn acquire_new_lease(&self, started: Instant) -> Result<Lease, AcquireError> {
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+        let call = AcquireCall::start(|| self.prepared(partition, started)).await?;
+        let lease = self.redlock.acquires.of_one.run(call).await??;
+        self.store_note(std::slice::from_ref(&lease)).await;
+        Ok(lease)
     }
 
     /// Acquires the lock in a single attempt. The result normally arrives after one round trip. Split votes and slow nodes delay it as
@@ -510,6 +516,6 @@ impl IntoFuture for LockRequest<One> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.acquire())
+        self.acquire_boxed()
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::join3;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
@@ -29,6 +29,7 @@ use crate::request::key::Dependent;
 use crate::request::round::{Round, may_retry};
 use crate::request::{Nodes, Voter};
 use crate::sys::clock::Moment;
+use crate::sys::join::join_all;
 use crate::sys::mutex::lock;
 use crate::sys::spans;
 use crate::sys::spans::Span;

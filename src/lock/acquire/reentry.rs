@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -21,6 +20,7 @@ use crate::lock::lease::shared::SharedLease;
 use crate::options::ConfigError;
 use crate::protocol::group::Kind;
 use crate::sys::changes::ChangeCount;
+use crate::sys::join::join_all;
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
 
@@ -33,13 +33,13 @@ struct Registry {
     leases: Mutex<HashMap<Arc<str>, Weak<SharedLease>>>,
     /// Increases when leases are added.
     changes: ChangeCount,
-    ordered_attempts: Mutex<Vec<OrderedAttempt>>,
+    cross_partition_attempts: Mutex<Vec<CrossPartitionAttempt>>,
 }
 
 /// An attempt of the scope that takes several partitions one after another (C7). Until it ends, its resources look held to the scope's
 /// other tasks.
 #[derive(Clone, Debug)]
-struct OrderedAttempt {
+struct CrossPartitionAttempt {
     resources: Arc<[Arc<str>]>,
     /// Cancelled when the attempt is refused, or its call has ended.
     ended: CancellationToken,
@@ -47,8 +47,8 @@ struct OrderedAttempt {
     due: Instant,
 }
 
-/// What the call that makes an [`OrderedAttempt`] keeps from one pass to the next.
-struct OrderedCall {
+/// What the call that makes a [`CrossPartitionAttempt`] keeps from one pass to the next.
+struct AttemptGuard {
     /// Cancels the attempt's `ended`.
     _listed: DropGuard,
     /// The requested leases that the scope holds. Other tasks could otherwise release them during each pass, for ever.
@@ -67,9 +67,9 @@ enum Pass {
 impl ScopeLeases {
     /// Returns a lease for each resource, sorted by name. `parts` has one acquire for each resource, as for [`AcquireAll::new`].
     pub(crate) async fn acquire(self, mut parts: Vec<AcquireCall>) -> Result<Vec<Lease>, AcquireError> {
-        let mut ordered = None;
+        let mut attempt_guard = None;
         loop {
-            match self.pass(&parts, &mut ordered).await? {
+            match self.pass(&parts, &mut attempt_guard).await? {
                 Pass::Done(leases) => return Ok(leases),
                 Pass::ScopeChanged => {}
                 Pass::Failed(number, failure) => {
@@ -83,7 +83,7 @@ impl ScopeLeases {
     async fn pass(
         &self,
         parts: &[AcquireCall],
-        ordered: &mut Option<OrderedCall>,
+        attempt_guard: &mut Option<AttemptGuard>,
     ) -> Result<Pass, AcquireError> {
         let settings = &parts[0].settings;
         let mut held = Vec::new();
@@ -95,7 +95,7 @@ impl ScopeLeases {
             }
         }
         let wanted: Vec<_> = missing.iter().map(|number| parts[*number].clone()).collect();
-        let Some(mut leases) = self.gather(parts, &wanted, ordered).await? else {
+        let Some(mut leases) = self.gather(parts, &wanted, attempt_guard).await? else {
             return Ok(Pass::ScopeChanged);
         };
         let t0 = parts[0].context.clock.now();
@@ -136,7 +136,7 @@ impl ScopeLeases {
         &self,
         parts: &[AcquireCall],
         missing: &[AcquireCall],
-        ordered: &mut Option<OrderedCall>,
+        attempt_guard: &mut Option<AttemptGuard>,
     ) -> Result<Option<Vec<Lease>>, AcquireError> {
         if missing.is_empty() {
             return Ok(Some(Vec::new()));
@@ -144,17 +144,18 @@ impl ScopeLeases {
         let acquiring = async {
             let acquire = AcquireAll::new(missing.to_vec());
             if let Some(round_trips) = acquire.round_trips_in_order() {
-                let call = ordered.get_or_insert_with(|| self.list_ordered_attempt(parts, round_trips));
-                call.nested = self.nest_in_held(parts);
+                let guard = attempt_guard
+                    .get_or_insert_with(|| self.list_cross_partition_attempt(parts, round_trips));
+                guard.nested = self.nest_in_held(parts);
             }
             let error = match acquire.gather().await {
                 Ok(leases) => return Ok(Some(leases)),
                 Err(error) => error,
             };
             // A refused call is not listed, so no two calls wait for each other.
-            *ordered = None;
+            *attempt_guard = None;
             if error.is_held() {
-                self.await_ordered_attempts(missing).await;
+                self.await_cross_partition_attempts(missing).await;
                 if self.holds_any(missing) {
                     return Ok(None);
                 }
@@ -169,16 +170,16 @@ impl ScopeLeases {
     }
 
     /// Lets the scope's other tasks wait for this call, until the returned value is dropped.
-    fn list_ordered_attempt(&self, parts: &[AcquireCall], round_trips: Duration) -> OrderedCall {
+    fn list_cross_partition_attempt(&self, parts: &[AcquireCall], round_trips: Duration) -> AttemptGuard {
         let ended = CancellationToken::new();
-        let mut attempts = lock(&self.0.ordered_attempts);
+        let mut attempts = lock(&self.0.cross_partition_attempts);
         attempts.retain(|attempt| !attempt.ended.is_cancelled());
-        attempts.push(OrderedAttempt {
+        attempts.push(CrossPartitionAttempt {
             resources: parts.iter().map(|part| part.resource.clone()).collect(),
             ended: ended.clone(),
             due: Instant::now() + overtime(round_trips),
         });
-        OrderedCall {
+        AttemptGuard {
             _listed: ended.drop_guard(),
             nested: Vec::new(),
         }
@@ -190,8 +191,8 @@ impl ScopeLeases {
     }
 
     /// Waits for the scope's attempts that are taking one of these resources. Such an attempt may have been the holder.
-    async fn await_ordered_attempts(&self, parts: &[AcquireCall]) {
-        let mut attempts = lock(&self.0.ordered_attempts).clone();
+    async fn await_cross_partition_attempts(&self, parts: &[AcquireCall]) {
+        let mut attempts = lock(&self.0.cross_partition_attempts).clone();
         attempts.retain(|attempt| {
             parts
                 .iter()

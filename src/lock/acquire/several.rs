@@ -9,6 +9,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::mem;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -193,17 +194,16 @@ impl AcquireAll {
         let mut admission = self.admit().await?;
         while !self.takes_partitions_in_order() {
             let missing: Vec<usize> = self.missing().collect();
-            let Err(failure) = self.retry_if_transient(&missing, admission).await else {
-                return Ok(());
-            };
-            admission = match self.resolve_last_split(failure).await {
+            admission = match self.ask_for(&missing, admission).await {
+                Ok(Break(())) => return Ok(()),
+                Ok(Continue(admission)) => admission,
                 // The time has run out during this attempt, whose rival may have been refused on another partition.
                 Err((_, failure))
                     if failure.kind == FailureKind::Held && self.takes_partitions_in_order() =>
                 {
                     Admission::for_further_step()
                 }
-                outcome => outcome?,
+                Err(failure) => return Err(failure),
             };
         }
         // Boxed, so that this rare case does not make every multi-lock's future larger.
@@ -234,20 +234,27 @@ impl AcquireAll {
     async fn take_partition(&mut self, parts: &[usize]) -> Result<(), PartFailure> {
         self.share_retry();
         let mut admission = Admission::for_further_step();
-        while let Err(failure) = self.retry_if_transient(parts, admission).await {
-            admission = self.resolve_last_split(failure).await?;
+        while let Continue(next) = self.ask_for(parts, admission).await? {
+            admission = next;
         }
         Ok(())
     }
 
-    /// After a split vote, waits until another attempt is worthwhile. Otherwise returns the failure.
-    async fn resolve_last_split(&mut self, (number, failure): PartFailure) -> Result<Admission, PartFailure> {
+    /// Asks for these parts, and breaks if they are granted. After a split vote, continues once another attempt is worthwhile.
+    async fn ask_for(
+        &mut self,
+        parts: &[usize],
+        admission: Admission,
+    ) -> Result<ControlFlow<(), Admission>, PartFailure> {
+        let Err((number, failure)) = self.retry_if_transient(parts, admission).await else {
+            return Ok(Break(()));
+        };
         let part = &mut self.parts[number];
         let outcome = part.resolve_last_split(failure).await;
         self.retry = part.retry.clone();
         let admission = outcome.map_err(|failure| (number, failure))?;
         self.share_retry();
-        Ok(admission)
+        Ok(Continue(admission))
     }
 
     /// Gives all parts the call's deadline and retry state, before an attempt.

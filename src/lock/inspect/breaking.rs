@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -86,75 +85,72 @@ pub(crate) fn listen(
 impl Inspector {
     /// Asks the holder to stop, and waits for its release if the holder acknowledges within `ack_timeout`. Returns
     /// whether the lock has ended.
-    #[inline(never)]
-    pub(crate) fn ask_to_stop(
+    pub(crate) async fn ask_to_stop(
         &self,
         resource: Arc<str>,
         key: Arc<str>,
         owner: OwnerToken,
         ack_timeout: Duration,
-    ) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let mut lock = self.inspect(resource.clone(), key.clone()).await;
-            if lock.owner() != Some(owner) && !lock.may_be_held_by(owner) {
-                return false;
+    ) -> bool {
+        let mut lock = self.inspect(resource.clone(), key.clone()).await;
+        if lock.owner() != Some(owner) && !lock.may_be_held_by(owner) {
+            return false;
+        }
+        let runtime = &self.context.runtime;
+        let ack_timeout = ack_timeout.min(MAX_TTL);
+        let needed = quorum(self.nodes.members().len());
+        let (mut events, _listening) = listen(&self.nodes, &key, owner);
+        // Subscribe first, because the holder acknowledges only once. If subscribing times out (the Redis user may lack
+        // the permission), send the stop request anyway.
+        let subscribed = async {
+            events
+                .wait_for(|events| events.subscriptions >= needed)
+                .await
+                .is_ok()
+        };
+        timeout(runtime, ack_timeout, subscribed).await;
+        let started = Instant::now();
+        let mut was_held = false;
+        loop {
+            let message = ControlMessage::Stop;
+            let request = Request::new(key.clone(), Operation::SendControlMessage { owner, message });
+            let mut round = Round::start(&self.nodes, &request, self.context.read_timeout, &self.context);
+            round.settle(|_| false).await;
+            // The holder may get the message from the fastest node, and release the lock before the request reaches the
+            // other nodes. So one node that had the key proves that the lock was held.
+            was_held |= round.votes().yes() > 0;
+            let members = self.nodes.lists().members();
+            let without_key = members
+                .filter(|node| matches!(round.outcome(*node), Some(Outcome::Missing | Outcome::Foreign)))
+                .count();
+            if without_key >= needed {
+                return was_held;
             }
-            let runtime = &self.context.runtime;
-            let ack_timeout = ack_timeout.min(MAX_TTL);
-            let needed = quorum(self.nodes.members().len());
-            let (mut events, _listening) = listen(&self.nodes, &key, owner);
-            // Subscribe first, because the holder acknowledges only once. If subscribing times out (the Redis user may lack
-            // the permission), send the stop request anyway.
-            let subscribed = async {
+            // A lock that must stay held for a minimum time keeps its keys after the release, so also watch for the release
+            // message.
+            let released = async {
                 events
-                    .wait_for(|events| events.subscriptions >= needed)
+                    .wait_for(|events| events.is_stopping && events.is_released)
                     .await
                     .is_ok()
             };
-            timeout(runtime, ack_timeout, subscribed).await;
-            let started = Instant::now();
-            let mut was_held = false;
-            loop {
-                let message = ControlMessage::Stop;
-                let request = Request::new(key.clone(), Operation::SendControlMessage { owner, message });
-                let mut round = Round::start(&self.nodes, &request, self.context.read_timeout, &self.context);
-                round.settle(|_| false).await;
-                // The holder may get the message from the fastest node, and release the lock before the request reaches the
-                // other nodes. So one node that had the key proves that the lock was held.
-                was_held |= round.votes().yes() > 0;
-                let members = self.nodes.lists().members();
-                let without_key = members
-                    .filter(|node| matches!(round.outcome(*node), Some(Outcome::Missing | Outcome::Foreign)))
-                    .count();
-                if without_key >= needed {
-                    return was_held;
-                }
-                // A lock that must stay held for a minimum time keeps its keys after the release, so also watch for the release
-                // message.
-                let released = async {
-                    events
-                        .wait_for(|events| events.is_stopping && events.is_released)
-                        .await
-                        .is_ok()
-                };
-                if timeout(runtime, RESEND_INTERVAL, released).await == Some(true) {
-                    return true;
-                }
-                // A holder that has acknowledged also gets the lock's remaining TTL to stop. That is the time it would
-                // have if the nodes became unreachable.
-                let is_stopping = events.borrow().is_stopping;
-                if is_stopping && lock.keys() == 0 {
-                    lock = self.inspect(resource.clone(), key.clone()).await;
-                }
-                let stop_timeout = if is_stopping {
-                    lock.remaining().unwrap_or(DEFAULT_STOP_TIMEOUT)
-                } else {
-                    Duration::ZERO
-                };
-                if started.elapsed() >= ack_timeout.saturating_add(stop_timeout) {
-                    return false;
-                }
+            if timeout(runtime, RESEND_INTERVAL, released).await == Some(true) {
+                return true;
             }
-        })
+            // A holder that has acknowledged also gets the lock's remaining TTL to stop. That is the time it would
+            // have if the nodes became unreachable.
+            let is_stopping = events.borrow().is_stopping;
+            if is_stopping && lock.keys() == 0 {
+                lock = self.inspect(resource.clone(), key.clone()).await;
+            }
+            let stop_timeout = if is_stopping {
+                lock.remaining().unwrap_or(DEFAULT_STOP_TIMEOUT)
+            } else {
+                Duration::ZERO
+            };
+            if started.elapsed() >= ack_timeout.saturating_add(stop_timeout) {
+                return false;
+            }
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt, join_all};
+use futures_util::future::{BoxFuture, FutureExt};
 
 use super::inspection::{Inspection, NodeInspection};
 use crate::lock::holders::Clients;
@@ -21,6 +21,7 @@ use crate::protocol::quorum::quorum;
 use crate::request::context::Context;
 use crate::request::round::{Round, ask};
 use crate::request::{Deletion, Nodes, Operation, Request, Voter};
+use crate::sys::join::join_all;
 use crate::sys::timer::timeout;
 
 /// How many of a lock's waiters an inspection looks up. Each lookup is a request to every node.
@@ -42,36 +43,33 @@ impl Inspector {
             let answers = vec![Err(fault); self.nodes.members().len()];
             return Inspection::new(resource, self.on_each_node(&answers, 0));
         }
-        // The box is made only now, so that a waiting call is small.
-        self.inspect(resource, key).await
+        // Boxed, so that the future of a waiting call is small.
+        Box::pin(self.inspect(resource, key)).await
     }
 
-    #[inline(never)]
-    pub(super) fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> BoxFuture<'_, Inspection> {
-        Box::pin(async move {
-            let keys: Arc<[Arc<str>]> = Arc::from([key]);
-            let members = 0..self.nodes.members().len();
-            let read = |node| self.read_once(node, keys.clone()).boxed();
-            let source = Source {
-                if_overloaded: IfOverloaded::Fail,
-                ..self.source()
-            };
-            let mut reads = Reads::new(
-                source,
-                members.clone(),
-                |states: &Vec<_>| shortest_ttl(states),
-                read,
-            );
-            let read_queues = |node: usize| self.nodes[node].admin().queues(&keys);
-            let mut queues = Reads::new(source, members, |_| None, read_queues);
-            tokio::join!(reads.settle(), queues.settle());
-            // The read that has ended first may have been outdated by a freeze since.
-            let (answers, queues) = tokio::join!(reads.all(), queues.all());
-            let answers = answers.into_iter().zip(queues);
-            let answers = Vec::from_iter(answers.map(|(states, queues)| Ok(with_queues(states?, queues))));
-            self.with_clients(Inspection::new(resource, self.on_each_node(&answers, 0)))
-                .await
-        })
+    pub(super) async fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
+        let keys: Arc<[Arc<str>]> = Arc::from([key]);
+        let members = 0..self.nodes.members().len();
+        let read = |node| self.read_once(node, keys.clone()).boxed();
+        let source = Source {
+            if_overloaded: IfOverloaded::Fail,
+            ..self.source()
+        };
+        let mut reads = Reads::new(
+            source,
+            members.clone(),
+            |states: &Vec<_>| shortest_ttl(states),
+            read,
+        );
+        let read_queues = |node: usize| self.nodes[node].admin().queues(&keys);
+        let mut queues = Reads::new(source, members, |_| None, read_queues);
+        tokio::join!(reads.settle(), queues.settle());
+        // The read that has ended first may have been outdated by a freeze since.
+        let (answers, queues) = tokio::join!(reads.all(), queues.all());
+        let answers = answers.into_iter().zip(queues);
+        let answers = Vec::from_iter(answers.map(|(states, queues)| Ok(with_queues(states?, queues))));
+        self.with_clients(Inspection::new(resource, self.on_each_node(&answers, 0)))
+            .await
     }
 
     /// Deletes the key on each node where it holds this owner's token, and publishes a release to wake the waiters.
@@ -109,13 +107,10 @@ impl Inspector {
 
     /// Deletes the lock's counter key, and clears its cell, on each node where that value is ten years or more ahead of the nodes' clocks.
     /// Counters follow those clocks, so such a value is corrupt (F5).
-    #[inline(never)]
-    pub(crate) fn break_counter(&self, key: Arc<str>) -> BoxFuture<'_, Votes> {
-        Box::pin(async move {
-            let threshold = self.nodes.time().get().saturating_add(TEN_YEARS);
-            self.delete_on_all(|node| node.admin().delete_counter(key.clone(), threshold))
-                .await
-        })
+    pub(crate) async fn break_counter(&self, key: Arc<str>) -> Votes {
+        let threshold = self.nodes.time().get().saturating_add(TEN_YEARS);
+        self.delete_on_all(|node| node.admin().delete_counter(key.clone(), threshold))
+            .await
     }
 
     /// Runs a deletion on all nodes. A node votes `Released` if it deleted something, and `Missing` otherwise.
@@ -137,12 +132,9 @@ impl Inspector {
     }
 
     /// Sends a test write to each node. Returns the latency or the fault of each write, in the order of the nodes.
-    #[inline(never)]
-    pub(crate) fn check_writes(&self) -> BoxFuture<'_, Vec<Result<Duration, Fault>>> {
-        Box::pin(async move {
-            let members = self.nodes.members().iter();
-            join_all(members.map(|node| self.with_timeout(node.admin().check_write()))).await
-        })
+    pub(crate) async fn check_writes(&self) -> Vec<Result<Duration, Fault>> {
+        let members = self.nodes.members().iter();
+        join_all(members.map(|node| self.with_timeout(node.admin().check_write()))).await
     }
 
     /// Picks the state of one key out of each node's answer. `key` is an index into the keys that were requested.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, ready};
+use futures_util::future::ready;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::inspection::Waiter;
@@ -34,24 +34,21 @@ impl Inspector {
     }
 
     /// Counts the waiters that are older than this client's entry, or all waiters if it has none yet.
-    #[inline(never)]
-    pub(crate) fn waiters_ahead(&self, key: Arc<str>) -> BoxFuture<'_, Option<usize>> {
-        Box::pin(async move {
-            let (members, keys) = (self.nodes.members(), [key]);
-            let reads: FuturesUnordered<_> = (0..members.len())
-                .map(|node| self.read_queues(node, &keys))
-                .collect();
-            let mut answers = reads.filter_map(|answer| ready(answer.unwrap_or_default().pop()));
-            let mut entries = Vec::new();
-            for _ in 0..quorum(members.len()) {
-                entries.extend(answers.next().await?);
-            }
-            while let Some(Some(queue)) = timeout(&self.context.runtime, GRACE, answers.next()).await {
-                entries.extend(queue);
-            }
-            let waiters = self.waiters(entries).into_iter();
-            Some(waiters.take_while(|waiter| !waiter.client.is_this_client).count())
-        })
+    pub(crate) async fn waiters_ahead(&self, key: Arc<str>) -> Option<usize> {
+        let (members, keys) = (self.nodes.members(), [key]);
+        let reads: FuturesUnordered<_> = (0..members.len())
+            .map(|node| self.read_queues(node, &keys))
+            .collect();
+        let mut answers = reads.filter_map(|answer| ready(answer.unwrap_or_default().pop()));
+        let mut entries = Vec::new();
+        for _ in 0..quorum(members.len()) {
+            entries.extend(answers.next().await?);
+        }
+        while let Some(Some(queue)) = timeout(&self.context.runtime, GRACE, answers.next()).await {
+            entries.extend(queue);
+        }
+        let waiters = self.waiters(entries).into_iter();
+        Some(waiters.take_while(|waiter| !waiter.client.is_this_client).count())
     }
 
     /// Merges the entries of all nodes, oldest first. An entry needs a quorum, because a holder's entry may stay on a minority.

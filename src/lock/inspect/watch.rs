@@ -136,7 +136,7 @@ impl Watches {
 pub(crate) struct Watch {
     pub(super) readings: watch::Receiver<Arc<Reading>>,
     signals: Arc<Signals>,
-    _task: AbortOnDropHandle<Option<()>>,
+    _task: AbortOnDropHandle<()>,
 }
 
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{BoxFuture, join_all, select_all};
+use futures_util::future::{BoxFuture, select_all};
 use tokio_util::sync::CancellationToken;
 
 use super::{Lease, LeaseHandle};
@@ -12,6 +12,7 @@ use crate::error::{ExtendError, Lost, ReleaseOutcome};
 use crate::protocol::token::FencingToken;
 use crate::request::Nodes;
 use crate::request::context::Context;
+use crate::sys::join::join_all;
 
 /// The locks of several resources, from [`lock_all`](crate::Redlock::lock_all).
 ///
@@ -50,7 +51,7 @@ impl MultiLease {
     #[inline(never)]
     fn release_boxed(mut self) -> BoxFuture<'static, ReleaseOutcome> {
         Box::pin(async move {
-            let releases = join_all(self.leases.drain(..).map(Lease::release));
+            let releases = join_all(std::mem::take(&mut self.leases).into_iter().map(Lease::release));
             let outcomes = self
                 .context()
                 .batch_mutex

@@ -113,7 +113,7 @@ impl Watchdog {
                 ends_lease = deletion_announced(self.deletions.as_ref()) => self.plan_check(ends_lease),
                 () = sleep_until(self.lease.instant(due)) => match step {
                     Step::Subscribe if self.lease.is_held() => self.deletions = Some(DeletionWatch::subscribe(&self.lease)),
-                    Step::Renew if self.lease.is_held() => Box::pin(self.renew()).await,
+                    Step::Renew if self.lease.is_held() => self.renew().await,
                     // Any timer may fire after the deadline, if the process was frozen.
                     _ => self.lease.expire_if_due(),
                 },

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt, join_all};
+use futures_util::future::FutureExt;
 use tokio::time::timeout;
 
 use super::inspection::parse_page;
@@ -29,6 +29,7 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::Progress;
+use crate::sys::join::join_all;
 
 /// The name of the connections, as `CLIENT LIST` shows it.
 const CLIENT_NAME: &str = "quorlock/members";
@@ -135,29 +136,26 @@ struct MergedList {
 }
 
 /// Reads the registrations of the running clients. `books` has one entry for each partition, whose replies are merged.
-#[inline(never)]
-pub(crate) fn registrations<'a>(
-    books: &'a [AddressBook],
-    prefix: &'a str,
+pub(crate) async fn registrations(
+    books: &[AddressBook],
+    prefix: &str,
     request_timeout: Duration,
-) -> BoxFuture<'a, Registrations> {
-    Box::pin(async move {
-        let mut nodes = books.iter().flat_map(|book| &book.own);
-        let cluster = nodes
-            .find(|node| node.is_on_cluster())
-            .map(|node| PeerConnections::new(node, CLIENT_NAME, request_timeout));
-        let asked = books.iter().map(|book| {
-            join_all(book.own.iter().map(|config| {
-                query_node(config, cluster.as_ref(), prefix, request_timeout)
-                    .map(|answer| (config.name().clone(), answer))
-            }))
-        });
-        let mut found = Registrations::default();
-        for (partition, answers) in join_all(asked).await.into_iter().enumerate() {
-            add_partition(&mut found, partition, answers);
-        }
-        found
-    })
+) -> Registrations {
+    let mut nodes = books.iter().flat_map(|book| &book.own);
+    let cluster = nodes
+        .find(|node| node.is_on_cluster())
+        .map(|node| PeerConnections::new(node, CLIENT_NAME, request_timeout));
+    let asked = books.iter().map(|book| {
+        join_all(book.own.iter().map(|config| {
+            query_node(config, cluster.as_ref(), prefix, request_timeout)
+                .map(|answer| (config.name().clone(), answer))
+        }))
+    });
+    let mut found = Registrations::default();
+    for (partition, answers) in join_all(asked).await.into_iter().enumerate() {
+        add_partition(&mut found, partition, answers);
+    }
+    found
 }
 
 /// Merges the registrations of `partition` into `found`.

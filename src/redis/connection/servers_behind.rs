@@ -7,13 +7,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use fred::types::config::Config;
-use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::probe::info::Info;
 use crate::node::Unfit;
 use crate::redis::wire::resp;
 use crate::redis::wire::socket::Connection;
+use crate::sys::join::join_all;
 
 /// If a balancer chooses one of two servers at random, one comparison in 30,000 sees only one of them.
 const CONNECTIONS: usize = 16;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::runtime::Handle;
 
 use super::partition_count::PartitionCount;
@@ -124,6 +125,6 @@ async fn run_on(
     runtime: &Handle,
     work: impl Future<Output = Result<(), Fault>> + Send + 'static,
 ) -> Result<(), Fault> {
-    let joined = runtime.spawn(work).await;
+    let joined = runtime.spawn(work.boxed()).await;
     joined.map_err(|_| Fault::disconnected("the runtime that it was connected on has ended"))?
 }

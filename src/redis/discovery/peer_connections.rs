@@ -117,10 +117,7 @@ impl PeerConnections {
             .seeds()
             .map(|seed| self.ask(seed, question.clone(), since))
             .collect();
-        let answers = futures_util::future::join_all(queries)
-            .await
-            .into_iter()
-            .flatten();
+        let answers = crate::sys::join::join_all(queries).await.into_iter().flatten();
         let Some(answer) = answers.max_by_key(|answer| answer.peers.len()) else {
             return Vec::new();
         };

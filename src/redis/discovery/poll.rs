@@ -328,6 +328,7 @@ impl Poll {
     }
 
     /// Describes each address that gave no usable answer.
+    #[cfg(feature = "cli")]
     pub(crate) fn failures(&self) -> Vec<String> {
         reason::list_servers(&self.failed_servers())
     }

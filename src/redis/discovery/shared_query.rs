@@ -74,7 +74,7 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, Fault>> + Send + 'static,
 {
-    let task = tokio::spawn(query);
+    let task = tokio::spawn(query.boxed());
     async { task.await.map_err(|_| Fault::disconnected("no answer"))? }
 }
 

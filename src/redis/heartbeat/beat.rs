@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{join_all, ready};
+use futures_util::future::ready;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -29,6 +29,7 @@ use crate::redis::admin::handle::NodeHandle;
 use crate::redis::config::rules::Participation;
 use crate::redis::connection::link::Link;
 use crate::request::NodeSet;
+use crate::sys::join::join_all;
 use crate::sys::millis;
 use crate::sys::mutex::lock;
 

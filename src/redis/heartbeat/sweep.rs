@@ -10,13 +10,14 @@ use crate::node::Fault;
 use crate::redis::admin::handle::NodeHandle;
 use crate::redis::scripts::SWEEP_BACKUPS;
 use crate::redis::scripts::marks::sweep_call;
+use crate::sys::runtime;
 
 /// Starts a step in the background if the node may have backups, and this client writes to it. A later heartbeat repeats a failed step.
 pub(super) fn continue_after(registered: &Registered, node: &NodeHandle, limit: Duration) {
     // A full server may have backups from an earlier policy.
     let was_full = node.endpoint.was_full.fetch_or(registered.is_full, Relaxed);
     if registered.is_full || registered.added && (registered.node.may_evict || was_full) {
-        tokio::spawn(timeout(limit, step(node.clone(), registered.is_full)));
+        runtime::spawn(timeout(limit, step(node.clone(), registered.is_full)));
     }
 }
 

@@ -276,7 +276,9 @@ impl Admin for RedisNode {
     fn check_address(&self) -> BoxFuture<'static, Result<(), Fault>> {
         let endpoint = self.handle.endpoint.clone();
         // Spawned, because the caller's runtime may be unable to open connections (T6).
-        let check = self.runtime.spawn(async move { endpoint.check_address().await });
+        let check = self
+            .runtime
+            .spawn_boxed(async move { endpoint.check_address().await }.boxed());
         async { check.await.unwrap_or_else(|_| Err(Fault::connection_ended())) }.boxed()
     }
 

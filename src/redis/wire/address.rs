@@ -26,6 +26,7 @@ use super::stage::Stage;
 use crate::node::Fault;
 use crate::protocol::timeouts::{CONNECTION_ATTEMPT_DELAY, LOOK_UP_RETRY_DELAY};
 use crate::sys::mutex::lock;
+use crate::sys::runtime;
 
 const LOG_TARGET: &str = "quorlock::redis::wire::address";
 
@@ -142,7 +143,7 @@ impl Addresses {
         };
         let look_up = look_up.boxed().shared();
         // The look-up must end even if its callers give up. A much later caller would otherwise take its result for new.
-        tokio::spawn(look_up.clone());
+        runtime::spawn(look_up.clone());
         look_up
     }
 

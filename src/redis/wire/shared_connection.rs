@@ -18,6 +18,7 @@ use super::socket::{Channel, Connection, Reader, Writer};
 use crate::node::Fault;
 use crate::protocol::timeouts::MIN_SILENCE;
 use crate::sys::mutex::lock;
+use crate::sys::runtime;
 
 /// A socket over which several logical connections (channels) are multiplexed, one for each hash slot. It closes when its
 /// last channel is dropped.
@@ -54,7 +55,7 @@ impl SharedConnection {
             replies_received: 0,
             reader_task: Waker::noop().clone(),
         })));
-        tokio::spawn(stop.run_until_cancelled_owned(forward_replies(Arc::downgrade(&shared), reader)));
+        runtime::spawn(stop.run_until_cancelled_owned(forward_replies(Arc::downgrade(&shared), reader)));
         shared
     }
 

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 
 use super::requester::Requester;
 use crate::error::ReleaseOutcome;
-use crate::node::Fault;
 use crate::node::votes::Votes;
 use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::quorum::{HoldVerdict, Tallies, quorum};

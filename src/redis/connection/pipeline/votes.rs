@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::request::{Answer, Operation, Outcome, Responder};
+use crate::sys::runtime;
 
 pub(crate) struct VoteGate {
     pub(crate) endpoint: Arc<Endpoint>,
@@ -53,7 +54,7 @@ pub(crate) fn answer_when_due(endpoint: &Endpoint, responder: Responder, outcome
         && responder.is_acquire()
         && let Some(delay) = endpoint.grant_delay(responder.made)
     {
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             sleep(delay).await;
             responder.answer(Ok(outcome));
         });

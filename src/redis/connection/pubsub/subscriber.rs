@@ -17,6 +17,7 @@ use crate::redis::discovery::route::Route;
 use crate::redis::wire::handshake::{self, Handshakes};
 use crate::redis::wire::pool::Pool;
 use crate::redis::wire::stage::Stage;
+use crate::sys::runtime;
 
 /// A client's pub/sub connections on a cluster, one for each server.
 pub(crate) type Subscribers = Arc<Pool<Subscriber>>;
@@ -67,7 +68,7 @@ impl Subscriber {
         let ended = Arc::new(SetOnce::new());
         let (reason, connection) = (ended.clone(), transport.clone());
         let (node, valid_for, timeout) = (endpoint.node.clone(), route.valid_for, endpoint.timeout);
-        let task = tokio::spawn(async move {
+        let task = runtime::spawn(async move {
             let log_in = |config| connection.authenticate(config);
             tokio::select! {
                 biased;
