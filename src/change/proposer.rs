@@ -132,7 +132,7 @@ impl Proposer {
     /// Those of [`begin`](Self::begin) and [`finish`](Self::finish).
     pub async fn carry_out(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.begin(plan).await?;
-        self.finish_from(view).await
+        Box::pin(self.finish_from(view)).await
     }
 
     /// Begins the change, unless it has begun. Returns the view with both the old and the new nodes, or with only the
@@ -149,10 +149,10 @@ impl Proposer {
             self.acceptors.sleep(remaining).await;
         }
         let mut retry_deadline = None;
-        while let Err(error) = self.try_begin(plan).await {
+        while let Err(error) = Box::pin(self.try_begin(plan)).await {
             self.back_off(error, &mut retry_deadline).await?;
         }
-        let view = self.complete_pending_step().await?;
+        let view = Box::pin(self.complete_pending_step()).await?;
         if plan.is_destination_of(&view) {
             Ok(view)
         } else {
@@ -168,7 +168,7 @@ impl Proposer {
     /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.
     pub async fn finish(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.view_to_end().await?;
-        self.finish_from(view).await
+        Box::pin(self.finish_from(view)).await
     }
 
     /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the resulting
@@ -182,11 +182,11 @@ impl Proposer {
     pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.view_to_end().await?;
         let floor = if self.acceptors.may_force() {
-            self.transfer_and_wait(&view, &view.members).await?
+            Box::pin(self.transfer_and_wait(&view, &view.members)).await?
         } else {
             view.floor
         };
-        self.end(&view, &view.members, floor).await
+        Box::pin(self.end(&view, &view.members, floor)).await
     }
 
     /// Returns the latest view, from which a finish or an undo starts. If the beginning of a change was proposed but not
@@ -195,7 +195,7 @@ impl Proposer {
         let view = self.survey().await.view;
         match view.target {
             Some(_) => Ok(view),
-            None => self.complete_pending_step().await,
+            None => Box::pin(self.complete_pending_step()).await,
         }
     }
 
@@ -248,7 +248,7 @@ impl Proposer {
     async fn transfer_and_wait(&mut self, joint: &Arc<AgreedView>, list: &List) -> Result<u64, ChangeError> {
         let mut retry_deadline = None;
         let mut floor = joint.floor;
-        while joint.target.is_some() && self.complete_pending_step().await?.id == joint.id {
+        while joint.target.is_some() && Box::pin(self.complete_pending_step()).await?.id == joint.id {
             if retry_deadline.is_none() {
                 (self.on_step)(Step::Transfers);
             }
@@ -290,7 +290,7 @@ impl Proposer {
         while let Err(error) = self.try_end(joint, list, floor).await {
             self.back_off(error, &mut retry_deadline).await?;
         }
-        let view = self.complete_pending_step().await?;
+        let view = Box::pin(self.complete_pending_step()).await?;
         // A pinned list also fixes each server's incarnation. Two such lists can differ in their incarnations alone, so compare
         // them in full.
         let is_reached = if view.is_pinned() || list.is_pinned {

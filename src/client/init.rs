@@ -71,7 +71,7 @@ impl Redlock {
     /// Some nodes may keep their guard.
     // Never shorten the wait for registrations (M8): a server without connections may have a holder that is about to reconnect.
     pub async fn declare_new(&self) -> Result<(), InitError> {
-        self.check_new().await?;
+        Box::pin(self.check_new()).await?;
         let declared = self.ask_all_nodes(|node| node.admin().declare_new()).await;
         declared.map(drop).map_err(unavailable)
     }

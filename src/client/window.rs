@@ -73,7 +73,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe: clients may then use the shorter window for TTLs and the longer one for the guard.
     pub async fn set_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        self.store_window(window, false).await
+        Box::pin(self.store_window(window, false)).await
     }
 
     /// As `set_guard_window`, but also shortens the [registrations](crate::docs::glossary) of clients with a longer window.
@@ -86,7 +86,7 @@ impl Redlock {
     /// # Cancel safety
     /// As for [`set_guard_window`](Self::set_guard_window).
     pub async fn force_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        self.store_window(window, true).await
+        Box::pin(self.store_window(window, true)).await
     }
 
     async fn store_window(&self, window: Duration, is_forced: bool) -> Result<(), WindowError> {

@@ -3,7 +3,7 @@
 use futures_util::future::{self, BoxFuture, FutureExt};
 
 /// As [`future::join_all`], which brings a `FuturesOrdered` for each type of future. Here all callers share one, at the price of an
-/// allocation for each future.
+/// allocation for each future. If the join is cancelled, the outputs so far are dropped after the unfinished futures.
 pub(crate) fn join_all<F>(futures: impl IntoIterator<Item = F>) -> impl Future<Output = Vec<F::Output>>
 where
     F: Future<Output: Send> + Send,
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn polls_drops_and_outputs_are_those_of_the_futures_crate() {
+    async fn a_list_is_polled_and_dropped_as_by_the_futures_crate() {
         for count in [0, 1, 5, 30, 31, 100] {
             for limit in [Duration::from_millis(2_500), Duration::from_secs(200)] {
                 let ours = Events::default();

@@ -98,6 +98,7 @@ async fn take_over(builder: RedlockBuilder, context: &Context, leases: Vec<Prede
     client.inner.context.set.inherit(context.nodes().view());
     let attach = async |handle: &_, lease: &_| client.attach_after(handle, Some(lease)).await;
     let release = async |handle: &_| drop(client.release_detached(handle).await);
+    // Not `sys::join`, because the compiler cannot prove that the futures of these closures are `Send`.
     join_all(
         leases
             .into_iter()

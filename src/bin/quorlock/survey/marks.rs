@@ -64,10 +64,8 @@ pub(crate) fn require_all_listed(node_marks: &[NodeMarks]) -> Result<(), Failure
 pub(crate) fn names_for<'a>(listed: &'a [NodeMarks], shown: &str) -> BTreeSet<&'a str> {
     // Without `--marks`, `show` prints a week by its number.
     let numbered_week = |mark: &MarkState| {
-        let monday: jiff::civil::Date = mark.occurrence.split(' ').find_map(|word| word.parse().ok())?;
-        mark.name
-            .starts_with("week:")
-            .then(|| monday.strftime("%G-W%V").to_string())
+        let monday: jiff::civil::Date = mark.occurrence.strip_prefix("the week of ")?.parse().ok()?;
+        Some(monday.strftime("%G-W%V").to_string())
     };
     summaries(listed)
         .map(|summary| summary.longest)

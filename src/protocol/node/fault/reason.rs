@@ -93,7 +93,7 @@ impl Fault {
             Fault::Timeout { .. } => return cause == Cause::SlowReply,
             _ => return false,
         };
-        // A cause that must hold for the whole node is read from the reason's end, so a wrapper that appends text drops that cause.
+        // A wrapper that appends text drops the causes that are read from the reason's end. In a list, the last entry decides those.
         match cause {
             Cause::SlotMoving => reason == SLOT_MOVING,
             Cause::Refused => reason.ends_with(REFUSED),
@@ -136,7 +136,7 @@ impl Fault {
         }
     }
 
-    /// Names `server` in the fault, if that kind of fault has a text. The kind stays, because it decides the exit code.
+    /// Names `server` in a fault of connecting, of TLS or of the protocol. The kind stays, because it decides the exit code.
     pub(crate) fn at_server(self, server: &str) -> Fault {
         match self {
             Fault::Disconnected { reason } => Fault::disconnected(format!("{server}: {reason}")),

@@ -73,6 +73,14 @@ fn plain_faults() -> Vec<(Fault, Causes)> {
             Fault::timed_out(Stage::Reply),
             &[ConnectTimeout, TimeoutAfterAccept, SlowReply],
         ),
+        (
+            poll(&[Fault::not_connected_yet(), Fault::silence()], &[]),
+            &[Silence, SlowReply],
+        ),
+        (
+            poll(&[Fault::silence(), Fault::not_connected_yet()], &[]),
+            &[SlowReply],
+        ),
         (Fault::silence(), &[Silence, SlowReply]),
         (
             Fault::handshake_refused("(alert)").into_disconnected(),
@@ -83,7 +91,7 @@ fn plain_faults() -> Vec<(Fault, Causes)> {
 
 /// Returns each wrapper, with the causes that it drops.
 fn wrappers() -> Vec<(Wrapper, Causes)> {
-    const OF_WHOLE_NODE: Causes = &[SlotMoving, Refused, TimeoutAfterAccept, Silence];
+    const READ_FROM_END: Causes = &[SlotMoving, Refused, TimeoutAfterAccept, Silence];
     fn announced() -> Master {
         Master {
             announced_by: Some("s:1".into()),
@@ -102,13 +110,13 @@ fn wrappers() -> Vec<(Wrapper, Causes)> {
         (|fault| poll(&[fault], &[]), &[SlotMoving]),
         (|fault| poll(&[fault, refused()], &[]), &[SlotMoving]),
         (|fault| poll(&[refused(), fault], &[]), &[SlotMoving]),
-        (|fault| poll(&[fault], &["Wait"]), OF_WHOLE_NODE),
+        (|fault| poll(&[fault], &["Wait"]), READ_FROM_END),
         (
             |fault| fault.confined_to_master(&Master::at("m", 1)),
-            OF_WHOLE_NODE,
+            READ_FROM_END,
         ),
-        (|fault| fault.confined_to_master(&announced()), OF_WHOLE_NODE),
-        (Fault::during_plain_text_login, OF_WHOLE_NODE),
+        (|fault| fault.confined_to_master(&announced()), READ_FROM_END),
+        (Fault::during_plain_text_login, READ_FROM_END),
     ]
 }
 
