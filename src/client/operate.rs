@@ -145,7 +145,7 @@ impl Redlock {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
         let resource: Arc<str> = resource.as_ref().into();
         let inspector = self.inner.inspector_of(&resource).await;
-        Ok(Box::pin(inspector.ask_to_stop(resource, key, owner, patience)).await)
+        Ok(inspector.ask_to_stop(resource, key, owner, patience).await)
     }
 
     /// Takes a lock away from its holder: deletes the key on each node where it holds the token `owner`, as returned by

@@ -43,33 +43,37 @@ impl Inspector {
             let answers = vec![Err(fault); self.nodes.members().len()];
             return Inspection::new(resource, self.on_each_node(&answers, 0));
         }
-        // Boxed, so that the future of a waiting call is small.
-        Box::pin(self.inspect(resource, key)).await
+        // The box is made only now, so that a waiting call is small.
+        self.inspect(resource, key).await
     }
 
-    pub(super) async fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> Inspection {
-        let keys: Arc<[Arc<str>]> = Arc::from([key]);
-        let members = 0..self.nodes.members().len();
-        let read = |node| self.read_once(node, keys.clone()).boxed();
-        let source = Source {
-            if_overloaded: IfOverloaded::Fail,
-            ..self.source()
-        };
-        let mut reads = Reads::new(
-            source,
-            members.clone(),
-            |states: &Vec<_>| shortest_ttl(states),
-            read,
-        );
-        let read_queues = |node: usize| self.nodes[node].admin().queues(&keys);
-        let mut queues = Reads::new(source, members, |_| None, read_queues);
-        tokio::join!(reads.settle(), queues.settle());
-        // The read that has ended first may have been outdated by a freeze since.
-        let (answers, queues) = tokio::join!(reads.all(), queues.all());
-        let answers = answers.into_iter().zip(queues);
-        let answers = Vec::from_iter(answers.map(|(states, queues)| Ok(with_queues(states?, queues))));
-        self.with_clients(Inspection::new(resource, self.on_each_node(&answers, 0)))
-            .await
+    #[cfg_attr(feature = "cli", inline(never))]
+    #[cfg_attr(not(feature = "cli"), inline)]
+    pub(super) fn inspect(&self, resource: Arc<str>, key: Arc<str>) -> BoxFuture<'_, Inspection> {
+        Box::pin(async move {
+            let keys: Arc<[Arc<str>]> = Arc::from([key]);
+            let members = 0..self.nodes.members().len();
+            let read = |node| self.read_once(node, keys.clone()).boxed();
+            let source = Source {
+                if_overloaded: IfOverloaded::Fail,
+                ..self.source()
+            };
+            let mut reads = Reads::new(
+                source,
+                members.clone(),
+                |states: &Vec<_>| shortest_ttl(states),
+                read,
+            );
+            let read_queues = |node: usize| self.nodes[node].admin().queues(&keys);
+            let mut queues = Reads::new(source, members, |_| None, read_queues);
+            tokio::join!(reads.settle(), queues.settle());
+            // The read that has ended first may have been outdated by a freeze since.
+            let (answers, queues) = tokio::join!(reads.all(), queues.all());
+            let answers = answers.into_iter().zip(queues);
+            let answers = Vec::from_iter(answers.map(|(states, queues)| Ok(with_queues(states?, queues))));
+            self.with_clients(Inspection::new(resource, self.on_each_node(&answers, 0)))
+                .await
+        })
     }
 
     /// Deletes the key on each node where it holds this owner's token, and publishes a release to wake the waiters.

@@ -7,6 +7,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
 use super::node_scan::NodeScan;
@@ -52,29 +54,33 @@ impl Listing {
     }
 
     /// Returns the next lock; `None` after the last one. If a call is dropped, the next one returns the same lock.
-    pub(super) async fn next(&mut self) -> Option<Inspection> {
-        self.inspector.context.connected().await;
-        loop {
-            if let Some(lock) = self.ready.front().cloned() {
-                let lock = self.inspector.with_clients(lock).await;
-                self.ready.pop_front();
-                return Some(lock);
+    #[cfg_attr(feature = "cli", inline(never))]
+    #[cfg_attr(not(feature = "cli"), inline)]
+    pub(super) fn next(&mut self) -> BoxFuture<'_, Option<Inspection>> {
+        Box::pin(async move {
+            self.inspector.context.connected().await;
+            loop {
+                if let Some(lock) = self.ready.front().cloned() {
+                    let lock = self.inspector.with_clients(lock).await;
+                    self.ready.pop_front();
+                    return Some(lock);
+                }
+                let scan = self.scans.front()?;
+                let fault = &mut self.faults[scan.node];
+                if fault.is_some() || scan.has_ended() && scan.keys.is_empty() {
+                    *fault = fault.take().or_else(|| scan.fault.clone());
+                    self.scans.pop_front();
+                    continue;
+                }
+                reads::await_admission(&self.inspector.context).await;
+                if scan.keys.is_empty() {
+                    self.read_pages().await;
+                } else {
+                    let keys = scan.keys.iter().take(MAX_LOCKS_PER_REQUEST).cloned().collect();
+                    self.read_locks(keys).await;
+                }
             }
-            let scan = self.scans.front()?;
-            let fault = &mut self.faults[scan.node];
-            if fault.is_some() || scan.has_ended() && scan.keys.is_empty() {
-                *fault = fault.take().or_else(|| scan.fault.clone());
-                self.scans.pop_front();
-                continue;
-            }
-            reads::await_admission(&self.inspector.context).await;
-            if scan.keys.is_empty() {
-                self.read_pages().await;
-            } else {
-                let keys = scan.keys.iter().take(MAX_LOCKS_PER_REQUEST).cloned().collect();
-                self.read_locks(keys).await;
-            }
-        }
+        })
     }
 
     pub(super) fn faults(&self) -> impl Iterator<Item = (&Arc<str>, &Fault)> {

@@ -47,7 +47,7 @@ impl Locks {
     /// Cancel safe. If a call is dropped, the next one returns the same lock.
     pub async fn next(&mut self) -> Option<Inspection> {
         loop {
-            match Box::pin(self.partitions.get_mut(self.current)?.next()).await {
+            match self.partitions.get_mut(self.current)?.next().await {
                 Some(lock) => return Some(lock),
                 None => self.current += 1,
             }

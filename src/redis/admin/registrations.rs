@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::FutureExt;
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::timeout;
 
 use super::inspection::parse_page;
@@ -136,26 +136,30 @@ struct MergedList {
 }
 
 /// Reads the registrations of the running clients. `books` has one entry for each partition, whose replies are merged.
-pub(crate) async fn registrations(
-    books: &[AddressBook],
-    prefix: &str,
+#[cfg_attr(feature = "cli", inline(never))]
+#[cfg_attr(not(feature = "cli"), inline)]
+pub(crate) fn registrations<'a>(
+    books: &'a [AddressBook],
+    prefix: &'a str,
     request_timeout: Duration,
-) -> Registrations {
-    let mut nodes = books.iter().flat_map(|book| &book.own);
-    let cluster = nodes
-        .find(|node| node.is_on_cluster())
-        .map(|node| PeerConnections::new(node, CLIENT_NAME, request_timeout));
-    let asked = books.iter().map(|book| {
-        join_all(book.own.iter().map(|config| {
-            query_node(config, cluster.as_ref(), prefix, request_timeout)
-                .map(|answer| (config.name().clone(), answer))
-        }))
-    });
-    let mut found = Registrations::default();
-    for (partition, answers) in join_all(asked).await.into_iter().enumerate() {
-        add_partition(&mut found, partition, answers);
-    }
-    found
+) -> BoxFuture<'a, Registrations> {
+    Box::pin(async move {
+        let mut nodes = books.iter().flat_map(|book| &book.own);
+        let cluster = nodes
+            .find(|node| node.is_on_cluster())
+            .map(|node| PeerConnections::new(node, CLIENT_NAME, request_timeout));
+        let asked = books.iter().map(|book| {
+            join_all(book.own.iter().map(|config| {
+                query_node(config, cluster.as_ref(), prefix, request_timeout)
+                    .map(|answer| (config.name().clone(), answer))
+            }))
+        });
+        let mut found = Registrations::default();
+        for (partition, answers) in join_all(asked).await.into_iter().enumerate() {
+            add_partition(&mut found, partition, answers);
+        }
+        found
+    })
 }
 
 /// Merges the registrations of `partition` into `found`.
