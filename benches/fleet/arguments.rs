@@ -9,8 +9,8 @@ use crate::contender::ContenderKind;
 use crate::load::{CONTENDED, DURABLE, FEW_WAITERS, Load, MANY_WAITERS, ONE_SERVER, ONE_THREAD, UNCONTENDED};
 use crate::plan::{HOLD, Plan};
 
-const KNOWN: &str = "known: --quick --rows ROWS --only NAME --seconds N --warm-up SECONDS --rounds N --hold MS --json FILE \
-                     --charts FOLDER";
+const KNOWN: &str = "known: --quick --rows ROWS --only NAME --seconds N --warm-up SECONDS --rounds N --hold MS \
+                     --retry-delay MS --json FILE --charts FOLDER";
 const ALL_ROWS: [&str; 6] = [
     "contended",
     "one-thread",
@@ -46,6 +46,7 @@ impl Arguments {
                 "--warm-up" => plan.warm_up = Some(seconds(&value()?)?),
                 "--rounds" => plan.rounds = Some(count(&value()?)?),
                 "--hold" => plan.hold = seconds(&value()?)? / 1_000,
+                "--retry-delay" => plan.retry_delay = Some(Duration::from_millis(count(&value()?)? as u64)),
                 "--json" => json = Some(value()?.into()),
                 "--charts" => charts = Some(value()?.into()),
                 _ => return Err(format!("unknown argument `{word}`; {KNOWN}").into()),

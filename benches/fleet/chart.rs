@@ -6,10 +6,11 @@ use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use crate::common::charts::{Area, COLOURS, Drawn, FONT, canvas};
+use crate::common::network::Network::{Loopback, Regions, Zones};
 use crate::common::report::number;
 use crate::contender::ContenderKind;
 use crate::figures::{Figure, P99, RATE, Series};
-use crate::load::{CONTENDED, Load};
+use crate::load::Load;
 
 /// With the pixels from the left edge to the bars.
 const PANELS: [(&str, Figure, i32); 2] = [
@@ -21,7 +22,13 @@ const BAR_HEIGHT: i32 = 20;
 const LOAD_HEIGHT: i32 = 78;
 const TOP: i32 = 42;
 /// The canvas has room for this many loads. The page's table has all.
-const ROWS: i32 = 5;
+const LOADS: [Load; 5] = [
+    Load::shared(Regions, 16, 2, 16),
+    Load::shared(Regions, 16, 2, 512),
+    Load::shared(Zones, 16, 2, 16),
+    Load::shared(Zones, 16, 2, 512),
+    Load::shared(Loopback, 16, 2, 64),
+];
 
 pub(crate) fn draw(folder: &Path, contenders: &[ContenderKind], all: &[Series]) -> Drawn {
     std::fs::create_dir_all(folder)?;
@@ -33,7 +40,7 @@ pub(crate) fn draw(folder: &Path, contenders: &[ContenderKind], all: &[Series]) 
         write(&area, heading, (left, TOP - 18))?;
     }
     let is_measured = |load: &Load| all.iter().any(|series| series.load == *load);
-    for (place, load) in (0..ROWS).zip(CONTENDED.into_iter().filter(is_measured)) {
+    for (place, load) in (0..).zip(LOADS.into_iter().filter(is_measured)) {
         let top = TOP + place * LOAD_HEIGHT;
         write(&area, &load.to_string(), (15, top + 3 * BAR_HEIGHT / 2))?;
         for (_, figure, left) in PANELS {

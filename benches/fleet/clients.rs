@@ -17,7 +17,7 @@ use crate::common::{Outcome, runtime};
 use crate::contender::advisory::Advisory;
 use crate::contender::quorlock::Quorlock;
 use crate::contender::rslock::Rslock;
-use crate::contender::{Contender, ContenderKind, Failure};
+use crate::contender::{ClientSettings, Contender, ContenderKind, Failure};
 use crate::ledger::Ledger;
 use crate::load::Load;
 
@@ -30,6 +30,7 @@ pub(crate) struct Job {
     pub(crate) who: ContenderKind,
     pub(crate) load: Load,
     pub(crate) hold: Duration,
+    pub(crate) settings: ClientSettings,
     pub(crate) addresses: Addresses,
     pub(crate) prefix: String,
     pub(crate) ledger: Ledger,
@@ -99,7 +100,7 @@ async fn compete<C: Contender>(job: &Arc<Job>, ready: oneshot::Sender<()>) -> Re
 }
 
 async fn connect<C: Contender>(job: &Job, client: usize, site: &Addresses) -> Result<Vec<C>, Failure> {
-    let waiters = C::connect(site, job.load.tasks).await?;
+    let waiters = C::connect(site, job.settings).await?;
     // rslock connects at its first lock. A failure that lasts is counted in the turn.
     if let Ok(held) = waiters[0].acquire(&format!("{}first-{client}", job.prefix)).await {
         let _ = waiters[0].release(held).await;

@@ -63,6 +63,22 @@ impl Series {
         median(self.rounds.iter().map(figure))
     }
 
+    /// Returns the lowest and the highest of the rounds' figures.
+    pub(crate) fn range(&self, figure: Figure) -> (f64, f64) {
+        let values = self.rounds.iter().map(figure);
+        (
+            values.clone().fold(f64::NAN, f64::min),
+            values.fold(f64::NAN, f64::max),
+        )
+    }
+
+    /// Returns whether this median exceeds that of `other` by more than the spread of either. Fewer than three rounds show no spread.
+    pub(crate) fn is_clearly_above(&self, other: &Series, figure: Figure) -> bool {
+        let lead = self.median(figure) - other.median(figure);
+        let ranges = [self.range(figure), other.range(figure)];
+        self.rounds.len() >= 3 && ranges.iter().all(|(lowest, highest)| lead > highest - lowest)
+    }
+
     /// Returns the median of the rounds' ratios; NaN without a base.
     pub(crate) fn ratio(&self, base: Option<&Series>, figure: Figure) -> f64 {
         let pairs = self

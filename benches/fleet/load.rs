@@ -1,13 +1,18 @@
 //! The loads: which clients want which names, over which network.
 
 use std::fmt;
+use std::time::Duration;
 
 use crate::common::network::Network::{self, Loopback, Regions, Zones};
 
-pub(crate) const CONTENDED: [Load; 7] = [
+pub(crate) const CONTENDED: [Load; 11] = [
     Load::shared(Zones, 16, 2, 16),
+    Load::shared(Zones, 16, 2, 64),
+    Load::shared(Zones, 16, 2, 512),
     Load::shared(Zones, 6, 1, 1),
     Load::shared(Regions, 16, 2, 16),
+    Load::shared(Regions, 16, 2, 64),
+    Load::shared(Regions, 16, 2, 512),
     Load::shared(Regions, 6, 1, 1),
     Load::shared(Loopback, 16, 2, 16),
     Load::shared(Loopback, 16, 2, 64),
@@ -89,6 +94,26 @@ impl Load {
             names: None,
             ..Load::shared(network, 3, 1, 1)
         }
+    }
+
+    /// Returns the retry delay that gives rslock its highest rate. The more rivals a task has, the more attempts split the vote.
+    pub(crate) fn best_retry_delay(self) -> Duration {
+        let rivals = self.tasks_per_name();
+        Duration::from_millis(match self.network {
+            _ if rivals > 32.0 => 300,
+            Regions if rivals > 2.0 => 100,
+            Regions if rivals > 1.0 => 30,
+            Zones if rivals > 2.0 => 30,
+            Zones if rivals > 1.0 => 10,
+            Loopback if self.masters != Masters::One && rivals >= 0.5 => 10,
+            Loopback if rivals > 1.0 => 3,
+            _ => 1,
+        })
+    }
+
+    pub(crate) fn tasks_per_name(self) -> f64 {
+        self.names
+            .map_or(0.0, |names| self.all_tasks() as f64 / names as f64)
     }
 
     pub(crate) fn all_tasks(self) -> usize {

@@ -7,9 +7,8 @@
 //! Each task takes a random name, holds it for a 5 ms sleep, and asks again at once. The sleep takes about 6 ms on tokio's timer.
 //! Two simultaneous holders of a name fail the benchmark.
 //!
-//! quorlock has its defaults, except for no restart guard and a time limit of 60 s. rslock makes 10,000 attempts, up to 10 ms
-//! apart. PostgreSQL is one server on a Unix socket, with a session for each task. Only the row `durable` waits for a disk: that
-//! of the temporary folder.
+//! `docs/reference/benchmarks/README.md` lists the contenders' settings. Only the row `durable` waits for a disk: that of the
+//! temporary folder.
 //!
 //! | argument | meaning |
 //! |---|---|
@@ -18,6 +17,7 @@
 //! | `--seconds N`, `--warm-up N` | the seconds of a turn's measurement, and of its warm-up |
 //! | `--rounds N` | the rounds of every row |
 //! | `--hold MS` | how long a task holds its lock; with 0, the task only yields |
+//! | `--retry-delay MS` | rslock's retry delay in every row, instead of the best for each |
 //! | `--json FILE`, `--charts FOLDER` | where to write all figures, and the chart |
 //! | `--quick` | shows that the benchmark runs; the figures mean nothing |
 //!
@@ -114,11 +114,12 @@ async fn describe(plan: &Plan, servers: &Servers) -> Outcome<String> {
     Ok(format!(
         "{} and all clients on one machine with {} cores; tokio's default runtime, except in the rows with *one thread*; \
          quorlock {}, rslock {RSLOCK_VERSION}; \
-         TTL {TTL:?}, held for {:?} by tokio's clock.{}",
+         TTL {TTL:?}, held for {:?} by tokio's clock; rounds: {}.{}",
         servers.describe().await?,
         thread::available_parallelism()?,
         env!("CARGO_PKG_VERSION"),
         plan.hold,
+        plan.rounds(),
         report::caveat(plan.quick),
     ))
 }

@@ -18,6 +18,7 @@ pub(crate) struct Plan {
     pub(crate) loads: Vec<Load>,
     pub(crate) contenders: Vec<ContenderKind>,
     pub(crate) hold: Duration,
+    pub(crate) retry_delay: Option<Duration>,
     pub(crate) rounds: Option<usize>,
     pub(crate) warm_up: Option<Duration>,
     pub(crate) window: Option<Duration>,
@@ -44,18 +45,19 @@ impl Plan {
         all.filter(move |who| who.is_redis() || (load.masters == Masters::Five && load.multi_thread))
     }
 
-    /// On loopback, CPU time decides, which varies: so there are several short rounds. Over a network, delays decide, and grants
-    /// are few: so there is one long round. A crowd has one round too, because its warm-up is long.
-    pub(crate) fn rounds(&self, load: Load) -> usize {
-        let is_crowd = self.lap(load) > Duration::from_secs(1);
-        let once = self.quick || is_crowd || load.network != Network::Loopback;
-        self.rounds.unwrap_or(if once { 1 } else { 3 })
+    pub(crate) fn rounds(&self) -> usize {
+        self.rounds.unwrap_or(if self.quick { 1 } else { 3 })
+    }
+
+    pub(crate) fn retry_delay(&self, load: Load) -> Duration {
+        self.retry_delay.unwrap_or(load.best_retry_delay())
     }
 
     /// Several laps, because all clients arrive and subscribe at once, which keeps their runtime busy for seconds.
     pub(crate) fn warm_up(&self, load: Load) -> Duration {
         self.warm_up.unwrap_or(match self.quick {
             true => Duration::from_millis(50),
+            false if load.network == Network::Regions => (3 * self.lap(load)).max(Duration::from_secs(1)),
             false => (3 * self.lap(load)).max(Duration::from_millis(500)),
         })
     }
@@ -65,7 +67,8 @@ impl Plan {
             _ if self.quick => Duration::from_millis(200),
             (Network::Loopback, None) => Duration::from_millis(500),
             (Network::Loopback, _) | (_, None) => (2 * self.lap(load)).max(Duration::from_secs(2)),
-            _ => Duration::from_secs(5),
+            (Network::Zones, _) => Duration::from_secs(3),
+            (Network::Regions, _) => Duration::from_secs(5),
         })
     }
 
@@ -81,9 +84,6 @@ impl Plan {
 
     /// Returns how long a fair lock on loopback needs to serve each task once.
     fn lap(&self, load: Load) -> Duration {
-        let queue = load
-            .names
-            .map_or(1.0, |names| load.all_tasks() as f64 / names as f64);
-        (self.hold + BETWEEN_HOLDS).mul_f64(queue)
+        (self.hold + BETWEEN_HOLDS).mul_f64(load.tasks_per_name())
     }
 }

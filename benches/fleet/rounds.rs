@@ -26,17 +26,8 @@ pub(crate) async fn measure(plan: &Plan, servers: &Servers, report: &mut Report)
     }
     let mut contests = prepare(plan, servers, &meters[&Masters::Five], report).await?;
     // A round covers all loads, because the tables compare loads as well as contenders.
-    for round in 0..plan
-        .loads
-        .iter()
-        .map(|&load| plan.rounds(load))
-        .max()
-        .unwrap_or(0)
-    {
-        for contest in contests
-            .iter_mut()
-            .filter(|contest| round < plan.rounds(contest.load))
-        {
+    for round in 0..plan.rounds() {
+        for contest in &mut contests {
             let (load, count) = (contest.load, contest.series.len());
             let meter = &meters[&load.masters];
             for number in 0..count {
@@ -57,7 +48,7 @@ pub(crate) async fn measure(plan: &Plan, servers: &Servers, report: &mut Report)
     // A ratio pairs the rounds of two series, so none may be missing.
     let all = contests.into_iter().flat_map(|contest| contest.series);
     Ok(all
-        .filter(|series| series.rounds.len() == plan.rounds(series.load))
+        .filter(|series| series.rounds.len() == plan.rounds())
         .collect())
 }
 

@@ -17,29 +17,34 @@
 
 use serde_json::json;
 
-use crate::common::network::Network;
-use crate::common::report::{Report, Row};
+use crate::common::report::{Report, Row, number};
 use crate::contender::ContenderKind;
 use crate::figures::{FREE, Figure, P99, RATE, Series};
 use crate::load::{CONTENDED, FEW_WAITERS, Load, MANY_WAITERS};
 use crate::plan::Plan;
 
+#[derive(Clone, Copy)]
+enum Better {
+    More,
+    Less,
+}
+
 pub(crate) fn add(plan: &Plan, all: &[Series], report: &mut Report) {
-    for (title, figure, decimals) in [
-        ("grants a second", RATE, 0),
-        ("wait in ms, 99th percentile", P99, 1),
-        ("free, in round trips", FREE, 1),
+    for (title, figure, better, decimals) in [
+        ("grants a second", RATE, Better::More, 0),
+        ("wait in ms, 99th percentile", P99, Better::Less, 1),
+        ("free, in round trips", FREE, Better::Less, 1),
     ] {
         let rows = plan
             .loads
             .iter()
-            .map(|&load| side_by_side(load, &plan.contenders, all, figure, decimals));
+            .map(|&load| side_by_side(load, &plan.contenders, all, figure, better, decimals));
         report.table(title, "network: clients x tasks", rows.collect());
     }
-    let on_loopback = all.iter().filter(|series| {
-        CONTENDED.contains(&series.load) && series.load.network == Network::Loopback && series.who.is_redis()
+    let costs = all.iter().filter(|series| {
+        CONTENDED.contains(&series.load) && series.load.names != Some(1) && series.who.is_redis()
     });
-    let costs = on_loopback.map(|series| with_costs(Row::new(series.label()), series));
+    let costs = costs.map(|series| with_costs(Row::new(series.label()), series));
     report.table(
         "a server's work for a grant",
         "network: clients x tasks",
@@ -64,13 +69,31 @@ fn side_by_side(
     contenders: &[ContenderKind],
     all: &[Series],
     figure: Figure,
+    better: Better,
     decimals: usize,
 ) -> Row {
     let find = |who| Series::find(all, load, who);
     let mut row = Row::new(load.to_string());
     for &who in contenders {
-        let value = find(who).map_or(f64::NAN, |series| series.median(figure));
-        row.show(who.name(), who.name(), value, decimals);
+        let Some(series) = find(who) else {
+            row.show(who.name(), who.name(), f64::NAN, decimals);
+            continue;
+        };
+        let rival = match who {
+            ContenderKind::Quorlock => find(ContenderKind::Rslock),
+            ContenderKind::Rslock => find(ContenderKind::Quorlock),
+            ContenderKind::Postgres => None,
+        };
+        let leads = rival.is_some_and(|rival| match better {
+            Better::More => series.is_clearly_above(rival, figure),
+            Better::Less => rival.is_clearly_above(series, figure),
+        });
+        let bold = if leads { "**" } else { "" };
+        let (lowest, highest) = series.range(figure);
+        let [median, lowest, highest] =
+            [series.median(figure), lowest, highest].map(|value| number(value, decimals));
+        row.cell(who.name(), format!("{bold}{median}{bold} ({lowest}–{highest})"));
+        row.keep(who.name(), series.median(figure));
     }
     let ratio = find(ContenderKind::Quorlock).map(|own| own.ratio(find(ContenderKind::Rslock), figure));
     row.show("x rslock", "ratio_to_rslock", ratio.unwrap_or(f64::NAN), 2);

@@ -13,7 +13,7 @@ use crate::clients::{Clients, Job};
 use crate::common::Outcome;
 use crate::common::network::Addresses;
 use crate::common::stats::percentile_us;
-use crate::contender::ContenderKind;
+use crate::contender::{ClientSettings, ContenderKind};
 use crate::figures::Figures;
 use crate::ledger::{Faults, Ledger, Window};
 use crate::load::Load;
@@ -34,6 +34,10 @@ pub(crate) async fn run(
         who,
         load,
         hold: plan.hold,
+        settings: ClientSettings {
+            waiters: load.tasks,
+            retry_delay: plan.retry_delay(load),
+        },
         addresses,
         // New names, because a turn ends without releasing its locks.
         prefix: format!("fleet-{:03}:", TURNS.fetch_add(1, Relaxed)),

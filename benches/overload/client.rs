@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use quorlock::{Lease, Redlock, ReleaseOutcome};
 use rslock::LockManager;
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use crate::common::Outcome;
+use crate::common::{self, Outcome};
 use crate::measurement::{Library, Setting};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -44,7 +45,7 @@ impl Client {
                 // The servers have just started.
                 Locks::Quorlock(builder.restart_guard(false).connect().await?)
             }
-            Library::Rslock => Locks::Rslock(LockManager::new(setting.urls.clone())),
+            Library::Rslock => Locks::Rslock(common::rslock::client(&setting.urls)?),
         };
         let client = Client {
             locks,
@@ -131,6 +132,9 @@ impl Client {
 }
 
 async fn with_rslock(manager: &LockManager, name: String) -> Result<(), &'static str> {
+    // rslock sends each call at once, so under overload its requests would time out in the connections' queues.
+    static RUNNING_CALLS: Semaphore = Semaphore::const_new(256);
+    let _permit = RUNNING_CALLS.acquire().await.map_err(|_| "closed")?;
     let lock = manager.lock(name.as_str(), TTL).await.map_err(|_| "refused")?;
     // Its unlock returns no result.
     manager.unlock(&lock).await;

@@ -7,7 +7,7 @@ use quorlock::{Lease, Redlock, RedlockBuilder};
 use rslock::{Lock, LockManager};
 
 use crate::Outcome;
-use crate::common::release;
+use crate::common::{self, release};
 
 /// The TTL of all contenders: nothing expires, and quorlock's request timeout (a tenth) is short enough to be visible.
 pub(crate) const TTL: Duration = Duration::from_secs(10);
@@ -39,9 +39,8 @@ pub(crate) fn fresh_name() -> String {
 pub(crate) struct Rslock(LockManager);
 
 impl Rslock {
-    /// With all defaults, as its README says.
-    pub(crate) fn new(urls: &[String]) -> Self {
-        Rslock(LockManager::new(urls.to_vec()))
+    pub(crate) fn new(urls: &[String]) -> Outcome<Self> {
+        Ok(Rslock(common::rslock::client(urls)?))
     }
 }
 

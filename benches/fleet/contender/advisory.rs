@@ -2,7 +2,7 @@
 
 use tokio_postgres::{Client, Config, NoTls, Statement};
 
-use super::{Contender, Failure};
+use super::{ClientSettings, Contender, Failure};
 use crate::common::network::{Addresses, Endpoint};
 
 pub(crate) struct Advisory {
@@ -14,10 +14,10 @@ pub(crate) struct Advisory {
 impl Contender for Advisory {
     type Held = String;
 
-    async fn connect(addresses: &Addresses, waiters: usize) -> Result<Vec<Self>, Failure> {
+    async fn connect(addresses: &Addresses, settings: ClientSettings) -> Result<Vec<Self>, Failure> {
         let server = addresses.postgres.as_ref().ok_or("no server")?;
         let mut sessions = Vec::new();
-        for _ in 0..waiters {
+        for _ in 0..settings.waiters {
             sessions.push(Advisory::open(server).await.map_err(|error| error.to_string())?);
         }
         Ok(sessions)

@@ -13,6 +13,13 @@ pub(crate) const TTL: Duration = Duration::from_secs(30);
 
 pub(crate) type Failure = String;
 
+#[derive(Clone, Copy)]
+pub(crate) struct ClientSettings {
+    pub(crate) waiters: usize,
+    /// For a contender that polls: the delay between two attempts is random, and below this time.
+    pub(crate) retry_delay: Duration,
+}
+
 /// One waiter.
 pub(crate) trait Contender: Send + Sync + Sized + 'static {
     type Held: Send;
@@ -23,7 +30,7 @@ pub(crate) trait Contender: Send + Sync + Sized + 'static {
     /// Connects the waiters of one client. They share what they usually share.
     fn connect(
         addresses: &Addresses,
-        waiters: usize,
+        settings: ClientSettings,
     ) -> impl Future<Output = Result<Vec<Self>, Failure>> + Send;
 
     /// Waits for the lock, as long as this contender does with its settings.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorlock::{Lease, Redlock};
 
-use super::{Contender, Failure, TTL, urls};
+use super::{ClientSettings, Contender, Failure, TTL, urls};
 use crate::common::network::Addresses;
 use crate::common::release;
 
@@ -28,9 +28,9 @@ impl Contender for Quorlock {
     /// Tokens of a new key prefix's first second are ahead of the clock, which leaves counter keys and rules out plain commands.
     const SETTLING: Duration = Duration::from_millis(1_100);
 
-    async fn connect(addresses: &Addresses, waiters: usize) -> Result<Vec<Self>, Failure> {
+    async fn connect(addresses: &Addresses, settings: ClientSettings) -> Result<Vec<Self>, Failure> {
         let redlock = client(addresses).await?;
-        Ok((0..waiters).map(|_| Quorlock(redlock.clone())).collect())
+        Ok((0..settings.waiters).map(|_| Quorlock(redlock.clone())).collect())
     }
 
     async fn acquire(&self, key: &str) -> Result<Lease, Failure> {

@@ -1,25 +1,22 @@
-//! `rslock`, tuned for contention: many tries, and short delays.
-
-use std::time::Duration;
+//! `rslock`, which polls until it gets the lock.
 
 use rslock::{Lock, LockManager};
 
-use super::{Contender, Failure, TTL, urls};
+use super::{ClientSettings, Contender, Failure, TTL, urls};
+use crate::common;
 use crate::common::network::Addresses;
 
-/// The longest delay between two tries. It is drawn evenly, in whole milliseconds.
-const DELAY: Duration = Duration::from_millis(10);
-const TRIES: u32 = 10_000;
+const TRIES: u32 = u32::MAX;
 
 pub(crate) struct Rslock(LockManager);
 
 impl Contender for Rslock {
     type Held = Lock;
 
-    async fn connect(addresses: &Addresses, waiters: usize) -> Result<Vec<Self>, Failure> {
-        let mut manager = LockManager::new(urls(addresses));
-        manager.set_retry(TRIES, DELAY);
-        Ok((0..waiters).map(|_| Rslock(manager.clone())).collect())
+    async fn connect(addresses: &Addresses, settings: ClientSettings) -> Result<Vec<Self>, Failure> {
+        let mut manager = common::rslock::client(&urls(addresses)).map_err(|error| error.to_string())?;
+        manager.set_retry(TRIES, settings.retry_delay);
+        Ok((0..settings.waiters).map(|_| Rslock(manager.clone())).collect())
     }
 
     async fn acquire(&self, key: &str) -> Result<Lock, Failure> {

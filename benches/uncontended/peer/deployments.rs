@@ -1,4 +1,4 @@
-//! A Sentinel group and a cluster. rslock supports neither, so it gets direct connections to the same number of masters.
+//! A Sentinel group and a cluster. rslock gets direct connections to the same number of masters, and so needs as many votes.
 
 use quorlock::testbed::{Testbed, TestbedBuilder};
 

@@ -15,8 +15,8 @@
 //!   lower than where each server has a machine of its own and the client is the limit.
 //! * The *Sentinel group* has a master, a replica and three sentinels. rslock connects directly to that master. Neither client
 //!   waits for the replica.
-//! * The *cluster* has three shards without replicas, one for each voting slot. rslock cannot use a cluster, so it runs on three
-//!   independent masters.
+//! * The *cluster* has three shards without replicas, one for each voting slot. rslock's `new_cluster` is a single vote, so
+//!   rslock runs on three independent masters.
 
 mod deployments;
 pub(crate) mod processes;
@@ -72,7 +72,7 @@ impl Clients {
     async fn connect_each(quorlock_urls: &[String], rslock_urls: &[String]) -> Outcome<Clients> {
         Ok(Clients {
             quorlock: Quorlock::connect(Quorlock::defaults(quorlock_urls)).await?,
-            rslock: Rslock::new(rslock_urls),
+            rslock: Rslock::new(rslock_urls)?,
         })
     }
 
