@@ -65,7 +65,7 @@ impl Series {
 
     /// Returns the lowest and the highest of the rounds' figures.
     pub(crate) fn range(&self, figure: Figure) -> (f64, f64) {
-        let values = self.rounds.iter().map(figure);
+        let values = self.rounds.iter().map(figure).filter(|value| value.is_finite());
         (
             values.clone().fold(f64::NAN, f64::min),
             values.fold(f64::NAN, f64::max),

@@ -98,15 +98,15 @@ impl Load {
 
     /// Returns the retry delay that gives rslock its highest rate. The more rivals a task has, the more attempts split the vote.
     pub(crate) fn best_retry_delay(self) -> Duration {
-        let rivals = self.tasks_per_name();
+        let tasks = self.tasks_per_name();
         Duration::from_millis(match self.network {
-            _ if rivals > 32.0 => 300,
-            Regions if rivals > 2.0 => 100,
-            Regions if rivals > 1.0 => 30,
-            Zones if rivals > 2.0 => 30,
-            Zones if rivals > 1.0 => 10,
-            Loopback if self.masters != Masters::One && rivals >= 0.5 => 10,
-            Loopback if rivals > 1.0 => 3,
+            _ if tasks > 32.0 => 300,
+            Regions if tasks > 2.0 => 100,
+            Regions if tasks > 1.0 => 30,
+            Zones if tasks > 2.0 => 30,
+            Zones if tasks > 1.0 => 10,
+            Loopback if self.masters != Masters::One && tasks >= 0.5 => 10,
+            Loopback if tasks > 1.0 => 3,
             _ => 1,
         })
     }

@@ -12,19 +12,22 @@ use rslock::LockManager;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use crate::common::{self, Outcome};
+use crate::common::Outcome;
+use crate::common::rslock::Pool;
 use crate::measurement::{Library, Setting};
 
 const TTL: Duration = Duration::from_secs(30);
 /// Tokens of a new key prefix's first second are ahead of the clock, which leaves counter keys and rules out plain commands.
 const SETTLING: Duration = Duration::from_millis(1_100);
+/// rslock sends each call at once, so without this limit its requests would time out in the connections' queues.
+const RSLOCK_CALLS: usize = 64;
 
 /// The numbers of calls, by the kind of their error or of their release's outcome.
 pub(crate) type Failures = BTreeMap<String, u64>;
 
 enum Locks {
     Quorlock(Redlock),
-    Rslock(LockManager),
+    Rslock(Pool, Semaphore),
 }
 
 pub(crate) struct Client {
@@ -45,7 +48,10 @@ impl Client {
                 // The servers have just started.
                 Locks::Quorlock(builder.restart_guard(false).connect().await?)
             }
-            Library::Rslock => Locks::Rslock(common::rslock::client(&setting.urls)?),
+            Library::Rslock => Locks::Rslock(
+                Pool::for_tasks(&setting.urls, RSLOCK_CALLS)?,
+                Semaphore::new(RSLOCK_CALLS),
+            ),
         };
         let client = Client {
             locks,
@@ -75,7 +81,10 @@ impl Client {
     pub(crate) async fn lock_and_release(&self) -> Result<(), &'static str> {
         let redlock = match &self.locks {
             Locks::Quorlock(redlock) => redlock,
-            Locks::Rslock(manager) => return Box::pin(with_rslock(manager, self.new_name())).await,
+            Locks::Rslock(pool, running) => {
+                let _permit = running.acquire().await.map_err(|_| "closed")?;
+                return Box::pin(with_rslock(pool.next(), self.new_name())).await;
+            }
         };
         let release = match redlock.lock(self.new_name()).acquire().await {
             Ok(lease) => Box::pin(lease.release()),
@@ -90,7 +99,7 @@ impl Client {
     pub(crate) async fn lease(&self) -> Outcome<Lease> {
         match &self.locks {
             Locks::Quorlock(redlock) => Ok(redlock.lock(self.new_name()).acquire().await?),
-            Locks::Rslock(_) => Err("rslock renews no leases".into()),
+            Locks::Rslock(..) => Err("rslock renews no leases".into()),
         }
     }
 
@@ -132,9 +141,6 @@ impl Client {
 }
 
 async fn with_rslock(manager: &LockManager, name: String) -> Result<(), &'static str> {
-    // rslock sends each call at once, so under overload its requests would time out in the connections' queues.
-    static RUNNING_CALLS: Semaphore = Semaphore::const_new(256);
-    let _permit = RUNNING_CALLS.acquire().await.map_err(|_| "closed")?;
     let lock = manager.lock(name.as_str(), TTL).await.map_err(|_| "refused")?;
     // Its unlock returns no result.
     manager.unlock(&lock).await;

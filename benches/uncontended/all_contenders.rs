@@ -27,7 +27,7 @@ impl AllContenders {
         let urls = urls(addresses);
         let all_contenders = AllContenders {
             floor: Floor::connect(addresses)?,
-            rslock: Rslock::new(&urls)?,
+            rslock: Rslock::new(&urls, 1)?,
             quorlock: Quorlock::connect(Quorlock::defaults(&urls)).await?,
         };
         all_contenders

@@ -1,13 +1,14 @@
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use quorlock::node::NodeState;
 use quorlock::{Lease, Redlock, RedlockBuilder};
-use rslock::{Lock, LockManager};
+use rslock::Lock;
 
 use crate::Outcome;
-use crate::common::{self, release};
+use crate::common::release;
+use crate::common::rslock::Pool;
 
 /// The TTL of all contenders: nothing expires, and quorlock's request timeout (a tenth) is short enough to be visible.
 pub(crate) const TTL: Duration = Duration::from_secs(10);
@@ -36,11 +37,11 @@ pub(crate) fn fresh_name() -> String {
 }
 
 #[derive(Clone)]
-pub(crate) struct Rslock(LockManager);
+pub(crate) struct Rslock(Arc<Pool>);
 
 impl Rslock {
-    pub(crate) fn new(urls: &[String]) -> Outcome<Self> {
-        Ok(Rslock(common::rslock::client(urls)?))
+    pub(crate) fn new(urls: &[String], tasks: usize) -> Outcome<Self> {
+        Ok(Rslock(Arc::new(Pool::for_tasks(urls, tasks)?)))
     }
 }
 
@@ -49,6 +50,7 @@ impl Contender for Rslock {
 
     async fn acquire(&self, key: String) -> Result<Lock, Failure> {
         self.0
+            .next()
             .lock(key.as_str(), TTL)
             .await
             .map_err(|error| error.to_string())
@@ -56,7 +58,7 @@ impl Contender for Rslock {
 
     /// Its unlock returns no result.
     async fn release(&self, lock: Lock) -> Result<(), Failure> {
-        self.0.unlock(&lock).await;
+        lock.release().await;
         Ok(())
     }
 }

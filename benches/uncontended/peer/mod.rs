@@ -61,6 +61,7 @@ impl Peer {
 struct Clients {
     quorlock: Quorlock,
     rslock: Rslock,
+    rslock_for_many: Rslock,
 }
 
 impl Clients {
@@ -72,13 +73,15 @@ impl Clients {
     async fn connect_each(quorlock_urls: &[String], rslock_urls: &[String]) -> Outcome<Clients> {
         Ok(Clients {
             quorlock: Quorlock::connect(Quorlock::defaults(quorlock_urls)).await?,
-            rslock: Rslock::new(rslock_urls)?,
+            rslock: Rslock::new(rslock_urls, 1)?,
+            rslock_for_many: Rslock::new(rslock_urls, CPU_TASKS)?,
         })
     }
 
     async fn turn(&self, peer: Peer, tasks: usize, window: Duration) -> Sample {
         let sample = match peer {
             Peer::Quorlock => side_by_side(&self.quorlock, tasks, window).await,
+            Peer::Rslock if tasks >= CPU_TASKS => side_by_side(&self.rslock_for_many, tasks, window).await,
             Peer::Rslock => side_by_side(&self.rslock, tasks, window).await,
         };
         pause().await;

@@ -145,7 +145,7 @@ pub(crate) fn worker(job: &str) -> Outcome<()> {
 }
 
 async fn follow_orders(job: &Job) -> Outcome<()> {
-    let Clients { quorlock, rslock } = Clients::connect(&job.addresses).await?;
+    let Clients { quorlock, rslock, .. } = Clients::connect(&job.addresses).await?;
     let quorlock = SecondRounds {
         quorlock,
         count: Arc::default(),
