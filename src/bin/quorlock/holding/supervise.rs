@@ -326,7 +326,7 @@ async fn stop_command(
     job.processes().set_reach(Reach::All);
     let is_term_denied = !job.processes().signal(Signal::TERM);
     if kill_at > now {
-        job.processes().signal(Signal::CONT); // a suspended process cannot handle SIGTERM until it is resumed
+        job.resume_all();
     }
     let mut killed = false;
     let mut first_kill_at = None;

@@ -2,13 +2,17 @@
 //!
 //! On macOS, a group that has only zombies denies signals, as a group of another user does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nix::unistd::{self, getpgid};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
-use super::procfs::{self, Process, ProcessId};
+use super::procfs::{self, Process, Procfs};
+
+/// How many times [`ProcessTree::kill`] looks for further processes. A fork that is under way outlasts SIGSTOP, so a single round
+/// may miss the new child.
+const KILL_ROUNDS: usize = 4;
 
 /// Which of a command's processes are signalled and awaited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,10 +25,12 @@ pub(crate) enum Reach {
 /// A command and all processes that it has started.
 #[derive(Debug)]
 pub(crate) struct ProcessTree {
+    procfs: Procfs,
     /// The command's process group. `None` once the group no longer exists, because its ID may then be
     /// reused.
     group: Option<Pid>,
-    /// The `quorlock` process that started the command, and that adopts the command's orphans.
+    /// The `quorlock` process that started the command, and that adopts the command's orphans. `None` if that process has
+    /// exited, or if the mount option `hidepid` hides it.
     parent: Option<Process>,
     /// The pid of the reaper. The reaper looks like an adopted orphan, but does not belong to the command.
     reaper: i32,
@@ -33,9 +39,8 @@ pub(crate) struct ProcessTree {
     /// The command's session. `None` without `/proc`.
     session: Option<i32>,
     reach: Reach,
-    /// The pid and start time of each process found by the last scan. These processes are still recognised
-    /// after their parents have exited.
-    known: BTreeSet<ProcessId>,
+    /// The processes found by the last scan, by pid. These processes are still recognised after their parents have exited.
+    known: BTreeMap<i32, Process>,
     /// The process groups of orphans that were already sent SIGTERM. Processes that appear later in these
     /// groups are assumed to be doing clean-up work, and get no further SIGTERM.
     terminated_groups: BTreeSet<i32>,
@@ -46,6 +51,7 @@ impl ProcessTree {
     pub(crate) fn of(group: Pid, parent: Pid, reaper: u32) -> ProcessTree {
         let command = Process::read(group.as_raw_pid());
         ProcessTree {
+            procfs: Procfs::detect(),
             group: Some(group),
             // Use the given `parent`, not the command's parent in `/proc`. If `parent` has died, `/proc`
             // shows a process such as init, which also has unrelated orphans.
@@ -54,7 +60,7 @@ impl ProcessTree {
             start_time: command.map_or(u64::MAX, |command| command.start_time),
             session: command.map(|command| command.session),
             reach: Reach::All,
-            known: command.iter().map(Process::id).collect(),
+            known: BTreeMap::from_iter(command.map(|command| (command.pid, command))),
             terminated_groups: BTreeSet::new(),
         }
     }
@@ -64,15 +70,15 @@ impl ProcessTree {
         self.reach = reach;
     }
 
-    /// Returns whether any of the command's processes is still running. Without `/proc`, only the process
-    /// group can be checked, and zombies count as running.
-    pub(crate) fn is_running(&mut self) -> bool {
-        // Scan twice, because a single scan can miss a process that is reparented during the scan.
+    /// Returns whether any of the command's processes may still be running. Without `/proc`, only the process group can be checked,
+    /// and zombies count as running. The check ends early unless `has_time`, and then proves no exit.
+    pub(crate) fn is_running(&mut self, has_time: &dyn Fn() -> bool) -> bool {
+        // Scan twice, because a single scan can miss a process that is reparented, or that forks and exits, during the scan.
         (0..2).any(|_| {
-            let members = self.scan();
+            self.scan(has_time, &|_| {});
             let has_invisible_members =
-                self.group.is_some() && !members.iter().any(|member| self.is_in_group(member));
-            has_invisible_members || members.iter().any(|member| !member.is_zombie)
+                self.group.is_some() && !self.members().any(|member| self.is_in_group(&member));
+            !has_time() || has_invisible_members || self.members().any(|member| !member.is_zombie)
         })
     }
 
@@ -82,39 +88,12 @@ impl ProcessTree {
         self.parent = None;
     }
 
-    /// Returns whether all processes have exited, after [`forget_parent`](Self::forget_parent). Only finished searches prove that.
-    pub(crate) fn is_gone(&mut self, has_time: impl Fn() -> bool) -> bool {
-        // Search twice, because a single search can miss a process that forks and exits meanwhile.
-        !self.is_running()
-            && (0..2).all(|_| {
-                self.search_host(&has_time);
-                !self.is_running() && has_time()
-            })
-    }
-
-    /// Searches the whole host for members of the group, as long as `has_time`. Without the parent, no known process leads to a new
-    /// orphan, nor to that orphan's children in other groups.
-    pub(crate) fn search_host(&mut self, has_time: impl Fn() -> bool) {
-        // Without `children` files, each scan reads the whole host anyway.
-        if !procfs::lists_children() {
-            return;
-        }
-        self.scan();
-        let Some(group) = self.group else { return };
-        let group = unistd::Pid::from_raw(group.as_raw_pid());
-        for pid in procfs::all_pids().take_while(|_| has_time()) {
-            // Asking for the group is much faster than reading the process.
-            if getpgid(Some(unistd::Pid::from_raw(pid))) == Ok(group)
-                && let Some(member) = Process::read(pid).filter(|process| self.is_in_group(process))
-            {
-                self.known.insert(member.id());
-            }
-        }
-    }
-
     /// Returns the pids of the command's running processes.
     pub(crate) fn running(&mut self) -> Vec<i32> {
-        let running = self.scan().into_iter().filter(|member| !member.is_zombie);
+        if !self.is_running(&|| true) {
+            return Vec::new();
+        }
+        let running = self.members().filter(|member| !member.is_zombie);
         running.map(|member| member.pid).collect()
     }
 
@@ -122,16 +101,54 @@ impl ProcessTree {
     /// them, because they belong to another user.
     pub(crate) fn signal(&mut self, signal: Signal) -> bool {
         // Signal the process group first, because scanning `/proc` for the other processes takes time.
-        let mut results = Vec::new();
-        if let Some(group) = self.group {
-            results.push(kill_process_group(group, signal));
-        }
-        let members = self.scan();
-        let others = members
-            .iter()
+        let mut results = Vec::from_iter(self.group.map(|group| kill_process_group(group, signal)));
+        self.scan(&|| true, &|_| {});
+        let others = self
+            .members()
             .filter(|member| !member.is_zombie && !self.is_in_group(member));
         results.extend(others.filter_map(|member| member.signal(signal)));
         results.contains(&Ok(())) || !results.contains(&Err(Errno::PERM))
+    }
+
+    /// Sends `signal` to the group, and as long as `has_time` to the other processes that the last scan has found.
+    pub(crate) fn signal_known(&self, signal: Signal, has_time: &dyn Fn() -> bool) {
+        self.signal_group(signal);
+        for member in self.members().take_while(|_| has_time()) {
+            // Since the scan, the process may have changed its group, or left its pid to another process.
+            if !self.is_pid_in_group(member.pid)
+                && let Some(member) = Process::find(member.id())
+            {
+                member.signal(signal);
+            }
+        }
+    }
+
+    /// Kills all of the command's processes, when no time is left for them to work.
+    ///
+    /// A scan of thousands of threads can outlast the lease, but a process that is killed before the scan takes the only link to its
+    /// children with it. So each process first gets SIGSTOP, after which it neither works nor loses its children.
+    pub(crate) fn kill(&mut self) {
+        let stop = |process: &Process| {
+            process.signal(Signal::STOP);
+        };
+        self.signal_known(Signal::STOP, &|| true);
+        // The first round leaves out the search of the host, which is slow on a large host.
+        self.walk(&|| true, &stop);
+        self.kill_each_member();
+        for _ in 0..KILL_ROUNDS {
+            self.scan(&|| true, &stop);
+            self.kill_each_member();
+            self.signal_group(Signal::KILL);
+        }
+    }
+
+    fn kill_each_member(&self) {
+        // The youngest go first, because the kernel resumes a stopped process group when the group's parent exits.
+        let mut members = Vec::from_iter(self.members().filter(|member| !member.is_zombie));
+        members.sort_by_key(|member| member.start_time);
+        for member in members.iter().rev() {
+            member.signal(Signal::KILL);
+        }
     }
 
     /// Sends `signal` to the group. Returns `false` if all its processes belong to another user.
@@ -169,7 +186,8 @@ impl ProcessTree {
     /// Returns the adopted orphans outside the command's process group, and the other members of their
     /// groups.
     fn orphans(&mut self) -> Vec<Process> {
-        let mut members = self.scan();
+        self.scan(&|| true, &|_| {});
+        let mut members = Vec::from_iter(self.members());
         // A parent that is out of reach passes no signal on.
         let pids = BTreeSet::from_iter(members.iter().map(|member| member.pid));
         let is_orphan = |member: &Process| match self.reach {
@@ -184,46 +202,91 @@ impl ProcessTree {
         members
     }
 
-    /// Returns the command's processes within reach, including zombies. Remembers all its processes for the next scan.
-    fn scan(&mut self) -> Vec<Process> {
-        self.group = self.group.filter(|group| !self.has_ended(*group));
-        let all = self.candidates();
-        self.parent
-            .take_if(|parent| !all.iter().any(|process| process.id() == parent.id()));
-        let (mut members, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(|process| {
-            self.is_in_group(process) || self.is_adopted(process) || self.known.contains(&process.id())
-        });
-        let mut next = 0;
-        while let Some(&Process { pid, .. }) = members.get(next) {
-            members.extend(others.iter().filter(|process| process.parent == pid));
-            others.retain(|process| process.parent != pid);
-            next += 1;
-        }
-        self.known = members.iter().map(Process::id).collect();
-        if self.reach == Reach::Session {
-            members.retain(|member| self.session.is_none_or(|session| session == member.session));
-        }
-        members
+    /// Returns the processes within reach that the last scan has found, including zombies.
+    fn members(&self) -> impl Iterator<Item = Process> {
+        self.known.values().copied().filter(|member| match self.reach {
+            Reach::All => true,
+            Reach::Session => self.session.is_none_or(|session| session == member.session),
+        })
     }
 
-    /// Returns the processes that may belong to the command. Their number grows with the host only without `children` files.
-    fn candidates(&self) -> Vec<Process> {
-        if procfs::lists_children() {
-            let parent = self.parent.iter().map(Process::id);
-            procfs::with_descendants(parent.chain(self.known.iter().copied()))
-        } else if procfs::is_usable() {
-            procfs::all_pids().filter_map(Process::read).collect()
-        } else {
-            Vec::new()
+    /// Brings the known processes up to date, as long as `has_time`. `visit` is called as in [`walk`](Self::walk).
+    fn scan(&mut self, has_time: &dyn Fn() -> bool, visit: &dyn Fn(&Process)) {
+        self.group = self.group.filter(|group| !self.has_ended(*group));
+        self.parent = self.parent.and_then(|parent| Process::find(parent.id()));
+        if self.parent.is_none() {
+            self.search_host(has_time);
         }
+        self.walk(has_time, visit);
+    }
+
+    /// Searches the whole host for members of the group. Without the parent, no known process leads to a new orphan, nor to that
+    /// orphan's children in other groups.
+    fn search_host(&mut self, has_time: &dyn Fn() -> bool) {
+        if self.procfs == Procfs::Unusable || self.group.is_none() {
+            return;
+        }
+        for pid in procfs::all_pids().take_while(|_| has_time()) {
+            if !self.known.contains_key(&pid)
+                && self.is_pid_in_group(pid)
+                && let Some(member) = Process::read(pid).filter(|process| self.is_in_group(process))
+            {
+                self.known.insert(pid, member);
+            }
+        }
+    }
+
+    /// Walks the process tree from the known processes and the parent's adopted orphans. Calls `visit` for each process before it
+    /// lists that process's children. A walk that runs out of time only adds to the known processes.
+    fn walk(&mut self, has_time: &dyn Fn() -> bool, visit: &dyn Fn(&Process)) {
+        if self.procfs == Procfs::Unusable {
+            self.known.clear();
+            return;
+        }
+        let children = self.procfs.children(has_time);
+        let unseen_children = |parent: &Process, found: &BTreeMap<i32, Process>| {
+            let pids = children.of(parent.pid, has_time).into_iter();
+            let unseen = pids.filter(|pid| !found.contains_key(pid));
+            Vec::from_iter(unseen.take_while(|_| has_time()).filter_map(Process::read))
+        };
+        let known = self.known.values().take_while(|_| has_time());
+        let mut unlisted = Vec::from_iter(known.filter_map(|known| Process::find(known.id())));
+        let mut found = BTreeMap::from_iter(unlisted.iter().map(|process| (process.pid, *process)));
+        if let Some(parent) = &self.parent {
+            let mut adopted = unseen_children(parent, &found);
+            adopted.retain(|process| self.is_in_group(process) || self.is_adopted(process));
+            found.extend(adopted.iter().map(|process| (process.pid, *process)));
+            unlisted.extend(adopted);
+        }
+        unlisted.iter().for_each(visit);
+        while let Some(process) = unlisted.pop()
+            && has_time()
+        {
+            for child in unseen_children(&process, &found) {
+                visit(&child);
+                found.insert(child.pid, child);
+                unlisted.push(child);
+            }
+        }
+        if has_time() {
+            self.known.clear();
+        }
+        self.known.extend(found);
     }
 
     /// Returns whether the group has ended. A younger process with the command's pid shows that, too.
     fn has_ended(&self, group: Pid) -> bool {
-        let is_reused = procfs::is_usable()
+        let is_reused = self.procfs != Procfs::Unusable
             && Process::read(group.as_raw_pid()).is_some_and(|process| process.start_time > self.start_time);
         // EPERM would mean that the group exists, but belongs to another user.
         is_reused || test_kill_process_group(group) == Err(Errno::SRCH)
+    }
+
+    /// Asks the kernel for the group of `pid`, which is much faster than reading the process.
+    fn is_pid_in_group(&self, pid: i32) -> bool {
+        let actual = getpgid(Some(unistd::Pid::from_raw(pid)));
+        self.group
+            .is_some_and(|group| actual == Ok(unistd::Pid::from_raw(group.as_raw_pid())))
     }
 
     fn is_in_group(&self, process: &Process) -> bool {
@@ -243,7 +306,7 @@ impl ProcessTree {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use std::io::Read;
     use std::os::unix::process::CommandExt;
     use std::process::{Child, Command, Stdio};
@@ -273,7 +336,7 @@ pub(super) mod tests {
         tree.forget_parent();
         let mut ready = [0; 6];
         child.stdout.as_mut().unwrap().read_exact(&mut ready).unwrap();
-        assert!(tree.is_running());
+        assert!(tree.is_running(&|| true));
         drop(child.stdin.take());
         // The child's stdout closes when the child exits. The child is not reaped yet, so it becomes a
         // zombie.
@@ -283,7 +346,7 @@ pub(super) mod tests {
             .unwrap()
             .read_to_end(&mut Vec::new())
             .unwrap();
-        while tree.is_running() {
+        while tree.is_running(&|| true) {
             std::thread::yield_now();
         }
         assert!(
@@ -291,11 +354,11 @@ pub(super) mod tests {
             "the process was reaped, so this shows nothing"
         );
         child.wait().unwrap();
-        assert!(!tree.is_running());
+        assert!(!tree.is_running(&|| true));
     }
 
     /// Returns a command that has exited, and the pid of its orphan, which only a search can find.
-    pub(crate) fn tree_with_unknown_orphan() -> (Child, ProcessTree, i32) {
+    fn tree_with_unknown_orphan() -> (Child, ProcessTree, i32) {
         let (mut child, group) = start("exec 3<&0; cat <&3 >/dev/null & echo $!");
         let mut tree = ProcessTree::of(group, getpid(), 0);
         tree.forget_parent();
@@ -308,15 +371,17 @@ pub(super) mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-    fn an_unfinished_search_forgets_nothing_and_proves_no_exit() {
-        let (mut child, mut tree, orphan) = tree_with_unknown_orphan();
-        tree.search_host(|| false);
-        assert!(!tree.is_gone(|| false));
-        assert_eq!(tree.running().is_empty(), procfs::lists_children());
-        tree.search_host(|| true);
-        tree.search_host(|| false);
-        assert_eq!(tree.running(), [orphan]);
-        child.wait().unwrap();
+    fn an_unfinished_scan_forgets_nothing_and_proves_no_exit() {
+        for procfs in [Procfs::detect(), Procfs::WithoutChildrenFiles] {
+            let (mut child, mut tree, orphan) = tree_with_unknown_orphan();
+            tree.procfs = procfs;
+            assert!(tree.is_running(&|| false));
+            assert!(!tree.known.contains_key(&orphan));
+            assert_eq!(tree.running(), [orphan]);
+            assert!(tree.is_running(&|| false));
+            assert!(tree.known.contains_key(&orphan));
+            child.wait().unwrap();
+        }
     }
 
     #[test]
@@ -327,9 +392,12 @@ pub(super) mod tests {
         tree.forget_parent();
         // The command was an earlier process with this pid.
         tree.start_time -= 1;
-        tree.known = BTreeSet::from([(group.as_raw_pid(), tree.start_time)]);
-        tree.search_host(|| true);
-        assert!(tree.is_gone(|| true));
+        tree.known.get_mut(&group.as_raw_pid()).unwrap().start_time -= 1;
+        // A scan without time notices the reused group, but keeps the process.
+        assert!(tree.is_running(&|| false));
+        tree.signal_known(Signal::KILL, &|| true);
+        tree.kill();
+        assert!(!tree.is_running(&|| true));
         tree.signal(Signal::KILL);
         assert_eq!(child.wait().unwrap().code(), Some(7));
     }

@@ -160,6 +160,9 @@ impl Job {
 
     /// Sends `signal` to the whole group. Returns `false` if all its processes belong to another user.
     fn signal(&mut self, signal: Signal) -> bool {
+        if signal == Signal::CONT && self.reaper.is_killing() {
+            return true;
+        }
         self.has_group_had_term |= signal == Signal::TERM;
         self.processes.signal_group(signal)
     }
@@ -183,8 +186,22 @@ impl Job {
             self.signal(Signal::TERM);
         }
         self.is_terminating = true;
-        self.processes.terminate_new_orphans();
-        self.processes.signal(Signal::CONT); // a suspended process cannot handle SIGTERM until it is resumed
+        self.terminate_new_orphans();
+        self.resume_all();
+    }
+
+    fn terminate_new_orphans(&mut self) {
+        // This would resume the orphans, too.
+        if !self.reaper.is_killing() {
+            self.processes.terminate_new_orphans();
+        }
+    }
+
+    /// Resumes the processes that have just been sent SIGTERM, because a suspended process cannot handle that signal.
+    pub(crate) fn resume_all(&self) {
+        if !self.reaper.is_killing() {
+            self.processes.signal_known(Signal::CONT, &|| true);
+        }
     }
 
     /// Resumes the command. First hands it the terminal's foreground, if this process has the foreground.
@@ -224,7 +241,9 @@ impl Job {
             if let Some(ended) = self.ended() {
                 return Change::Ended(ended);
             }
-            if let Some(signal) = self.stopped() {
+            if let Some(signal) = self.stopped()
+                && !self.reaper.is_killing()
+            {
                 self.suspend(signal);
             }
             let resume_timeout = async {
@@ -338,10 +357,10 @@ impl Job {
 
     /// Waits until all processes that the command left behind have exited.
     async fn wait_until_gone(&mut self) {
-        while self.processes.is_running() {
+        while self.processes.is_running(&|| true) {
             orphans::reap();
             if self.is_terminating {
-                self.processes.terminate_new_orphans();
+                self.terminate_new_orphans();
             }
             // These processes are in no shell's job table, so nothing else would resume them after Ctrl-Z.
             if self.terminal.is_some() {

@@ -22,17 +22,64 @@ pub(super) struct Process {
     pub(super) start_time: u64,
     /// Whether the process has exited and is only waiting to be reaped by its parent.
     pub(super) is_zombie: bool,
+    has_several_threads: bool,
 }
 
-/// Returns `false` if `/proc` is missing, or shows another pid namespace.
-pub(super) fn is_usable() -> bool {
-    let own = getpid().as_raw_pid().to_string();
-    fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str())
+/// What this host's `/proc` offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Procfs {
+    /// `/proc` is missing, or shows another pid namespace.
+    Unusable,
+    /// The kernel was built without `CONFIG_PROC_CHILDREN`.
+    WithoutChildrenFiles,
+    WithChildrenFiles,
 }
 
-/// Returns whether `/proc` has `children` files, which are an option of the kernel.
-pub(super) fn lists_children() -> bool {
-    is_usable() && Path::new("/proc/thread-self/children").exists()
+impl Procfs {
+    pub(super) fn detect() -> Procfs {
+        let own = getpid().as_raw_pid().to_string();
+        if !fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str()) {
+            Procfs::Unusable
+        } else if Path::new("/proc/thread-self/children").exists() {
+            Procfs::WithChildrenFiles
+        } else {
+            Procfs::WithoutChildrenFiles
+        }
+    }
+
+    /// Prepares to look up the children of processes. Without `children` files, that reads the whole host as long as `has_time`.
+    pub(super) fn children(self, has_time: &dyn Fn() -> bool) -> Children {
+        if self == Procfs::WithChildrenFiles {
+            return Children::InFiles;
+        }
+        let mut by_parent = BTreeMap::<i32, Vec<i32>>::new();
+        for process in all_pids().take_while(|_| has_time()).filter_map(Process::read) {
+            by_parent.entry(process.parent).or_default().push(process.pid);
+        }
+        Children::ByParent(by_parent)
+    }
+}
+
+/// Looks up the children of processes.
+pub(super) enum Children {
+    InFiles,
+    ByParent(BTreeMap<i32, Vec<i32>>),
+}
+
+impl Children {
+    /// Returns the pids of the children of `parent`. Each thread has its own file, so the list ends early unless `has_time`.
+    pub(super) fn of(&self, parent: i32, has_time: &dyn Fn() -> bool) -> Vec<i32> {
+        if let Children::ByParent(by_parent) = self {
+            return by_parent.get(&parent).cloned().unwrap_or_default();
+        }
+        let threads = fs::read_dir(format!("/proc/{parent}/task"));
+        let mut children = Vec::new();
+        for thread in threads.into_iter().flatten().flatten().take_while(|_| has_time()) {
+            let pids = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            children.extend(pids.split_whitespace().filter_map(|pid| pid.parse::<i32>().ok()));
+        }
+        children
+    }
 }
 
 /// Returns the pids of the whole host. That is slow on a large host.
@@ -41,46 +88,33 @@ pub(super) fn all_pids() -> impl Iterator<Item = i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Returns those of `roots` that still exist, and their descendants. Needs [`lists_children`].
-pub(super) fn with_descendants(roots: impl Iterator<Item = ProcessId>) -> Vec<Process> {
-    let mut found = BTreeMap::new();
-    for root @ (pid, _) in roots {
-        if found.contains_key(&pid) {
-            continue;
-        }
-        let mut unvisited = Vec::from_iter(Process::read(pid).filter(|process| process.id() == root));
-        while let Some(process) = unvisited.pop() {
-            if found.insert(process.pid, process).is_none() {
-                unvisited.extend(process.children());
-            }
-        }
-    }
-    found.into_values().collect()
+/// Returns whether `id` names a thread other than the first thread of its process.
+fn is_secondary_thread(id: i32) -> bool {
+    let status = fs::read(format!("/proc/{id}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let pid = status.lines().find_map(|line| line.strip_prefix("Tgid:"));
+    pid.is_some_and(|pid| pid.trim() != id.to_string())
 }
 
 impl Process {
-    fn children(&self) -> Vec<Process> {
-        let threads = fs::read_dir(format!("/proc/{}/task", self.pid));
-        let mut children = Vec::new();
-        for thread in threads.into_iter().flatten().flatten() {
-            let pids = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-            children.extend(
-                pids.split_whitespace()
-                    .filter_map(|pid| Process::read(pid.parse().ok()?)),
-            );
-        }
-        children
-    }
-
+    /// Reads the process with this pid. Returns `None` for the ID of a thread, which gVisor lists among a process's children.
     pub(super) fn read(pid: i32) -> Option<Process> {
         let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        Process::parse(pid, &String::from_utf8_lossy(&stat))
+        let process = Process::parse(pid, &String::from_utf8_lossy(&stat))?;
+        let is_thread = process.has_several_threads && is_secondary_thread(pid);
+        (!is_thread).then_some(process)
+    }
+
+    /// Reads a process again. Returns `None` if the process has been reaped, even if another process has its pid now.
+    pub(super) fn find(id @ (pid, _): ProcessId) -> Option<Process> {
+        Process::read(pid).filter(|process| process.id() == id)
     }
 
     fn parse(pid: i32, stat: &str) -> Option<Process> {
         // The process name, in parentheses, may contain any character, so split at the last closing
         // parenthesis.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let has_several_threads = !matches!(*fields.get(17)?, "0" | "1");
         Some(Process {
             pid,
             parent: fields.get(1)?.parse().ok()?,
@@ -89,7 +123,8 @@ impl Process {
             start_time: fields.get(19)?.parse().ok()?,
             // The state field describes only the main thread. Other threads may still run, so check the
             // thread count as well.
-            is_zombie: matches!(*fields.first()?, "Z" | "X") && matches!(*fields.get(17)?, "0" | "1"),
+            is_zombie: matches!(*fields.first()?, "Z" | "X") && !has_several_threads,
+            has_several_threads,
         })
     }
 
@@ -113,5 +148,17 @@ mod tests {
         assert_eq!((process.parent, process.group, process.start_time), (1, 77, 4711));
         assert!(!process.is_zombie);
         assert_eq!(Process::parse(9, "nonsense"), None);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_thread_is_not_a_process() {
+        let check = || {
+            let thread = rustix::thread::gettid().as_raw_pid();
+            assert!(Path::new(&format!("/proc/{thread}/stat")).exists());
+            assert_eq!(Process::read(thread), None);
+            assert!(Process::read(getpid().as_raw_pid()).is_some());
+        };
+        std::thread::spawn(check).join().unwrap();
     }
 }

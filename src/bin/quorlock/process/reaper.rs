@@ -14,6 +14,9 @@
 //! whichever comes first. If the parent is alive but stalled (stopped or swapped out), the reaper sends the
 //! signals at the most recently scheduled times, slightly after the parent should have sent them.
 //!
+//! Each step scans the command's processes once, and then sends the signal that is due. SIGTERM waits for that scan, because SIGTERM
+//! can end a process that is the only link to its children. SIGKILL waits for nothing: see [`ProcessTree::kill`].
+//!
 //! The reaper must never signal an unrelated process group that reuses the group ID. So the parent dismisses
 //! the reaper as soon as it has reaped the command, or the last process that it waits for has exited. If the
 //! parent has died, the reaper checks every few milliseconds that the group still exists.
@@ -26,8 +29,8 @@ use std::io::{self, BufRead, Write, stdin, stdout};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -42,14 +45,6 @@ use crate::exit::{self, Failure};
 /// How often the reaper checks whether the command's processes have exited, once the main `quorlock` process has died.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long the reaper may search the host after its parent's death, before SIGTERM is due. SIGTERM can end an unknown orphan, which
-/// is the only link to that orphan's children in other groups. The times that the parent has scheduled end the search, too.
-const FIRST_SEARCH_LIMIT: Duration = Duration::from_secs(1);
-
-/// How many times the reaper sends SIGKILL. A process can fork between the scan of the process tree and the signal, so a single
-/// round may miss the new child.
-const KILL_ROUNDS: usize = 5;
-
 /// The longest that the reaper sleeps without reading the clock. This bounds how late it stops the command after the machine
 /// wakes from suspend.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -57,6 +52,17 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The hidden command-line argument that makes this executable run as the reaper. It is not a clap subcommand, because
 /// completions and manual pages would then list it.
 const ROLE: &str = "guard";
+
+/// What the reaper tells its parent, as one byte on its stdout.
+#[derive(Clone, Copy, Debug)]
+#[repr(u8)]
+enum Progress {
+    Ready,
+    /// The reaper is about to send SIGTERM.
+    Terminating,
+    /// The reaper is about to send SIGSTOP and SIGKILL.
+    Killing,
+}
 
 /// If `args` starts this executable as the reaper, returns the grace period between SIGTERM and SIGKILL. Otherwise `None`.
 pub(crate) fn requested(args: &[OsString]) -> Option<Duration> {
@@ -93,10 +99,10 @@ pub(crate) struct Reaper {
     child: Child,
     /// The reaper's stdin.
     instructions: pipe::Sender,
-    /// The reaper's stdout. It writes one byte when it is ready, and another before each time it signals the command.
+    /// The reaper's stdout, on which it reports its [`Progress`].
     notifications: pipe::Receiver,
-    /// Whether the reaper has reported that it signalled the command.
-    has_acted: AtomicBool,
+    /// The last [`Progress`] that the reaper has reported.
+    progress: AtomicU8,
 }
 
 impl Reaper {
@@ -117,7 +123,7 @@ impl Reaper {
             child,
             instructions: pipe::Sender::from_owned_fd(instructions.into())?,
             notifications: pipe::Receiver::from_owned_fd(ready.into())?,
-            has_acted: AtomicBool::new(false),
+            progress: AtomicU8::new(Progress::Ready as u8),
         })
     }
 
@@ -154,11 +160,21 @@ impl Reaper {
 
     /// Returns whether the reaper has signalled the command because this process stalled past the scheduled time.
     pub(crate) fn has_acted(&self) -> bool {
+        self.has_reached(Progress::Terminating)
+    }
+
+    /// Returns whether the reaper has begun to kill the command. The command is stopped meanwhile, and must not be resumed.
+    pub(crate) fn is_killing(&self) -> bool {
+        self.has_reached(Progress::Killing)
+    }
+
+    fn has_reached(&self, progress: Progress) -> bool {
         // Read the pipe directly, because tokio may not have seen its readiness event yet.
-        if matches!(rustix::io::read(&self.notifications, &mut [0; 8]), Ok(1..)) {
-            self.has_acted.store(true, Relaxed);
+        let mut byte = [0];
+        while rustix::io::read(&self.notifications, &mut byte) == Ok(1) {
+            self.progress.store(byte[0], Relaxed);
         }
-        self.has_acted.load(Relaxed)
+        self.progress.load(Relaxed) >= progress as u8
     }
 
     /// Instructs the reaper to exit without signalling the command.
@@ -239,6 +255,7 @@ struct Watchdog {
     kill: Option<Duration>,
     /// Whether the parent has exited.
     is_orphaned: bool,
+    is_dismissed: bool,
 }
 
 /// What the reaper reads from its stdin.
@@ -256,8 +273,10 @@ pub(crate) fn run(grace: Duration) -> ExitCode {
     // Block all signals: the reaper must survive a signal sent to every process of a service, such as systemd's SIGTERM.
     let _ = nix::sys::signal::SigSet::all().thread_block();
     let (sender, instructions) = channel();
-    let reader = thread::Builder::new().spawn(move || read_stdin(&sender));
-    if reader.is_err() || notify_parent().is_err() {
+    // `sender` outlives the reader, so that waiting for an instruction still takes its time after the parent's exit.
+    let readers_sender = sender.clone();
+    let reader = thread::Builder::new().spawn(move || read_stdin(&readers_sender));
+    if reader.is_err() || notify_parent(Progress::Ready).is_err() {
         return ExitCode::from(exit::SYSTEM);
     }
     Watchdog::default().run(&instructions, grace);
@@ -273,104 +292,98 @@ fn read_stdin(sender: &Sender<Input>) {
     let _ = sender.send(Input::Closed);
 }
 
-/// Writes one byte to the parent. The first byte means that the reaper is ready; each later byte means that it is signalling the
-/// command.
-fn notify_parent() -> io::Result<()> {
+/// Reports `progress` to the parent. Fails if the parent has exited.
+fn notify_parent(progress: Progress) -> io::Result<()> {
     let mut out = stdout().lock();
-    out.write_all(b".")?;
+    out.write_all(&[progress as u8])?;
     out.flush()
+}
+
+/// Returns whether `time` is set, and has come.
+fn is_due(time: Option<Duration>) -> bool {
+    time.is_some_and(|time| time <= clock())
 }
 
 impl Watchdog {
     /// Applies the parent's instructions, and sends SIGTERM and SIGKILL when they are due.
     fn run(&mut self, instructions: &Receiver<Input>, grace: Duration) {
+        let mut next = None;
         loop {
-            match self.next(instructions) {
-                Ok(Input::Line(line)) if line == "done" => return,
-                Ok(Input::Line(line)) => self.apply(&line),
-                Ok(Input::Closed) => {
-                    self.is_orphaned = true;
-                    if let Some(processes) = &mut self.processes {
-                        processes.forget_parent();
-                    }
-                    self.search_host(clock() + FIRST_SEARCH_LIMIT);
-                    let now = clock();
-                    // Send SIGTERM now, unless it was already sent and only SIGKILL is still scheduled.
-                    if self.term.is_some() || self.kill.is_none() {
-                        self.term = Some(now);
-                    }
-                    self.kill = Some(self.kill.map_or(now + grace, |kill| kill.min(now + grace)));
-                }
-                Err(_) if self.is_orphaned => self.search_host(Duration::MAX),
-                Err(_) => {}
+            let first = next
+                .take()
+                .or_else(|| instructions.recv_timeout(self.time_to_next_step()).ok());
+            for input in first.into_iter().chain(instructions.try_iter()) {
+                self.apply(input);
             }
-            let due = self.due();
+            if self.is_dismissed {
+                return;
+            }
             let Some(processes) = &mut self.processes else {
                 if self.is_orphaned {
                     return; // no command was started
                 }
                 continue;
             };
-            // This check also finds the newest children, before a signal can end their parents.
-            if self.is_orphaned && processes.is_gone(|| due.is_none_or(|due| clock() < due)) {
+            let kill = self.kill;
+            let has_time = || !is_due(kill);
+            // Scan also while the parent lives. If the parent is killed, the orphans that it adopted are reparented, and can then
+            // only be found by their remembered pids.
+            if !processes.is_running(&has_time) && self.is_orphaned {
                 return;
             }
-            let now = clock();
-            if self.term.is_some_and(|term| term <= now) {
+            // The lease may have been renewed during a long scan.
+            next = instructions.try_recv().ok();
+            if next.is_some() {
+                continue;
+            }
+            if is_due(self.kill) {
+                let _ = notify_parent(Progress::Killing);
+                processes.kill();
+                return;
+            }
+            if is_due(self.term) {
                 self.term = None;
-                let _ = notify_parent(); // fails if the parent is gone
-                processes.signal(Signal::TERM);
-                processes.signal(Signal::CONT);
+                let _ = notify_parent(Progress::Terminating);
+                processes.signal_known(Signal::TERM, &has_time);
+                processes.signal_known(Signal::CONT, &has_time);
             }
-            if self.kill.is_some_and(|kill| kill <= now) {
-                let _ = notify_parent();
-                for _ in 0..KILL_ROUNDS {
-                    processes.signal(Signal::KILL);
-                }
-                return;
+            if self.is_orphaned {
+                let end_of_grace = clock() + grace;
+                self.kill = Some(self.kill.map_or(end_of_grace, |kill| kill.min(end_of_grace)));
             }
-            // Scan the processes now so that their pids are remembered. If the parent is killed, the orphans
-            // that it adopted are reparented, and can then only be found by their remembered pids.
-            processes.running();
         }
     }
 
-    /// Returns when the next signal is due.
-    fn due(&self) -> Option<Duration> {
-        [self.term, self.kill].into_iter().flatten().min()
-    }
-
-    /// Searches the host for the command's orphans, until `limit` or until a signal is due.
-    fn search_host(&mut self, limit: Duration) {
-        let until = self.due().map_or(limit, |due| due.min(limit));
-        if let Some(processes) = &mut self.processes {
-            processes.search_host(|| clock() < until);
-        }
-    }
-
-    /// Waits for the parent's next instruction, or until it is time to check the clock and the processes
-    /// again.
-    fn next(&self, instructions: &Receiver<Input>) -> Result<Input, RecvTimeoutError> {
-        let now = clock();
-        // A timeout does not count the time that the machine is suspended, so wake up regularly to read the
-        // clock.
-        let wait = self
-            .due()
-            .map(|due| due.saturating_sub(now).min(CLOCK_CHECK_INTERVAL));
-        if self.is_orphaned {
-            thread::sleep(wait.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL));
-            return Err(RecvTimeoutError::Timeout);
-        }
-        match wait {
-            Some(wait) => instructions.recv_timeout(wait),
-            None => instructions.recv().map_err(|_| RecvTimeoutError::Disconnected),
-        }
+    /// Returns how long to wait for an instruction before checking the clock and the processes again.
+    fn time_to_next_step(&self) -> Duration {
+        let Some(due) = [self.term, self.kill].into_iter().flatten().min() else {
+            return Duration::MAX;
+        };
+        // A timeout does not count the time that the machine is suspended, so wake up regularly to read the clock.
+        let interval = if self.is_orphaned {
+            POLL_INTERVAL
+        } else {
+            CLOCK_CHECK_INTERVAL
+        };
+        due.saturating_sub(clock()).min(interval)
     }
 
     /// Applies one instruction from the parent. Unknown instructions are ignored.
-    fn apply(&mut self, line: &str) {
+    fn apply(&mut self, input: Input) {
+        let Input::Line(line) = input else {
+            self.is_orphaned = true;
+            if let Some(processes) = &mut self.processes {
+                processes.forget_parent();
+            }
+            // SIGTERM is due now, unless it was already sent and only SIGKILL is still scheduled.
+            if self.term.is_some() || self.kill.is_none() {
+                self.term = Some(clock());
+            }
+            return;
+        };
         let mut fields = line.split_whitespace();
         match fields.next() {
+            Some("done") => self.is_dismissed = true,
             Some("group") => {
                 let group = parse_pid(fields.next());
                 let parent = parse_pid(fields.next());
@@ -393,31 +406,4 @@ fn parse_pid(field: Option<&str>) -> Option<Pid> {
 
 fn parse_micros(field: Option<&str>) -> Option<Duration> {
     field?.parse().ok().map(Duration::from_micros)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::process::group::tests::tree_with_unknown_orphan;
-    use crate::process::procfs::lists_children;
-
-    #[test]
-    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-    fn a_search_of_the_host_yields_to_a_due_signal() {
-        let now = Some(clock());
-        let never = Some(Duration::MAX);
-        for (term, kill, is_found) in [(now, never, false), (None, now, false), (never, never, true)] {
-            let (mut child, tree, orphan) = tree_with_unknown_orphan();
-            let mut watchdog = Watchdog {
-                processes: Some(tree),
-                term,
-                kill,
-                is_orphaned: true,
-            };
-            watchdog.search_host(Duration::MAX);
-            let running = watchdog.processes.unwrap().running();
-            assert_eq!(running.contains(&orphan), is_found || !lists_children());
-            child.wait().unwrap();
-        }
-    }
 }
