@@ -255,7 +255,7 @@ async fn a_real_timeout_ends_a_worker_in_another_session() {
 }
 
 #[tokio::test]
-async fn processes_that_outlast_a_timeouts_code_are_named_once() {
+async fn processes_that_outlast_a_timeouts_code_or_a_leader_are_named_once() {
     let testbed = one_node().await;
     for (subcommand, words, code, leftover, is_named) in [
         ("run", "-- sh", 124, DAEMON, true),
@@ -265,11 +265,16 @@ async fn processes_that_outlast_a_timeouts_code_are_named_once() {
         ("run", "-q -- sh", 124, DAEMON, true),
         ("run", "-q -- sh", 137, DAEMON, false),
         ("lead", "-q -- sh", 124, DAEMON, true),
-        ("lead", "-- sh", 137, DAEMON, false),
+        ("run", "-- sh", 0, DAEMON, false),
+        ("lead", "-- sh", 137, DAEMON, true),
+        ("lead", "-q -- sh", 0, DAEMON, true),
+        ("lead", "-q -- sh", 1, WORKER, true),
+        ("lead", "-- sh", 124, WORKER, false),
     ] {
         let mut job = Job::start_with(&testbed, subcommand, words, &[leftover]).await;
         job.cause(Ending::Code(code)).await;
-        let (_, said) = job.tool.end().await;
+        let (exit_code, said) = job.tool.end().await;
+        assert_eq!(exit_code, Some(code));
         let notices = Vec::from_iter(said.lines().filter(|line| line.contains("without the lock")));
         assert_eq!(
             notices.len(),

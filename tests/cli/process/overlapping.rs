@@ -299,8 +299,11 @@ async fn a_crash_behind_a_wrapper_frees_the_election_at_once() {
     let script = "trap '' TERM; sleep 100 >/dev/null 2>&1 & echo $!; exit 137";
     let (code, said) =
         crate::support::outcome(&testbed.urls(), &["lead", "-q", "r", "--", "sh", "-c", script]).await;
-    kill_process(Pid::from_raw(said.trim().parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    let (worker, notice) = said.split_once('\n').unwrap();
+    kill(worker.parse().unwrap());
     assert_eq!(code, 137);
+    let notices = usize::from(cfg!(target_os = "linux"));
+    assert_eq!(notice.lines().count(), notices, "{said}");
 }
 
 #[tokio::test]

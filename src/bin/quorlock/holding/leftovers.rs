@@ -72,7 +72,7 @@ pub(super) fn print_notice(pids: &[i32], resource: &str, subcommand: Subcommand,
     });
 }
 
-/// Names the processes that outlast the lock after a code of `timeout`. Each may be a daemon, or a worker that `su -c` has started.
+/// Names the processes that outlast the lock, unless they are likely to be the daemons of a script under `run`.
 pub(super) fn name_survivors(
     job: &mut Job,
     ended: Ended,
@@ -80,30 +80,38 @@ pub(super) fn name_survivors(
     subcommand: Subcommand,
     report: &Report,
 ) {
-    let code = match ended {
-        Ended::Code(code) if subcommand.timeout_codes().contains(&code) => code,
-        _ => return,
+    let timeout_code = match ended {
+        Ended::Code(code) if subcommand.timeout_codes().contains(&code) => Some(code),
+        _ => None,
     };
-    // The other codes often have other causes, and cron would mail the notice.
-    if report.is_quiet() && code != TIMED_OUT {
-        return;
-    }
+    let advice = match (subcommand, timeout_code) {
+        (Subcommand::Run, None) => return,
+        // The other codes often have other causes, and cron would mail the notice.
+        (Subcommand::Run, Some(code)) if report.is_quiet() && code != TIMED_OUT => return,
+        // Each process may be a daemon, or a worker that `su -c` has started.
+        (Subcommand::Run, Some(_)) => {
+            "; if they belong to the job, limit the job with --max-hold, which ends all its processes"
+        }
+        (Subcommand::Lead, Some(_)) => "",
+        (Subcommand::Lead, None) => {
+            "; the next leader may run beside them, so keep the service in the foreground, and let a wrapper script `exec` it"
+        }
+    };
     job.processes().set_reach(Reach::All);
     let pids = job.processes().running();
     if pids.is_empty() {
         return;
     }
-    let advice = match subcommand {
-        Subcommand::Run => {
-            "; if they belong to the job, limit the job with --max-hold, which ends all its processes"
+    let finding = match timeout_code {
+        Some(code) => {
+            format!(
+                "the command has ended with {code}, as after a timeout, but its processes in other sessions"
+            )
         }
-        Subcommand::Lead => "",
+        None => "the command has ended, but its other processes".to_owned(),
     };
     report.print(&Event::Log {
         weight: EventLevel::Notice,
-        text: &format!(
-            "the command has ended with {code}, as after a timeout, but its processes in other sessions continue without the lock \
-             on {resource}: pids {pids:?}{advice}"
-        ),
+        text: &format!("{finding} continue without the lock on {resource}: pids {pids:?}{advice}"),
     });
 }
