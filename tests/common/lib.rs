@@ -187,7 +187,7 @@ pub fn unguarded<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> RedlockBui
 
 /// Connects to all nodes of a testbed that was just started.
 pub async fn connect(testbed: &Testbed) -> Redlock {
-    let builder = unguarded(testbed.urls()).connect_grace(Duration::from_secs(5));
+    let builder = unguarded(testbed.urls()).connect_grace(PATIENCE);
     builder.connect().await.unwrap()
 }
 

@@ -4,7 +4,7 @@ use common::tell;
 use quorlock::testbed::{TestNode, Testbed};
 
 use super::{pipeline, remains};
-use crate::support::{ends, holder, json};
+use crate::support::{AWAIT_ALL_NODES, ends, holder, json};
 use crate::{one_node, testbed};
 
 async fn integer(node: &TestNode, command: &str) -> i64 {
@@ -31,7 +31,7 @@ async fn finished_pipelines_share_one_registration() {
 async fn bloated_with_one_node_down() -> Testbed {
     let testbed = testbed().await;
     let urls = testbed.urls();
-    ends(&urls, "run --connect-grace=30s first -- true", 0).await;
+    ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
     for node in testbed.nodes() {
         remains::ended_clients(node, 17_000).await;
     }

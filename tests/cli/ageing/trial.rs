@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::remains::{self, WEEK_MS};
 use super::{bytes_written, handle_events, logging, number, pipeline};
 use crate::operating::exporter::{exporter, get};
-use crate::support::{Running, ends, eventually, holder, json, tool, with};
+use crate::support::{AWAIT_ALL_NODES, Running, ends, eventually, holder, json, tool, with};
 
 /// What an operation costs one node, and by which factor that may grow.
 struct Cost {
@@ -92,7 +92,7 @@ async fn age(testbed: &Testbed, scale: usize) {
     let urls = &testbed.urls()[..3];
     for round in 0..3 * scale {
         pipeline(urls).await;
-        ends(urls, "run short-lived -- true", 0).await;
+        ends(urls, &format!("run {AWAIT_ALL_NODES} short-lived -- true"), 0).await;
         holder(urls, &format!("killed-{round}"))
             .await
             .signal(Signal::KILL);
@@ -112,7 +112,7 @@ async fn commands(node: &TestNode, work: impl Future) -> u64 {
 }
 
 async fn client_costs(urls: &[String], node: &TestNode) -> Vec<Cost> {
-    let builder = common::unguarded(urls).connect_grace(Duration::from_secs(5));
+    let builder = common::unguarded(urls).connect_grace(common::PATIENCE);
     let redlock = builder.connect().await.unwrap();
     let locking = async {
         for _ in 0..1_000 {

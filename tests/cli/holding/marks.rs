@@ -7,7 +7,7 @@ use quorlock::testbed::{TestNode, Testbed};
 use serde_json::json;
 
 use super::occurrences::run;
-use crate::support::{ends, finish, json, text, with};
+use crate::support::{AWAIT_ALL_NODES, ends, finish, json, text, with};
 use crate::testbed;
 
 const MONDAY: &str = "quorlock:job#for:monday#done#done";
@@ -33,7 +33,8 @@ async fn evict(nodes: &[TestNode]) {
 
 /// Starts the job with all nodes connected. Returns whether its command ran.
 async fn runs(urls: &[String], options: &[&str]) -> bool {
-    let ran = run(urls, &[options, &["--connect-grace=5s"]].concat(), "echo x").await;
+    let patient = Vec::from_iter(AWAIT_ALL_NODES.split(' '));
+    let ran = run(urls, &[options, &patient].concat(), "echo x").await;
     assert_eq!(ran.0, 0, "{options:?}: {ran:?}");
     ran.1 == "x\n"
 }

@@ -3,7 +3,7 @@
 use quorlock::testbed::{Proxy, Testbed};
 use rustix::process::Signal;
 
-use crate::support::{Running, ends, free, with};
+use crate::support::{Running, ends, free, spread, with};
 use crate::{behind_proxies, one_node, testbed};
 
 /// The commands that hold a lock. Each prints a line once it has the lock, and releases the lock at the end of its input.
@@ -16,6 +16,8 @@ const HOLDERS: [&[&str]; 3] = [
 async fn start(testbed: &Testbed, option: &str, holder: &[&str]) -> Running {
     let mut running = Running::start(with(&testbed.urls(), &[&[option], holder].concat()));
     running.line().await;
+    // The tests take nodes away, so the lock must not depend on a bare quorum.
+    spread(testbed, "job").await;
     running
 }
 

@@ -6,7 +6,7 @@ use quorlock::testbed::Data;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Running, eventually, finish, free, json, text, with};
+use crate::support::{Running, eventually, finish, free, json, spread, text, with};
 use crate::testbed;
 
 /// Starts a run that holds the lock until its input ends.
@@ -30,6 +30,8 @@ async fn members_shows_list_clients_and_missing_nodes() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut billing = holds(&urls, "billing", "r").await;
+    // A client registers on a node before it sets a key there. Below, only the last node may list the clients.
+    spread(&testbed, "r").await;
     for node in &testbed.nodes()[..2] {
         let rights = ["ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all", "-scan"];
         assert_eq!(node.command(&rights).await.unwrap().as_str(), Some("OK"));
@@ -61,6 +63,7 @@ async fn hung_holder_is_found_and_its_lock_broken() {
     let testbed = testbed().await;
     let urls = testbed.urls();
     let mut hangs = holds(&urls, "billing", "nightly").await;
+    spread(&testbed, "nightly").await;
     let pid = u64::from(hangs.child.id().unwrap());
     // Both quorlock and its reaper are stopped with it, as on a machine that hangs.
     hangs.signal(Signal::STOP);

@@ -32,6 +32,10 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// ends. `read -t 0` only looks for input.
 pub(crate) const WAIT_FOR_A_LINE: &str = "until read -t 0; do sleep 0.02; done; read -r _";
 
+/// Makes `run` connect to every node before it acquires, however slow the machine is. A long grace alone is not enough, because
+/// the connect timeout ends the grace.
+pub(crate) const AWAIT_ALL_NODES: &str = "--connect-grace=1m --connect-timeout=1m";
+
 /// Returns the tool as a command. If the test fails, the tool is killed and ends its command.
 pub(crate) fn quorlock(urls: &[String]) -> Command {
     program(env!("CARGO_BIN_EXE_quorlock"), urls)
@@ -272,6 +276,17 @@ pub(crate) async fn eventually<F: Future<Output = bool>>(what: &str, is: impl Fn
 pub(crate) async fn on_all(testbed: &Testbed, command: &[&str]) {
     for node in testbed.nodes() {
         common::tell(node, command).await;
+    }
+}
+
+/// Waits until every node has the lock's key. A holder starts its work as soon as a quorum has the key.
+pub(crate) async fn spread(testbed: &Testbed, resource: &str) {
+    let key = format!("quorlock:{resource}");
+    for node in testbed.nodes() {
+        eventually("the node has the lock's key", async || {
+            common::tell(node, &["EXISTS", &key]).await.as_int() == Some(1)
+        })
+        .await;
     }
 }
 

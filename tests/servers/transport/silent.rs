@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::transport::{eventually, grants, keys, testbed};
-use common::{PATIENCE, connect, unguarded};
+use common::{PATIENCE, all_up, connect, unguarded};
 
 /// How long before a renewal the connections die.
 const SHORTLY: Duration = Duration::from_millis(20);
@@ -22,10 +22,10 @@ async fn new_clients(testbed: &Testbed) -> Vec<(Duration, Redlock)> {
     let connected = ttls.split(' ').map(async |ttl| {
         let ttl = Duration::from_secs(ttl.parse().unwrap());
         let builder = Redlock::builder().urls(testbed.urls()).restart_guard(false);
-        (
-            ttl,
-            builder.ttl(ttl).connect_grace(PATIENCE).connect().await.unwrap(),
-        )
+        let redlock = builder.ttl(ttl).connect_grace(PATIENCE).connect().await.unwrap();
+        // The default connect timeout ends the grace.
+        all_up(&redlock).await;
+        (ttl, redlock)
     });
     join_all(connected).await
 }

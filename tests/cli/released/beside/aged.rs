@@ -2,7 +2,7 @@
 
 use super::{Release, Tool, both_ways};
 use crate::ageing::remains::{self, WEEK_MS};
-use crate::support::on_all;
+use crate::support::{AWAIT_ALL_NODES, on_all};
 
 for_each_release![
     since V0_2_2:
@@ -39,7 +39,8 @@ async fn each_copy_is_found(release: Release) {
 
 async fn a_merged_registration_still_conflicts(release: Release) {
     both_ways(release, 3, async |one, other, testbed| {
-        other.ends("run --connect-grace=30s first -- true", 0).await;
+        let first = format!("run {AWAIT_ALL_NODES} first -- true");
+        other.ends(&first, 0).await;
         for node in testbed.nodes() {
             remains::ended_clients(node, 1_000).await;
         }
