@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::Output;
+use std::sync::Arc;
 use std::time::Duration;
 
-use common::set_up;
-use quorlock::testbed::{Data, Testbed};
+use common::forwarder::{Forwarder, unchanged};
+use quorlock::testbed::{Data, TestNode, Testbed};
 use rustix::process::Signal;
+use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{Running, eventually, finish, holder, on_all, text, with};
-use crate::testbed;
+use crate::support::{Running, eventually, finish, on_all, text, with};
+use crate::{one_node, testbed};
 
 /// Longer than any test, and ends in the year 2031.
 const PERIOD: &str = "--once-per=365days";
@@ -121,44 +123,36 @@ async fn terminated_command_leaves_period_open() {
     );
 }
 
-/// Sends a signal to a run that has just acquired the lock, and waits a second for a node that hangs: is the period done?
-/// `None` if the signal may have come after that second.
-async fn signalled_while_it_asks(signal: Signal) -> Option<(Testbed, Running)> {
-    let testbed = testbed().await;
-    let urls = testbed.urls();
-    let mut holder = holder(&urls, "nightly").await;
-    let run = [
-        "run",
-        "--json",
-        "--wait=forever",
-        PERIOD,
-        "--ttl=3s",
-        "nightly",
-        "--",
-        "echo",
-        "ran",
-    ];
-    let mut running = Running::start(with(&urls, &run));
-    running.event("waiting").await;
-    testbed.nodes()[2].stop().unwrap();
-    let stopped = Instant::now();
-    holder.close_input();
-    running.event("acquired").await;
-    running.signal(signal);
-    // A client gives a silent connection up after half a second at the earliest (T4).
-    (stopped.elapsed() < Duration::from_millis(400)).then_some((testbed, running))
+/// Forwards to `node`, but holds back requests about the period's completion mark until `gate` is set.
+async fn with_gated_mark(node: &TestNode, gate: Arc<SetOnce<()>>) -> Forwarder {
+    let hold_back = move |arrived: &mut Vec<u8>| {
+        let is_about_mark = text(arrived).contains("quorlock:nightly#done");
+        let (chunk, gate) = (unchanged(arrived)?, gate.clone());
+        if !is_about_mark {
+            return Some(chunk);
+        }
+        Some(chunk.after(async move { *gate.wait().await }))
+    };
+    Forwarder::start(node.addr(), move || (hold_back.clone(), unchanged)).await
 }
 
+/// The signal comes after the acquire, while the run waits to learn whether the period is done.
 #[tokio::test]
 async fn command_is_not_started_after_interrupt_or_loss() {
-    for (signal, code) in [(Signal::INT, 130), (Signal::STOP, 79)] {
-        let (testbed, running) = set_up("the signal comes in time", async || {
-            signalled_while_it_asks(signal).await
-        })
-        .await;
+    for (signal, ttl, code) in [(Signal::INT, "--ttl=30s", 130), (Signal::STOP, "--ttl=3s", 79)] {
+        let testbed = one_node().await;
+        let gate = Arc::new(SetOnce::new());
+        let forwarder = with_gated_mark(&testbed.nodes()[0], gate.clone()).await;
+        let urls = [forwarder.url()];
+        let options = ["run", "--json", "--wait=forever", PERIOD, ttl];
+        let job = ["nightly", "--", "echo", "ran"];
+        let mut running = Running::start(with(&urls, &[&options[..], &job].concat()));
+        running.event("acquired").await;
+        running.signal(signal);
         if signal == Signal::STOP {
+            gate.set(()).unwrap();
             // The lease is over when another run has the lock.
-            let other = run(&testbed.urls(), &["--wait=forever"], "true").await;
+            let other = run(&urls, &["--wait=forever"], "true").await;
             assert_eq!(other.status.code(), Some(0), "{}", text(&other.stderr));
             running.signal(Signal::CONT);
         }

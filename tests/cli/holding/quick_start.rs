@@ -8,10 +8,14 @@ use quorlock::testbed::{Data, TestNode, Testbed};
 use tokio::process::Command;
 
 use crate::behind_proxies;
-use crate::support::{Running, eventually, finish, text, with};
+use crate::support::{AWAIT_ALL_NODES, Running, ends, eventually, finish, text, with};
 
 /// The shortest time between two heartbeats, with the default guard window.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1_250);
+/// An upper bound for what a holder sends in such an interval: a heartbeat, and at times a renewal, a subscription or a ping.
+const BYTES_PER_INTERVAL: u64 = 1_000;
+/// How long a lock is held before its holder subscribes to requests to stop.
+const SUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 /// How long the library waits for the other nodes once a quorum is connected.
 const LONG_GRACE: Duration = Duration::from_millis(250);
 
@@ -22,11 +26,10 @@ fn run(testbed: &Testbed, arguments: &[&str]) -> Command {
     command
 }
 
-/// Uses the list of nodes once. Its first client waits for all nodes.
+/// Returns nodes that have all been used once.
 async fn used_testbed(nodes: usize) -> Testbed {
     let testbed = behind_proxies(nodes).await;
-    let output = finish(with(&testbed.urls(), &["run", "job", "--", "true"])).await;
-    assert!(output.status.success(), "{}", text(&output.stderr));
+    ends(&testbed.urls(), &format!("run {AWAIT_ALL_NODES} job -- true"), 0).await;
     testbed
 }
 
@@ -78,31 +81,35 @@ async fn received(node: &TestNode) -> Received {
     }
 }
 
-/// There is one node, because each further node that connects late starts another heartbeat.
+/// There is one node, because each further node that connects late starts another heartbeat. A run on a slow machine lasts long
+/// enough for timers to expire, so the limits follow from the run's duration.
 #[tokio::test]
 async fn cached_script_is_not_resent() {
     let testbed = used_testbed(1).await;
     let node = &testbed.nodes()[0];
-    let (before, after) = common::set_up("the run ends before its second heartbeat is due", async || {
-        let before = received(node).await;
-        let started = Instant::now();
-        let output = finish(with(&testbed.urls(), &["run", "job", "--", "true"])).await;
-        let is_in_time = started.elapsed() < HEARTBEAT_INTERVAL;
-        assert!(output.status.success(), "{}", text(&output.stderr));
-        is_in_time.then_some((before, received(node).await))
-    })
-    .await;
+    let before = received(node).await;
+    let started = Instant::now();
+    ends(&testbed.urls(), "run --connect-timeout=1m job -- true", 0).await;
+    let took = started.elapsed();
+    let after = received(node).await;
     assert_eq!(after.scripts, before.scripts);
     assert_eq!(after.probes - before.probes, 1);
-    assert_eq!(
-        after.calls - before.calls,
-        3,
-        "one probe, and one heartbeat of two calls"
+
+    let intervals = u64::try_from(took.as_millis() / HEARTBEAT_INTERVAL.as_millis()).unwrap();
+    // The connection for requests to stop begins with `INFO`, and so counts as a call.
+    let subscribers = u64::from(took >= SUBSCRIBE_DELAY);
+    let calls = after.calls - before.calls;
+    assert!(
+        (3..=3 + intervals + subscribers).contains(&calls),
+        "one probe, a first heartbeat of two calls, and later heartbeats of one: {calls} calls in {took:?}"
     );
     // Reading the counts sends bytes, too.
     let of_reading = received(node).await.bytes - after.bytes;
     let sent = after.bytes - before.bytes - of_reading;
-    assert!(sent < 3_000, "{sent} bytes");
+    assert!(
+        sent < 3_000 + intervals * BYTES_PER_INTERVAL,
+        "{sent} bytes in {took:?}"
+    );
 }
 
 /// A busy machine only makes the wait longer.
@@ -126,7 +133,7 @@ async fn awaited_slow_node_decides_outcome() {
     let [stale, emptied, slow] = testbed.nodes() else {
         unreachable!()
     };
-    let patient = ["--connect-grace", "1m", "--connect-timeout", "1m"];
+    let patient = Vec::from_iter(AWAIT_ALL_NODES.split(' '));
     let once = [&patient[..], &["--once-for", "today", "job", "--", "echo", "ran"]].concat();
     let first = finish(run(&testbed, &once)).await;
     assert_eq!(text(&first.stdout), "ran\n", "{}", text(&first.stderr));
@@ -196,7 +203,7 @@ async fn assert_slow_node_replaces_guarded_node(line: &str) {
         command.env_remove("QUORLOCK_CONNECT_GRACE");
         command
     };
-    let first = finish(guarded("run first -- true")).await;
+    let first = finish(guarded("run --connect-grace=1m first -- true")).await;
     assert!(first.status.success(), "{}", text(&first.stderr));
     common::tell(emptied, &["FLUSHALL"]).await;
     slow.stop().unwrap();
