@@ -362,6 +362,7 @@
 #[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::testbed::TestbedError) { if let quorlock::testbed::TestbedError::Timeout { addr: a, .. } = x { let _: &&std::net::SocketAddr = &a; } } };
 #[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::testbed::TestbedError) { if let quorlock::testbed::TestbedError::Timeout { node: a, .. } = x { let _: &&usize = &a; } } };
 #[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::testbed::TestbedError) { if let quorlock::testbed::TestbedError::Timeout { waited: a, .. } = x { let _: &&std::time::Duration = &a; } } };
+#[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::testbed::TestbedError) { if let quorlock::testbed::TestbedError::TooManyServers { count: a, .. } = x { let _: &&usize = &a; } } };
 #[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::testbed::Value) { if let quorlock::testbed::Value::Array { 0: a, .. } = x { let _: &&std::option::Option<std::vec::Vec<quorlock::testbed::Value>> = &a; } } };
 #[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::testbed::Value) { if let quorlock::testbed::Value::Bulk { 0: a, .. } = x { let _: &&std::option::Option<std::vec::Vec<u8>> = &a; } } };
 #[cfg(feature = "testbed")] const _: () = { fn f(x: &quorlock::testbed::Value) { if let quorlock::testbed::Value::Error { 0: a, .. } = x { let _: &&std::string::String = &a; } } };
@@ -803,6 +804,7 @@ const _: () = { fn f() where quorlock::errors::WaitError: std::fmt::Display {} }
 const _: () = { fn f() where quorlock::errors::WindowError: std::error::Error {} };
 const _: () = { fn f() where quorlock::errors::WindowError: std::fmt::Display {} };
 const _: () = { fn f() where quorlock::holding::Backoff: std::default::Default {} };
+const _: () = { fn f() where quorlock::holding::DetachedLease: std::cmp::PartialEq {} };
 const _: () = { fn f() where quorlock::holding::DetachedLease: std::fmt::Debug {} };
 const _: () = { fn f() where quorlock::holding::DetachedLease: std::fmt::Display {} };
 const _: () = { fn f() where quorlock::holding::DetachedLease: std::str::FromStr<Err = quorlock::holding::NotAHandle> {} };
