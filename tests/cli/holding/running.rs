@@ -370,17 +370,18 @@ async fn held_lock_is_reported_as_held() {
 #[tokio::test]
 async fn verbose_shows_votes_and_the_release() {
     let testbed = testbed().await;
+    let started = std::time::Instant::now();
     let output = finish(with(&testbed.urls(), &["run", "-v", "r", "--", "true"])).await;
+    let took = started.elapsed();
     let said = text(&output.stderr);
-    for words in [
-        "acquired r: ",
-        "of 3 nodes",
-        "valid 29s",
-        ": granted",
-        "released r",
-    ] {
+    for words in ["acquired r: ", "of 3 nodes", ": granted", "released r"] {
         assert!(said.contains(words), "{said}");
     }
+    // The validity is the TTL less the drift, and less the part of the run that has passed.
+    let ttl = std::time::Duration::from_secs(30);
+    let least = (ttl - quorlock::Drift::default().over(ttl)).saturating_sub(took);
+    let is_shown = |seconds| said.contains(&format!("valid {seconds}s"));
+    assert!((least.as_secs()..30).any(is_shown), "{said}");
     for node in testbed.nodes() {
         assert!(said.contains(&node.addr().to_string()), "{said}");
     }
