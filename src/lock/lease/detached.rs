@@ -31,7 +31,8 @@ const LINE_ENDS: [char; 2] = ['\r', '\n'];
 /// `01a22951-9b43-788f-a88b-4954003a191e:1795989543746928:30000:nightly`. A process that knows it can release the lock.
 ///
 /// A line end may follow the text, as in a file. [`resource`](Self::resource) can then include the line end, because that may be part of
-/// an old handle's name. Attaching and releasing try that name first, and then the name without the line end.
+/// an old handle's name. Attaching and releasing try that name first, and then the name without the line end. `Display`
+/// writes such a line end back unchanged, so the handle keeps its meaning.
 ///
 /// ```
 /// use quorlock::DetachedLease;
@@ -179,7 +180,9 @@ impl fmt::Display for DetachedLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let token = self.token.map_or(0, FencingToken::get);
         let (owner, ttl) = (self.owner.value(), self.ttl.as_millis());
-        let resource: &dyn fmt::Display = if self.resource.contains(is_control) {
+        // An encoded line end is certainly part of the name, so the receiver would not try the name without the line end.
+        let is_encoded = self.resource.contains(is_control) && !self.has_raw_line_end;
+        let resource: &dyn fmt::Display = if is_encoded {
             f.write_str(ENCODED_PREFIX)?;
             &utf8_percent_encode(&self.resource, ENCODED)
         } else {

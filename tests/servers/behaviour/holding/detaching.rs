@@ -28,6 +28,7 @@ in_one_world![
     an_observer_attaches_nothing,
     a_handle_may_be_followed_by_a_line_end,
     an_old_handles_name_may_end_in_a_line_end,
+    a_handle_with_a_line_end_means_the_same_after_display,
 ];
 
 /// Acquires a lock with a client of its own, which then ends.
@@ -289,6 +290,27 @@ async fn a_handle_may_be_followed_by_a_line_end(world: &World) {
             redlock.release_detached(&handle).await,
             Ok(ReleaseOutcome::AlreadyGone)
         );
+    }
+}
+
+async fn a_handle_with_a_line_end_means_the_same_after_display(world: &World) {
+    let redlock = world.redlock().await;
+    let read_from_file: fn(String) -> String = |handle| handle + "\r\n";
+    let written_by_0_2_2 = |handle: String| handle.replace("v4:", "").replace("%0A", "\n");
+    for (name, to_text) in [
+        ("a", read_from_file),
+        ("b\n", read_from_file),
+        ("c\n", written_by_0_2_2),
+    ] {
+        let resource = world.resource(name);
+        let text = to_text(detached(world, &resource).await.to_string());
+        let passed_on = text.parse::<DetachedLease>().unwrap().to_string();
+        assert_eq!(
+            redlock.release_detached(&passed_on.parse().unwrap()).await,
+            Ok(ReleaseOutcome::Released),
+            "{text:?} became {passed_on:?}"
+        );
+        world.gone(&resource).await;
     }
 }
 
