@@ -321,12 +321,8 @@ impl AcquireAll {
         });
         // Each poll is one call, because the part that fails deletes its keys within the poll that drops the other parts.
         let nodes = self.nodes(parts);
-        poll_fn(|cx| {
-            self.context
-                .batch_mutex
-                .in_one_call(&nodes, || joint.as_mut().poll(cx))
-        })
-        .await
+        let batch_mutex = &self.context.batch_mutex;
+        poll_fn(|cx| batch_mutex.poll_in_one_call(&nodes, joint.as_mut(), cx)).await
     }
 
     /// Waits in the queue of one resource and acquires it. Renews the other leases meanwhile, and releases all if one is lost (C5).

@@ -2,9 +2,12 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Condvar, Mutex, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
+
+use tokio::task::coop::unconstrained;
 
 use crate::request::voters::nodes::Nodes;
 use crate::sys::mutex::lock;
@@ -40,12 +43,23 @@ impl BatchMutex {
         send()
     }
 
+    /// Polls `work` once, and batches its requests into one script call for each node.
+    pub(crate) fn poll_in_one_call<W: Future>(
+        &self,
+        sets: &[Nodes],
+        work: Pin<&mut W>,
+        cx: &mut Context<'_>,
+    ) -> Poll<W::Output> {
+        // Once tokio's cooperative budget is spent, a `FuturesUnordered` may yield before it has polled all parts of the multi-lock.
+        self.in_one_call(sets, || pin!(unconstrained(work)).poll(cx))
+    }
+
     /// Awaits `work`, and batches the requests of its first poll into one script call for each node.
     pub(crate) async fn begin_in_one_call<W: Future>(&self, sets: &[Nodes], work: W) -> W::Output {
         let mut work = pin!(work);
         let mut sets = Some(sets);
         poll_fn(|cx| match sets.take() {
-            Some(sets) => self.in_one_call(sets, || work.as_mut().poll(cx)),
+            Some(sets) => self.poll_in_one_call(sets, work.as_mut(), cx),
             None => work.as_mut().poll(cx),
         })
         .await

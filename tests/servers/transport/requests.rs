@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -136,6 +136,16 @@ async fn connection_cut_mid_attempt_resends_nothing() {
     }
 }
 
+/// Spends tokio's cooperative budget, and then polls `future`, which must stay pending.
+async fn poll_once_without_budget(mut future: Pin<&mut impl Future>) {
+    poll_fn(|cx| {
+        while pin!(tokio::task::coop::consume_budget()).poll(cx).is_ready() {}
+        assert!(future.as_mut().poll(cx).is_pending());
+        Poll::Ready(())
+    })
+    .await;
+}
+
 /// A request goes out in its first poll, even without cooperative budget (T1).
 #[tokio::test]
 async fn attempt_is_sent_on_first_poll_despite_coop_limit() {
@@ -144,16 +154,32 @@ async fn attempt_is_sent_on_first_poll_despite_coop_limit() {
     let redlock = connect(&testbed).await;
     for fencing in [true, false] {
         let mut acquire = Box::pin(redlock.lock("turn").fencing(fencing).acquire());
-        poll_fn(|cx| {
-            while pin!(tokio::task::coop::consume_budget()).poll(cx).is_ready() {}
-            assert!(acquire.as_mut().poll(cx).is_pending());
-            Poll::Ready(())
-        })
-        .await;
+        poll_once_without_budget(acquire.as_mut()).await;
         eventually("the key is there", async || keys(node).await == 1).await;
         drop(acquire);
         eventually("the key is gone", async || keys(node).await == 0).await;
     }
+}
+
+/// All requests of a multi-lock go out in its first poll (C1). The test needs this flavour: only outside a worker thread does a
+/// future without budget wake itself at once, which makes `FuturesUnordered` yield.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn multi_lock_is_sent_on_first_poll_despite_coop_limit() {
+    // `join_all` uses a `FuturesUnordered` only for more than 30 futures.
+    const PARTS: i64 = 32;
+    let testbed = testbed(1, false).await;
+    let node = &testbed.nodes()[0];
+    let redlock = connect(&testbed).await;
+    let request = redlock.lock_all((0..PARTS).map(|part| part.to_string()));
+    let request = request.ttl(Duration::from_secs(600)).node_budget(PATIENCE);
+
+    let mut acquire = Box::pin(request.try_acquire());
+    poll_once_without_budget(acquire.as_mut()).await;
+    eventually("all keys are there", async || keys(node).await == PARTS).await;
+
+    let mut release = Box::pin(acquire.await.unwrap().release());
+    poll_once_without_budget(release.as_mut()).await;
+    eventually("all keys are gone", async || keys(node).await == 0).await;
 }
 
 /// Requests that queue up together go out together (T2).
