@@ -1,9 +1,15 @@
-//! Users with restricted rights, and a server that runs no scripts.
+//! Users with restricted rights, and servers that refuse commands.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use quorlock::node::Fault;
-use quorlock::testbed::Testbed;
+use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{AcquireError, ConnectError, Redlock, ReleaseOutcome};
 
+use common::forwarder::Forwarder;
 use common::{keys, unguarded};
 
 /// Returns the rights of `docs/reference/nodes.md` without `missing`. tests/servers/transport/rights.rs tests all of them.
@@ -89,6 +95,49 @@ async fn a_server_without_scripts_is_refused() {
     let testbed = testbed.start().await.unwrap();
     let text = not_connected(testbed.urls()[0].clone()).await;
     assert!(text.contains("it runs no scripts"), "{text}");
+}
+
+/// Connects through a proxy that answers the first `command` with the error `code`.
+async fn connect_after_refusal(node: &TestNode, command: &'static str, code: &'static str) -> Redlock {
+    let has_refused = Arc::new(AtomicBool::new(false));
+    let seen = has_refused.clone();
+    let refuse_once = move |words: &[String]| {
+        let script = format!("return {{ err = '{code} for the moment' }}");
+        (words[0] == command && !seen.swap(true, Relaxed)).then(|| vec!["EVAL".into(), script, "0".into()])
+    };
+    let proxy = Forwarder::rewriting(node.addr(), refuse_once).await;
+    let builder = unguarded([proxy.url()]).connect_within(Duration::from_secs(60));
+    let redlock = builder.connect().await.unwrap();
+    assert!(has_refused.load(Relaxed), "no {command} was sent");
+    redlock
+}
+
+/// Valkey 9.2 refuses `SCRIPT LOAD` while it is full.
+#[tokio::test]
+async fn a_passing_refusal_of_script_load_does_not_rule_out_evalsha() {
+    for code in ["OOM", "BUSY", "LOADING"] {
+        let testbed = Testbed::start(1).await.unwrap();
+        let node = &testbed.nodes()[0];
+        let redlock = connect_after_refusal(node, "SCRIPT", code).await;
+        let request = redlock.lock("job").ttl(Duration::from_secs(600));
+        let lease = request.acquire().await.unwrap();
+        let before = common::calls(node, "evalsha").await;
+        lease.extend().await.unwrap();
+        assert!(common::calls(node, "evalsha").await > before, "{code}");
+    }
+}
+
+#[tokio::test]
+async fn a_passing_refusal_is_not_reported_as_a_missing_permission() {
+    let builder = Testbed::builder().nodes(1).arg("appendonly", "yes");
+    let testbed = builder.arg("appendfsync", "everysec").start().await.unwrap();
+    let undisturbed = common::connect(&testbed).await;
+    let mut states = Vec::new();
+    for (command, code) in [("PUBLISH", "BUSY"), ("CONFIG", "BUSY"), ("CONFIG", "LOADING")] {
+        let redlock = connect_after_refusal(&testbed.nodes()[0], command, code).await;
+        states.push(redlock.nodes()[0].state.clone());
+    }
+    assert_eq!(states, vec![undisturbed.nodes()[0].state.clone(); 3]);
 }
 
 async fn not_connected(url: String) -> String {

@@ -177,7 +177,11 @@ async fn try_commands(
         batch.push(resp::command(&words));
     }
     let mut replies = connection.ask_all(batch).await?;
-    let fsync = named_settings(replies.remove(0));
+    let fsync = match replies.remove(0) {
+        // A later attempt can read the settings. This connection would treat them as unreadable for its whole life.
+        Err(fault @ (Fault::Busy | Fault::Loading)) => return Err(fault),
+        reply => named_settings(reply),
+    };
     let failures = trials
         .iter()
         .zip(replies)

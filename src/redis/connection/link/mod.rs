@@ -43,7 +43,7 @@ use crate::redis::scripts::table::{CELL_TYPE, TableAccess};
 use crate::redis::scripts::{Script, announcement};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
-use crate::redis::wire::resp;
+use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
 use crate::sys::mutex;
 use endpoint::Endpoint;
@@ -361,14 +361,14 @@ async fn check_permissions(
         resp::command(&["PTTL", &target.table_key]),
     ];
     let mut replies = connection.ask_all(commands).await?.into_iter();
-    let may_publish = matches!(replies.next(), Some(Ok(_)));
-    let mut has_script = matches!(replies.next(), Some(Ok(_)));
+    let may_publish = !replies.next().is_some_and(|reply| is_denied(&reply));
+    let by_digest = replies.next();
+    let mut has_script = matches!(by_digest, Some(Ok(_)));
     if let Some(Err(fault)) = replies.next() {
         return Err(fault::of_first_script(fault));
     }
     // `BITFIELD` counts as a write even if it only reads, so a server that is out of memory for the moment refuses it, too.
-    let is_refused = |reply| matches!(reply, Err(Fault::NoPermission { .. } | Fault::Server { .. }));
-    let table = if replies.any(is_refused) {
+    let table = if replies.any(|reply| is_denied(&reply)) {
         match connection.ask_all(vec![empty_script(&target.table_key)]).await?[..] {
             [Err(Fault::NoPermission { .. })] => TableAccess::Forbidden,
             _ => TableAccess::Read,
@@ -377,18 +377,29 @@ async fn check_permissions(
         TableAccess::Count
     };
     if !has_script {
-        // Without the permission for `SCRIPT LOAD`, each call carries the script's text.
         let load = resp::command(&["SCRIPT", "LOAD", script.text()]);
         let loaded = connection.ask_all(vec![load]).await?;
-        has_script = matches!(&loaded[..], [Ok(digest)] if digest.as_str() == Some(script.digest()));
-        let call = empty_call(target, has_script.then(|| script.digest()));
+        let is_loaded = matches!(&loaded[..], [Ok(digest)] if digest.as_str() == Some(script.digest()));
+        let call = empty_call(target, is_loaded.then(|| script.digest()));
         connection.ask(call).await.map_err(fault::of_first_script)?;
+        has_script = match &loaded[..] {
+            // Valkey 9.2 refuses `SCRIPT LOAD` while it is full. The `EVAL` above has then cached the script.
+            [refusal @ Err(_)] if !is_denied(refusal) => !by_digest.as_ref().is_some_and(is_denied),
+            // Without the permission for `SCRIPT LOAD`, each call carries the script's text.
+            _ => is_loaded,
+        };
     }
     Ok(Permissions {
         has_script,
         table,
         cannot_publish: (!may_publish).then(|| settings::cannot_publish(publish, &endpoint.common_prefix)),
     })
+}
+
+/// Returns whether the user may not run the command, or the server lacks it. Other errors, such as `OOM` and `BUSY`, describe the server's
+/// state at the moment, and must not be remembered for the life of the connection (R1).
+fn is_denied(reply: &Result<Value, Fault>) -> bool {
+    matches!(reply, Err(Fault::NoPermission { .. } | Fault::Server { .. }))
 }
 
 /// Encodes a script that only declares a key. Some services refuse a script without any.
