@@ -7,6 +7,7 @@ use crate::node::{Fault, Unfit};
 use crate::node::{guard_advice, with_key_prefix};
 use crate::protocol::node::fault::reason::{self, Cause};
 use crate::redis::connection::probe::finding::Finding;
+use crate::redis::wire::fault::ErrKind;
 
 pub(crate) const MEMORY_ADVICE: &str = "give the server more memory, and look for keys without an expiry";
 const UPGRADE_ADVICE: &str = "upgrade this client, or give all clients another key prefix; delete the key only if no later version has written it";
@@ -100,6 +101,9 @@ fn advice(fault: &Fault) -> &'static str {
             Unfit::TooOld { .. } => "upgrade the server",
             Unfit::OtherRecord { .. } => UPGRADE_ADVICE,
             Unfit::CrossSlot => "give all clients the same key prefix with a hash tag",
+            Unfit::NoScripts { reply } if ErrKind::of_message(reply) == Some(ErrKind::NoScriptingEngine) => {
+                "load Valkey's Lua module, or use a build of Valkey that includes it"
+            }
             Unfit::NoScripts { .. } | Unfit::MissingCommand { .. } => {
                 "remove rename-command from the server's configuration; if it is a proxy, give all clients the URLs of the masters behind it"
             }

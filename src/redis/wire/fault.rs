@@ -75,6 +75,8 @@ pub(crate) enum ErrKind {
     UnknownArgument,
     /// A hosted service blocks the command.
     NotAllowed,
+    /// Valkey runs without its Lua module.
+    NoScriptingEngine,
     /// A sentinel monitors no master of that name.
     NoSuchMaster,
     ClusterDisabled,
@@ -92,6 +94,7 @@ impl ErrKind {
         Some(match message {
             _ if message.starts_with("ERR unknown command") => ErrKind::UnknownCommand,
             _ if message.starts_with("ERR unknown") => ErrKind::UnknownArgument,
+            _ if message.starts_with("ERR Could not find scripting engine") => ErrKind::NoScriptingEngine,
             _ if message.starts_with("ERR No such master") => ErrKind::NoSuchMaster,
             _ if message.contains("cluster support disabled") => ErrKind::ClusterDisabled,
             _ if message.contains("not allowed") => ErrKind::NotAllowed,
@@ -232,11 +235,11 @@ pub(crate) fn unknown_format(key: &str) -> Fault {
 
 /// Adapts the fault of the first script on a new connection: a server without scripting is unfit to be a node.
 pub(crate) fn of_first_script(fault: Fault) -> Fault {
-    match fault {
-        Fault::Server { message } if ErrKind::of(&fault) == Some(ErrKind::UnknownCommand) => {
+    match (ErrKind::of(&fault), fault) {
+        (Some(ErrKind::UnknownCommand | ErrKind::NoScriptingEngine), Fault::Server { message }) => {
             Fault::Unfit(Unfit::NoScripts { reply: message })
         }
-        other => other.into_disconnected(),
+        (_, other) => other.into_disconnected(),
     }
 }
 

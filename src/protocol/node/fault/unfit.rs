@@ -105,7 +105,7 @@ pub enum Unfit {
     /// The server does not run Lua scripts, which every lock request needs.
     #[error(
         "it runs no scripts ({reply}), but every lock request is a Lua script: do not rename or disable EVAL and \
-         EVALSHA"
+         EVALSHA, and on Valkey keep the Lua module loaded"
     )]
     NoScripts {
         /// The server's answer to a script.

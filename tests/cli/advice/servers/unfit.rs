@@ -134,6 +134,25 @@ async fn missing_command_is_named() {
     }
 }
 
+/// The replies are those of Valkey 9.1 after `MODULE UNLOAD lua`.
+#[tokio::test]
+async fn server_without_lua_is_misconfigured() {
+    let (testbed, _) = one_server().await;
+    let urls = service(testbed.nodes()[0].addr(), |words| {
+        let error = match &*words[0] {
+            "EVAL" | "SCRIPT" => "ERR Could not find scripting engine 'lua'",
+            "EVALSHA" => "NOSCRIPT No matching script.",
+            _ => return None,
+        };
+        Some(format!("return {{ err = {error:?} }}"))
+    })
+    .await;
+    let (code, output) = tool(&urls, "run job -- echo WORK").await;
+    assert_eq!(code, 78, "{output}");
+    assert!(output.contains("it runs no scripts"), "{output}");
+    assert_advises(&urls, "no_scripts", "Lua module").await;
+}
+
 #[tokio::test]
 async fn foreign_keys_need_another_prefix() {
     let (testbed, urls) = one_server().await;
