@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::FutureExt;
 use tokio::time::Instant;
 
 use super::acceptors::Acceptors;
@@ -101,7 +102,7 @@ impl Proposer {
     /// Reads the latest node list, and the state of its nodes. On a node that has none yet, stores an
     /// [incarnation](crate::docs::glossary).
     pub async fn survey(&mut self) -> Survey {
-        self.acceptors.survey(&[]).await
+        self.acceptors.survey(&[]).boxed().await
     }
 
     /// Checks a change to the nodes with these [addresses](crate::NodeConfig::name). Changes nothing, but starts the
@@ -114,6 +115,10 @@ impl Proposer {
         target: impl IntoIterator<Item: Into<Arc<str>>>,
     ) -> Result<Plan, ChangeError> {
         let target: Vec<Arc<str>> = target.into_iter().map(Into::into).collect();
+        self.plan_for(target).boxed().await
+    }
+
+    async fn plan_for(&mut self, target: Vec<Arc<str>>) -> Result<Plan, ChangeError> {
         check_addresses(&target)?;
         let survey = self.acceptors.survey(&target).await;
         let is_pinned = self.pins_new_list.unwrap_or(survey.view.destination().is_pinned);
@@ -132,7 +137,7 @@ impl Proposer {
     /// Those of [`begin`](Self::begin) and [`finish`](Self::finish).
     pub async fn carry_out(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.begin(plan).await?;
-        Box::pin(self.finish_from(view)).await
+        self.finish_from(view).boxed().await
     }
 
     /// Begins the change, unless it has begun. Returns the view with both the old and the new nodes, or with only the
@@ -141,6 +146,10 @@ impl Proposer {
     /// # Errors
     /// Those of [`plan`](Self::plan). [`ChangeError::OtherChange`] if another change was decided since the plan was made.
     pub async fn begin(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
+        self.begin_change(plan).boxed().await
+    }
+
+    async fn begin_change(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
         // Use the plan's estimate instead of measuring again. A client with an outdated node list may keep announcing
         // on an added node that it may hold leases there, and the wait would never end.
         let remaining = plan.leftover_wait.saturating_sub(plan.made_at.elapsed());
@@ -167,8 +176,8 @@ impl Proposer {
     /// # Errors
     /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.
     pub async fn finish(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
-        let view = self.view_to_end().await?;
-        Box::pin(self.finish_from(view)).await
+        let view = self.view_to_end().boxed().await?;
+        self.finish_from(view).boxed().await
     }
 
     /// Returns to the old nodes at once, if a change is under way. Needs none of the new nodes. Returns the resulting
@@ -180,6 +189,10 @@ impl Proposer {
     /// # Errors
     /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
     pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
+        self.undo_change().boxed().await
+    }
+
+    async fn undo_change(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
         let view = self.view_to_end().await?;
         let floor = if self.acceptors.may_force() {
             Box::pin(self.transfer_and_wait(&view, &view.members)).await?

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::FutureExt;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -274,6 +275,10 @@ impl Election {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn state(&self) -> Result<ElectionState, ConfigError> {
+        self.read_state().boxed().await
+    }
+
+    async fn read_state(&self) -> Result<ElectionState, ConfigError> {
         self.request
             .redlock
             .partitions

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{FutureExt, try_join_all};
 use tokio::time::Instant;
 
 use super::Redlock;
@@ -62,7 +62,8 @@ impl Redlock {
     ///
     /// Waits up to five seconds, counted from the first connection of any client to the nodes. Running clients announce themselves
     /// on the nodes within that time. Detached leases and paused holders do not, and so go unnoticed. Then scans all keys of each
-    /// node, which takes longer the more keys its database has.
+    /// node, which takes longer the more keys its database has. Finally waits until this client has reconnected to the declared
+    /// nodes, for five seconds at most.
     ///
     /// # Errors
     /// [`InitError`] unless all nodes answer, each address leads to one server, and no node shows a sign of use.
@@ -71,8 +72,14 @@ impl Redlock {
     /// Some nodes may keep their guard.
     // Never shorten the wait for registrations (M8): a server without connections may have a holder that is about to reconnect.
     pub async fn declare_new(&self) -> Result<(), InitError> {
-        Box::pin(self.check_new()).await?;
+        self.check_and_declare().boxed().await
+    }
+
+    async fn check_and_declare(&self) -> Result<(), InitError> {
+        self.check_new().await?;
         let declared = self.ask_all_nodes(|node| node.admin().declare_new()).await;
+        // Each declared node reconnects to read its new date, and would fail the caller's next request meanwhile.
+        self.wait_for_reconnects(ADMIN_TIMEOUT).await;
         declared.map(drop).map_err(unavailable)
     }
 
@@ -84,7 +91,11 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn check_new(&self) -> Result<(), InitError> {
-        self.check_addresses().await?;
+        self.check_unused().boxed().await
+    }
+
+    async fn check_unused(&self) -> Result<(), InitError> {
+        self.check_each_address().await?;
         let first = self.check_records().await?;
         // Emptied nodes look new until the running clients have registered there again. Each client does so with its heartbeat,
         // at least every `MAX_HEARTBEAT_PERIOD`, so the deciding scan begins only after that time.
@@ -116,6 +127,10 @@ impl Redlock {
     /// [`InitError::Unfit`], or [`InitError::Unavailable`] if an address cannot be resolved.
     #[doc(hidden)]
     pub async fn check_addresses(&self) -> Result<(), InitError> {
+        self.check_each_address().boxed().await
+    }
+
+    async fn check_each_address(&self) -> Result<(), InitError> {
         let checked = self.ask_all_nodes_within(MAX_TTL, |node| node.admin().check_address());
         match checked.await {
             Ok(_) => Ok(()),

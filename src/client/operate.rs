@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 
 use super::Redlock;
 use crate::change::{self, CopiedMarks, RequestTimeout};
@@ -90,7 +90,8 @@ impl Redlock {
     #[doc(hidden)]
     pub async fn waiters_ahead(&self, resource: &str) -> Option<usize> {
         let key = options::key(&self.inner.prefix, resource).ok()?;
-        self.inner.inspector_of(resource).await.waiters_ahead(key).await
+        let inspector = self.inner.inspector_of(resource).await;
+        inspector.waiters_ahead(key).boxed().await
     }
 
     /// Lists the locks under the key prefix whose names match a Redis glob pattern (`*` for all), from all nodes,
@@ -145,7 +146,8 @@ impl Redlock {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
         let resource: Arc<str> = resource.as_ref().into();
         let inspector = self.inner.inspector_of(&resource).await;
-        Ok(inspector.ask_to_stop(resource, key, owner, patience).await)
+        let asking = inspector.ask_to_stop(resource, key, owner, patience);
+        Ok(asking.boxed().await)
     }
 
     /// Takes a lock away from its holder: deletes the key on each node where it holds the token `owner`, as returned by
@@ -208,7 +210,7 @@ impl Redlock {
     pub async fn marks(&self, resource: impl AsRef<str>) -> Result<Vec<NodeMarks>, ConfigError> {
         let key = options::key(&self.inner.prefix, resource.as_ref())?;
         let inspector = self.inner.inspector_of(resource.as_ref()).await;
-        Ok(inspector.marks(&key).await)
+        Ok(inspector.marks(&key).boxed().await)
     }
 
     /// Returns for each of these calendar periods or named occurrences whether the lock's work is done; `None` if that is unknown.
@@ -221,7 +223,7 @@ impl Redlock {
     ) -> Result<Vec<Option<bool>>, ConfigError> {
         let key = options::key(&self.inner.prefix, resource)?;
         let inspector = self.inner.inspector_of(resource).await;
-        Ok(inspector.are_done(&key, occurrences).await)
+        Ok(inspector.are_done(&key, occurrences).boxed().await)
     }
 
     /// Deletes one of a lock's [marks](Self::marks) by its [name](crate::MarkState::name), so that its work can be done again.
@@ -253,6 +255,10 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe: the next call copies the rest.
     pub async fn copy_marks(&self) -> Vec<CopiedMarks> {
+        self.copy_marks_in_partitions().boxed().await
+    }
+
+    async fn copy_marks_in_partitions(&self) -> Vec<CopiedMarks> {
         let mut copies = Vec::new();
         for partition in self.inner.partitions.all() {
             let context = &partition.context;
@@ -279,6 +285,7 @@ impl Redlock {
             .map(|partition| self.inner.inspector(partition))
             .collect();
         join_all(inspectors.iter().map(Inspector::check_writes))
+            .boxed()
             .await
             .concat()
     }
@@ -298,6 +305,10 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn identify(&self, holder: Holder) -> Holder {
+        self.look_up_client(holder).boxed().await
+    }
+
+    async fn look_up_client(&self, holder: Holder) -> Holder {
         // A client stores its name, host and process ID only on the partitions that it uses, so query every connected partition.
         let partitions = self.inner.partitions.started();
         let lookups: Vec<_> = partitions
@@ -327,6 +338,11 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe, but the nodes may already have extended the lock.
     pub async fn attach(&self, detached: &DetachedLease) -> Result<Lease, AttachError> {
+        self.attach_either_name(detached).boxed().await
+    }
+
+    /// Tries the name as it is written, and then without its line end.
+    async fn attach_either_name(&self, detached: &DetachedLease) -> Result<Lease, AttachError> {
         let Some(trimmed) = detached.without_line_end() else {
             return self.attach_after(detached, None).await;
         };

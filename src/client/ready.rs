@@ -67,8 +67,12 @@ impl ClientHealth {
 
     /// Returns whether the wait for a quorum is over, or no node is about to reconnect and change the estimate.
     fn is_steady(&self) -> bool {
+        self.ready_in() == Some(Duration::ZERO) || !self.has_recovering_node()
+    }
+
+    fn has_recovering_node(&self) -> bool {
         let mut nodes = self.snapshots.iter().flat_map(|health| &health.nodes);
-        self.ready_in() == Some(Duration::ZERO) || !nodes.any(|node| node.is_recovering)
+        nodes.any(|node| node.is_recovering)
     }
 
     /// Returns the time until each partition has a quorum that grants locks. `None` if waiting alone will not achieve that.
@@ -248,6 +252,12 @@ impl Redlock {
     #[doc(hidden)]
     pub async fn wait_for_nodes(&self, limit: Duration, mut condition: impl FnMut(&[NodeStatus]) -> bool) {
         self.wait_for_health(limit, |health| condition(&health.partitions.concat()))
+            .await;
+    }
+
+    /// Waits, for `limit` at most, until each node that is about to reconnect has done so, or has failed.
+    pub(super) async fn wait_for_reconnects(&self, limit: Duration) {
+        self.wait_for_health(limit, |health| !health.has_recovering_node())
             .await;
     }
 

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 
 use super::Redlock;
+use super::operate::ADMIN_TIMEOUT;
 use crate::node::{Agreement, Fault};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
@@ -73,7 +74,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe: clients may then use the shorter window for TTLs and the longer one for the guard.
     pub async fn set_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        Box::pin(self.store_window(window, false)).await
+        self.store_window(window, false).boxed().await
     }
 
     /// As `set_guard_window`, but also shortens the [registrations](crate::docs::glossary) of clients with a longer window.
@@ -86,10 +87,23 @@ impl Redlock {
     /// # Cancel safety
     /// As for [`set_guard_window`](Self::set_guard_window).
     pub async fn force_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        Box::pin(self.store_window(window, true)).await
+        self.store_window(window, true).boxed().await
     }
 
+    /// Starts over once if a connection closes. That happens on healthy nodes, too: storing the window starts a heartbeat, and
+    /// the client reconnects if that heartbeat finds that another client has declared the nodes new.
     async fn store_window(&self, window: Duration, is_forced: bool) -> Result<(), WindowError> {
+        match self.try_store_window(window, is_forced).await {
+            Err(WindowError::Unavailable { fault, .. }) if fault.is_connection_closed() => {
+                self.wait_for_reconnects(ADMIN_TIMEOUT).await;
+                // The checks are repeated, because a node may have restarted.
+                self.try_store_window(window, is_forced).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn try_store_window(&self, window: Duration, is_forced: bool) -> Result<(), WindowError> {
         if !(MIN_TTL..=MAX_TTL).contains(&window) {
             return Err(WindowError::OutOfBounds { window });
         }

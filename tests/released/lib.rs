@@ -5,5 +5,6 @@
 //! to write instead.
 #![allow(deprecated, irrefutable_let_patterns, unused, clippy::all)]
 
+mod depth;
 #[rustfmt::skip]
 mod program;

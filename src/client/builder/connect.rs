@@ -8,7 +8,7 @@ use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -293,6 +293,10 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn registrations(self) -> Result<Registrations, ConfigError> {
+        self.read_registrations().boxed().await
+    }
+
+    async fn read_registrations(self) -> Result<Registrations, ConfigError> {
         options::check_prefix(&self.prefix)?;
         let book = AddressBook {
             own: check_nodes(self.nodes)?,

@@ -1,6 +1,7 @@
 //! Tokens rise although nodes lose their data, or have wrong clocks (F1, F5).
 
 mod clocks;
+mod declared_new;
 mod guard;
 mod losses;
 mod records;
