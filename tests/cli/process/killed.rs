@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use quorlock::testbed::Testbed;
 
 use crate::one_node;
-use crate::support::{Running, unshare};
+use crate::support::{Running, program, unshare};
 
 /// Begins a command. The tool passes signals on only after it has instructed the reaper.
 const AWAIT_REAPER: &str = r#"
@@ -95,6 +95,35 @@ async fn all_processes_are_ended_without_children_files_needs_namespaces() {
     let script = r#""$0" run -q r -- sh -c "$(cat hide)" "$0" "$1" | cat"#;
     let output = output_in_namespace(&testbed, script, &command_with_workers("", "KILL")).await;
     assert_eq!(output, ["TERM for child", "TERM for command"]);
+}
+
+#[tokio::test]
+async fn another_users_process_that_stops_with_its_child_is_resumed_needs_root() {
+    // Like `sudo`, the command belongs to another user, and stops itself when its child stops.
+    let relay = r#"
+        $SIG{TERM} = 'IGNORE'; $| = 1;
+        my $worker = fork or sleep 600;
+        kill KILL => getppid;
+        POSIX::setuid(65534) or die;
+        waitpid $worker, POSIX::WUNTRACED();
+        kill STOP => $$;
+        print "resumed\n""#;
+    let testbed = one_node().await;
+    let mut command = program("setpriv", &testbed.urls());
+    command.args([
+        "--bounding-set=-kill",
+        env!("CARGO_BIN_EXE_quorlock"),
+        "run",
+        "r",
+        "--",
+    ]);
+    command.args([
+        "bash",
+        "-c",
+        &format!("{AWAIT_REAPER}\nexec perl -MPOSIX -e \"$0\""),
+        relay,
+    ]);
+    assert_eq!(Running::start(command).rest().await, "resumed\n");
 }
 
 /// Runs a command whose children take minutes to list, as if it had a vast number of threads, and then runs `scenario`.

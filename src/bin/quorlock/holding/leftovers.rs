@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::ending::{LeftoverPlan, Subcommand, TIMED_OUT};
 use crate::output::event::{Event, EventLevel};
@@ -10,6 +10,10 @@ use crate::output::report::Report;
 use crate::process::group::Reach;
 use crate::process::job::{Ended, Job};
 use crate::process::systemd::{Phase, Systemd};
+
+/// How long `lead` lets its command's other processes exit by themselves before it names them. A `tee` that logs the command's
+/// output, for example, exits just after the command.
+const EXIT_DELAY: Duration = Duration::from_millis(200);
 
 /// The wait for the processes that a command has left behind.
 pub(super) struct LeftoverWait {
@@ -72,46 +76,49 @@ pub(super) fn print_notice(pids: &[i32], resource: &str, subcommand: Subcommand,
     });
 }
 
-/// Names the processes that outlast the lock, unless they are likely to be the daemons of a script under `run`.
-pub(super) fn name_survivors(
-    job: &mut Job,
-    ended: Ended,
-    resource: &str,
-    subcommand: Subcommand,
-    report: &Report,
-) {
-    let timeout_code = match ended {
-        Ended::Code(code) if subcommand.timeout_codes().contains(&code) => Some(code),
-        _ => None,
+/// Names the processes that outlast the lock after a code of `timeout`. Each may be a daemon, or a worker that `su -c` has started.
+pub(super) fn name_survivors_of_run(job: &mut Job, ended: Ended, resource: &str, report: &Report) {
+    let code = match ended {
+        Ended::Code(code) if Subcommand::Run.timeout_codes().contains(&code) => code,
+        _ => return,
     };
-    let advice = match (subcommand, timeout_code) {
-        (Subcommand::Run, None) => return,
-        // The other codes often have other causes, and cron would mail the notice.
-        (Subcommand::Run, Some(code)) if report.is_quiet() && code != TIMED_OUT => return,
-        // Each process may be a daemon, or a worker that `su -c` has started.
-        (Subcommand::Run, Some(_)) => {
-            "; if they belong to the job, limit the job with --max-hold, which ends all its processes"
-        }
-        (Subcommand::Lead, Some(_)) => "",
-        (Subcommand::Lead, None) => {
-            "; the next leader may run beside them, so keep the service in the foreground, and let a wrapper script `exec` it"
-        }
-    };
-    job.processes().set_reach(Reach::All);
-    let pids = job.processes().running();
-    if pids.is_empty() {
+    // The other codes often have other causes, and cron would mail the notice.
+    if report.is_quiet() && code != TIMED_OUT {
         return;
     }
-    let finding = match timeout_code {
-        Some(code) => {
-            format!(
-                "the command has ended with {code}, as after a timeout, but its processes in other sessions"
-            )
-        }
-        None => "the command has ended, but its other processes".to_owned(),
+    let advice = "if they belong to the job, limit the job with --max-hold, which ends all its processes";
+    name_survivors(job, &timed_out(code), resource, advice, report);
+}
+
+/// Names all processes that outlast a leader's command. This takes a moment, so call it after the release.
+pub(crate) async fn name_survivors_of_lead(job: &mut Job, resource: &str, report: &Report) {
+    if survivors(job).is_empty() {
+        return;
+    }
+    sleep(EXIT_DELAY).await;
+    let finding = match job.reaped_status() {
+        Some(Ended::Code(TIMED_OUT)) => timed_out(TIMED_OUT),
+        _ => "the command has ended, but its other processes".to_owned(),
     };
-    report.print(&Event::Log {
-        weight: EventLevel::Notice,
-        text: &format!("{finding} continue without the lock on {resource}: pids {pids:?}{advice}"),
-    });
+    let advice = "the next leader may run beside them, so keep the service in the foreground, and let a wrapper script `exec` it";
+    name_survivors(job, &finding, resource, advice, report);
+}
+
+fn timed_out(code: i32) -> String {
+    format!("the command has ended with {code}, as after a timeout, but its processes in other sessions")
+}
+
+fn survivors(job: &mut Job) -> Vec<i32> {
+    job.processes().set_reach(Reach::All);
+    job.processes().running()
+}
+
+fn name_survivors(job: &mut Job, finding: &str, resource: &str, advice: &str, report: &Report) {
+    let pids = survivors(job);
+    if !pids.is_empty() {
+        report.print(&Event::Log {
+            weight: EventLevel::Notice,
+            text: &format!("{finding} continue without the lock on {resource}: pids {pids:?}; {advice}"),
+        });
+    }
 }

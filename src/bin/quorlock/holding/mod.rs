@@ -14,7 +14,7 @@
 
 pub(crate) mod acquire;
 pub(crate) mod ending;
-mod leftovers;
+pub(crate) mod leftovers;
 pub(crate) mod nested;
 mod nested_permits;
 mod reading;

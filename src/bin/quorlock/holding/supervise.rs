@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ending::{CommandState, Decision, Facts, LeaseState, Subcommand, decide};
-use super::leftovers::{LeftoverWait, name_survivors, print_notice};
+use super::leftovers::{LeftoverWait, name_survivors_of_run, print_notice};
 use super::nested;
 use super::times::Times;
 use crate::args::Supervised;
@@ -25,7 +25,7 @@ use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, StopCause};
 use crate::output::report::Report;
-use crate::process::group::Reach;
+use crate::process::group::{KILL_RETRY_INTERVAL, KILL_TIMEOUT, Reach};
 use crate::process::job::{Change, Ended, Job};
 use crate::process::orphans;
 use crate::process::reaper::Reaper;
@@ -34,12 +34,6 @@ use crate::process::systemd::{self, Phase, Systemd};
 
 /// How long to wait for the library to report why a lease is expiring, before using a generic error message.
 const LOSS_REASON_TIMEOUT: Duration = Duration::from_millis(200);
-/// The interval at which SIGKILL is repeated. A process can fork between the scan of the process tree and the
-/// signal, so a single round may miss the new child.
-const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// How long to wait for the command's processes to exit after SIGKILL, before reporting that they cannot be
-/// stopped.
-const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How a supervised command finished.
 #[derive(Debug)]
@@ -193,7 +187,9 @@ impl Supervision<'_> {
                 Decision::KeepRunning => {}
                 Decision::Release(ended) => {
                     let end = job.finish(ended);
-                    name_survivors(job, ended, lease.resource(), self.subcommand, self.report);
+                    if self.subcommand == Subcommand::Run {
+                        name_survivors_of_run(job, ended, lease.resource(), self.report);
+                    }
                     return Outcome::Ended(end);
                 }
                 Decision::AwaitLeftovers(plan) => {

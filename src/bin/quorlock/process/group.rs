@@ -3,6 +3,8 @@
 //! On macOS, a group that has only zombies denies signals, as a group of another user does.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use nix::unistd::{self, getpgid};
 use rustix::io::Errno;
@@ -10,9 +12,11 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 use super::procfs::{self, Process, Procfs};
 
-/// How many times [`ProcessTree::kill`] looks for further processes. A fork that is under way outlasts SIGSTOP, so a single round
-/// may miss the new child.
-const KILL_ROUNDS: usize = 4;
+/// The interval at which SIGKILL is repeated. A process can fork between the scan of the process tree and the signal, so a single
+/// round may miss the new child.
+pub(crate) const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// How long SIGKILL is repeated. Processes that outlast this time cannot be killed.
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Which of a command's processes are signalled and awaited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,10 +114,12 @@ impl ProcessTree {
         results.contains(&Ok(())) || !results.contains(&Err(Errno::PERM))
     }
 
-    /// Sends `signal` to the group, and as long as `has_time` to the other processes that the last scan has found.
-    pub(crate) fn signal_known(&self, signal: Signal, has_time: &dyn Fn() -> bool) {
-        self.signal_group(signal);
-        for member in self.members().take_while(|_| has_time()) {
+    /// Sends `signal` to the group, and to the other processes that the last scan has found, as long as `may_signal`.
+    pub(crate) fn signal_known(&self, signal: Signal, may_signal: &dyn Fn() -> bool) {
+        if may_signal() {
+            self.signal_group(signal);
+        }
+        for member in self.members().take_while(|_| may_signal()) {
             // Since the scan, the process may have changed its group, or left its pid to another process.
             if !self.is_pid_in_group(member.pid)
                 && let Some(member) = Process::find(member.id())
@@ -135,10 +141,17 @@ impl ProcessTree {
         // The first round leaves out the search of the host, which is slow on a large host.
         self.walk(&|| true, &stop);
         self.kill_each_member();
-        for _ in 0..KILL_ROUNDS {
+        let give_up = Instant::now() + KILL_TIMEOUT;
+        loop {
             self.scan(&|| true, &stop);
             self.kill_each_member();
             self.signal_group(Signal::KILL);
+            // `sudo` stops itself when its child stops. Such a process of another user denies SIGKILL, but accepts SIGCONT.
+            self.signal_known(Signal::CONT, &|| true);
+            if !self.is_running(&|| true) || Instant::now() >= give_up {
+                return;
+            }
+            thread::sleep(KILL_RETRY_INTERVAL);
         }
     }
 
@@ -169,8 +182,8 @@ impl ProcessTree {
     }
 
     /// Sends SIGTERM to the orphans that have not been sent it yet. Call this repeatedly, because a process
-    /// can be orphaned at any time.
-    pub(crate) fn terminate_new_orphans(&mut self) {
+    /// can be orphaned at any time. Resumes those orphans, too, as long as `may_resume`.
+    pub(crate) fn terminate_new_orphans(&mut self, may_resume: &dyn Fn() -> bool) {
         let already_terminated = self.terminated_groups.clone();
         for member in self
             .orphans()
@@ -179,7 +192,9 @@ impl ProcessTree {
         {
             self.terminated_groups.insert(member.group);
             member.signal(Signal::TERM);
-            member.signal(Signal::CONT);
+            if may_resume() {
+                member.signal(Signal::CONT);
+            }
         }
     }
 
@@ -214,7 +229,8 @@ impl ProcessTree {
     fn scan(&mut self, has_time: &dyn Fn() -> bool, visit: &dyn Fn(&Process)) {
         self.group = self.group.filter(|group| !self.has_ended(*group));
         self.parent = self.parent.and_then(|parent| Process::find(parent.id()));
-        if self.parent.is_none() {
+        // Without `children` files, the walk reads the whole host anyway.
+        if self.parent.is_none() || self.procfs == Procfs::WithoutChildrenFiles {
             self.search_host(has_time);
         }
         self.walk(has_time, visit);

@@ -191,17 +191,14 @@ impl Job {
     }
 
     fn terminate_new_orphans(&mut self) {
-        // This would resume the orphans, too.
-        if !self.reaper.is_killing() {
-            self.processes.terminate_new_orphans();
-        }
+        self.processes
+            .terminate_new_orphans(&|| !self.reaper.is_killing());
     }
 
     /// Resumes the processes that have just been sent SIGTERM, because a suspended process cannot handle that signal.
     pub(crate) fn resume_all(&self) {
-        if !self.reaper.is_killing() {
-            self.processes.signal_known(Signal::CONT, &|| true);
-        }
+        self.processes
+            .signal_known(Signal::CONT, &|| !self.reaper.is_killing());
     }
 
     /// Resumes the command. First hands it the terminal's foreground, if this process has the foreground.

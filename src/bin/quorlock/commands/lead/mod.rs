@@ -22,6 +22,7 @@ use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::not_acquired;
 use crate::holding::ending::Subcommand;
+use crate::holding::leftovers::name_survivors_of_lead;
 use crate::holding::release::Releaser;
 use crate::holding::supervise::{Outcome, Supervision, start};
 use crate::holding::times::Times;
@@ -190,10 +191,9 @@ impl Candidate<'_> {
                     return Ok(End::Code(exit::LOST));
                 }
                 Outcome::Ended(end) => {
-                    releaser
-                        .release(lease, leadership.resign(), false, signals)
-                        .await?;
-                    return Ok(end);
+                    let released = releaser.release(lease, leadership.resign(), false, signals).await;
+                    name_survivors_of_lead(&mut job, self.name, self.report).await;
+                    return released.map(|_| end);
                 }
             }
         }
