@@ -12,6 +12,7 @@ use crate::lock::inspect::Inspector;
 use crate::lock::lease::Lease;
 use crate::options::LockOptions;
 use crate::request::context::Context;
+use crate::schedule::polls::Polls;
 use crate::sys::running_calls::{End, RunningCalls};
 
 tokio::task_local! {
@@ -31,6 +32,8 @@ pub(super) struct Inner {
     pub(super) context: Context,
     pub(super) partitions: Partitions,
     pub(super) acquires: Arc<Acquires>,
+    /// The recent calls of `run_once`.
+    pub(super) polls: Mutex<Polls>,
     /// Called by the first drain.
     pub(super) keep_leases: Mutex<Option<KeepLeases>>,
     /// Cancels `context.closed` when the last clone of the client is dropped, which stops the background tasks.
@@ -77,6 +80,7 @@ impl Inner {
             context,
             partitions,
             acquires,
+            polls: Mutex::default(),
             keep_leases: Mutex::default(),
         }
     }

@@ -8,6 +8,7 @@
 //! * `occurrence.rs`: one type for both kinds of period and for names given by a scheduler, and how its mark is
 //!   encoded.
 //! * `notes.rs`: values that hosts store to detect each other's wrong time zones and clocks.
+//! * `polls.rs`: distinguishes a caller that polls from a timer that fires early.
 //! * `mark_name.rs`: the names under which operators list and delete marks.
 
 #[cfg(feature = "calendar")]
@@ -16,3 +17,4 @@ pub(crate) mod mark_name;
 pub(crate) mod notes;
 pub(crate) mod occurrence;
 pub(crate) mod period;
+pub(crate) mod polls;

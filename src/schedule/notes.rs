@@ -68,7 +68,7 @@ pub(crate) fn is_note(name: &str) -> bool {
     matches!(name.split_once(':'), Some(("zone" | "early", _)))
 }
 
-fn distance(one: SystemTime, other: SystemTime) -> Duration {
+pub(super) fn distance(one: SystemTime, other: SystemTime) -> Duration {
     one.duration_since(other)
         .unwrap_or_else(|before| before.duration())
 }

@@ -266,7 +266,7 @@ impl Occurrence {
 
     /// Returns the tolerance at a period's boundary: a twentieth of the period (`life` is two periods), but at most two
     /// minutes.
-    fn margin(&self) -> Duration {
+    pub(super) fn margin(&self) -> Duration {
         MAX_BOUNDARY_MARGIN.min(self.life / 40)
     }
 

@@ -203,6 +203,20 @@ fn work_is_done_once_and_may_take_further_locks() {
 }
 
 #[test]
+fn finished_work_is_skipped_although_its_lock_is_held() {
+    let mock = Mock::new();
+    let redlock = mock.builder().connect_blocking().unwrap();
+    let key = Occurrence::named("invoice 7", Duration::from_secs(3_600)).unwrap();
+    let run = |wait| {
+        let request = redlock.lock("job").within(wait);
+        request.run_once(key.clone(), |_| Ok::<_, RunError>(()))
+    };
+    assert_eq!(run(PATIENCE).unwrap(), Some(()));
+    let _rival = mock.hold("job");
+    assert_eq!(run(Duration::ZERO).unwrap(), None);
+}
+
+#[test]
 fn leader_campaigns_after_loss_until_shutdown() {
     let mock = Mock::new();
     let redlock = mock.builder().connect_blocking().unwrap();

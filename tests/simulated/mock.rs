@@ -5,9 +5,10 @@ use std::time::Duration;
 use quorlock::mock::Mock;
 use quorlock::mock::server::Resp;
 use quorlock::simulation::lock_script::record_key;
-use quorlock::{AttachError, Calendar, CalendarUnit, LossReason, Period, RunError};
+use quorlock::{AttachError, Calendar, CalendarUnit, LeaseHandle, LossReason, Occurrence, Period, RunError};
 use tokio::time::{Instant, sleep};
 
+const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 pub(crate) fn seeded_mock() -> Mock {
@@ -146,6 +147,128 @@ async fn daily_work_runs_once_per_simulated_day() {
         sleep(24 * HOUR).await;
     }
     assert!(!log.text().contains("in doubt"));
+}
+
+/// Sleeps until the next period of this length begins.
+async fn await_next_period(mock: &Mock, length: Duration) {
+    let period = Period::containing(mock.now(), length).unwrap();
+    sleep(period.end().duration_since(mock.now()).unwrap()).await;
+}
+
+async fn succeed(_: LeaseHandle) -> Result<(), RunError> {
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn finished_work_is_skipped_although_its_lock_is_held() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    await_next_period(&mock, 24 * HOUR).await;
+    let calendar = Calendar::new(CalendarUnit::Day, "UTC").unwrap();
+    let run_each_kind = async |wait| {
+        let request = || redlock.lock("job").within(wait);
+        let today = calendar.containing(mock.now()).unwrap();
+        let key = Occurrence::named("invoice 7", HOUR).unwrap();
+        let outcomes = [
+            request().run_once_per(HOUR, succeed).await,
+            request().run_once(today, succeed).await,
+            request().run_once(key, succeed).await,
+        ];
+        outcomes.map(|outcome| outcome.map_err(|error| error.kind()))
+    };
+    assert_eq!(run_each_kind(Duration::ZERO).await, [Ok(Some(())); 3]);
+    let _rival = mock.hold("job");
+    for wait in [Duration::ZERO, MINUTE] {
+        assert_eq!(run_each_kind(wait).await, [Ok(None); 3], "{wait:?}");
+    }
+    // The previous hour's mark still exists, and the key's mark has expired.
+    sleep(HOUR).await;
+    assert_eq!(
+        run_each_kind(Duration::ZERO).await,
+        [Err("held"), Ok(None), Err("held")]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_implausible_mark_does_not_skip_work_whose_lock_is_held() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    let lease = redlock.lock("job").await.unwrap();
+    let far_ahead = Period::containing(mock.now() + 5 * HOUR, HOUR).unwrap();
+    lease.mark_done(far_ahead).await.unwrap();
+    let request = redlock.lock("job").within(Duration::ZERO);
+    assert!(request.run_once_per(HOUR, succeed).await.unwrap_err().is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_skip_without_the_lock_warns_of_another_zone_and_writes_nothing() {
+    let (log, _guard) = common::log::Log::start();
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    await_next_period(&mock, 24 * HOUR).await;
+    let run_in = async |zone| {
+        let calendar = Calendar::new(CalendarUnit::Day, zone).unwrap();
+        let request = redlock.lock("job").within(Duration::ZERO);
+        let today = calendar.containing(mock.now()).unwrap();
+        request.run_once(today, succeed).await.unwrap()
+    };
+    assert_eq!(run_in("UTC").await, Some(()));
+    let _rival = mock.hold("job");
+    assert_eq!(run_in("Asia/Tokyo").await, None);
+    assert_eq!(log.lines("WARN", "another time zone"), 1);
+    // The note still has the first zone.
+    assert_eq!(run_in("UTC").await, None);
+    assert_eq!(log.lines("WARN", "in doubt"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn polling_through_the_end_of_a_period_logs_no_doubt() {
+    let (log, _guard) = common::log::Log::start();
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    for is_held in [false, true] {
+        await_next_period(&mock, HOUR).await;
+        let poll = || {
+            redlock
+                .lock("job")
+                .within(Duration::ZERO)
+                .run_once_per(HOUR, succeed)
+        };
+        assert_eq!(poll().await.unwrap(), Some(()));
+        let _rival = is_held.then(|| mock.hold("job"));
+        for _ in 0..59 {
+            sleep(MINUTE).await;
+            assert_eq!(poll().await.unwrap(), None);
+        }
+        assert_eq!(log.lines("WARN", "in doubt"), 0, "{}", log.text());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timer_that_fires_early_is_warned() {
+    for (length, is_held) in [(HOUR, false), (MINUTE, false), (HOUR, true)] {
+        let (log, _guard) = common::log::Log::start();
+        let mock = seeded_mock();
+        let redlock = mock.connect().await.unwrap();
+        let run = |name| {
+            redlock
+                .lock(name)
+                .within(Duration::ZERO)
+                .run_once_per(length, succeed)
+        };
+        await_next_period(&mock, length).await;
+        assert_eq!(run("job").await.unwrap(), Some(()));
+        sleep(length - Duration::from_secs(1)).await;
+        let _rival = is_held.then(|| mock.hold("job"));
+        // A call for another job does not hide the warning.
+        assert_eq!(run("other").await.unwrap(), Some(()));
+        assert_eq!(run("job").await.unwrap(), None);
+        assert_eq!(
+            log.lines("WARN", "just before the end"),
+            1,
+            "{length:?}, {is_held}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

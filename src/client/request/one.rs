@@ -1,7 +1,7 @@
 //! The ways to execute a request for a single lock: acquire it, run work under it or once per period, or wait for its release.
 
 use std::pin::Pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
@@ -12,13 +12,15 @@ use crate::error::{AcquireError, LossReason, Lost, RunError, WaitError};
 use crate::lock::acquire::AcquireCall;
 use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::inspect::WaitOutcome;
+use crate::lock::lease::once::refused::MarkReader;
 use crate::lock::lease::scoped::{run_and_release, run_under};
 use crate::lock::lease::{Lease, LeaseHandle};
 use crate::lock::waiting::outage_limit;
 use crate::options::{self, ConfigError};
 use crate::protocol::group::Kind;
-use crate::schedule::occurrence::{Occurrence, Standing};
+use crate::schedule::occurrence::{Doubt, Occurrence, Standing};
 use crate::schedule::period::Period;
+use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::manager::request::one";
 
@@ -254,6 +256,9 @@ impl LockRequest<One> {
     /// and marks the period as done if `work` returns `Ok`. During an outage, the read and the write of that mark are each repeated for up to
     /// ten seconds.
     ///
+    /// If the lock is still held when the wait ends, the call reads the mark without the lock, for a second at most. It returns `None` if
+    /// the work is done, and fails with [`AcquireError::Held`] otherwise.
+    ///
     /// Periods are counted from 1970, in UTC: see [`Period`]. Use the same length for a resource everywhere. The work runs again if it
     /// fails, if the lease is lost, or if the nodes lose their data. [`min_hold`](Self::min_hold) applies only if the work runs. The
     /// call ignores any [`Scope`](crate::Scope), because two tasks of one scope would both do the work. The work names its error type, as
@@ -303,7 +308,10 @@ impl LockRequest<One> {
     }
 
     /// Runs work once for an [`Occurrence`], in whichever process comes first, as [`run_once_per`](Self::run_once_per) does for a
-    /// period. Returns `None` if the work is done already. A [`Doubt`](crate::Doubt) about the period is logged as a warning.
+    /// period. Returns `None` if the work is done already. A [`Doubt`] about the period is logged as a warning.
+    ///
+    /// A caller that polls also calls near the end of each period. So [`Doubt::NearTheEnd`] is not logged if this client has asked about
+    /// the same lock and period within the last five minutes, or within half the period if that is shorter.
     ///
     /// # Errors
     /// As [`run_once_per`](Self::run_once_per), and [`RunError::NoAttemptLeft`].
@@ -369,21 +377,24 @@ impl LockRequest<One> {
             // Apply the minimum hold only once the work is known to run. If the work is already done, the lock is released
             // at once.
             let min_hold = std::mem::take(&mut self.options.min_hold);
-            let lease = self.acquire_unscoped(started).await.map_err(RunError::Acquire)?;
+            let lease = match self.acquire_unscoped(started).await {
+                Ok(lease) => lease,
+                Err(error) if error.is_held() => {
+                    let doubts = self.find_done(occurrence, now).await.ok_or(error)?;
+                    if is_current {
+                        self.warn_of(doubts, occurrence, now);
+                    }
+                    return Ok(None);
+                }
+                Err(error) => return Err(RunError::Acquire(error)),
+            };
             let due = async {
                 let standing = lease
                     .begin_with_retries(occurrence)
                     .await
                     .map_err(RunError::PeriodUnknown)?;
                 if is_current {
-                    for doubt in lease.doubts(occurrence, now, standing).await {
-                        tracing::warn!(
-                            target: LOG_TARGET,
-                            resource = lease.resource(),
-                            %occurrence,
-                            "the period is in doubt, so this run may count for the wrong period: {doubt}"
-                        );
-                    }
+                    self.warn_of(lease.doubts(occurrence, now, standing).await, occurrence, now);
                 }
                 match standing {
                     Standing::Open { .. } => {}
@@ -406,6 +417,53 @@ impl LockRequest<One> {
             let _ = lease.release().await;
             is_due.map(|_| None)
         })
+    }
+
+    /// For the CLI, when it has found the lock held. Reads the completion mark without the lock, as `run_once` does. If the work is done,
+    /// returns the doubts about a run that began at `started`.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    pub async fn done_without_lock(
+        &self,
+        occurrence: &Occurrence,
+        started: SystemTime,
+    ) -> Option<Vec<Doubt>> {
+        Box::pin(self.find_done(occurrence, started)).await
+    }
+
+    /// Reads the completion mark without the lock. Returns `None` unless the work is known to be done, and otherwise the doubts about a
+    /// call that began at `started`.
+    async fn find_done(&self, occurrence: &Occurrence, started: SystemTime) -> Option<Vec<Doubt>> {
+        let partition = self.redlock.partitions.connected(&self.resources.0).await;
+        let key = options::key(&self.redlock.prefix, &self.resources.0).ok()?;
+        let request_timeout = self.settings(partition).ok()?.request_timeout;
+        let reader = MarkReader::new(&partition.context, key, request_timeout);
+        if !reader.finds_done(occurrence).await {
+            return None;
+        }
+        Some(reader.doubts(occurrence, started).await)
+    }
+
+    /// Logs the doubts about a call that began at `started`.
+    ///
+    /// Only calls that got an answer come here. So if an early timer's first call fails, its retry does not pass for polling.
+    fn warn_of(&self, mut doubts: Vec<Doubt>, occurrence: &Occurrence, started: SystemTime) {
+        let resource = &self.resources.0;
+        let is_polling = lock(&self.redlock.polls).record(resource, occurrence, started);
+        if is_polling {
+            doubts.retain(|doubt| *doubt != Doubt::NearTheEnd);
+        }
+        for doubt in doubts {
+            tracing::warn!(
+                target: LOG_TARGET,
+                resource = &**resource,
+                %occurrence,
+                "the period is in doubt, so this run may count for the wrong period: {doubt}"
+            );
+        }
     }
 }
 

@@ -120,6 +120,40 @@ async fn attempt_limit_is_enforced_and_reported() {
     assert!(code == 75 && said.contains("all its attempts"), "{said}");
 }
 
+/// Gives the lock to a holder that never releases it.
+async fn block_lock(testbed: &Testbed) {
+    on_all(testbed, &["SET", "quorlock:job", "rival", "EX", "100000000"]).await;
+}
+
+#[tokio::test]
+async fn a_finished_job_is_skipped_although_its_lock_is_held() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    let jobs = ["--once-for=7", "--once-per=year", "--once-per=365days"];
+    for once in jobs {
+        assert_eq!(run(&urls, &[once], "echo x").await.1, "x\n");
+    }
+    assert_eq!(run(&urls, &["--once-for=8", "--attempts=1"], "exit 3").await.0, 3);
+    block_lock(&testbed).await;
+    for once in jobs {
+        for (options, code, message) in [
+            (&["--no-wait"][..], 0, "the command was not run"),
+            (&["--wait=100ms", "--json"], 0, r#""event":"done""#),
+            (&["--no-wait", "-E", "5"], 5, "job is done"),
+        ] {
+            let ran = run(&urls, &[options, &[once]].concat(), "echo x").await;
+            assert!(
+                (ran.0, &*ran.1) == (code, "") && ran.2.contains(message),
+                "{once} {options:?}: {ran:?}"
+            );
+        }
+    }
+    for once in ["--once-for=8", "--once-for=9", "--once-per=300days"] {
+        let ran = run(&urls, &["--no-wait", "--attempts=1", once], "echo x").await;
+        assert!(ran.0 == 75 && ran.2.contains("already held"), "{once}: {ran:?}");
+    }
+}
+
 #[tokio::test]
 async fn run_counts_for_its_starting_period() {
     let testbed = one_node().await;
@@ -253,6 +287,17 @@ async fn clock_a_period_ahead_uses_up_neither_period_nor_attempt() {
             "{said}"
         );
     }
+
+    // Without the lock, too, a host that is this far ahead does not trust the mark.
+    block_lock(&testbed).await;
+    shift(
+        &testbed.nodes()[0],
+        -i64::try_from((366 * DAY).as_micros()).unwrap(),
+    );
+    for job in &jobs {
+        let (code, _, stderr) = run(&urls, &[&job[..], &["--no-wait"]].concat(), "echo x").await;
+        assert_eq!(code, 75, "{stderr}");
+    }
 }
 
 #[tokio::test]
@@ -276,4 +321,11 @@ async fn run_skipped_due_to_slightly_fast_clock_warns() {
         (code, &*printed) == (0, "") && said.contains("too early") && !said.contains("this host's"),
         "{said}"
     );
+    // A run that is skipped without the lock gives both warnings, too.
+    block_lock(&testbed).await;
+    for (lead, warning) in [(Duration::ZERO, "too early"), (20 * DAY, "this host's clock is")] {
+        shift(&testbed.nodes()[0], -i64::try_from(lead.as_micros()).unwrap());
+        let (code, _, stderr) = run(&urls, &[&job[..], &["--no-wait"]].concat(), "echo x").await;
+        assert!(code == 0 && stderr.contains(warning), "{code}: {stderr}");
+    }
 }

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use super::marks::{self, marks_of};
 use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
-use crate::request::SetMark;
+use crate::request::{Nodes, SetMark};
 use crate::schedule::notes::Note;
 use crate::schedule::occurrence::{Doubt, Occurrence, Standing};
 use crate::schedule::period::{self, DoneMark};
@@ -55,32 +55,16 @@ impl LeaseHandle {
 
     /// Returns [`Doubt::Clock`] if, by the nodes' clocks, a start at `started` was in another period than `occurrence`. Asks no node.
     pub fn clock_doubt(&self, occurrence: &Occurrence, started: SystemTime) -> Option<Doubt> {
-        occurrence.clock_skew_doubt(started, self.shared.wall_time(), self.node_time()?)
+        occurrence.clock_skew_doubt(started, self.shared.wall_time(), node_time(&self.shared.nodes())?)
     }
 
     /// Fails if this host's clock is so far ahead that its run would use up a later period (L9).
     pub(super) fn check_clock(&self, occurrence: &Occurrence) -> Result<(), PeriodError> {
         let here = self.shared.wall_time();
-        match self
-            .node_time()
-            .and_then(|there| occurrence.excessive_lead(here, there))
-        {
+        match node_time(&self.shared.nodes()).and_then(|there| occurrence.excessive_lead(here, there)) {
             Some(by) => Err(PeriodError::ClockAhead { by }),
             None => Ok(()),
         }
-    }
-
-    /// Returns the median of the nodes' clocks.
-    fn node_time(&self) -> Option<SystemTime> {
-        // `Nodes::time` is not used here, because it may fall back to this host's clock, which is the one being checked.
-        let mut clocks: Vec<u64> = self
-            .shared
-            .nodes()
-            .iter()
-            .filter_map(|node| node.clock())
-            .collect();
-        clocks.sort_unstable();
-        period::moment(clocks.get(clocks.len() / 2)? / 1_000)
     }
 
     /// Compares this host's time zone with the previous holder's. If they differ, stores this host's zone on the nodes, so that the
@@ -116,4 +100,12 @@ impl LeaseHandle {
         let verdict = round.verdict().await;
         tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?verdict, "left a clock or time zone note for other hosts");
     }
+}
+
+/// Returns the median of the nodes' clocks.
+pub(super) fn node_time(nodes: &Nodes) -> Option<SystemTime> {
+    // `Nodes::time` is not used here, because it may fall back to this host's clock, which is the one being checked.
+    let mut clocks: Vec<u64> = nodes.iter().filter_map(|node| node.clock()).collect();
+    clocks.sort_unstable();
+    period::moment(clocks.get(clocks.len() / 2)? / 1_000)
 }

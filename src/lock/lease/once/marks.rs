@@ -1,4 +1,4 @@
-//! Reads and sets completion marks. A node accepts either request only from the lock's holder (L5).
+//! Reads and sets completion marks for a lease. A node stores a mark, or confirms that it has none, only for the lock's holder (L5).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::schedule::period::DoneMark;
 use crate::sys::timer::timeout;
 
 /// How long to wait for all nodes before a quorum is enough. A shorter TTL shortens the wait.
-const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The completion mark of an occurrence. `None` selects the resource's single mark for periods of a fixed length.
-type Key<'a> = Option<&'a Arc<MarkKey>>;
+pub(super) type Key<'a> = Option<&'a Arc<MarkKey>>;
 
 /// Returns the completion marks from the nodes that replied. The second value is an error if a mark that a quorum stored could
 /// have been missed.

@@ -7,9 +7,11 @@
 //! | `occurrence.rs` | work that runs once for a calendar period or a scheduler's key, with limited attempts (L6) |
 //! | `retries.rs` | repeats the read and the write of a mark during a short outage (L5) |
 //! | `doubts.rs` | detects hosts with a wrong clock or time zone (L8, L9) |
+//! | `refused.rs` | reads a mark for a call that was refused the lock (L5) |
 
 mod doubts;
 mod marks;
 mod occurrence;
 mod period;
+pub(crate) mod refused;
 mod retries;

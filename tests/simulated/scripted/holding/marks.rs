@@ -1,6 +1,9 @@
 //! Tests of how long a lease waits for the nodes' completion marks.
 
 use std::num::NonZeroU8;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use quorlock::simulation::{Action, Fault, Reply};
@@ -15,6 +18,10 @@ const DONE: Reply = Reply::Mark {
         end_ms: 999,
         length_ms: 3_600_000,
     }),
+};
+const REFUSED: Reply = Reply::Held {
+    remaining: Some(LASTING),
+    holder: None,
 };
 const LASTING: Duration = ms(3_600_000);
 
@@ -54,12 +61,15 @@ async fn run_job(redlock: &Redlock, occurrence: Occurrence) -> (&'static str, u6
     let job = redlock
         .lock("job")
         .run_once(occurrence, async |_| Ok::<_, RunError>(()));
-    let end = match job.await {
+    (outcome_of(job.await), started.elapsed().as_secs())
+}
+
+fn outcome_of(result: Result<Option<()>, RunError>) -> &'static str {
+    match result {
         Ok(Some(())) => "ran",
         Ok(None) => "skipped",
         Err(error) => error.kind(),
-    };
-    (end, started.elapsed().as_secs())
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -213,4 +223,79 @@ async fn run_once_keeps_its_client_open_during_the_work() {
     });
     drop(redlock);
     assert_eq!(job.await.unwrap(), Some(true));
+}
+
+/// Runs a job whose lock is held, on nodes that give these answers to reads of the mark. Returns how the job has ended, after how many
+/// milliseconds, and how many reads it has sent.
+async fn run_refused_job(request_timeout: Duration, plans: [Plan; 3]) -> (&'static str, u128, usize) {
+    let reads = Arc::new(AtomicUsize::new(0));
+    let counted = reads.clone();
+    let nodes = scripted_nodes(3, move |node, action| match action {
+        Action::Acquire { .. } => at_once(Ok(REFUSED)),
+        Action::Mark { set } => {
+            assert_eq!(set, None, "only a holder writes");
+            counted.fetch_add(1, Relaxed);
+            plans[node].clone()
+        }
+        _ => at_once(Ok(yes(action))),
+    });
+    let redlock = redlock(&nodes, seeded());
+    let request = redlock.lock("job").within(Duration::ZERO);
+    let job = request
+        .node_budget(request_timeout)
+        .run_once(monday().attempts(NonZeroU8::MIN), async |_| Ok::<_, RunError>(()));
+    let started = Instant::now();
+    let end = outcome_of(job.await);
+    (end, started.elapsed().as_millis(), reads.load(Relaxed))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_job_is_skipped_as_soon_as_one_node_has_its_mark() {
+    let plans = [
+        Plan::Never,
+        at_once(Ok(Reply::Foreign)),
+        Plan::Answer(ms(300), Ok(DONE)),
+    ];
+    assert_eq!(run_refused_job(ms(500), plans).await, ("skipped", 300, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_job_is_held_unless_a_mark_says_done() {
+    let last_attempt = Reply::Mark {
+        mark: Some(DoneMark {
+            end_ms: 1,
+            length_ms: 3_600_000,
+        }),
+    };
+    for answer in [Ok(Reply::Foreign), Ok(Reply::Missing), Ok(last_attempt), down()] {
+        let plans = [(); 3].map(|()| at_once(answer.clone()));
+        assert_eq!(
+            run_refused_job(ms(500), plans).await,
+            ("held", 0, 3),
+            "{answer:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_job_waits_one_request_timeout_for_its_mark_and_a_second_at_most() {
+    for (request_timeout, waited) in [(200, 200), (3_000, 1_000)] {
+        let plans = [Plan::Never, Plan::Never, Plan::Never];
+        assert_eq!(
+            run_refused_job(ms(request_timeout), plans).await,
+            ("held", waited, 3)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_gets_its_lock_reads_its_mark_once() {
+    let reads = Arc::new(AtomicUsize::new(0));
+    let counted = reads.clone();
+    let nodes = scripted_nodes(3, move |_, action| {
+        counted.fetch_add(usize::from(is_read(action)), Relaxed);
+        at_once(Ok(yes(action)))
+    });
+    assert_eq!(run_job(&redlock(&nodes, seeded()), monday()).await, ("ran", 0));
+    assert_eq!(reads.load(Relaxed), 3);
 }

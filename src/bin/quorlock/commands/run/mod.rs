@@ -93,8 +93,12 @@ async fn with_nodes(
     let late = latecomers::of(&redlock);
     // Start the reaper now, so that its start-up overlaps with the acquire.
     let reaper = Reaper::start(times.kill_after)?;
-    let lease = match signals.or(lock(arguments, &redlock, report)).await {
-        Ok(Ok(lease)) => lease,
+    let lease = match signals.or(lock(arguments, &redlock, scheduled, report)).await {
+        Ok(Ok(Some(lease))) => lease,
+        Ok(Ok(None)) => {
+            clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
+            return Ok(End::Code(arguments.lock.conflict_exit_code.unwrap_or(exit::OK)));
+        }
         Ok(Err(failure)) => {
             clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
             return Err(locking::not_acquired(failure, &arguments.lock));
@@ -191,11 +195,29 @@ async fn connect(arguments: &Run, urls: &[String], is_once: bool) -> Result<Redl
         .map_err(|error| nodes::not_connected(&error))
 }
 
-async fn lock(arguments: &Run, redlock: &Redlock, report: &Report) -> Result<Lease, Failure> {
-    let request = locking::request(redlock, &arguments.resource, &arguments.lock);
-    let lease = acquire(redlock, &arguments.resource, request, &arguments.lock, report).await?;
-    report.event(&Event::Acquired { lease: &lease });
-    Ok(lease)
+/// Acquires the lock. Returns `None` if the lock is held, but the scheduled job is done and needs no lock.
+async fn lock(
+    arguments: &Run,
+    redlock: &Redlock,
+    scheduled: Option<&ScheduledRun>,
+    report: &Report,
+) -> Result<Option<Lease>, Failure> {
+    let resource = &arguments.resource;
+    let request = locking::request(redlock, resource, &arguments.lock);
+    let failure = match acquire(redlock, resource, request.clone(), &arguments.lock, report).await {
+        Ok(lease) => {
+            report.event(&Event::Acquired { lease: &lease });
+            return Ok(Some(lease));
+        }
+        Err(failure) => failure,
+    };
+    if failure.code == exit::HELD
+        && let Some(scheduled) = scheduled
+        && scheduled.skip_if_done(&request, resource, report).await
+    {
+        return Ok(None);
+    }
+    Err(failure)
 }
 
 /// An acquired lock, with everything needed to run the child command under it.

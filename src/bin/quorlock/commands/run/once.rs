@@ -1,12 +1,12 @@
 //! `run --once-per` and `--once-for`: runs a scheduled job only once across all hosts.
 //!
 //! While holding the lock, this module checks the nodes for the occurrence's completion mark. If there is no mark, it runs the
-//! command, and writes the mark when the command exits with 0.
+//! command, and writes the mark when the command exits with 0. A run that finds the lock held reads the mark without the lock.
 
 use std::time::{Duration, SystemTime};
 
 use quorlock::typed;
-use quorlock::{Calendar, Doubt, Lease, Occurrence, Period, PeriodError, Standing};
+use quorlock::{Calendar, Doubt, Lease, LockRequest, Occurrence, Period, PeriodError, Standing};
 use rustix::process::Signal;
 
 use crate::args::{Once, Per};
@@ -157,10 +157,26 @@ impl ScheduledRun {
     /// Asks the nodes whether the job still needs to run for this occurrence. Warns if this run may have been assigned to the
     /// wrong period, for example because of clock skew or a different time zone.
     async fn begin(&self, lease: &Lease, report: &Report) -> Result<Standing, PeriodError> {
-        let resource = lease.resource();
+        let standing = lease.begin_with_retries(&self.occurrence).await?;
+        let doubts = lease.doubts(&self.occurrence, self.started, standing).await;
+        self.warn_of(doubts, lease.resource(), standing, report);
+        Ok(standing)
+    }
+
+    /// For a run that has found the lock held. Returns whether the job is known to be done, and if so, reports that it is skipped.
+    pub(crate) async fn skip_if_done(&self, request: &LockRequest, resource: &str, report: &Report) -> bool {
         let occurrence = &self.occurrence;
-        let standing = lease.begin_with_retries(occurrence).await?;
-        for doubt in lease.doubts(occurrence, self.started, standing).await {
+        let Some(doubts) = request.done_without_lock(occurrence, self.started).await else {
+            return false;
+        };
+        self.warn_of(doubts, resource, Standing::Done, report);
+        report.event(&Event::Done { resource, occurrence });
+        true
+    }
+
+    fn warn_of(&self, doubts: Vec<Doubt>, resource: &str, standing: Standing, report: &Report) {
+        let occurrence = &self.occurrence;
+        for doubt in doubts {
             let what = match doubt {
                 Doubt::NearTheEnd => "was skipped as done for",
                 Doubt::StartedEarly => "was skipped for",
@@ -172,7 +188,6 @@ impl ScheduledRun {
                 report,
             );
         }
-        Ok(standing)
     }
 
     /// Writes the completion mark. A termination signal ends the retries.
