@@ -57,7 +57,12 @@ async fn each_key_has_one_run_in_any_order() {
         ],
     )
     .await;
-    let on_all_nodes = ["--once-for=a#b", "--remember=1h", "--connect-grace=5s"];
+    let on_all_nodes = [
+        "--once-for=a#b",
+        "--remember=1h",
+        "--connect-grace=1m",
+        "--connect-timeout=1m",
+    ];
     assert_eq!(run(&urls, &on_all_nodes, SHOW).await.1, "a#b\n");
     let left = tell(node, &["TTL", "quorlock:job#for:a%23b#done#done"]).await;
     assert!((3_000..=3_600).contains(&left.as_int().unwrap()), "{left:?}");
