@@ -31,8 +31,8 @@ struct Job {
 }
 
 impl Polls {
-    /// Records a call that began at `started`. Returns whether the call is near the period's end, and closely follows another call for the
-    /// same lock and period.
+    /// Records a call that began at `started`. Returns whether the call closely follows another call for the same lock and period.
+    /// Ignores calls long before the period's end.
     pub(crate) fn record(
         &mut self,
         resource: &Arc<str>,

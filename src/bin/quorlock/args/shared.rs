@@ -150,7 +150,7 @@ pub(crate) struct Locking {
     #[arg(short, long, visible_aliases = ["nonblock", "nb"], alias = "nonblocking", conflicts_with = "wait")]
     pub(crate) no_wait: bool,
     /// Exit with this code, instead of 75, if the lock is held by another client; also if the period is done (--once-per). With
-    /// -E 0 and -q, a lock that is held prints nothing
+    /// -E 0 and -q, a lock that is held prints no error
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(crate) conflict_exit_code: Option<u8>,
     /// The name by which other clients and `quorlock locks` know this run. For run, the default is "quorlock run PROGRAM"

@@ -20,7 +20,7 @@ use crate::schedule::occurrence::{Doubt, Occurrence, Progress};
 use crate::schedule::period::DoneMark;
 use crate::sys::timer::timeout;
 
-/// Reads the marks and notes of one lock without a lease. Writes nothing, and repeats no request.
+/// Reads the marks and notes of one lock without a lease. Sets no mark or note, and repeats no request.
 pub(crate) struct MarkReader<'a> {
     context: &'a Context,
     key: Arc<str>,
