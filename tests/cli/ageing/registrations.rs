@@ -32,6 +32,7 @@ async fn bloated_with_one_node_down() -> Testbed {
     let testbed = testbed().await;
     let urls = testbed.urls();
     ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
+    remains::keep_registrations(testbed.nodes()).await;
     for node in testbed.nodes() {
         remains::ended_clients(node, 17_000).await;
     }

@@ -4,6 +4,13 @@ use quorlock::testbed::TestNode;
 
 pub(crate) const WEEK_MS: i64 = 7 * 24 * 3_600_000;
 
+/// Keeps the present registrations on the nodes for [`ended_clients`]. On a busy machine, they would expire while other nodes are filled.
+pub(crate) async fn keep_registrations(nodes: &[TestNode]) {
+    for node in nodes {
+        common::tell(node, &["PERSIST", "quorlock:#views"]).await;
+    }
+}
+
 /// Adds the registrations and descriptions of clients that had a window of a day, and ended an hour ago without a withdrawal.
 /// Their list is the most complete one that is registered.
 pub(crate) async fn ended_clients(node: &TestNode, count: usize) {

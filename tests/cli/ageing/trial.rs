@@ -97,6 +97,7 @@ async fn age(testbed: &Testbed, scale: usize) {
             .await
             .signal(Signal::KILL);
     }
+    remains::keep_registrations(&testbed.nodes()[..3]).await;
     for node in &testbed.nodes()[..3] {
         remains::ended_clients(node, 1_700 * scale).await;
         remains::events(node, "webhooks", 10_000 * scale, WEEK_MS).await;

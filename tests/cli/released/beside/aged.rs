@@ -41,6 +41,7 @@ async fn a_merged_registration_still_conflicts(release: Release) {
     both_ways(release, 3, async |one, other, testbed| {
         let first = format!("run {AWAIT_ALL_NODES} first -- true");
         other.ends(&first, 0).await;
+        remains::keep_registrations(testbed.nodes()).await;
         for node in testbed.nodes() {
             remains::ended_clients(node, 1_000).await;
         }
