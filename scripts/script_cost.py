@@ -3,9 +3,12 @@
     python3 scripts/script_cost.py [BASE]
 
 BASE is a Git revision, HEAD by default, or a file with a whole script. It must take the same arguments as the working tree's script.
+Each script is taken from the tool, as a server gets it, so the tools of the working tree and of the revision are built first.
 Needs redis-server and valgrind. A figure covers the whole server process, from reading a call to writing its reply.
 """
 
+import ast
+import os
 import re
 import socket
 import struct
@@ -13,7 +16,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -21,31 +24,9 @@ Reply = int | bytes | None | list["Reply"]
 Request = tuple[str, bytes]
 
 ROOT = Path(__file__).resolve().parent.parent
-FOLDER = "src/redis/scripts"
 RECORD, TABLE, STAMP = "quorlock:#node", "quorlock:#counters:1#views", "1 " + "7" * 32
 REQUESTS, BATCH, WAITERS = 1600, 32, 8
 GRANTED_OR_DONE = 0
-STRING = r'"([^"]*)"'
-
-
-def lock_script(read: Callable[[str], str]) -> str:
-    """Expands the constant LOCK of mod.rs. `read` returns a file of the scripts' folder."""
-    definition = read("mod.rs").split("const LOCK: &str = ")[1].split(";")[0]
-    names = re.findall(STRING, definition)
-    if definition.startswith("concat!"):
-        return "".join(map(read, names))
-    # The texts that the macro `with_modules` puts around the files.
-    macro = read("script.rs").split("concat!(", 1)[1].split("};")[0].replace("\\n", "\n")
-    texts: list[str] = re.findall(STRING, macro)
-    head, before_name, after_name, folder, extension, after_module, tail = texts
-    modules = (before_name + name + after_name + read(folder + name + extension) + after_module for name in names[1:])
-    return head + "".join(modules) + tail + read(names[0])
-
-
-def script_of(base: str) -> str:
-    if Path(base).is_file():
-        return Path(base).read_text()
-    return lock_script(lambda name: subprocess.check_output(["git", "show", f"{base}:{FOLDER}/{name}"], cwd=ROOT, text=True))
 
 
 class Connection:
@@ -112,18 +93,51 @@ class Node:
 
 
 @contextmanager
-def running(script: str) -> Iterator[Node]:
+def server(*wrapper: str) -> Iterator[Path]:
+    """Runs a server, and yields the directory with its socket."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        valgrind = ["valgrind", "--quiet", "--tool=callgrind", "--dump-before=echoCommand", "--callgrind-out-file=counts"]
         redis = ["redis-server", "--port", "0", "--unixsocket", "socket", "--save", "", "--hz", "1"]
-        with subprocess.Popen(valgrind + redis, cwd=folder, stdout=subprocess.DEVNULL) as server:
+        with subprocess.Popen([*wrapper, *redis], cwd=folder, stdout=subprocess.DEVNULL) as process:
             try:
-                while not (folder / "socket").exists() and server.poll() is None:
+                while not (folder / "socket").exists() and process.poll() is None:
                     time.sleep(0.1)
-                yield Node(folder, script)
+                yield folder
             finally:
-                server.kill()
+                process.kill()
+
+
+@contextmanager
+def running(script: str) -> Iterator[Node]:
+    with server("valgrind", "--quiet", "--tool=callgrind", "--dump-before=echoCommand", "--callgrind-out-file=counts") as folder:
+        yield Node(folder, script)
+
+
+def script_of_tool(tool: str | Path) -> str:
+    """Returns the lock script that a tool loads into a new server."""
+    with server() as folder:
+        monitor = Connection(folder / "socket")
+        monitor.ask("MONITOR")
+        settings = {"QUORLOCK_NODES": f"unix://{folder}/socket", "QUORLOCK_CONFIG": os.devnull, "PATH": os.defpath}
+        subprocess.run([tool, "run", "--quiet", "--no-restart-guard", "job", "--", "true"], env=settings, check=True)
+        monitor.send(["QUIT"])
+        for line in monitor.replies:
+            _, is_load, quoted = line.decode().partition(' "SCRIPT" "LOAD" ')
+            if is_load:
+                return str(ast.literal_eval("b" + quoted).decode())
+    raise RuntimeError(f"{tool} has loaded no script")
+
+
+def script_of(base: str) -> str:
+    if Path(base).is_file():
+        return Path(base).read_text()
+    commit = subprocess.check_output(["git", "rev-parse", "--short=8", base], cwd=ROOT, text=True).strip()
+    return script_of_tool(subprocess.check_output(["scripts/compat", "--path", commit], cwd=ROOT, text=True).strip())
+
+
+def script_of_working_tree() -> str:
+    subprocess.run(["cargo", "build", "--quiet", "--bin", "quorlock", "--workspace", "--features", "tested"], cwd=ROOT, check=True)
+    return script_of_tool(ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/quorlock")
 
 
 def token(number: int) -> str:
@@ -243,7 +257,7 @@ def measure(script: str) -> dict[str, float]:
 
 def main() -> None:
     base = measure(script_of(sys.argv[1] if len(sys.argv) > 1 else "HEAD"))
-    new = measure(lock_script(lambda name: (ROOT / FOLDER / name).read_text()))
+    new = measure(script_of_working_tree())
     print(f"{'instructions for each':34}{'base':>9}{'now':>9}")
     for name, now in new.items():
         before = base.get(name, float("nan"))

@@ -32,8 +32,10 @@ use crate::request::{self, Acquire, Counting, Deletion, Encoded, Operation};
 
 const PREFIX: &str = "quorlock:";
 
-/// The Lua source of the lock script.
-pub const TEXT: &str = crate::redis::scripts::LOCK;
+/// Returns the lock script as a server gets it.
+pub fn text() -> &'static str {
+    lock::Dialect::Standalone.script().text()
+}
 
 /// The [incarnation](crate::docs::glossary) that a client expects of a server.
 #[derive(Clone, Debug)]

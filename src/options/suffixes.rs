@@ -1,9 +1,9 @@
 //! The suffixes of the auxiliary keys that quorlock stores beside locks. A lock's key must not end in one of them.
 
-/// Suffix of a lock's fencing counter. `counter.lua` and `raise.lua` in `src/redis/scripts/modules/` have the same text.
+/// Suffix of a lock's fencing counter.
 pub(crate) const COUNTER_SUFFIX: &str = "#fence";
 /// Follows the key prefix to name a node's table of fencing counters. It contains the table's format number, and ends in `#views`,
-/// which older versions reserve. `src/redis/scripts/modules/counter.lua` has the same text.
+/// which older versions reserve.
 pub(crate) const TABLE_SUFFIX: &str = "#counters:1#views";
 /// Follows the key prefix to name a node's incarnation record.
 pub(crate) const RECORD_SUFFIX: &str = "#node";
@@ -19,18 +19,17 @@ pub(crate) const MASTER_SUFFIX: &str = "#master#views";
 pub(crate) const PARTITIONS_SUFFIX: &str = "#partitions#views";
 /// Suffix of the key with a client's description: its name, host and process ID.
 pub(crate) const CLIENT_SUFFIX: &str = "#client";
-/// Suffix of a completion mark. `owner.lua` has the same text.
+/// Suffix of a completion mark.
 pub(crate) const DONE_SUFFIX: &str = "#done";
-/// Suffix of the key with an election leader's term. `owner.lua` has the same text.
+/// Suffix of the key with an election leader's term.
 pub(crate) const TERM_SUFFIX: &str = "#term";
 /// Suffix of the key with a lock's waiters. It ends in `#views`, which older versions reserve.
-/// `lock.lua` and `waiter.lua` have the same text.
 pub(crate) const QUEUE_SUFFIX: &str = "#queue#views";
-/// Suffix of the key with a lock's parked request. `lock.lua`, `waiter.lua` and `hand_over.lua` have the same text.
+/// Suffix of the key with a lock's parked request.
 pub(crate) const PARKED_SUFFIX: &str = "#parked#views";
 /// Suffix of the key with the notes of a lock's holders. `inspect.lua` has the same text.
 pub(crate) const NOTES_SUFFIX: &str = "#notes#views";
-/// Follows a lock's key in the name of the channel in which the nodes count its watchers. `lock.lua` has the same text.
+/// Follows a lock's key in the name of the channel in which the nodes count its watchers.
 pub(crate) const WATCHERS_SUFFIX: &str = "#watchers#views";
 /// Suffix of the temporary keys that test whether a node accepts writes.
 pub(crate) const PROBE_SUFFIX: &str = "#probe";

@@ -9,7 +9,7 @@ use crate::node::inspection::{StoredQueue, StoredWaiter, WaiterKind};
 use crate::node::{ClientId, Entry, Fault};
 use crate::options::QUEUE_SUFFIX;
 use crate::redis::connection::pipeline::Pipeline;
-use crate::redis::scripts::READ_QUEUES;
+use crate::redis::scripts::{READ_QUEUES, names};
 use crate::redis::wire::resp::Value;
 
 /// The length of an entry without its leading blank.
@@ -55,10 +55,10 @@ fn parse_entry(entry: &str) -> Option<StoredWaiter> {
         number: u32::from_str_radix(&entry[10..16], 16).ok()?,
         arrival: UNIX_EPOCH + Duration::from_micros(arrival),
         has_head_start: Entry::has_head_start(arrival),
-        kind: match &entry[32..33] {
-            "w" => WaiterKind::Writer,
-            "r" => WaiterKind::Reader,
-            "p" => WaiterKind::Permit,
+        kind: match entry.as_bytes()[32] {
+            names::KIND_WRITER => WaiterKind::Writer,
+            names::KIND_READER => WaiterKind::Reader,
+            names::KIND_PERMIT => WaiterKind::Permit,
             _ => return None,
         },
     })

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::lock::{Item, Target};
-use super::queue;
+use super::{names, queue};
 use crate::node::{Fault, LONGEST_TURN, OwnerToken, QueuePlace};
 use crate::protocol::group::Barrier;
 use crate::protocol::set::agreed_view::AgreedView;
@@ -111,8 +111,8 @@ fn outcome_of_write(entry: &Value, request: &Request) -> Result<Option<Outcome>,
                 rest @ ..,
             ] => {
                 let (nonce, rest) = match (&tag[..], rest) {
-                    (b"q", _) => (None, rest),
-                    (b"p", [nonce, rest @ ..]) => (nonce.as_str(), rest),
+                    ([names::TAG_QUEUED], _) => (None, rest),
+                    ([names::TAG_PARKED], [nonce, rest @ ..]) => (nonce.as_str(), rest),
                     _ => return Ok(None),
                 };
                 Outcome::Refused(refusal(rest, Some(queue::place(*ahead, *flags, nonce)))?)

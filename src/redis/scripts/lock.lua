@@ -12,8 +12,8 @@
 --   -4 OTHER_INCARNATION               the node may have lost its keys
 --   counter, or {counter, limit}       a grant or a raise; with the limit of other permits, if that differs
 --   {ms left, holder, ...}             a refusal; group.lua adds a reason
---   {'q', older entries, flags, ...}   a waiter's place, and its refusal
---   {'p', older, flags, nonce, ...}    the same, if the request is parked
+--   {TAG_QUEUED, older, flags, ...}    a waiter's place, and its refusal
+--   {TAG_PARKED, older, flags, ...}    the same if the request is parked, with its nonce after the flags
 --   {DONE or NOTIFIED, ms}             a deletion that leaves waiters, and when the caller must check the turn (zero: never)
 --   {end, length or ms left}           a completion mark; with the ms left if it has an infix
 --   a text                             an error, which fails only this request. "FORMAT" and a key: the value is unknown, and is kept
@@ -21,7 +21,7 @@
 -- Lua allocates a function anew in each call of a script. So this file has none, and only what an uncontended release needs.
 -- `require` (script.rs) creates the functions of a file in modules/ when a request first needs them.
 
-local NOTIFIED, DONE, QUEUE, INCARNATION_WIDTH = 1, 0, '#queue#views', 34
+local NOTIFIED, DONE, QUEUE, INCARNATION_WIDTH = 1, 0, SUFFIX_QUEUE, 34
 
 -- All databases share the channels, so a channel's name ends with the database's suffix.
 local stamp = ARGV[#ARGV]
@@ -35,8 +35,8 @@ for i = 1, #ARGV - 1 do
   local answer, announcement, request
 
   -- Execute the request. No answer means success.
-  -- A release (r), a hand-over (h) and a give-back (b) delete the key only if its value is `token`, the owner token (L1).
-  local is_release = letter == 'r' or letter == 'h' or letter == 'b'
+  -- A release, a hand-over and a give-back delete the key only if its value is `token`, the owner token (L1).
+  local is_release = letter == OP_RELEASE or letter == OP_HAND_OVER or letter == OP_GIVE_BACK
   if is_release and try('GET', key) == token then
     local deleted = try('DEL', key)
     answer, announcement = deleted ~= 1 and type(deleted) == 'table' and deleted.err, text
@@ -53,14 +53,14 @@ for i = 1, #ARGV - 1 do
     local listeners = announcement ~= '' and try('PUBLISH', key .. channel_suffix, announcement)
     local is_heard = listeners ~= 0 and type(listeners) == 'number'
     -- Watchers do not want the lock, so the client must not leave gaps for them (H8).
-    if is_heard and is_release then is_heard = listeners ~= try('PUBLISH', key .. '#watchers#views' .. channel_suffix, '') end
+    if is_heard and is_release then is_heard = listeners ~= try('PUBLISH', key .. SUFFIX_WATCHERS .. channel_suffix, '') end
     answer = is_heard and NOTIFIED or DONE
   end
 
-  -- After a deletion, pass the lock on to its waiters (W5). Without a queue, r has nothing to do, and h only if a request is parked.
+  -- After a deletion, pass the lock on to its waiters (W5). Without a queue, only a give-back or a parked request causes work.
   local is_deletion = is_release or request.is_deletion
   local stored = is_deletion and try('GET', key .. QUEUE)
-  if stored or is_deletion and letter ~= 'r' and (letter ~= 'h' or try('GET', key .. '#parked#views')) then
+  if stored or is_deletion and letter ~= OP_RELEASE and (letter ~= OP_HAND_OVER or try('GET', key .. SUFFIX_PARKED)) then
     if not request then
       request = require('request').decode(key, channel_suffix, bytes, letter, token, text, start)
       request.has_deleted_key = is_done

@@ -9,7 +9,7 @@ use tokio_util::bytes::{BufMut, BytesMut};
 use super::announcement::{self, channel_suffix};
 use super::marks::{backup_key, backup_number};
 use super::table::{Cell, TableAccess, table_key};
-use super::{LOCK, Script, queue};
+use super::{LOCK, Script, names, queue};
 use crate::node::{Fault, OwnerToken, QueueChange, ReleaseNotice};
 use crate::options::{
     BEYOND_ANY_TTL, COUNTER_SUFFIX, DONE_SUFFIX, PARKED_SUFFIX, QUEUE_SUFFIX, RECORD_SUFFIX, TERM_SUFFIX,
@@ -215,7 +215,7 @@ impl Item<'_> {
     }
 
     fn executes_parked(&self) -> bool {
-        self.parking == Parking::Allowed && letter(self.request, false) == b'h'
+        self.parking == Parking::Allowed && letter(self.request, false) == names::OP_HAND_OVER
     }
 
     /// A user whose key patterns exclude the table of counters may be limited to the keys of an earlier release.
@@ -427,36 +427,45 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         }
     }
     if request.hands_over() {
-        to.put_u8(if item.executes_parked() { b'2' } else { b'1' });
+        to.put_u8(if item.executes_parked() {
+            names::PARKED_EXECUTE
+        } else {
+            names::PARKED_REMOVE
+        });
     }
     if let Some(change) = request.queue_change() {
         queue::write(change, item.parking == Parking::Allowed, to);
     }
 }
 
-/// Returns the letter of the script's operation. An upper-case letter writes an entry of a group.
+/// Returns the letter of the script's operation.
 fn letter(request: &Request, keeps_key: bool) -> u8 {
     let letter = match request.operation {
-        Operation::Acquire(_) | Operation::Repair { .. } if request.counting().is_none() => b's',
-        Operation::Acquire(_) => b'a',
-        Operation::Repair { .. } => b'm',
-        Operation::Reserve { .. } => b'S',
-        Operation::Extend { .. } => b'e',
-        Operation::Raise { .. } => b'f',
-        Operation::Release { .. } | Operation::Delete(_) if keeps_key => b'k',
+        Operation::Acquire(_) | Operation::Repair { .. } if request.counting().is_none() => names::OP_SET,
+        Operation::Acquire(_) => names::OP_ACQUIRE,
+        Operation::Repair { .. } => names::OP_REPAIR,
+        Operation::Reserve { .. } => names::OP_SET_SHARED,
+        Operation::Extend { .. } => names::OP_EXTEND,
+        Operation::Raise { .. } => names::OP_RAISE,
+        Operation::Release { .. } | Operation::Delete(_) if keeps_key => names::OP_KEEP,
         Operation::Release {
             queue: Some(QueueChange::GiveBack(_)),
             ..
-        } => b'b',
-        Operation::Release { hands_over: true, .. } => b'h',
-        Operation::Release { .. } | Operation::Delete(_) => b'r',
-        Operation::SendControlMessage { .. } => b'k',
-        Operation::ChangeQueue(_) => b'q',
-        Operation::Mark { .. } | Operation::CheckIncarnation => b'd',
-        Operation::Proclaim { .. } => b't',
-        Operation::Announce(_) => b'w',
+        } => names::OP_GIVE_BACK,
+        Operation::Release { hands_over: true, .. } => names::OP_HAND_OVER,
+        Operation::Release { .. } | Operation::Delete(_) => names::OP_RELEASE,
+        Operation::SendControlMessage { .. } => names::OP_KEEP,
+        Operation::ChangeQueue(_) => names::OP_CHANGE_QUEUE,
+        Operation::Mark { .. } | Operation::CheckIncarnation => names::OP_MARK,
+        Operation::Proclaim { .. } => names::OP_PROCLAIM,
+        Operation::Announce(_) => names::OP_ANNOUNCE,
     };
-    request.share().map_or(letter, |_| letter.to_ascii_uppercase())
+    match (letter, request.share()) {
+        (names::OP_ACQUIRE, Some(_)) => names::OP_ACQUIRE_SHARED,
+        (names::OP_SET, Some(_)) => names::OP_SET_SHARED,
+        (names::OP_REPAIR, Some(_)) => names::OP_REPAIR_SHARED,
+        _ => letter,
+    }
 }
 
 fn ttl_and_share(ttl: Duration, share: Option<Share>, overtakes: bool, to: &mut BytesMut) {

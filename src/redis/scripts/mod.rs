@@ -12,13 +12,15 @@
 //! | `client_info.rs` | encodes a client's description of itself |
 //! | `marks.rs` | chooses the backup key of a completion mark |
 //! | `table.rs` | chooses a lock's cell in the table of fencing counters |
-//! | `script.rs` | joins a script with its modules, strips its comments, and computes its SHA-1 |
+//! | `names.rs` | defines the letters and suffixes that Rust and Lua share |
+//! | `script.rs` | joins a script with its modules, strips its comments, replaces those names, and computes its SHA-1 |
 
 pub(crate) mod announcement;
 pub(crate) mod answer;
 pub(crate) mod client_info;
 pub(crate) mod lock;
 pub(crate) mod marks;
+pub(crate) mod names;
 mod queue;
 mod script;
 pub(crate) mod table;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
 
+use super::names;
 use crate::node::{Entry, InboxState, LONGEST_TURN, ParkedGrant, QueueChange, QueuePlace, WakeUp};
 use crate::protocol::group::Kind;
 use crate::protocol::token::FencingToken;
@@ -25,7 +26,11 @@ pub(super) fn write(change: QueueChange, may_park: bool, to: &mut BytesMut) {
             sweeps,
             ..
         } if may_park => {
-            to.put_u8(if sweeps { b'P' } else { b'p' });
+            to.put_u8(if sweeps {
+                names::QUEUE_PARK_AND_SWEEP
+            } else {
+                names::QUEUE_PARK
+            });
             write_entry(entry, to);
             // Drawn here, so that each copy of the request has its own (P8).
             let (high, low) = host::random_uuid().as_u64_pair();
@@ -34,15 +39,22 @@ pub(super) fn write(change: QueueChange, may_park: bool, to: &mut BytesMut) {
         }
         QueueChange::Wait {
             entry, sweeps: true, ..
-        } => (b'E', Some(entry)),
-        QueueChange::Wait { entry, enqueues, .. } => (if enqueues { b'e' } else { b'o' }, Some(entry)),
-        QueueChange::GiveBack(entry) => (b'b', Some(entry)),
-        QueueChange::StoreNextHead(entry) => (b'h', Some(entry)),
-        QueueChange::Gap(entry) => (b'y', entry),
-        QueueChange::Leave(entry) => (b'l', Some(entry)),
-        QueueChange::Update(entry) => (b'u', Some(entry)),
+        } => (names::QUEUE_WAIT_AND_SWEEP, Some(entry)),
+        QueueChange::Wait { entry, enqueues, .. } => (
+            if enqueues {
+                names::QUEUE_WAIT
+            } else {
+                names::QUEUE_YIELD
+            },
+            Some(entry),
+        ),
+        QueueChange::GiveBack(entry) => (names::QUEUE_RESTORE, Some(entry)),
+        QueueChange::StoreNextHead(entry) => (names::QUEUE_STORE_IF_OTHERS_WAIT, Some(entry)),
+        QueueChange::Gap(entry) => (names::QUEUE_LEAVE_AND_TELL_BACKUPS, entry),
+        QueueChange::Leave(entry) => (names::QUEUE_LEAVE, Some(entry)),
+        QueueChange::Update(entry) => (names::QUEUE_UPDATE, Some(entry)),
         QueueChange::Resume => return,
-        QueueChange::Check => (b'c', None),
+        QueueChange::Check => (names::QUEUE_CHECK, None),
     };
     to.put_u8(letter);
     if let Some(entry) = entry {
@@ -53,17 +65,17 @@ pub(super) fn write(change: QueueChange, may_park: bool, to: &mut BytesMut) {
 fn write_entry(entry: Entry, to: &mut BytesMut) {
     let id = entry.client.number() << 24 | u64::from(entry.number & 0xff_ffff);
     let (kind, last_permit) = match entry.kind {
-        Kind::Exclusive | Kind::Reservation => ('w', 0),
-        Kind::Reader => ('r', 0),
-        Kind::Permit(limit) => ('p', limit - 1),
+        Kind::Exclusive | Kind::Reservation => (names::KIND_WRITER, 0),
+        Kind::Reader => (names::KIND_READER, 0),
+        Kind::Permit(limit) => (names::KIND_PERMIT, limit - 1),
     };
     let turn = entry.turn.min(LONGEST_TURN).as_millis() / 10;
     let inbox = match entry.inbox {
-        InboxState::Closed => '-',
-        InboxState::Untested => '?',
-        InboxState::Counted => '+',
+        InboxState::Closed => names::INBOX_CLOSED,
+        InboxState::Untested => names::INBOX_UNTESTED,
+        InboxState::Counted => names::INBOX_COUNTED,
     };
-    let arrival = entry.arrival;
+    let (kind, inbox, arrival) = (char::from(kind), char::from(inbox), entry.arrival);
     let _ = write!(
         to,
         " {id:016x}{arrival:016}{kind}{last_permit:02x}{turn:02}{inbox}"
@@ -85,14 +97,14 @@ pub(super) fn place(ahead: i64, flags: i64, nonce: Option<&str>) -> QueuePlace {
 pub(super) fn wake_up(text: &str) -> Option<(u32, WakeUp)> {
     let number = u32::from_str_radix(text.get(1..7)?, 16).ok()?;
     let rest = text.get(7..)?;
-    let wake_up = match text.get(..1)? {
-        "n" => WakeUp::Turn {
+    let wake_up = match text.bytes().next()? {
+        names::WAKE_TURN => WakeUp::Turn {
             permit: rest.parse().ok()?,
         },
-        "b" => WakeUp::Backup {
+        names::WAKE_BACKUP => WakeUp::Backup {
             after: Duration::from_millis(rest.parse().ok()?).min(LONGEST_TURN),
         },
-        "h" => WakeUp::Grant(ParkedGrant {
+        names::WAKE_GRANT => WakeUp::Grant(ParkedGrant {
             nonce: u64::from_str_radix(rest.get(..16)?, 16).ok()?,
             counter: FencingToken::try_from(rest.get(16..)?.parse::<i64>().ok()?).ok(),
         }),

@@ -1,9 +1,11 @@
-//! Prepares a Lua script for sending: adds its modules, strips its comments, and computes the SHA-1 for `EVALSHA`.
+//! Prepares a Lua script for sending: adds its modules, strips its comments, replaces the names of `names.rs`, and computes the SHA-1
+//! for `EVALSHA`.
 
 use std::sync::OnceLock;
 
 use tokio_util::bytes::BytesMut;
 
+use super::names::replace_names;
 use crate::redis::wire::resp;
 
 /// Returns the text of a script, after the files of `modules/` that it may `require`. Redis has no `require` of its own. This one
@@ -72,7 +74,7 @@ impl Script {
                 .lines()
                 .map(str::trim)
                 .map(|line| if line.starts_with("--") { "" } else { line });
-            let text = code.collect::<Vec<_>>().join("\n");
+            let text = replace_names(&code.collect::<Vec<_>>().join("\n"));
             let digest = sha1_smol::Sha1::from(&text).digest().to_string();
             (text, digest)
         })

@@ -12,11 +12,11 @@ use crate::compat::exchange::{self, Exchange, Incarnation, Plain, Replies, Value
 use crate::node::inspection::{Note, StoredQueue};
 use crate::node::{Fault, KeyState, MarkPage};
 use crate::redis::admin::{inspection, marks, notes, queues};
-use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, LOCK, NOTE, READ_QUEUES};
+use crate::redis::scripts::{DELETE_MARK, INSPECT, LIST_MARKS, NOTE, READ_QUEUES};
 
 thread_local! {
     // A Lua state is not `Send`. The scripts keep no state between calls, so each thread can have its own copy.
-    static LOCKING: mlua::Result<Runner> = Runner::new(LOCK);
+    static LOCKING: mlua::Result<Runner> = Runner::new(exchange::text());
     static INSPECTING: mlua::Result<Runner> = Runner::new(INSPECT.text());
     static READING_QUEUES: mlua::Result<Runner> = Runner::new(READ_QUEUES.text());
     static NOTING: mlua::Result<Runner> = Runner::new(NOTE.text());

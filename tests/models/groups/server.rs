@@ -45,9 +45,9 @@ pub(super) struct Servers {
 impl Servers {
     /// `shares` has the share of each client.
     pub(super) fn new(shares: &[&'static str], edit: Edit) -> Servers {
-        let text = edit.map_or(lock_script::TEXT.to_owned(), |(old, new)| {
-            assert_eq!(lock_script::TEXT.matches(old).count(), 1, "{old}");
-            lock_script::TEXT.replace(old, new)
+        let text = edit.map_or(lock_script::text().to_owned(), |(old, new)| {
+            assert_eq!(lock_script::text().matches(old).count(), 1, "{old}");
+            lock_script::text().replace(old, new)
         });
         Servers {
             script: Runner::new(&text).unwrap(),

@@ -1,4 +1,4 @@
--- Grants a lock, or says who holds it: the operations a, s and m. share.lua has their forms for a group.
+-- Grants a lock, or says who holds it: OP_ACQUIRE, OP_SET and OP_REPAIR. share.lua has their forms for a group.
 
 -- Returns the refusal for a key that holds no group. `holder` is the reply to GET. The refusal includes the holder's token, so that
 -- contenders can resolve a split vote (W3).
@@ -37,7 +37,7 @@ return function(request, queue_refusal, passes_reservations)
     set = try('SET', key, token, 'PX', ttl)
   end
   if set and set.err then return set.err end
-  local counted = request.operation == 's' and DONE or require('counter').count(request)
+  local counted = request.operation == OP_SET and DONE or require('counter').count(request)
   -- A grant without its counter is undone (F1).
   if set and type(counted) == 'string' then try('DEL', key) end
   return counted

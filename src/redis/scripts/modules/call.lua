@@ -1,6 +1,6 @@
 -- What all requests of one call of the lock script share: the node's time, the keys' prefix, and helpers for commands.
 
-local prefix, time = KEYS[#ARGV]:sub(1, -#'#node' - 1), nil
+local prefix, time = KEYS[#ARGV]:sub(1, -#SUFFIX_RECORD - 1), nil
 
 -- Returns the node's time in microseconds. It is the same for a whole call.
 local function micros()
@@ -25,7 +25,7 @@ local function digits(number)
 end
 
 -- Publishes in a client's inbox. Returns the number of subscribers, or an error.
-local function tell(client, suffix, message) return redis.pcall('PUBLISH', prefix .. client .. '#client' .. suffix, message) end
+local function tell(client, suffix, message) return redis.pcall('PUBLISH', prefix .. client .. SUFFIX_CLIENT .. suffix, message) end
 
 -- `cells` is the value of the table of counters, from its first read until a request changes a cell.
 return { prefix = prefix, micros = micros, millis = millis, failed = failed, digits = digits, tell = tell, cells = nil }

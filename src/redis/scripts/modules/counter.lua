@@ -58,7 +58,7 @@ end
 -- Advances a lock's counter to the proposed time and to `least`, and by at least one for a grant (F1, E4). Returns the value, or an
 -- error's text.
 local function count(request)
-  local is_grant = request.operation == 'a'
+  local is_grant = request.operation == OP_ACQUIRE
   local try, TEN_YEARS = redis.pcall, counters.TEN_YEARS
   local now, proposed, cell = call.micros(), request.proposed, request.cell
   -- A new incarnation may have lost a counter that was up to a second ahead of the clock. So during the incarnation's first second,
@@ -67,7 +67,7 @@ local function count(request)
   local left_of_first_second = math.min(request.first_second - now, COUNTER_LEAD)
   local clock = counters.trusted_clock(now, proposed)
   local time = math.max(proposed, clock + left_of_first_second)
-  local counter, step = request.key .. '#fence', is_grant and 1 or 0
+  local counter, step = request.key .. SUFFIX_COUNTER, is_grant and 1 or 0
   local left, stored = try('PTTL', counter), step
   if left ~= -2 then
     if call.failed(left) then return left.err end
@@ -88,5 +88,5 @@ local function count(request)
 end
 
 counters = { count = count, bit_offset = bit_offset, advance_cell = advance_cell, is_far_ahead = is_far_ahead, copy_to_key = copy_to_key,
-  trusted_clock = trusted_clock, TABLE = call.prefix .. '#counters:1#views', TEN_YEARS = 315360000000000 }
+  trusted_clock = trusted_clock, TABLE = call.prefix .. SUFFIX_TABLE, TEN_YEARS = 315360000000000 }
 return counters

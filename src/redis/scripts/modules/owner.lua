@@ -86,7 +86,7 @@ end
 -- the owner first stores that mark for `life` ms.
 local function mark(request)
   local marks, infix, stores = require('marks'), request.text, request.mark_end > 0
-  local name, backup = request.key .. infix .. '#done', call.prefix .. '#marks:' .. digits(request.backup_number) .. '#views'
+  local name, backup = request.key .. infix .. SUFFIX_DONE, call.prefix .. '#marks:' .. digits(request.backup_number) .. SUFFIX_VIEWS
   local refusal = check_owner(request)
   local stored, left = marks.read(name, backup)
   -- An existing mark is returned even to a client without the lock's key, because a mark on any node proves that the work is done.
@@ -110,7 +110,7 @@ end
 local function proclaim(request)
   local refusal = check_owner(request)
   if refusal then return refusal end
-  local name, term = request.key .. '#term', ('%s%016.0f'):format(request.token, request.term)
+  local name, term = request.key .. SUFFIX_TERM, ('%s%016.0f'):format(request.token, request.term)
   local before = try('GET', name)
   if failed(before) and not before.err:find('^WRONGTYPE') then return before.err end
   local is_term = before and #before == #term and before:find('^[%x-]+$')

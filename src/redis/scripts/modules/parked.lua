@@ -8,7 +8,7 @@ return function(release, parked_key, value, queue)
   if not head or value:sub(1, #head) ~= head then return false end
   -- A value that is too short raises an error, which must not fail the release.
   local is_readable, nonce, letter, token, text, start = pcall(struct.unpack, '<c16c1c36s', value, #head + 1)
-  if not is_readable or letter ~= 'a' and letter ~= 's' then return false end
+  if not is_readable or letter ~= OP_ACQUIRE and letter ~= OP_SET then return false end
   local is_whole, request = pcall(require('request').decode, release.key, release.channel_suffix, value, letter, token, text, start)
   if not is_whole or guards.deadline(request) then return false end
 
@@ -19,7 +19,7 @@ return function(release, parked_key, value, queue)
   local counter = require('acquire')(request)
   if type(counter) ~= 'number' or counter < 0 then return false end
   redis.pcall('DEL', parked_key)
-  call.tell(client, release.channel_suffix, 'h' .. number .. nonce .. call.digits(counter))
+  call.tell(client, release.channel_suffix, WAKE_GRANT .. number .. nonce .. call.digits(counter))
   queues.remove(queue, 0, ' ' .. client .. number)
   return tonumber(text)
 end

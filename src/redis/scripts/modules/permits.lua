@@ -26,7 +26,7 @@ local function are_kept(queue, index, entry, group)
   for older = 0, index - 1 do
     local other = queues.entry_at(queue, older)
     -- An older entry with a lower limit may have no use for any of these permits (B5).
-    local last_permit = other.kind == 'p' and last_permit_of(other)
+    local last_permit = other.kind == KIND_PERMIT and last_permit_of(other)
     if not last_permit or last_permit >= free[1] then rivals = rivals + 1 end
     if rivals == #free then return true end
   end

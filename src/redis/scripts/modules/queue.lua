@@ -98,8 +98,8 @@ end
 
 -- W2: returns whether the entry at this index must leave the lock to older entries. A permit needs the lock's `group`.
 local function must_yield(queue, index, entry, group)
-  if entry.kind == 'p' then return require('permits').are_kept(queue, index, entry, group) end
-  if entry.kind == 'r' then return (queues.find(queue, 'w') or index) < index end
+  if entry.kind == KIND_PERMIT then return require('permits').are_kept(queue, index, entry, group) end
+  if entry.kind == KIND_READER then return (queues.find(queue, KIND_WRITER) or index) < index end
   return index > 0
 end
 

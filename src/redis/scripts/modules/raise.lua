@@ -5,7 +5,7 @@ return function(request)
   local call, counters = require('call'), require('counter')
   local try, failed, digits = redis.pcall, call.failed, call.digits
   local to, cell, proposed = request.least, request.cell, request.proposed
-  local counter = request.key .. '#fence'
+  local counter = request.key .. SUFFIX_COUNTER
   local from = tonumber(try('GET', counter))
   local shared = request.in_table > 0 and try('BITFIELD', counters.TABLE, 'GET', 'u53', counters.bit_offset(cell))
   if shared and not failed(shared) and shared[1] > 0 then

@@ -3,69 +3,69 @@
 -- A request is one string, because each argument costs server time. It has the operation's letter, the owner token, a zero-terminated
 -- text, and numbers. The numbers are little-endian doubles, because parsing digits costs more than struct.unpack.
 --
---   operation                                                                     text
---   a  acquire     set the key if it is free, and count                           the TTL (ms)
---   s  set         set the key if it is free                                      the TTL
---   m  repair      set the key if it is free, and raise the counter               the TTL
---   A, S, M        as a, s and m, for an entry of a group                         the TTL, " ", the share; "!" to pass reservations
---   e  extend      if the owner has the key, set its TTL, but never lower         the TTL
---   f  fence       if the owner has the key, raise the counter
---   r  release     if the owner has the key, delete it                            the announcement, if any
---   h  hand over   as r, where a request may be parked                            as r
---   b  give back   as r, for a waiter's failed attempt                            as r
---   k  keep        as r, but let the key expire earlier instead of deleting it    as r
---   q  queue       change only the queue
---   d  done        return the completion mark, after storing a given one          the infix of the mark's key, if any (L6)
---   t  term        if the owner has the key, store the owner token and the term   the TTL
---   w  wait        publish a waiter's announcement                                the announcement
+-- names.rs defines the operations and the changes of the queue, and says what each does.
 --
--- r, h, b, k and q are the *deletions*. A digit may follow their numbers: 1 removes the owner's parked request, and 2 also executes
--- another owner's. An acquire or a deletion may end with a change of the queue: a letter, and an entry (queue.lua).
--- These letters are unrelated to those above. A q without a change only starts the turns that are due.
+--   operation                                            text
+--   OP_ACQUIRE, OP_SET, OP_REPAIR                        the TTL (ms)
+--   OP_ACQUIRE_SHARED, OP_SET_SHARED, OP_REPAIR_SHARED   the TTL, " ", the share; "!" to pass reservations
+--   OP_EXTEND, OP_PROCLAIM                               the TTL
+--   OP_RAISE                                             empty
+--   OP_MARK                                              the infix of the mark's key, if any (L6)
+--   OP_ANNOUNCE                                          the announcement
 --
---   e  yield to older entries, and store the entry if refused    l  remove the entry
---   o  yield to older entries                                    u  store the entry
---   b  restore the entry, and wake only the oldest               h  store the entry, if others wait
---   c  (no entry) wake only if a turn was missed                 y  remove the entry, if given, and tell only the backups
---   p  as e, and park the request; the entry is followed by a nonce of 16 characters, and the ms for which the request stays
---   E, P  as e and p, and drop the entries of dead clients if the lock is held
+-- The other operations are the *deletions*. Their numbers may be followed by PARKED_REMOVE or PARKED_EXECUTE.
+--
+--   OP_RELEASE, OP_HAND_OVER, OP_GIVE_BACK, OP_KEEP      the announcement, if any
+--   OP_CHANGE_QUEUE                                      empty
+--
+-- An acquire or a deletion may end with a change of the queue: a letter, and usually an entry (queue.lua).
+--
+--   change                                               what follows the letter
+--   QUEUE_PARK, QUEUE_PARK_AND_SWEEP                     the entry, a nonce of 16 characters, and the ms for which the request stays
+--   QUEUE_LEAVE_AND_TELL_BACKUPS                         the entry, or nothing
+--   QUEUE_CHECK                                          nothing
+--   any other                                            the entry
+--
+-- The letters of the changes are unrelated to the letters of the operations. A shared operation, or a change with a sweep,
+-- has the letter of the plain form in upper case. `decode` turns that letter into the plain form's, and sets the request's field
+-- `is_shared` or `sweeps`.
 
 -- Returns a request as a table. lock.lua has decoded `bytes` up to the numbers, which begin at `start`. guards.lua explains
--- `latest` and `earliest`, counter.lua the numbers of a, m and f, and owner.lua the others.
+-- `latest` and `earliest`, counter.lua the numbers for the fencing counter, and owner.lua the others.
 local function decode(key, channel_suffix, bytes, letter, token, text, start)
-  local is_shared = letter == 'A' or letter == 'S' or letter == 'M'
+  local is_shared = letter == OP_ACQUIRE_SHARED or letter == OP_SET_SHARED or letter == OP_REPAIR_SHARED
   local operation = is_shared and letter:lower() or letter
   -- The nils reserve room for 16 fields, which is cheaper than letting the table grow.
   local r = { key = key, channel_suffix = channel_suffix, operation = operation, token = token, text = text,
     latest = nil, earliest = nil, change = nil, entry_start = nil }
   if is_shared then r.is_shared = true end
   local fields, rest, _ = struct.unpack, nil, nil
-  if operation == 'a' or operation == 'm' then
+  if operation == OP_ACQUIRE or operation == OP_REPAIR then
     r.least, r.latest, r.earliest, r.proposed, r.first_second, r.retention, r.cell, r.in_table, rest = fields('<dddddddd', bytes, start)
-  elseif operation == 's' then
+  elseif operation == OP_SET then
     _, r.latest, r.earliest, rest = fields('<ddd', bytes, start)
-  elseif operation == 'e' then
+  elseif operation == OP_EXTEND then
     r.may_be_released, r.latest, r.earliest = fields('<ddd', bytes, start)
-  elseif operation == 'f' then
+  elseif operation == OP_RAISE then
     r.least, r.cell, r.in_table, r.proposed = fields('<dddd', bytes, start)
-  elseif operation == 'r' or operation == 'h' or operation == 'b' or operation == 'q' then
+  elseif operation == OP_RELEASE or operation == OP_HAND_OVER or operation == OP_GIVE_BACK or operation == OP_CHANGE_QUEUE then
     r.is_deletion, r.holder_kind, rest = true, fields('<d', bytes, start)
-  elseif operation == 'k' then
+  elseif operation == OP_KEEP then
     r.is_deletion, r.holder_kind, r.keep_ms, rest = true, fields('<dd', bytes, start)
-  elseif operation == 'd' then
+  elseif operation == OP_MARK then
     _, r.mark_end, r.mark_length, r.life, r.latest_end, r.backup_number, r.may_evict = fields('<ddddddd', bytes, start)
-  elseif operation == 't' then
+  elseif operation == OP_PROCLAIM then
     _, r.term = fields('<dd', bytes, start)
   end
   if not rest or rest > #bytes then return r end
-  local REMOVES_PARKED, EXECUTES_PARKED = '1', '2'
+  local REMOVES_PARKED, EXECUTES_PARKED = PARKED_REMOVE, PARKED_EXECUTE
   local change = bytes:sub(rest, rest)
   if change == REMOVES_PARKED or change == EXECUTES_PARKED then
     r.removes_parked, r.executes_parked = true, change == EXECUTES_PARKED
     rest = rest + 1
     change = bytes:sub(rest, rest)
   end
-  if change == 'E' or change == 'P' then r.sweeps, change = true, change:lower() end
+  if change == QUEUE_WAIT_AND_SWEEP or change == QUEUE_PARK_AND_SWEEP then r.sweeps, change = true, change:lower() end
   if change ~= '' then r.change = change end
   -- Only a request that meets a queue needs what follows the change.
   if rest < #bytes then r.bytes, r.entry_start = bytes, rest + 1 end
@@ -76,19 +76,19 @@ end
 local function execute(request)
   local operation = request.operation
   -- These operations grant nothing, so they need no guard. lock.lua has already released a key that holds the owner token itself.
-  if operation == 'r' or operation == 'h' or operation == 'b' then return require('owner').leave_group(request) end
-  if operation == 'k' then return require('owner').keep(request) end
-  if operation == 'q' then return nil, '' end
-  if operation == 'w' then return nil, request.text end
+  if operation == OP_RELEASE or operation == OP_HAND_OVER or operation == OP_GIVE_BACK then return require('owner').leave_group(request) end
+  if operation == OP_KEEP then return require('owner').keep(request) end
+  if operation == OP_CHANGE_QUEUE then return nil, '' end
+  if operation == OP_ANNOUNCE then return nil, request.text end
 
   -- The operations apply the restart guard themselves, because an extension still writes during it.
   local guards = require('guards')
   local refusal = guards.refusal_of_call or guards.deadline(request)
   if refusal then return refusal end
-  if operation == 'e' then return require('owner').extend(request) end
-  if operation == 'f' then return require('owner').fence(request) end
-  if operation == 'd' then return require('owner').mark(request) end
-  if operation == 't' then return require('owner').proclaim(request) end
+  if operation == OP_EXTEND then return require('owner').extend(request) end
+  if operation == OP_RAISE then return require('owner').fence(request) end
+  if operation == OP_MARK then return require('owner').mark(request) end
+  if operation == OP_PROCLAIM then return require('owner').proclaim(request) end
   if request.entry_start then return require('waiter')(request) end
   return require('acquire')(request)
 end

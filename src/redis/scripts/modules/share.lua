@@ -21,7 +21,7 @@ return function(request, queue_refusal, passes_reservations, held_by)
     group = groups.with_entry(group, token, share, call.millis() + ttl)
   end
   local DONE = 0
-  local counted = request.operation == 's' and DONE or require('counter').count(request)
+  local counted = request.operation == OP_SET and DONE or require('counter').count(request)
   if type(counted) == 'string' then return counted end
   return groups.write(key, group) or other_limit and { counted, other_limit } or counted
 end

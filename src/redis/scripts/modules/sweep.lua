@@ -3,12 +3,12 @@
 local call, queues = require('call'), require('queue')
 
 -- Returns the client's description, false if it has expired, or an error. No request can declare this key, so a server may refuse it.
-local function description(client) return redis.pcall('GET', call.prefix .. client .. '#client') end
+local function description(client) return redis.pcall('GET', call.prefix .. client .. SUFFIX_CLIENT) end
 
 local function is_dead(request, entry)
   local client = queues.head_at(entry.text, 0)
-  local listeners = entry.inbox ~= '-' and call.tell(client, request.channel_suffix, '')
-  if entry.inbox == '+' then return listeners == 0 end
+  local listeners = entry.inbox ~= INBOX_CLOSED and call.tell(client, request.channel_suffix, '')
+  if entry.inbox == INBOX_COUNTED then return listeners == 0 end
   if type(listeners) == 'number' and listeners > 0 then return false end
   -- A node that lacks even the sender's description may have lost all descriptions.
   local sender = queues.head_at(request.bytes:sub(request.entry_start), 0)
@@ -23,7 +23,7 @@ local function drop_dead(request, queue, first, last, step)
     if not is_dead(request, entry) then break end
     -- A client that was wrongly taken for dead asks again, which restores its entry.
     local client, number = queues.head_at(entry.text, 0)
-    call.tell(client, request.channel_suffix, 'b' .. number .. '000')
+    call.tell(client, request.channel_suffix, WAKE_BACKUP .. number .. '000')
     queues.end_turn(queue, entry.id)
     count = count + 1
   end

@@ -57,13 +57,13 @@ local function start_turns(request, queue, least, most)
     local entry, permit = queues.entry_at(queue, index), 0
     local yields = queues.must_yield(queue, index, entry, group)
     if yields and index >= least then break end
-    if entry.kind == 'p' then permit = require('permits').to_offer(entry, group, offered) end
+    if entry.kind == KIND_PERMIT then permit = require('permits').to_offer(entry, group, offered) end
     if not permit then
       index = index + 1
     elseif running[entry.id] then
       index, behind, longest = index + 1, index + 1, math.max(longest, running[entry.id].left)
     -- An entry that must yield is only told to ask, because a woken writer may bypass the queue.
-    elseif wake_ups.wake(request, queue, index, yields and 'b' or 'n', ('%03d'):format(yields and 0 or permit)) then
+    elseif wake_ups.wake(request, queue, index, yields and WAKE_BACKUP or WAKE_TURN, ('%03d'):format(yields and 0 or permit)) then
       local length = entry.turn:find('%d%d') and 10 * entry.turn or wake_ups.SHORTEST_TURN_MS
       queue.turns, queue.is_changed = queue.turns .. entry.id .. ('%013.0f%03d'):format(now + length, permit), true
       index, behind, longest, offered[permit] = index + 1, index + 1, math.max(longest, length), true

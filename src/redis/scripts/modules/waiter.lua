@@ -2,7 +2,7 @@
 
 -- Returns the answer of `acquire`. A refusal gets the waiter's place in front.
 return function(request)
-  local queue_key = request.key .. '#queue#views'
+  local queue_key = request.key .. SUFFIX_QUEUE
   local acquire, stored = require('acquire'), redis.pcall('GET', queue_key)
   -- Without a queue, nobody is older, and a grant has no entry to remove. Only a refusal names a holder.
   local answer = not stored and acquire(request)
@@ -11,18 +11,18 @@ return function(request)
   local queues = require('queue')
   local queue = queues.decode(queue_key, stored)
   if not queue then return acquire(request) end
-  local entry, enqueues = queues.decode_entry(request.bytes, request.entry_start), request.change ~= 'o'
+  local entry, enqueues = queues.decode_entry(request.bytes, request.entry_start), request.change ~= QUEUE_YIELD
 
   -- If the entry does not know ("?") whether PUBLISH counts its client on this node ("+"), find that out (W5).
-  local subscribers = enqueues and entry.inbox == '?' and require('call').tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
+  local subscribers = enqueues and entry.inbox == INBOX_UNTESTED and require('call').tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
   local is_counted = subscribers and type(subscribers) == 'number' and subscribers > 0
-  if is_counted then entry = queues.decode_entry(entry.text:gsub('%?$', '+'), 1) end
+  if is_counted then entry = queues.decode_entry(entry.text:gsub('%?$', INBOX_COUNTED), 1) end
   local index, has_entry = (enqueues and queues.put or queues.count_older)(queue, entry)
 
-  local group = entry.kind == 'p' and require('group').read(redis.pcall('GET', request.key)) or ''
+  local group = entry.kind == KIND_PERMIT and require('group').read(redis.pcall('GET', request.key)) or ''
   local queue_refusal = queues.must_yield(queue, index, entry, group) and { 0, '' }
   -- A younger writer waits for this reader, so its reservation must not keep this reader out (B7).
-  local passes_reservations = not queue_refusal and entry.kind == 'r' and queues.find(queue, 'w')
+  local passes_reservations = not queue_refusal and entry.kind == KIND_READER and queues.find(queue, KIND_WRITER)
   if stored or queue_refusal then
     answer = acquire(request, queue_refusal, passes_reservations)
     if type(answer) ~= 'table' or type(answer[2]) ~= 'string' then
@@ -52,7 +52,7 @@ return function(request)
   local STORED, LAST, FREE, COUNTED = 1, 2, 4, 8
   local flags = (is_stored and STORED or 0) + (index + 1 >= queue.length and LAST or 0)
   flags = flags + (is_free and FREE or 0) + (is_counted and COUNTED or 0)
-  local may_park = is_stored and entry.inbox == '+' and request.change == 'p'
+  local may_park = is_stored and entry.inbox == INBOX_COUNTED and request.change == QUEUE_PARK
   local is_next = may_park and (index == 0 or index == 1 and queue.turns:find(queues.entry_at(queue, 0).id, 1, true))
   -- P1: park only if a release will follow that knows the queue. Such a holder's token is a UUID of version 7, whose client ID
   -- begins with "a7".
@@ -63,8 +63,8 @@ return function(request)
     local nonce, nonce_end = struct.unpack('<c16', request.bytes, entry_end)
     local life_ms = request.bytes:sub(nonce_end)
     local value = '1' .. entry.text .. require('guards').record .. '\0' .. nonce .. without_change
-    local is_parked = not redis.pcall('SET', request.key .. '#parked#views', value, 'PX', life_ms).err
-    if is_parked then return { 'p', index, flags, nonce, unpack(answer) } end
+    local is_parked = not redis.pcall('SET', request.key .. SUFFIX_PARKED, value, 'PX', life_ms).err
+    if is_parked then return { TAG_PARKED, index, flags, nonce, unpack(answer) } end
   end
-  return { 'q', index, flags, unpack(answer) }
+  return { TAG_QUEUED, index, flags, unpack(answer) }
 end

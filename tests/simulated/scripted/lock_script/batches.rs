@@ -172,7 +172,7 @@ fn run(runner: &Runner, seed: u64, size: usize) -> (Vec<Resp>, String) {
 
 #[test]
 fn batch_has_the_effect_of_its_requests_one_by_one() {
-    let runner = Runner::new(lock_script::TEXT).unwrap();
+    let runner = Runner::new(lock_script::text()).unwrap();
     for seed in seeds(1_000, 4_000, 20_000) {
         assert_eq!(
             run(&runner, seed, usize::MAX),

@@ -74,7 +74,7 @@ impl Script {
         args[0] = format!("{letter}{}{text}\0", sender.value()).into_bytes();
         args[0].extend(numbers.iter().flat_map(|number| (*number as f64).to_le_bytes()));
         args[0].extend(change.bytes());
-        let reply = Runner::new(lock_script::TEXT).unwrap().run(
+        let reply = Runner::new(lock_script::text()).unwrap().run(
             &mut self.keyspace,
             keys.iter().map(Vec::as_slice),
             args.iter().map(Vec::as_slice),
