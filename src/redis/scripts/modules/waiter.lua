@@ -14,7 +14,8 @@ return function(request)
   local entry, enqueues = queues.decode_entry(request.bytes, request.entry_start), request.change ~= QUEUE_YIELD
 
   -- If the entry does not know ("?") whether PUBLISH counts its client on this node ("+"), find that out (W5).
-  local subscribers = enqueues and entry.inbox == INBOX_UNTESTED and require('call').tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
+  local subscribers = enqueues and entry.inbox == INBOX_UNTESTED
+    and require('call').tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
   local is_counted = subscribers and type(subscribers) == 'number' and subscribers > 0
   if is_counted then entry = queues.decode_entry(entry.text:gsub('%?$', INBOX_COUNTED), 1) end
   local index, has_entry = (enqueues and queues.put or queues.count_older)(queue, entry)
