@@ -174,6 +174,19 @@ mod tests {
         word.split_inclusive('_').next().unwrap_or_default()
     }
 
+    /// Returns whether this beginning of a line ends among the names of a `local`, of a `for`, or of a function's parameters.
+    fn declares_next_word(before: &str) -> bool {
+        let is_in_list = |character| is_in_identifier(character) || matches!(character, ',' | ' ');
+        let mut pieces = before.rsplit(|character| !is_in_list(character));
+        let (list, ahead_of_list) = (pieces.next().unwrap(), pieces.next().unwrap_or_default());
+        let keyword = list
+            .rsplit(' ')
+            .find(|word| matches!(*word, "local" | "for" | "in" | "function"));
+        let is_in_brackets = before.strip_suffix(list).is_some_and(|rest| rest.ends_with('('));
+        let is_parameter = is_in_brackets && ahead_of_list.split(' ').any(|word| word == "function");
+        is_parameter || keyword.is_some_and(|keyword| keyword != "in")
+    }
+
     /// Returns the words of a line of code that have a reserved prefix, but that a plain replacement would get wrong.
     fn misused_names(line: &str) -> Vec<&str> {
         let prefixes = BTreeSet::from_iter(names().map(prefix_of));
@@ -190,15 +203,12 @@ mod tests {
                 .any(|quote| before.matches(*quote).count() % 2 == 1);
             let is_field = before.ends_with(['.', ':']) && !before.ends_with("..");
             let is_assigned = after.starts_with('=') && !after.starts_with("==");
-            let is_declared =
-                [("local ", "="), ("for ", " in "), ("function", ")")]
-                    .iter()
-                    .any(|(first, last)| {
-                        before
-                            .rsplit_once(first)
-                            .is_some_and(|(_, rest)| !rest.contains(last) && !rest.contains('='))
-                    });
-            if literal_of(word).is_none() || is_in_string || is_field || is_assigned || is_declared {
+            if literal_of(word).is_none()
+                || is_in_string
+                || is_field
+                || is_assigned
+                || declares_next_word(before)
+            {
                 misused.push(word);
             }
         }
