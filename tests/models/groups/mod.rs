@@ -88,7 +88,7 @@ fn tokens_stay_ordered_with_concurrent_sharers() {
 fn weaker_rules_for_tokens_fail() {
     use tokens::Rule::{AnyGrantCounts, Complete, NoCertification};
     let without_entry = (
-        "if refusal then return refusal end\n  local raised",
+        "if refusal then return refusal end\nlocal raised",
         "local raised",
     );
     let uncounted = (
