@@ -87,10 +87,7 @@ fn tokens_stay_ordered_with_concurrent_sharers() {
 #[test]
 fn weaker_rules_for_tokens_fail() {
     use tokens::Rule::{AnyGrantCounts, Complete, NoCertification};
-    let without_entry = (
-        "if refusal then return refusal end\nlocal raised",
-        "local raised",
-    );
+    let without_entry = ("if refusal then return refusal end\nlocal raised", "local raised");
     let uncounted = (
         "is_grant = request.operation == 'a'",
         "is_grant = not request.is_shared",
