@@ -6,11 +6,11 @@ use crate::request::{Answer, Operation, Outcome, Refusal, Request, WaitersLeft};
 /// Returns what a custom node's reply means. Fails if that kind of reply is impossible for the request.
 pub(super) fn outcome_of(reply: Reply, request: &Request) -> Answer {
     let invalid = || Fault::protocol(format!("{reply:?} is not a valid reply to this request"));
-    let refused = |remaining, holder, barrier, place| {
+    let refused = |remaining, holder, refusal_reason, place| {
         Outcome::Refused(Refusal {
             remaining,
             holder,
-            barrier,
+            refusal_reason,
             place,
         })
     };
@@ -84,9 +84,9 @@ pub(super) fn reply_of(outcome: Outcome, request: &Request) -> Reply {
         Outcome::Refused(Refusal {
             remaining,
             holder,
-            barrier,
+            refusal_reason,
             place,
-        }) => match (barrier, place) {
+        }) => match (refusal_reason, place) {
             (by, Some(place)) => Reply::Queued {
                 remaining,
                 holder,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::owner::OwnerToken;
 use super::queue::QueuePlace;
-use crate::protocol::group::Barrier;
+use crate::protocol::group::RefusalReason;
 use crate::protocol::quorum::Vote;
 use crate::protocol::token::FencingToken;
 use crate::schedule::period::DoneMark;
@@ -56,7 +56,7 @@ pub enum Reply {
     Barred {
         remaining: Option<Duration>,
         holder: Option<OwnerToken>,
-        by: Barrier,
+        by: RefusalReason,
     },
     #[doc(hidden)]
     #[non_exhaustive]
@@ -69,7 +69,7 @@ pub enum Reply {
     Queued {
         remaining: Option<Duration>,
         holder: Option<OwnerToken>,
-        by: Option<Barrier>,
+        by: Option<RefusalReason>,
         place: QueuePlace,
     },
     #[doc(hidden)]

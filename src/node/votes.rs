@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::{Fault, ListConflict, OwnerToken, Reply, guard_advice, with_key_prefix};
-use crate::protocol::group::Barrier;
+use crate::protocol::group::RefusalReason;
 use crate::protocol::quorum::{Lists, Tallies, Vote, quorum};
 use crate::protocol::tie_break;
 use crate::sys::millis;
@@ -26,7 +26,7 @@ pub struct Votes {
 struct Details {
     /// Which of the nodes are members, and which are joining the node set.
     lists: Lists,
-    barrier: Option<Barrier>,
+    refusal_reason: Option<RefusalReason>,
     guard: Option<GuardCase>,
 }
 
@@ -73,7 +73,7 @@ impl Votes {
             votes: votes.into(),
             details: Box::new(Details {
                 lists,
-                barrier: None,
+                refusal_reason: None,
                 guard: None,
             }),
         }
@@ -97,23 +97,23 @@ impl Votes {
         self.details.guard == Some(GuardCase::OutlastsLock)
     }
 
-    pub(crate) fn set_barrier(&mut self, barrier: Option<Barrier>) {
-        self.details.barrier = barrier;
+    pub(crate) fn set_refusal_reason(&mut self, refusal_reason: Option<RefusalReason>) {
+        self.details.refusal_reason = refusal_reason;
     }
 
     /// Returns a description of the refusal if readers, a waiting writer or a full semaphore caused it.
     pub fn group_refusal(&self) -> Option<&'static str> {
-        match self.details.barrier? {
-            Barrier::Readers => Some("readers have it"),
-            Barrier::Reservation => Some("a writer waits for its readers, and goes first"),
-            Barrier::Permit { .. } => Some("no permit is free"),
-            Barrier::Semaphore | Barrier::Lock | Barrier::TooManyReaders => None,
+        match self.details.refusal_reason? {
+            RefusalReason::Readers => Some("readers have it"),
+            RefusalReason::Reservation => Some("a writer waits for its readers, and goes first"),
+            RefusalReason::Permit { .. } => Some("no permit is free"),
+            RefusalReason::Semaphore | RefusalReason::Lock | RefusalReason::TooManyReaders => None,
         }
     }
 
     /// Returns why the attempt was refused, if readers, a waiting writer or a semaphore are the cause.
-    pub(crate) fn barrier(&self) -> Option<Barrier> {
-        self.details.barrier
+    pub(crate) fn refusal_reason(&self) -> Option<RefusalReason> {
+        self.details.refusal_reason
     }
 
     /// Returns the votes without those of nodes that are joining the node set.

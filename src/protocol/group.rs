@@ -2,7 +2,7 @@
 //! holders.
 //!
 //! Readers, or the holders of a semaphore's permits, each have an entry in the lock's key. These entries are called a
-//! *group* (B1). A node that rejects an attempt because of a group returns a [`Barrier`], and [`barrier`] combines the
+//! *group* (B1). A node that rejects an attempt because of a group returns a [`RefusalReason`], and [`refusal_reason`] combines the
 //! replies of all nodes into one reason.
 
 use std::fmt;
@@ -95,7 +95,7 @@ impl fmt::Display for Share {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Barrier {
+pub enum RefusalReason {
     /// Readers hold the lock.
     Readers,
     /// A waiting writer blocks new readers.
@@ -111,10 +111,13 @@ pub enum Barrier {
     TooManyReaders,
 }
 
-impl Barrier {
+impl RefusalReason {
     /// Returns whether the acquire must fail at once with a specific error, instead of waiting for the lock.
     pub(crate) fn is_final(self) -> bool {
-        matches!(self, Barrier::Semaphore | Barrier::Lock | Barrier::TooManyReaders)
+        matches!(
+            self,
+            RefusalReason::Semaphore | RefusalReason::Lock | RefusalReason::TooManyReaders
+        )
     }
 }
 
@@ -124,19 +127,23 @@ pub(crate) enum AttemptResponse {
     /// The node granted the request, or has not replied yet.
     Open,
     /// The node rejected the request. `None` means that an exclusive holder owns the key.
-    Refused(Option<Barrier>),
+    Refused(Option<RefusalReason>),
     /// The node returned an error or timed out.
     Failed,
 }
 
 /// Combines the nodes' responses to a failed attempt for `share` into one reason. `None` if the reason has nothing to
 /// do with readers or permits, as when an exclusive holder has the lock.
-pub(crate) fn barrier(share: Option<Share>, members: &[AttemptResponse]) -> Option<Barrier> {
+pub(crate) fn refusal_reason(share: Option<Share>, members: &[AttemptResponse]) -> Option<RefusalReason> {
     // These reasons fail the acquire for good, so they count only if they rule out a quorum. On fewer nodes, they may
     // come from the leftover keys of another client's failed attempt.
-    for barrier in [Barrier::Semaphore, Barrier::Lock, Barrier::TooManyReaders] {
-        if members.len() - count_refusals(members, Some(barrier)) < quorum(members.len()) {
-            return Some(barrier);
+    for reason in [
+        RefusalReason::Semaphore,
+        RefusalReason::Lock,
+        RefusalReason::TooManyReaders,
+    ] {
+        if members.len() - count_refusals(members, Some(reason)) < quorum(members.len()) {
+            return Some(reason);
         }
     }
     if let Some(Share::Permit { number, limit }) = share {
@@ -144,17 +151,17 @@ pub(crate) fn barrier(share: Option<Share>, members: &[AttemptResponse]) -> Opti
             .iter()
             .any(|stance| matches!(stance, AttemptResponse::Refused(_)));
         let next_free = next_permit(number, limit, members);
-        return is_refused.then_some(Barrier::Permit { next_free });
+        return is_refused.then_some(RefusalReason::Permit { next_free });
     }
     // Report readers or a waiting writer only if they block at least as many nodes as an exclusive holder does.
     let threshold = count_refusals(members, None).max(1);
-    [Barrier::Readers, Barrier::Reservation]
+    [RefusalReason::Readers, RefusalReason::Reservation]
         .into_iter()
-        .find(|barrier| count_refusals(members, Some(*barrier)) >= threshold)
+        .find(|reason| count_refusals(members, Some(*reason)) >= threshold)
 }
 
 /// Returns how many nodes rejected the attempt for exactly this reason.
-fn count_refusals(members: &[AttemptResponse], reason: Option<Barrier>) -> usize {
+fn count_refusals(members: &[AttemptResponse], reason: Option<RefusalReason>) -> usize {
     members
         .iter()
         .filter(|stance| **stance == AttemptResponse::Refused(reason))
@@ -167,7 +174,7 @@ fn next_permit(asked: u16, limit: u16, members: &[AttemptResponse]) -> Option<u1
     let mut free: Vec<u16> = members
         .iter()
         .filter_map(|stance| match stance {
-            AttemptResponse::Refused(Some(Barrier::Permit { next_free })) => {
+            AttemptResponse::Refused(Some(RefusalReason::Permit { next_free })) => {
                 next_free.filter(|free| *free < limit)
             }
             _ => None,
@@ -206,10 +213,10 @@ mod tests {
                     }
                     let mut following = (1..LIMIT).map(|step| (number + step) % LIMIT);
                     let next_free = following.find(|next| is_free(node, *next));
-                    AttemptResponse::Refused(Some(Barrier::Permit { next_free }))
+                    AttemptResponse::Refused(Some(RefusalReason::Permit { next_free }))
                 };
-                let found = barrier(Kind::Permit(LIMIT).share(number), &[0, 1, 2].map(stance));
-                let Some(Barrier::Permit { next_free }) = found else {
+                let found = refusal_reason(Kind::Permit(LIMIT).share(number), &[0, 1, 2].map(stance));
+                let Some(RefusalReason::Permit { next_free }) = found else {
                     panic!("{found:?}");
                 };
                 steps += next_free.map_or(0, |next| distance(number, next, LIMIT));
@@ -222,13 +229,13 @@ mod tests {
     #[test]
     fn other_kind_on_minority_is_not_final() {
         let (other, held) = (
-            AttemptResponse::Refused(Some(Barrier::Semaphore)),
+            AttemptResponse::Refused(Some(RefusalReason::Semaphore)),
             AttemptResponse::Refused(None),
         );
-        assert_eq!(barrier(None, &[other, held, AttemptResponse::Open]), None);
+        assert_eq!(refusal_reason(None, &[other, held, AttemptResponse::Open]), None);
         assert_eq!(
-            barrier(None, &[other, other, AttemptResponse::Open]),
-            Some(Barrier::Semaphore)
+            refusal_reason(None, &[other, other, AttemptResponse::Open]),
+            Some(RefusalReason::Semaphore)
         );
     }
 

@@ -89,7 +89,7 @@ pub(crate) const MIN_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_millis(50
 /// Longest delay before reconnecting. The usual lasting cause is a missing permission, which a quick retry does not fix.
 pub(crate) const MAX_PUBSUB_RECONNECT_DELAY: Duration = Duration::from_secs(10);
 /// Interval and least timeout of `PING`. A subscriber sends nothing else, so only a ping reveals a dead connection. One node's wake-up
-/// suffices, and a crowd's pings would take more of the servers' time than its locks.
+/// suffices, and the pings of many clients would take more of the servers' time than their locks.
 pub(crate) const PUBSUB_PING_INTERVAL: Duration = Duration::from_secs(4);
 /// How often the subscriptions on a cluster are repeated. Shorter than the poll of a waiter that relies on them, by default 8 s or more.
 pub(crate) const PUBSUB_RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(5);

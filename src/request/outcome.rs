@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::operation::{Operation, Request};
 use crate::node::{Fault, OwnerToken, QueuePlace, Reply};
 use crate::protocol::fencing::credible;
-use crate::protocol::group::Barrier;
+use crate::protocol::group::RefusalReason;
 use crate::protocol::quorum::Vote;
 use crate::protocol::token::FencingToken;
 use crate::schedule::period::DoneMark;
@@ -51,7 +51,7 @@ pub(crate) struct Refusal {
     /// `None` if the key's value was not written by this library.
     pub(crate) holder: Option<OwnerToken>,
     /// Set if readers, a waiting writer or a semaphore are the cause (B1).
-    pub(crate) barrier: Option<Barrier>,
+    pub(crate) refusal_reason: Option<RefusalReason>,
     /// A waiter's place in the queue (W2).
     pub(crate) place: Option<QueuePlace>,
 }

@@ -10,7 +10,7 @@ use crate::lock::lease::Lease;
 use crate::lock::waiting::{HoldersSeen, Ticket};
 use crate::node::votes::GuardCase;
 use crate::node::{Holder, OwnerToken};
-use crate::protocol::group::Barrier;
+use crate::protocol::group::RefusalReason;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::millis;
 use crate::sys::spans::Span;
@@ -94,12 +94,12 @@ fn choose_error(
         };
     }
     // Name a holder only if that is meaningful. A waiting writer holds nothing, and a full semaphore has many holders.
-    let holder = match votes.barrier() {
-        None | Some(Barrier::Readers) => votes.holder(),
-        Some(Barrier::Reservation | Barrier::Permit { .. }) => None,
-        Some(Barrier::TooManyReaders) => return AcquireError::TooManyReaders { resource },
-        Some(barrier @ (Barrier::Semaphore | Barrier::Lock)) => {
-            let is_semaphore = barrier == Barrier::Semaphore;
+    let holder = match votes.refusal_reason() {
+        None | Some(RefusalReason::Readers) => votes.holder(),
+        Some(RefusalReason::Reservation | RefusalReason::Permit { .. }) => None,
+        Some(RefusalReason::TooManyReaders) => return AcquireError::TooManyReaders { resource },
+        Some(reason @ (RefusalReason::Semaphore | RefusalReason::Lock)) => {
+            let is_semaphore = reason == RefusalReason::Semaphore;
             return AcquireError::OtherKind {
                 resource,
                 is_semaphore,
@@ -201,12 +201,12 @@ mod tests {
         }])
     }
 
-    fn held(barrier: Option<Barrier>) -> Votes {
+    fn held(refusal_reason: Option<RefusalReason>) -> Votes {
         let mut votes = votes(Ok(Reply::Held {
             holder: Some(OwnerToken::from(7)),
             remaining: None,
         }));
-        votes.set_barrier(barrier);
+        votes.set_refusal_reason(refusal_reason);
         votes
     }
 
@@ -236,15 +236,15 @@ mod tests {
         use FailureKind::*;
         let table = [
             (Held, held(None), ("held", true)),
-            (Held, held(Some(Barrier::Readers)), ("held", true)),
-            (Held, held(Some(Barrier::Reservation)), ("held", false)),
+            (Held, held(Some(RefusalReason::Readers)), ("held", true)),
+            (Held, held(Some(RefusalReason::Reservation)), ("held", false)),
             (
                 Held,
-                held(Some(Barrier::TooManyReaders)),
+                held(Some(RefusalReason::TooManyReaders)),
                 ("too_many_readers", false),
             ),
-            (Held, held(Some(Barrier::Semaphore)), ("other_kind", false)),
-            (Held, held(Some(Barrier::Lock)), ("other_kind", false)),
+            (Held, held(Some(RefusalReason::Semaphore)), ("other_kind", false)),
+            (Held, held(Some(RefusalReason::Lock)), ("other_kind", false)),
             (Held, other_list(), ("held", false)),
             (BlockedByOwnReader, held(None), ("held", true)),
             (Split, held(None), ("undecided", false)),

@@ -18,7 +18,7 @@ use crate::node::votes::Votes;
 use crate::node::{OwnerToken, QueueChange};
 use crate::options::LockSettings;
 use crate::protocol::expiry::Expiries;
-use crate::protocol::group::{Barrier, distance};
+use crate::protocol::group::{RefusalReason, distance};
 use crate::protocol::quorum::{Verdict, Vote};
 use crate::protocol::split_vote::RoundStatus;
 use crate::protocol::token::FencingToken;
@@ -53,10 +53,13 @@ impl AcquireCall {
         loop {
             let search = self.queues.search(&self.queue_id, wanted);
             let outcome = self.retry_if_transient(Some(search.permit), plan.queue).await;
-            let barrier = outcome.as_ref().err().and_then(|failure| failure.votes.barrier());
-            let Some(Barrier::Permit {
+            let refusal_reason = outcome
+                .as_ref()
+                .err()
+                .and_then(|failure| failure.votes.refusal_reason());
+            let Some(RefusalReason::Permit {
                 next_free: Some(next),
-            }) = barrier
+            }) = refusal_reason
             else {
                 return outcome;
             };
@@ -293,9 +296,9 @@ impl AcquireCall {
             own_keys_remain |= is_own && self.cleanup.is_failing(node);
             is_own
         });
-        let barrier = claim.barrier();
+        let refusal_reason = claim.refusal_reason();
         // A node names only one of its readers. Even if this client is already deleting that entry, others may hold the lock.
-        let is_held_by_readers = barrier == Some(Barrier::Readers);
+        let is_held_by_readers = refusal_reason == Some(RefusalReason::Readers);
         // A node whose deletions succeed is not faulty, however many of this client's tasks compete.
         if own_keys_remain && !is_held_by_readers {
             votes = without_own_keys;
@@ -313,7 +316,8 @@ impl AcquireCall {
         if let Some(holder) = votes.holder().filter(|holder| !(is_far_back && is_new(holder))) {
             self.clients.look_up(holder);
         }
-        let has_holder = split_vote::shows_holder(round) || barrier.is_some_and(Barrier::is_final);
+        let has_holder =
+            split_vote::shows_holder(round) || refusal_reason.is_some_and(RefusalReason::is_final);
         let kind = if is_blocked_by_own_keys && is_held_by_readers && has_holder {
             FailureKind::BlockedByOwnReader
         } else if is_blocked_by_own_keys && own_keys_remain {
@@ -328,7 +332,7 @@ impl AcquireCall {
             FailureKind::Split
         };
         if kind.is_held() {
-            votes.set_barrier(barrier);
+            votes.set_refusal_reason(refusal_reason);
         }
         AttemptFailure::new(kind, votes, round)
     }

@@ -40,7 +40,7 @@ use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::holders::Clients;
 use crate::lock::waiting::{LocalQueues, QueueId, Retry};
 use crate::options::LockSettings;
-use crate::protocol::group::Barrier;
+use crate::protocol::group::RefusalReason;
 use crate::request::cleanup::Cleanup;
 use crate::request::context::Context;
 use crate::sys::metrics;
@@ -90,7 +90,11 @@ impl AcquireCall {
         let retry_at = self
             .retry
             .next_attempt(failure.quorum_reachable(), fastrand::u32(..));
-        if failure.votes.barrier().is_some_and(Barrier::is_final) {
+        if failure
+            .votes
+            .refusal_reason()
+            .is_some_and(RefusalReason::is_final)
+        {
             // Waiting cannot help, for example because the name belongs to a semaphore.
             return None;
         }

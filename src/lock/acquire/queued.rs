@@ -101,16 +101,16 @@ impl AcquireCall {
     async fn end_wait(&mut self, ticket: &Ticket) -> Next {
         self.retry.deadline.end_wait_if_due();
         let began = Instant::now();
-        let overtime = self
+        let grace_period = self
             .retry
             .deadline
-            .overtime_left(began, self.round_trip(Duration::ZERO));
-        if let Some(shared) = ticket.time_out(&self.retry, overtime).await {
+            .grace_period_left(began, self.round_trip(Duration::ZERO));
+        if let Some(shared) = ticket.time_out(&self.retry, grace_period).await {
             return Next::GiveUp(Box::new(shared.failure_now()));
         }
-        if began.elapsed() >= overtime {
+        if began.elapsed() >= grace_period {
             // The other task's split vote was this task's, too.
-            self.retry.deadline.begin_overtime(began);
+            self.retry.deadline.begin_grace_period(began);
         }
         Next::LastAttempt
     }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::AcquireCall;
 use crate::node::OwnerToken;
-use crate::protocol::group::Barrier;
+use crate::protocol::group::RefusalReason;
 use crate::protocol::quorum::{Verdict, quorum};
 use crate::protocol::split_vote::{Phase, Role, RoundStatus, Step, late_after, next_step, pause};
 use crate::protocol::tie_break::{self, wins_tie_break};
@@ -55,10 +55,10 @@ impl AcquireCall {
                 }
                 Step::AskAgain => {
                     let longest_pause = match phase {
-                        Phase::Overtime => self
+                        Phase::GracePeriod => self
                             .retry
                             .deadline
-                            .overtime_left(round.started, self.round_trip(round.round_trip())),
+                            .grace_period_left(round.started, self.round_trip(round.round_trip())),
                         Phase::Waiting | Phase::Over => Duration::MAX,
                     };
                     if !ask_again(round, repeats, longest_pause).await {
@@ -71,9 +71,9 @@ impl AcquireCall {
     }
 
     fn phase(&self, claim: &PendingClaim) -> Phase {
-        match claim.barrier() {
+        match claim.refusal_reason() {
             // An attempt for the free permit follows.
-            Some(Barrier::Permit { next_free: Some(_) }) => Phase::Waiting,
+            Some(RefusalReason::Permit { next_free: Some(_) }) => Phase::Waiting,
             _ => self
                 .retry
                 .deadline
@@ -176,9 +176,13 @@ fn may_show_holder(attempt: &Round) -> bool {
 }
 
 fn rival(attempt: &Round, node: usize) -> Option<Rival> {
-    let Refusal { holder, barrier, .. } = attempt.refusal(node)?;
-    Some(match barrier {
-        Some(Barrier::Readers | Barrier::Reservation) => Rival::Group,
+    let Refusal {
+        holder,
+        refusal_reason,
+        ..
+    } = attempt.refusal(node)?;
+    Some(match refusal_reason {
+        Some(RefusalReason::Readers | RefusalReason::Reservation) => Rival::Group,
         _ => holder.map_or(Rival::Unknown, Rival::Owner),
     })
 }
@@ -193,7 +197,10 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
     let has_grant = members
         .clone()
         .any(|node| attempt.outcome(node).is_some_and(|outcome| outcome.is_grant()));
-    if !has_grant || attempt.tally().lacks_only_target() || claim.barrier().is_some_and(Barrier::is_final) {
+    if !has_grant
+        || attempt.tally().lacks_only_target()
+        || claim.refusal_reason().is_some_and(RefusalReason::is_final)
+    {
         return false;
     }
     let mut rivals = Vec::new();

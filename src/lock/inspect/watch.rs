@@ -27,7 +27,7 @@ const SETTLING_TIME: Duration = Duration::from_millis(10);
 
 /// What the nodes have answered to one read so far.
 #[derive(Clone, Default)]
-pub(super) struct Reading {
+pub(super) struct Snapshot {
     /// The reads of a watch are counted from 1.
     pub(super) number: u64,
     /// Each holder, with the number of nodes that have its key.
@@ -38,7 +38,7 @@ pub(super) struct Reading {
     pub(super) is_complete: bool,
 }
 
-impl Reading {
+impl Snapshot {
     pub(super) fn has_quorum(&self) -> bool {
         self.nodes - self.faults.len() >= quorum(self.nodes)
     }
@@ -67,7 +67,7 @@ impl Reading {
         self.has_quorum() && !self.holders.keys().any(is_undecided)
     }
 
-    /// Returns whether the watchers can learn from this reading: it has a quorum of answers, or will never have one.
+    /// Returns whether the watchers can learn from this snapshot: it has a quorum of answers, or will never have one.
     fn is_reportable(&self) -> bool {
         self.is_complete || self.has_quorum()
     }
@@ -109,7 +109,7 @@ impl Watches {
         if watches.len() == watches.capacity() {
             watches.retain(|_, watch| watch.strong_count() > 0);
         }
-        let (sender, readings) = watch::channel(Arc::default());
+        let (sender, snapshots) = watch::channel(Arc::default());
         let context = inspector.context.clone();
         let signals = Arc::<Signals>::default();
         let (key, guard) = id.clone();
@@ -123,7 +123,7 @@ impl Watches {
         };
         let task = context.closed.clone().run_until_cancelled_owned(reader.run());
         let watch = Arc::new(Watch {
-            readings,
+            snapshots,
             signals,
             _task: AbortOnDropHandle::new(context.runtime.spawn(task)),
         });
@@ -132,9 +132,9 @@ impl Watches {
     }
 }
 
-/// The readings of one lock. Its task and its subscriptions end with the last watcher.
+/// The snapshots of one lock. Its task and its subscriptions end with the last watcher.
 pub(crate) struct Watch {
-    pub(super) readings: watch::Receiver<Arc<Reading>>,
+    pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
     signals: Arc<Signals>,
     _task: AbortOnDropHandle<()>,
 }
@@ -172,7 +172,7 @@ struct Reader {
     /// The length of the restart guard.
     guard: Option<Duration>,
     signals: Arc<Signals>,
-    sender: watch::Sender<Arc<Reading>>,
+    sender: watch::Sender<Arc<Snapshot>>,
     /// A lock that is free at once needs no subscriptions.
     subscriptions: OnceLock<Subscriptions>,
 }
@@ -198,12 +198,12 @@ impl Reader {
         }
     }
 
-    /// Reads the lock, and publishes the reading after each answer from the quorum on. Returns when the next read is due, even if
+    /// Reads the lock, and publishes the snapshot after each answer from the quorum on. Returns when the next read is due, even if
     /// some nodes have not answered: they may hang.
     async fn read_and_wait(&self) {
         let Inspector { nodes, context, .. } = &self.inspector;
-        let unanswered = self.begin_reading();
-        let mut reading = unanswered.clone();
+        let unanswered = self.begin_snapshot();
+        let mut snapshot = unanswered.clone();
         let was_subscribed = self.is_subscribed();
         // Not even a key is trusted: another client may have set it where a node has lost the holder's key.
         let mut reads = self
@@ -212,29 +212,29 @@ impl Reader {
         let mut due = Instant::now() + LONGEST_PAUSE;
         let mut poll_at = None;
         loop {
-            // Neither a poll nor a new watcher may keep the slow nodes from deciding a reading.
-            let is_final = reading.is_complete || reading.is_decided();
+            // Neither a poll nor a new watcher may keep the slow nodes from deciding a snapshot.
+            let is_final = snapshot.is_complete || snapshot.is_decided();
             tokio::select! {
                 biased;
                 // The answers of nodes that have left the set mean nothing.
                 () = context.set.changed_since(nodes) => return,
                 Some(_) = reads.next() => {
                     // After a freeze, earlier answers may have been withdrawn.
-                    reading.clone_from(&unanswered);
+                    snapshot.clone_from(&unanswered);
                     for (number, node) in nodes.members().iter().enumerate() {
                         if let Some(answer) = reads.answer(number) {
-                            reading.record(node.name(), &answer.result);
+                            snapshot.record(node.name(), &answer.result);
                             due = due.min(Instant::now() + first_expiry(&answer.result) + SETTLING_TIME);
                         }
                     }
-                    reading.is_complete = reads.pending() == 0;
-                    let must_poll = !was_subscribed || !reading.expects_announcement();
+                    snapshot.is_complete = reads.pending() == 0;
+                    let must_poll = !was_subscribed || !snapshot.expects_announcement();
                     poll_at = must_poll.then(|| Instant::now() + POLL_INTERVAL);
-                    if reading.is_reportable() && context.set.version() == nodes.version() {
-                        self.publish(&reading);
+                    if snapshot.is_reportable() && context.set.version() == nodes.version() {
+                        self.publish(&snapshot);
                     }
                 }
-                () = sleep_until(due), if reading.is_reportable() => return,
+                () = sleep_until(due), if snapshot.is_reportable() => return,
                 () = sleep_until(poll_at.unwrap_or(due)), if is_final => return,
                 () = self.signals.asked.notified(), if is_final => return,
                 () = self.signals.announced.notified() => {
@@ -246,22 +246,22 @@ impl Reader {
         }
     }
 
-    /// Returns the next reading, in which no node has answered yet.
-    fn begin_reading(&self) -> Reading {
+    /// Returns the next snapshot, in which no node has answered yet.
+    fn begin_snapshot(&self) -> Snapshot {
         let members = self.inspector.nodes.members();
         let after = self.inspector.context.read_timeout;
         let names = members.iter().map(|node| node.name().clone());
-        Reading {
+        Snapshot {
             number: self.signals.begun.fetch_add(1, SeqCst) + 1,
             faults: names.map(|name| (name, Fault::Timeout { after })).collect(),
             nodes: members.len(),
-            ..Reading::default()
+            ..Snapshot::default()
         }
     }
 
-    fn publish(&self, reading: &Reading) {
-        self.sender.send_replace(Arc::new(reading.clone()));
-        if !reading.holders.is_empty() {
+    fn publish(&self, snapshot: &Snapshot) {
+        self.sender.send_replace(Arc::new(snapshot.clone()));
+        if !snapshot.holders.is_empty() {
             self.subscriptions.get_or_init(|| self.subscribe());
         }
     }

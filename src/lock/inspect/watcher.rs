@@ -7,7 +7,7 @@ use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
 use super::inspector::Inspector;
-use super::watch::{Reading, Watch};
+use super::watch::{Snapshot, Watch};
 use crate::error::WaitError;
 use crate::lock::reads::{FreezeWatch, MAX_REPETITIONS};
 use crate::node::{Holder, KeyValue};
@@ -45,7 +45,7 @@ impl Watch {
             watch: self,
             inspector,
             resource,
-            readings: self.readings.clone(),
+            snapshots: self.snapshots.clone(),
             first_read: self.ask(),
             last_read: None,
             deadline: None,
@@ -68,7 +68,7 @@ struct Watcher<'a> {
     watch: &'a Watch,
     inspector: &'a Inspector,
     resource: Arc<str>,
-    readings: Receiver<Arc<Reading>>,
+    snapshots: Receiver<Arc<Snapshot>>,
     /// The number of the first read that has begun after the call. Earlier reads may lack the present holders.
     first_read: u64,
     /// The number of the read that gives the answer, once the caller's time is up.
@@ -95,26 +95,26 @@ impl Watcher<'_> {
                 continue;
             }
 
-            let reading = self.readings.borrow_and_update().clone();
-            let is_last = self.last_read.is_some_and(|last| reading.number >= last);
-            if reading.number >= self.first_read && reading.has_quorum() {
-                self.track_holders(&reading);
-                if is_last && let Some(holder) = self.remaining_holder(&reading) {
+            let snapshot = self.snapshots.borrow_and_update().clone();
+            let is_last = self.last_read.is_some_and(|last| snapshot.number >= last);
+            if snapshot.number >= self.first_read && snapshot.has_quorum() {
+                self.track_holders(&snapshot);
+                if is_last && let Some(holder) = self.remaining_holder(&snapshot) {
                     return Err(self.held_error(holder));
                 }
-                if let Some(outcome) = self.outcome(&reading) {
+                if let Some(outcome) = self.outcome(&snapshot) {
                     return Ok(outcome);
                 }
             }
 
-            self.track_outage(&reading);
+            self.track_outage(&snapshot);
             if is_time_up && self.is_overloaded() {
-                return Err(self.overload_error(&reading));
+                return Err(self.overload_error(&snapshot));
             }
-            if is_time_up || (is_last && reading.is_complete) || self.is_outage_too_long() {
+            if is_time_up || (is_last && snapshot.is_complete) || self.is_outage_too_long() {
                 return Err(WaitError::NoQuorum {
                     resource: self.resource.clone(),
-                    faults: reading.faults.clone(),
+                    faults: snapshot.faults.clone(),
                 });
             }
         }
@@ -122,7 +122,7 @@ impl Watcher<'_> {
 
     async fn next_wakeup(&mut self) -> Result<Wakeup, WaitError> {
         let context = &self.inspector.context;
-        let next = reading_or_deadline(context, &mut self.readings, self.deadline);
+        let next = snapshot_or_deadline(context, &mut self.snapshots, self.deadline);
         if self.last_read.is_none() || self.freezes >= MAX_REPETITIONS {
             return next.await;
         }
@@ -132,51 +132,51 @@ impl Watcher<'_> {
             return Ok(wakeup);
         }
         self.freezes += 1;
-        self.start_overtime();
+        self.start_grace_period();
         Ok(Wakeup::Thawed)
     }
 
     /// Makes the read with this number the last.
     fn end_with_read(&mut self, number: u64) {
         self.last_read = Some(number);
-        self.start_overtime();
+        self.start_grace_period();
     }
 
-    fn start_overtime(&mut self) {
+    fn start_grace_period(&mut self) {
         // The last read may have to wait for a read that is in flight.
-        let overtime = self.inspector.context.read_timeout * 5 / 2;
-        self.deadline = Some(Instant::now() + overtime);
+        let grace_period = self.inspector.context.read_timeout * 5 / 2;
+        self.deadline = Some(Instant::now() + grace_period);
     }
 
-    fn track_holders(&mut self, reading: &Reading) {
+    fn track_holders(&mut self, snapshot: &Snapshot) {
         // A holder has its key on a quorum, so the first quorum of answers includes each holder.
         let awaited = self
             .awaited
-            .get_or_insert_with(|| reading.holders.keys().cloned().collect());
-        awaited.retain(|holder| reading.may_be_held_by(holder));
+            .get_or_insert_with(|| snapshot.holders.keys().cloned().collect());
+        awaited.retain(|holder| snapshot.may_be_held_by(holder));
     }
 
     /// Returns an original holder that still has its key on a quorum.
-    fn remaining_holder<'r>(&self, reading: &'r Reading) -> Option<&'r KeyValue> {
+    fn remaining_holder<'r>(&self, snapshot: &'r Snapshot) -> Option<&'r KeyValue> {
         let awaited = self.awaited.as_ref()?;
-        reading.sure_holders().find(|holder| awaited.contains(holder))
+        snapshot.sure_holders().find(|holder| awaited.contains(holder))
     }
 
     /// Returns whether the lock is free or has a new holder. `None` if an original holder may remain, or if more nodes must answer.
-    fn outcome(&self, reading: &Reading) -> Option<WaitOutcome> {
+    fn outcome(&self, snapshot: &Snapshot) -> Option<WaitOutcome> {
         if !self.awaited.as_ref()?.is_empty() {
             return None;
         }
-        match reading.sure_holders().next() {
+        match snapshot.sure_holders().next() {
             Some(holder) => Some(WaitOutcome::NewHolder {
                 holder: self.describe(holder),
             }),
-            None => reading.is_decided().then_some(WaitOutcome::Free),
+            None => snapshot.is_decided().then_some(WaitOutcome::Free),
         }
     }
 
-    fn track_outage(&mut self, reading: &Reading) {
-        if is_outage(reading) {
+    fn track_outage(&mut self, snapshot: &Snapshot) {
+        if is_outage(snapshot) {
             self.outage_since.get_or_insert_with(Instant::now);
         } else {
             self.outage_since = None;
@@ -195,8 +195,8 @@ impl Watcher<'_> {
     }
 
     /// A call that has waited behind a holder reports that holder (O4).
-    fn overload_error(&self, reading: &Reading) -> WaitError {
-        match self.remaining_holder(reading) {
+    fn overload_error(&self, snapshot: &Snapshot) -> WaitError {
+        match self.remaining_holder(snapshot) {
             Some(holder) => self.held_error(holder),
             None => WaitError::Overloaded {
                 resource: self.resource.clone(),
@@ -218,27 +218,27 @@ impl Watcher<'_> {
 
 #[derive(Clone, Copy, PartialEq)]
 enum Wakeup {
-    NewReading,
+    NewSnapshot,
     TimeIsUp,
     /// The process was frozen during the last read, which therefore has not had its time (H9).
     Thawed,
 }
 
-async fn reading_or_deadline(
+async fn snapshot_or_deadline(
     context: &Context,
-    readings: &mut Receiver<Arc<Reading>>,
+    snapshots: &mut Receiver<Arc<Snapshot>>,
     deadline: Option<Instant>,
 ) -> Result<Wakeup, WaitError> {
     tokio::select! {
         biased;
         () = sleep_until(&context.runtime, deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => Ok(Wakeup::TimeIsUp),
-        changed = readings.changed() => changed.map(|()| Wakeup::NewReading).map_err(|_| WaitError::ShutDown),
+        changed = snapshots.changed() => changed.map(|()| Wakeup::NewSnapshot).map_err(|_| WaitError::ShutDown),
     }
 }
 
 /// A node in its restart guard recovers by itself, so it is no part of an outage.
-fn is_outage(reading: &Reading) -> bool {
-    let faults = reading.faults.iter();
+fn is_outage(snapshot: &Snapshot) -> bool {
+    let faults = snapshot.faults.iter();
     let failed = faults.filter(|(_, fault)| !fault.is_restart_guard()).count();
-    reading.nodes - failed < quorum(reading.nodes)
+    snapshot.nodes - failed < quorum(snapshot.nodes)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::lock::{Item, Target};
 use super::{names, queue};
 use crate::node::{Fault, LONGEST_TURN, OwnerToken, QueuePlace};
-use crate::protocol::group::Barrier;
+use crate::protocol::group::RefusalReason;
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::token::FencingToken;
 use crate::redis::wire::fault;
@@ -176,8 +176,8 @@ fn refusal(fields: &[Value], place: Option<QueuePlace>) -> Result<Refusal, Fault
             "a held key without its remaining time and its holder",
         ));
     };
-    let barrier = barrier(why);
-    if barrier.is_none() && !why.is_empty() {
+    let refusal_reason = refusal_reason(why);
+    if refusal_reason.is_none() && !why.is_empty() {
         return Err(Fault::protocol("a refusal for an unknown reason"));
     }
     // PTTL returns -1 for a key without an expiry, and -2 if the key has expired in the meantime.
@@ -186,22 +186,22 @@ fn refusal(fields: &[Value], place: Option<QueuePlace>) -> Result<Refusal, Fault
     Ok(Refusal {
         remaining,
         holder,
-        barrier,
+        refusal_reason,
         place,
     })
 }
 
 /// Decodes why `group.lua` refused a request on a read-write lock or a semaphore.
-fn barrier(why: &[Value]) -> Option<Barrier> {
+fn refusal_reason(why: &[Value]) -> Option<RefusalReason> {
     Some(match why {
-        [Value::Integer(1)] => Barrier::Readers,
-        [Value::Integer(2)] => Barrier::Reservation,
-        [Value::Integer(3), Value::Integer(free)] => Barrier::Permit {
+        [Value::Integer(1)] => RefusalReason::Readers,
+        [Value::Integer(2)] => RefusalReason::Reservation,
+        [Value::Integer(3), Value::Integer(free)] => RefusalReason::Permit {
             next_free: u16::try_from(*free).ok(),
         },
-        [Value::Integer(4)] => Barrier::Semaphore,
-        [Value::Integer(5)] => Barrier::Lock,
-        [Value::Integer(6)] => Barrier::TooManyReaders,
+        [Value::Integer(4)] => RefusalReason::Semaphore,
+        [Value::Integer(5)] => RefusalReason::Lock,
+        [Value::Integer(6)] => RefusalReason::TooManyReaders,
         _ => return None,
     })
 }

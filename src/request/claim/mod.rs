@@ -19,7 +19,7 @@ use super::outstanding::{DetachedCalls, Outstanding};
 use super::round::Round;
 use crate::node::{Entry, OwnerToken, QueueChange, ReleaseNotice};
 use crate::options::LockSettings;
-use crate::protocol::group::Barrier;
+use crate::protocol::group::RefusalReason;
 use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
 use crate::sys::spans::Span;
@@ -283,8 +283,8 @@ impl PendingClaim {
     }
 
     /// Returns why the acquire was refused, if readers, a waiting writer or a semaphore are the cause.
-    pub(crate) fn barrier(&self) -> Option<Barrier> {
-        self.round.barrier(self.claim.requester.share)
+    pub(crate) fn refusal_reason(&self) -> Option<RefusalReason> {
+        self.round.refusal_reason(self.claim.requester.share)
     }
 
     /// Returns whether this client is still deleting the key of an earlier owner token on the node.

@@ -25,7 +25,7 @@ use super::voters::nodes::Nodes;
 use super::voters::voter::Baseline;
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{Fault, ParkedGrant, QueuePlace};
-use crate::protocol::group::{self, AttemptResponse, Barrier, Share};
+use crate::protocol::group::{self, AttemptResponse, RefusalReason, Share};
 use crate::protocol::quorum::{Tallies, Verdict, Vote, quorum};
 use crate::sys::clock::Moment;
 use crate::sys::metrics;
@@ -426,20 +426,22 @@ impl Round {
     }
 
     /// Returns why a request for `share` was refused, if readers, a waiting writer or a semaphore are the cause.
-    pub(crate) fn barrier(&self, share: Option<Share>) -> Option<Barrier> {
+    pub(crate) fn refusal_reason(&self, share: Option<Share>) -> Option<RefusalReason> {
         let stances: Vec<AttemptResponse> = self
             .nodes
             .lists()
             .members()
             .map(|number| self.stance(number))
             .collect();
-        group::barrier(share, &stances)
+        group::refusal_reason(share, &stances)
     }
 
     fn stance(&self, number: usize) -> AttemptResponse {
         match self.answer(number) {
             None | Some(Ok(Outcome::Granted { .. })) => AttemptResponse::Open,
-            Some(Ok(_)) => AttemptResponse::Refused(self.refusal(number).and_then(|refusal| refusal.barrier)),
+            Some(Ok(_)) => {
+                AttemptResponse::Refused(self.refusal(number).and_then(|refusal| refusal.refusal_reason))
+            }
             Some(Err(_)) => AttemptResponse::Failed,
         }
     }

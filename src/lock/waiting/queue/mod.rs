@@ -9,11 +9,11 @@
 //! | `schedule.rs` | when the head asks next |
 //! | `parking.rs` | what the nodes tell a parked attempt |
 //! | `sweeps.rs` | which attempts drop the entries of dead clients |
-//! | `crowd.rs` | how many clients wait, if the nodes keep no queue |
+//! | `contenders.rs` | how many clients wait, if the nodes keep no queue |
 //! | `refusal.rs` | what a failed attempt shows |
 //! | `waiters.rs`, `grants.rs` | the tasks that wait, and those that hold |
 
-mod crowd;
+mod contenders;
 mod grants;
 mod outsiders;
 mod parking;
@@ -37,7 +37,7 @@ use crate::node::{
 use crate::protocol::group::Kind;
 use crate::protocol::validity::default_request_timeout;
 use crate::request::claim::ReleaseEffects;
-use crowd::Crowd;
+use contenders::Contenders;
 use grants::{Grant, Grants};
 use outsiders::Outsiders;
 pub(crate) use parking::NodeMessage;
@@ -91,7 +91,7 @@ pub(super) struct LocalQueue {
     grants: Grants,
     schedule: Schedule,
     outsiders: Outsiders,
-    crowd: Crowd,
+    contenders: Contenders,
     sweeps: Sweeps,
     pub(super) parking: Parking,
     head: HeadState,
@@ -133,7 +133,7 @@ impl LocalQueue {
             grants: Grants::default(),
             schedule: Schedule::default(),
             outsiders: Outsiders::default(),
-            crowd: Crowd::default(),
+            contenders: Contenders::default(),
             sweeps: Sweeps::default(),
             parking: Parking::default(),
             head: HeadState::Asleep,
@@ -273,11 +273,11 @@ impl LocalQueue {
         }
         // A poller's first attempts store no entry, so they do not show whether the nodes would keep one (W7).
         if refusal.is_stored || refusal.ahead.is_some() && self.stored.is_none() {
-            self.crowd = Crowd::default();
+            self.contenders = Contenders::default();
         } else {
-            self.crowd.refused_by(refusal.holder, now);
+            self.contenders.refused_by(refusal.holder, now);
         }
-        self.draw_crowd_delay(now);
+        self.draw_contention_delay(now);
         self.schedule.refused(refusal, delays, now);
         if refusal.is_backup() || matches!(refusal.cause, Cause::Holder) {
             // The turn is over, or the head watches it.
@@ -357,7 +357,7 @@ impl LocalQueue {
         self.set_round_trip(round_trip);
         self.sweeps.saw_hand_over();
         self.stored.take_if(|stored| Some(*stored) == entry);
-        if self.schedule.is_in_crowd() {
+        if self.schedule.has_many_contenders() {
             // The rivals count this client until it signs a release.
             self.outsiders.keep_listening(now);
         }
@@ -386,13 +386,13 @@ impl LocalQueue {
         let (notice, mut leaves_gap) = self.outsiders.releasing(now);
         leaves_gap |= self.parking.draws_gap(now - since + self.round_trip);
         let mut gap_end = now + self.turn();
-        // A client that asked again at once would always be ahead of a crowd.
-        let is_in_crowd = self.schedule.is_in_crowd();
-        if is_in_crowd {
-            gap_end += self.draw_crowd_delay(now);
+        // A client that asked again at once would always be ahead of the contenders that poll.
+        let has_many_contenders = self.schedule.has_many_contenders();
+        if has_many_contenders {
+            gap_end += self.draw_contention_delay(now);
         }
         let change = match self.waiters.head() {
-            _ if leaves_gap || is_in_crowd => {
+            _ if leaves_gap || has_many_contenders => {
                 self.schedule.pause_until(gap_end);
                 self.lingers_until = Some(gap_end + LINGER);
                 Some(QueueChange::Gap(entry))
@@ -481,7 +481,7 @@ impl LocalQueue {
     }
 
     pub(super) fn heard(&mut self, node: usize, event: LockEvent, now: Instant) {
-        self.crowd.heard(event, now);
+        self.contenders.heard(event, now);
         match self.outsiders.heard(event) {
             Some((owner, ReleaseKind::Free)) => self.schedule.heard_release(node, self.permit_of(owner), now),
             // Not at once: if attempts fail because there are too many, each would cause the next ones.
@@ -630,11 +630,11 @@ impl LocalQueue {
         self.schedule.pause_until(now + RESPONSE_TIME);
     }
 
-    fn draw_crowd_delay(&mut self, now: Instant) -> Duration {
+    fn draw_contention_delay(&mut self, now: Instant) -> Duration {
         let delay = self
-            .crowd
+            .contenders
             .delay(self.outsiders.hears_releases(), self.round_trip, now);
-        self.schedule.set_crowd_delay(delay);
+        self.schedule.set_contention_delay(delay);
         delay
     }
 

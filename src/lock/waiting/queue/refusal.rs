@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::lock::failure::AttemptFailure;
 use crate::node::{OwnerToken, Reply};
 use crate::options::MAX_TTL;
-use crate::protocol::group::Barrier;
+use crate::protocol::group::RefusalReason;
 
 /// What all nodes' replies together say about a failed attempt.
 pub(crate) struct RefusedAttempt {
@@ -42,7 +42,7 @@ impl RefusedAttempt {
     /// `uses_queue` tells whether a holder's release wakes the queue.
     pub(crate) fn of(failure: &AttemptFailure, uses_queue: impl Fn(OwnerToken) -> bool) -> RefusedAttempt {
         let votes = &failure.votes;
-        let (holder, barrier, quorum) = (votes.holder(), votes.barrier(), votes.quorum());
+        let (holder, refusal_reason, quorum) = (votes.holder(), votes.refusal_reason(), votes.quorum());
         let (mut free, mut turns, mut expiries) = (0, Vec::new(), Vec::new());
         for (vote, place) in votes.of_members().iter().zip(&failure.places) {
             match vote.answer {
@@ -64,7 +64,9 @@ impl RefusedAttempt {
         let cause = match (holder, turns.into_iter().min()) {
             _ if !failure.is_held() => Cause::Fault,
             (_, Some(left)) if free >= quorum => Cause::Turn(left.min(MAX_TTL)),
-            _ if matches!(barrier, Some(Barrier::Permit { next_free: Some(_) })) => Cause::Unclear,
+            _ if matches!(refusal_reason, Some(RefusalReason::Permit { next_free: Some(_) })) => {
+                Cause::Unclear
+            }
             (Some(holder), _) if ahead.is_some() && uses_queue(holder) => Cause::Holder,
             (Some(_), _) => Cause::Outsider,
             (None, _) => Cause::Unclear,
@@ -83,7 +85,8 @@ impl RefusedAttempt {
             is_last,
             quorum,
             round_trip: failure.round_trip,
-            must_reserve: barrier == Some(Barrier::Readers) && (ahead.unwrap_or(0) == 0 || stands_in),
+            must_reserve: refusal_reason == Some(RefusalReason::Readers)
+                && (ahead.unwrap_or(0) == 0 || stands_in),
         }
     }
 

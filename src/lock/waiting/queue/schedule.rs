@@ -52,8 +52,8 @@ pub(super) struct Schedule {
     /// so that an outsider can take it (W8).
     not_before: Option<Instant>,
     delays: Delays,
-    /// How much later the next attempt is made, because a crowd waits without a queue (W9).
-    crowd_delay: Duration,
+    /// How much later the next attempt is made, because many contenders wait without a queue (W9).
+    contention_delay: Duration,
     /// The nodes that have sent a wake-up since the last attempt began, each with the permit that it has offered.
     woken_by: Vec<(usize, u16)>,
     /// How many nodes must send a wake-up to give this client its turn. Zero until the first refusal.
@@ -85,26 +85,26 @@ impl Schedule {
     }
 
     pub(super) fn ask_after_backoff(&mut self, now: Instant) {
-        self.ask_by(now + self.delays.backoff + self.crowd_delay);
+        self.ask_by(now + self.delays.backoff + self.contention_delay);
     }
 
     pub(super) fn pause_until(&mut self, until: Instant) {
         self.not_before = Some(until);
     }
 
-    pub(super) fn set_crowd_delay(&mut self, delay: Duration) {
-        self.crowd_delay = delay;
+    pub(super) fn set_contention_delay(&mut self, delay: Duration) {
+        self.contention_delay = delay;
     }
 
-    pub(super) fn is_in_crowd(&self) -> bool {
-        !self.crowd_delay.is_zero()
+    pub(super) fn has_many_contenders(&self) -> bool {
+        !self.contention_delay.is_zero()
     }
 
     /// Records another client's release that was announced on the lock's channel.
     pub(super) fn heard_release(&mut self, node: usize, permit: u16, now: Instant) {
         self.last_release = Some(now);
-        if self.is_in_crowd() {
-            return self.ask_by(now + self.crowd_delay);
+        if self.has_many_contenders() {
+            return self.ask_by(now + self.contention_delay);
         }
         // Another client has had its turn, so this client need not leave the lock free any longer.
         self.pause_until(now);
@@ -174,7 +174,7 @@ impl Schedule {
             // is confirmed.
             poll = poll.max(2 * refusal.round_trip);
         }
-        self.poll = Some(now + poll + self.crowd_delay);
+        self.poll = Some(now + poll + self.contention_delay);
         self.ask_by(now + longest);
         // A crashed holder wakes nobody, so ask when the holder's keys expire.
         if let Some(expires_in) = refusal.expires_in {
@@ -183,7 +183,7 @@ impl Schedule {
             } else {
                 ahead
             };
-            self.ask_by(now + expires_in + TICK + STAGGER * ahead + self.crowd_delay);
+            self.ask_by(now + expires_in + TICK + STAGGER * ahead + self.contention_delay);
         }
         // A writer's reservation expires unless an attempt renews it (B7).
         if refusal.must_reserve {

@@ -1,4 +1,4 @@
-//! Estimates how many clients wait for a lock whose nodes keep no queue, so that a larger crowd asks more slowly (W9).
+//! Estimates how many clients wait for a lock whose nodes keep no queue, so that each polls less often when there are many (W9).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,13 +15,13 @@ const MOST_COUNTED: usize = 1_024;
 
 /// The rivals, each with the time at which it was last noticed.
 #[derive(Default)]
-pub(super) struct Crowd {
+pub(super) struct Contenders {
     /// The processes that have announced their wait, and no release since.
     announced: BTreeMap<u64, Instant>,
     holders: BTreeMap<ClientId, Instant>,
 }
 
-impl Crowd {
+impl Contenders {
     pub(super) fn heard(&mut self, event: LockEvent, now: Instant) {
         if let LockEvent::Waiting { waiter } = event {
             note(&mut self.announced, waiter.0, now);
@@ -45,7 +45,7 @@ impl Crowd {
         let rivals = if hears_rivals {
             self.announced.len()
         } else if self.holders.len() > FEW {
-            // Polls only sample the crowd. As with birthdays, k different holders suggest about half of k squared clients.
+            // Polls only sample the contenders. As with birthdays, k different holders suggest about half of k squared clients.
             self.holders.len().pow(2) / 2
         } else {
             0
