@@ -41,7 +41,7 @@ pub(crate) struct AttemptFailure {
     pub(crate) places: Vec<Option<QueuePlace>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailureKind {
     /// A quorum of nodes has refused for the same holder.
     Held,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{AcquireCall, LOG_TARGET, SLOW_REPLIES, certify, split_vote};
+use super::{AcquireCall, LOG_TARGET, certify, split_vote};
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::hold::Hold;
 use crate::lock::lease::Lease;
@@ -27,14 +27,7 @@ use crate::request::claim::PendingClaim;
 use crate::request::round::{Round, may_retry, wait_for_emptied};
 use crate::sys::clock::Moment;
 use crate::sys::metrics::{self, Label};
-use crate::sys::spans::{Instrument, Span};
-use crate::sys::timer::timeout;
-use crate::sys::{host, spans};
-
-/// A refused waiter looks up the holder's name, for its error message. It skips that request if this many waiters are ahead of it, and
-/// the holder has had the lock for less than `NEW_HOLD`.
-const FAR_BACK: u16 = 4;
-const NEW_HOLD: Duration = Duration::from_millis(40);
+use crate::sys::spans::{self, Instrument, Span};
 
 impl AcquireCall {
     /// Tries to acquire the lock, or any permit of the semaphore, without waiting for a holder.
@@ -266,75 +259,6 @@ impl AcquireCall {
             },
             grant,
         ))
-    }
-
-    /// Ends an attempt that got no quorum of grants.
-    async fn accept_refusal(&self, claim: &mut PendingClaim) -> AttemptFailure {
-        let was_just_queued = claim.entry().is_some() && claim.round.parked_for.is_none();
-        if was_just_queued && claim.round.tally().responsive() == Some(true) {
-            // Wait briefly for the slower nodes. Ending now would cancel the requests that store this waiter's entry there, and each
-            // node that has not answered would need a deletion.
-            let limit = SLOW_REPLIES.max(claim.round.round_trip());
-            timeout(&self.context.runtime, limit, claim.round.settle(|_| false)).await;
-        }
-        let mut failure = self.explain_refusal(claim);
-        failure.votes = failure.votes.aged(failure.parked_for);
-        failure
-    }
-
-    /// Classifies an attempt that got no quorum of grants. If this client's own keys from an earlier attempt or lease were in the
-    /// way, resends their deletions.
-    fn explain_refusal(&self, claim: &PendingClaim) -> AttemptFailure {
-        let round = &claim.round;
-        let mut votes = round.votes();
-        let is_responsive = votes.responsive();
-        let mut own_keys_remain = false;
-        let mut without_own_keys = votes.clone();
-        let is_blocked_by_own_keys = without_own_keys.mark_own_leftovers(|number, owner| {
-            let node = &round.nodes()[number];
-            let is_own = self.cleanup.delete_again(node, &self.key, owner);
-            own_keys_remain |= is_own && self.cleanup.is_failing(node);
-            is_own
-        });
-        let refusal_reason = claim.refusal_reason();
-        // A node names only one of its readers. Even if this client is already deleting that entry, others may hold the lock.
-        let is_held_by_readers = refusal_reason == Some(RefusalReason::Readers);
-        // A node whose deletions succeed is not faulty, however many of this client's tasks compete.
-        if own_keys_remain && !is_held_by_readers {
-            votes = without_own_keys;
-        }
-        // Far back in a queue that moves, the holder will have changed before any error names it.
-        let is_far_back = round
-            .asked()
-            .filter_map(|node| round.place(node))
-            .any(|place| place.ahead >= FAR_BACK);
-        let is_new = |holder: &OwnerToken| {
-            holder
-                .began()
-                .is_some_and(|began| began + NEW_HOLD > host::wall_time())
-        };
-        if let Some(holder) = votes.holder().filter(|holder| !(is_far_back && is_new(holder))) {
-            self.clients.look_up(holder);
-        }
-        let has_holder =
-            split_vote::shows_holder(round) || refusal_reason.is_some_and(RefusalReason::is_final);
-        let kind = if is_blocked_by_own_keys && is_held_by_readers && has_holder {
-            FailureKind::BlockedByOwnReader
-        } else if is_blocked_by_own_keys && own_keys_remain {
-            FailureKind::OwnKeysRemain
-        } else if is_blocked_by_own_keys {
-            FailureKind::BlockedByOwnKeys
-        } else if !is_responsive {
-            FailureKind::NoQuorum
-        } else if has_holder {
-            FailureKind::Held
-        } else {
-            FailureKind::Split
-        };
-        if kind.is_held() {
-            votes.set_refusal_reason(refusal_reason);
-        }
-        AttemptFailure::new(kind, votes, round)
     }
 }
 

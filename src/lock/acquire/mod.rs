@@ -8,6 +8,7 @@
 //! | `admission.rs` | waits until the nodes have room for an attempt |
 //! | `attempt.rs` | one attempt, from the request to the lease |
 //! | `split_vote.rs` | breaks the tie if several contenders have grants, and none has a quorum |
+//! | `refusal.rs` | says why an attempt got no quorum of grants |
 //! | `parked.rs` | waits for a release to execute the attempt's parked request |
 //! | `undecided.rs` | waits for the outcome of a split vote before the caller is told "held" |
 //! | `certify.rs` | agrees on the attempt's fencing token |
@@ -26,6 +27,7 @@ mod certify;
 mod parked;
 mod queued;
 pub(crate) mod reentry;
+mod refusal;
 pub(crate) mod several;
 mod split_vote;
 mod undecided;
