@@ -2,5 +2,8 @@
 std = 'lua51'
 read_globals = { 'KEYS', 'ARGV', 'redis', 'struct' }
 -- The names of src/redis/scripts/names.rs, where a test rejects unknown ones.
-ignore = { '113/OP_.*', '113/PARKED_.*', '113/QUEUE_.*', '113/KIND_.*', '113/INBOX_.*', '113/WAKE_.*', '113/TAG_.*', '113/SUFFIX_.*' }
+ignore = {}
+for prefix in ('ANNOUNCE ANSWER ERROR HOLDER INBOX KIND LIMIT OP PARKED PLACE QUEUE REASON SHARE SUFFIX TAG TEXT WAKE WIDTH'):gmatch('%u+') do
+  ignore[#ignore + 1] = '113/' .. prefix .. '_.*'
+end
 max_line_length = 140

@@ -24,7 +24,7 @@ use crate::protocol::token::FencingToken;
 use crate::redis::plain::{self, PlainResult};
 use crate::redis::scripts::lock::{self, Item, Parking, Target};
 use crate::redis::scripts::table::{Cell, table_key};
-use crate::redis::scripts::{announcement, answer};
+use crate::redis::scripts::{announcement, answer, names};
 use crate::redis::wire::resp;
 pub use crate::redis::wire::resp::Value;
 pub use crate::request::key::KeyMachine;
@@ -35,6 +35,11 @@ const PREFIX: &str = "quorlock:";
 /// Returns the lock script as a server gets it.
 pub fn text() -> &'static str {
     lock::Dialect::Standalone.script().text()
+}
+
+/// Returns Lua code with values in the place of the names that the scripts share with the client.
+pub fn with_values(code: &str) -> String {
+    names::replace_names(code)
 }
 
 /// The [incarnation](crate::docs::glossary) that a client expects of a server.

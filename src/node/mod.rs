@@ -41,7 +41,10 @@ pub use client::{ClientId, ClientInfo, Holder};
 pub(crate) use inspection::MarkPage;
 pub use inspection::{Counter, GroupEntry, KeyPage, KeyState, KeyValue, MarkState};
 pub use owner::OwnerToken;
-pub(crate) use queue::{Entry, InboxState, LONGEST_TURN, ParkedGrant, QueueChange, QueuePlace, WakeUp};
+pub(crate) use queue::{
+    Entry, InboxState, LONGEST_PAUSE, LONGEST_TURN, MAX_WAITERS, ParkedGrant, QueueChange, QueuePlace,
+    SHORTEST_TURN, WakeUp,
+};
 pub use reply::Reply;
 
 // Programs written for version 0.1 import these names from here. New programs import them from `simulation`.

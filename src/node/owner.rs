@@ -34,6 +34,9 @@ impl OwnerToken {
         OwnerToken(host::random_uuid())
     }
 
+    /// The length of a token as the nodes store it.
+    pub(crate) const WIDTH: usize = 36;
+
     /// Returns the value as it is stored on the nodes: 36 characters.
     pub fn value(&self) -> String {
         self.0.hyphenated().to_string()
@@ -42,7 +45,7 @@ impl OwnerToken {
     /// Returns the token with this value; `None` if the value is not a lower-case, hyphenated UUID.
     pub fn from_value(value: &str) -> Option<Self> {
         // Accept only the form that `value` produces, because the servers compare tokens as strings.
-        if value.len() != 36 || value.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        if value.len() != Self::WIDTH || value.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return None;
         }
         Uuid::try_parse(value).ok().map(OwnerToken)
@@ -82,8 +85,8 @@ impl OwnerToken {
     }
 
     /// Returns the token in hyphenated form.
-    pub(crate) fn text(&self) -> [u8; 36] {
-        let mut buffer = [0; 36];
+    pub(crate) fn text(&self) -> [u8; Self::WIDTH] {
+        let mut buffer = [0; Self::WIDTH];
         self.0.hyphenated().encode_lower(&mut buffer);
         buffer
     }

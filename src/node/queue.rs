@@ -6,8 +6,14 @@ use super::client::ClientId;
 use crate::protocol::group::Kind;
 use crate::protocol::token::FencingToken;
 
+/// The most entries in one node's queue for a lock.
+pub(crate) const MAX_WAITERS: u16 = 1_024;
+/// The length of a turn, before the client's round trips are added. A busy host may need this long to run the woken task.
+pub(crate) const SHORTEST_TURN: Duration = Duration::from_millis(50);
 /// The longest turn that an entry can store.
 pub(crate) const LONGEST_TURN: Duration = Duration::from_millis(990);
+/// Even with a very long backoff, a waiter asks this often, which keeps its entry and its inbox alive.
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 
 /// A client's oldest waiting task, as the nodes store it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -128,6 +128,11 @@ pub(crate) fn credible(counter: FencingToken, seed: FencingToken) -> bool {
 
 /// How far a fencing counter may be ahead of the current time before it is rejected as corrupt, in microseconds.
 pub(crate) const TEN_YEARS: u64 = 10 * 365 * 24 * 3_600 * 1_000_000;
+/// If a node's clock differs from the proposed time by more than this, in microseconds, the node's clock is taken to be wrong (F4).
+pub(crate) const MAX_CLOCK_SKEW: u64 = 1_000_000;
+/// How far one lock may move a shared counter ahead of the clock, in microseconds. A larger value goes into the lock's own counter key, so
+/// that the tokens of the counter's other locks stay near the clock (F8).
+pub(crate) const MAX_CELL_LEAD: u64 = 60_000_000;
 
 /// Returns the time that an acquire proposes as the minimum for all fencing counters, in microseconds since 1970 (F4).
 ///

@@ -14,6 +14,13 @@ pub const MAX_PERMITS: usize = 256;
 /// The maximum number of readers that can hold a shared lock at once.
 pub const MAX_READERS: usize = 256;
 
+/// The beginning of a key's value that holds a group.
+pub(crate) const GROUP_HEADER: &str = "v2 group";
+/// How a group stores [`Share::Reader`].
+pub(crate) const STORED_READER: &str = "r";
+/// How a group stores [`Share::WaitingWriter`].
+pub(crate) const STORED_RESERVATION: &str = "w";
+
 /// The kind of access that a request asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -69,8 +76,8 @@ impl Share {
     /// Parses the text that `Display` writes.
     pub(crate) fn read(text: &str) -> Option<Share> {
         match text {
-            "r" => Some(Share::Reader),
-            "w" => Some(Share::WaitingWriter),
+            STORED_READER => Some(Share::Reader),
+            STORED_RESERVATION => Some(Share::WaitingWriter),
             permit => {
                 let (number, limit) = permit.split_once('/')?;
                 let (number, limit) = (number.parse().ok()?, limit.parse().ok()?);
@@ -84,8 +91,8 @@ impl Share {
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Share::Reader => f.write_str("r"),
-            Share::WaitingWriter => f.write_str("w"),
+            Share::Reader => f.write_str(STORED_READER),
+            Share::WaitingWriter => f.write_str(STORED_RESERVATION),
             Share::Permit { number, limit } => write!(f, "{number}/{limit}"),
         }
     }

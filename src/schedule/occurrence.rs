@@ -25,6 +25,8 @@ const DONE: u64 = STEPS - 1;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'#').add(b'%');
 /// A longer key is stored as its digest, which bounds the size of a mark.
 const MAX_KEY_BYTES: usize = 200;
+/// Stands between a lock's name and a scheduler's key, in the name of a completion mark.
+pub(crate) const KEY_INFIX: &str = "#for:";
 /// A job that starts this close to the end of a period may have been meant for the next period. For short periods, the
 /// margin is a twentieth of the period instead.
 const MAX_BOUNDARY_MARGIN: Duration = Duration::from_secs(120);
@@ -173,7 +175,7 @@ impl Occurrence {
             span: None,
             period: None,
             key: Arc::new(MarkKey {
-                infix: format!("#for:{}#done", stored_key(key)),
+                infix: format!("{KEY_INFIX}{}#done", stored_key(key)),
             }),
             kind: None,
             number: 0,

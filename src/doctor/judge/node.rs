@@ -8,6 +8,7 @@ use super::faults::{self, DISK_ADVICE, MEMORY_ADVICE};
 use super::foreign_keys;
 use super::rights::{self, MissingRight, Purpose, SELECT};
 use crate::node::Fault;
+use crate::protocol::fencing::MAX_CELL_LEAD;
 use crate::protocol::ttl::ttl_for_round_trip;
 use crate::redis::connection::probe::finding::{Finding, Severity, counted};
 use crate::redis::connection::probe::info::Info;
@@ -21,8 +22,6 @@ const NEARLY_FULL_PERCENT: u64 = 90;
 const ROUND_TRIP_HEADROOM: u32 = 10;
 /// The request timeout should be at least this multiple of the time for a write, which includes waiting for the disk.
 const WRITE_HEADROOM: u32 = 3;
-/// As in `counter.lua`.
-const MAX_COUNTER_LEAD: Duration = Duration::from_secs(60);
 const SLOW_DISK_ADVICE: &str = "use a faster disk, which no other program uses";
 
 /// Returns the findings about one node. Latencies are compared with `request_timeout`, the timeout for lock requests.
@@ -216,7 +215,7 @@ fn has_failed(info: &Info, status_field: &str) -> bool {
 
 /// Reports a cell that is ahead of the clock. Lowering it would lower tokens, so `--strict` cannot demand a remedy.
 fn counter_ahead(server: &ServerFacts) -> Option<Finding> {
-    (server.counter_lead > MAX_COUNTER_LEAD).then(|| {
+    (server.counter_lead > Duration::from_micros(MAX_CELL_LEAD)).then(|| {
         let lead = humantime::format_duration(Duration::from_secs(server.counter_lead.as_secs()));
         let seen = format!(
             "a shared fencing counter is {lead} ahead of the clock: for that long, its names each keep a key, and their \

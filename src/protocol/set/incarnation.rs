@@ -15,7 +15,7 @@ const FORMAT: &str = "1";
 const TIME_DIGITS: usize = 16;
 /// Just over one second, in microseconds. A server that may have lost its data starts its fencing counters this far
 /// ahead of its clock, so that they exceed any counter that was lost (F5).
-const COUNTER_LEAD: i64 = 1_000_001;
+pub(crate) const COUNTER_LEAD: i64 = 1_000_001;
 /// How far a timestamp that is stored on a node may be ahead of the node's clock before the clock counts as having
 /// jumped backward, in microseconds.
 const CLOCK_TOLERANCE: i64 = 1_000_000;

@@ -19,8 +19,8 @@ use crate::protocol::set::incarnation::{IncarnationId, Record};
 use crate::protocol::set::record::MembershipRecord;
 use crate::protocol::set::view::View;
 use crate::redis::connection::probe::info::Info;
-use crate::redis::scripts::answer::OTHER_INCARNATION;
 use crate::redis::scripts::marks::backup_key;
+use crate::redis::scripts::names::ANSWER_OTHER_INCARNATION;
 use crate::redis::scripts::{CHANGE, LISTS};
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
@@ -245,7 +245,7 @@ impl NodeHandle {
         };
         match reply? {
             Value::List(answer) => Ok(answer),
-            Value::Integer(OTHER_INCARNATION) => Err(Fault::OtherMemory),
+            Value::Integer(ANSWER_OTHER_INCARNATION) => Err(Fault::OtherMemory),
             _ => Err(malformed_reply()),
         }
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use super::{declaring, notes};
 use crate::node::{Counter, Fault, GroupEntry, KeyPage, KeyState, KeyValue, OwnerToken};
 use crate::options::{COUNTER_SUFFIX, DONE_SUFFIX, NOTES_SUFFIX, TERM_SUFFIX};
-use crate::protocol::group::Share;
+use crate::protocol::group::{GROUP_HEADER, Share};
 use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::scripts::INSPECT;
 use crate::redis::scripts::marks::backup_key;
@@ -195,7 +195,8 @@ fn parse_value(text: &Value, remaining: Option<Duration>) -> Option<KeyValue> {
 /// Entries store their expiry in the node's clock, which is not known here. But the key expires together with its last
 /// entry (B2), so the key's `remaining` time gives that of every entry.
 fn parse_group(text: &str, remaining: Duration) -> Option<KeyValue> {
-    let entries = text.strip_prefix("v2 group ")?.split(' ').map(parse_group_entry);
+    let entries = text.strip_prefix(GROUP_HEADER)?.strip_prefix(' ')?;
+    let entries = entries.split(' ').map(parse_group_entry);
     let entries: Vec<(OwnerToken, Share, u64)> = entries.collect::<Option<_>>()?;
     let latest = entries.iter().map(|(.., expires)| *expires).max()?;
     let live = entries.into_iter().filter_map(|(owner, share, expires)| {

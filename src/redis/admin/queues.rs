@@ -13,7 +13,7 @@ use crate::redis::scripts::{READ_QUEUES, names};
 use crate::redis::wire::resp::Value;
 
 /// The length of an entry without its leading blank.
-const ENTRY_BYTES: usize = 38;
+const ENTRY_BYTES: usize = names::WIDTH_ENTRY - 1;
 
 /// Returns the key of a lock's queue.
 pub(crate) fn key(lock: &str) -> String {

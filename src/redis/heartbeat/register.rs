@@ -19,9 +19,9 @@ use crate::redis::connection::pipeline::Pipeline;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::probe::replication::replication;
 use crate::redis::connection::probe::settings::eviction_policy;
-use crate::redis::scripts::answer::OTHER_INCARNATION;
 use crate::redis::scripts::client_info::FurtherNodes;
 use crate::redis::scripts::lock::Target;
+use crate::redis::scripts::names::{ANSWER_OTHER_INCARNATION, TEXT_OWNER_FIELD};
 use crate::redis::scripts::{LEAVE, RECORD, SHORTEN, SWAP, VIEWS, client_info};
 use crate::redis::wire::fault::unknown_format;
 use crate::redis::wire::resp::{self, Value};
@@ -158,7 +158,7 @@ impl Registration {
             pipeline.report(Event::ServerChanged(link.id));
             return Err(Fault::server_changed());
         }
-        if reply == Value::Integer(OTHER_INCARNATION) {
+        if reply == Value::Integer(ANSWER_OTHER_INCARNATION) {
             return Err(Fault::OtherMemory);
         }
         let registered = parse_reply(reply, target, &info)?;
@@ -188,7 +188,7 @@ impl Registration {
         }
         description += &self.further_nodes.encode();
         if self.is_own {
-            description += &format!("&own={}", self.client.id);
+            description += &format!("{TEXT_OWNER_FIELD}{}", self.client.id);
         }
         let mut arguments = vec![
             Record::stamp(link.incarnation().id),
@@ -293,9 +293,7 @@ pub(crate) async fn shorten(node: &NodeHandle, longest: Duration) -> Result<(), 
     let prefix = &node.endpoint.prefix;
     let keys = [format!("{prefix}{VIEWS_SUFFIX}")];
     let arguments = [longest.as_millis().to_string(), prefix.to_string()];
-    node.pipeline
-        .ask_one(resp::eval(SHORTEN, &keys, &arguments))
-        .await?;
+    node.pipeline.ask_one(SHORTEN.by_text(&keys, &arguments)).await?;
     Ok(())
 }
 

@@ -4,19 +4,15 @@ use super::commands;
 use super::evictions::{evicted_keys, expected_evictions};
 use super::suitable::has_counter;
 use crate::node::Fault;
+use crate::protocol::fencing::MAX_CLOCK_SKEW;
 use crate::protocol::token::FencingToken;
 use crate::redis::scripts::lock::{Item, Target};
+use crate::redis::scripts::names::{WIDTH_INCARNATION, WIDTH_VIEW_ID};
 use crate::redis::wire::resp::Value;
 use crate::request::Outcome;
 
-/// The length of the incarnation record's prefix that has its format and its ID.
-const INCARNATION_WIDTH: usize = 34;
 /// The place of the run ID among the fields of that record.
 const RUN_ID_FIELD: usize = 5;
-/// The number of digits of a view's ID, at the end of the incarnation record.
-const VIEW_DIGITS: usize = 16;
-/// A node's clock is ignored if it is further than this from the proposed time, in microseconds. `counter.lua` has the same limit.
-const MAX_CLOCK_DISTANCE: u64 = 1_000_000;
 
 /// The result of one plain acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +87,7 @@ fn node_facts(
     let Value::Text(record) = record? else {
         return None;
     };
-    if record.get(..INCARNATION_WIDTH)? != target.stamp.as_bytes().get(..INCARNATION_WIDTH)? {
+    if record.get(..WIDTH_INCARNATION)? != target.stamp.as_bytes().get(..WIDTH_INCARNATION)? {
         return None;
     }
     if let Some(run_id) = target.checked_run_id()
@@ -102,7 +98,7 @@ fn node_facts(
     {
         return None;
     }
-    let view = match record.last_chunk::<{ VIEW_DIGITS + 1 }>()? {
+    let view = match record.last_chunk::<{ WIDTH_VIEW_ID + 1 }>()? {
         [b'@', digits @ ..] => Some(std::str::from_utf8(digits).ok()?.parse().ok()?),
         _ => None,
     };
@@ -139,7 +135,7 @@ fn grant(
     };
     let counter = cell?.last()?.as_i64()?;
     let proposed = i64::from(counting.proposed_time);
-    let clock = if node.time.abs_diff(proposed) > MAX_CLOCK_DISTANCE {
+    let clock = if node.time.abs_diff(proposed) > MAX_CLOCK_SKEW {
         proposed
     } else {
         node.time.max(proposed)

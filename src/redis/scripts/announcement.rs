@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio_util::bytes::{BufMut, BytesMut};
 
-use super::queue;
+use super::{names, queue};
 use crate::node::{
     Announcement, LONGEST_SLOT, Listener, OwnerToken, Place, ReleaseKind, ReleaseNotice, Sender, StatusEvent,
     StatusNotice, Successor, Turn, WaitNotice, WaiterId,
@@ -20,20 +20,20 @@ pub(super) fn write(announcement: Announcement, to: &mut BytesMut) {
         // Only version 0.2.2 sends a status.
         Announcement::Status(_) => {}
         Announcement::Wait(WaitNotice { from, slot }) => {
-            to.put_u8(b'w');
+            to.put_u8(names::ANNOUNCE_WAIT);
             sender(from, to);
             write_slot(slot, to);
         }
-        Announcement::Term => to.put_u8(b't'),
+        Announcement::Term => to.put_u8(names::ANNOUNCE_TERM),
     }
 }
 
 /// Appends the announcement that `owner` has released a lock.
 pub(super) fn write_release(owner: &[u8], ReleaseNotice { kind, turn }: ReleaseNotice, to: &mut BytesMut) {
     to.put_u8(match kind {
-        ReleaseKind::Free => b'f',
-        ReleaseKind::HandedOver => b'p',
-        ReleaseKind::Abandoned => b'g',
+        ReleaseKind::Free => names::ANNOUNCE_FREE,
+        ReleaseKind::HandedOver => names::ANNOUNCE_HANDED_OVER,
+        ReleaseKind::Abandoned => names::ANNOUNCE_ABANDONED,
         ReleaseKind::Unannounced => return,
     });
     to.extend_from_slice(owner);
@@ -57,7 +57,7 @@ fn write_slot(slot: Duration, to: &mut BytesMut) {
 
 /// Returns the pub/sub channel for a lock's messages. Its name includes the database, because all databases share the channels.
 pub(crate) fn channel(key: &str, database: u8) -> String {
-    format!("{key}#free{}", channel_suffix(database))
+    format!("{key}{}{}", names::SUFFIX_CHANNEL, channel_suffix(database))
 }
 
 pub(super) fn channel_suffix(database: u8) -> String {
@@ -79,16 +79,16 @@ pub(crate) fn deliver(text: &str, listener: &Listener) {
 /// Decodes an announcement. Returns `None` for any other text, since any client may publish in the channel.
 pub(crate) fn announced(text: &str) -> Option<Announcement> {
     let mut rest = text;
-    let kind = match field(&mut rest, 1)? {
-        "f" => ReleaseKind::Free,
-        "p" => ReleaseKind::HandedOver,
-        "g" => ReleaseKind::Abandoned,
-        "t" => return rest.is_empty().then_some(Announcement::Term),
-        "s" => {
+    let kind = match field(&mut rest, 1)?.bytes().next()? {
+        names::ANNOUNCE_FREE => ReleaseKind::Free,
+        names::ANNOUNCE_HANDED_OVER => ReleaseKind::HandedOver,
+        names::ANNOUNCE_ABANDONED => ReleaseKind::Abandoned,
+        names::ANNOUNCE_TERM => return rest.is_empty().then_some(Announcement::Term),
+        names::ANNOUNCE_STATUS => {
             let status = read_status(&mut rest)?;
             return rest.is_empty().then_some(Announcement::Status(status));
         }
-        "w" => {
+        names::ANNOUNCE_WAIT => {
             let (from, slot) = (read_sender(&mut rest)?, read_slot(&mut rest)?);
             return rest
                 .is_empty()
@@ -96,7 +96,7 @@ pub(crate) fn announced(text: &str) -> Option<Announcement> {
         }
         _ => return None,
     };
-    let owner = OwnerToken::from_value(field(&mut rest, 36)?)?;
+    let owner = OwnerToken::from_value(field(&mut rest, names::WIDTH_TOKEN)?)?;
     // The message ends here unless its sender takes turns with others on the channel.
     let turn = if rest.is_empty() {
         None
@@ -122,10 +122,10 @@ fn read_status(rest: &mut &str) -> Option<StatusNotice> {
         "r" => StatusEvent::RollCall,
         "a" => StatusEvent::ReaderAdmitted,
         "f" => StatusEvent::Released {
-            owner: OwnerToken::from_value(field(rest, 36)?)?,
+            owner: OwnerToken::from_value(field(rest, names::WIDTH_TOKEN)?)?,
         },
         "h" => StatusEvent::Held {
-            owner: OwnerToken::from_value(field(rest, 36)?)?,
+            owner: OwnerToken::from_value(field(rest, names::WIDTH_TOKEN)?)?,
             remaining: read_duration(rest)?,
         },
         _ => return None,

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use super::lock::{Item, Target};
-use super::{names, queue};
+use super::names::{
+    self, ANSWER_DONE, ANSWER_FOREIGN, ANSWER_MISSING, ANSWER_NOTIFIED, ANSWER_OTHER_INCARNATION,
+    ANSWER_TOO_EARLY, ANSWER_TOO_LATE,
+};
+use super::queue;
 use crate::node::{Fault, LONGEST_TURN, OwnerToken, QueuePlace};
 use crate::protocol::group::RefusalReason;
 use crate::protocol::set::agreed_view::AgreedView;
@@ -12,15 +16,6 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::Value;
 use crate::request::{Answer, Operation, Outcome, Refusal, Request, WaitersLeft};
 use crate::schedule::period::DoneMark;
-
-// The script's status codes. NOTIFIED cannot be mistaken for a fencing counter of 1: no request can return both.
-const NOTIFIED: i64 = 1;
-const DONE: i64 = 0;
-const TOO_LATE: i64 = -1;
-const MISSING: i64 = -2;
-const FOREIGN: i64 = -3;
-pub(crate) const OTHER_INCARNATION: i64 = -4;
-const TOO_EARLY: i64 = -5;
 
 /// The script's return value: an answer for each request, and the node's time in microseconds if the script has read it.
 #[derive(Debug)]
@@ -56,7 +51,7 @@ pub(crate) fn read<'a>(
         .into_iter()
         .zip(items)
         .map(|(entry, item)| match (entry, node_time) {
-            (Value::Integer(TOO_EARLY), Some(now)) => Err(target
+            (Value::Integer(ANSWER_TOO_EARLY), Some(now)) => Err(target
                 .too_early(item.guard, item.earliest(target), now)
                 .unwrap_or_else(|| {
                     Fault::protocol("the script reported a restart guard that has already ended")
@@ -71,13 +66,17 @@ fn answer_of(entry: Value, request: &Request) -> Answer {
     let outcome = match &entry {
         Value::Text(error) => {
             let text = String::from_utf8_lossy(error);
-            return Err(match text.strip_prefix("VIEW ").and_then(AgreedView::decode) {
-                Some(view) => Fault::OtherView(view.into()),
-                None => fault::from_message(&text),
-            });
+            return Err(
+                match text.strip_prefix(names::ERROR_VIEW).and_then(AgreedView::decode) {
+                    Some(view) => Fault::OtherView(view.into()),
+                    None => fault::from_message(&text),
+                },
+            );
         }
-        Value::Integer(OTHER_INCARNATION) if !request.is_unconditional() => return Err(Fault::OtherMemory),
-        Value::Integer(TOO_LATE) if request.ttl().is_some() => return Err(Fault::TooLate),
+        Value::Integer(ANSWER_OTHER_INCARNATION) if !request.is_unconditional() => {
+            return Err(Fault::OtherMemory);
+        }
+        Value::Integer(ANSWER_TOO_LATE) if request.ttl().is_some() => return Err(Fault::TooLate),
         _ if request.is_write() => outcome_of_write(&entry, request)?,
         Value::Integer(number) => outcome_of_number(*number, &request.operation)?,
         Value::List(fields) => outcome_of_list(fields, &request.operation),
@@ -92,11 +91,13 @@ fn outcome_of_write(entry: &Value, request: &Request) -> Result<Option<Outcome>,
     let counter = |number| has_counter.then(|| counter_of(number)).transpose();
     Ok(Some(match entry {
         // The key existed at the SET, but had expired by the GET.
-        Value::Integer(MISSING) => Outcome::Refused(Refusal {
+        Value::Integer(ANSWER_MISSING) => Outcome::Refused(Refusal {
             remaining: Some(Duration::ZERO),
             ..Refusal::default()
         }),
-        Value::Integer(number) if has_counter || *number == DONE => Outcome::granted(counter(*number)?),
+        Value::Integer(number) if has_counter || *number == ANSWER_DONE => {
+            Outcome::granted(counter(*number)?)
+        }
         Value::List(fields) => match &fields[..] {
             [Value::Integer(number), Value::Integer(limit)] if request.share().is_some() => {
                 Outcome::Granted {
@@ -125,16 +126,20 @@ fn outcome_of_write(entry: &Value, request: &Request) -> Result<Option<Outcome>,
 
 fn outcome_of_number(number: i64, operation: &Operation) -> Result<Option<Outcome>, Fault> {
     Ok(Some(match (operation, number) {
-        (Operation::CheckIncarnation, DONE | MISSING | FOREIGN) => Outcome::IncarnationUnchanged,
-        (Operation::Announce(_) | Operation::Proclaim { .. }, DONE | NOTIFIED) => Outcome::Published,
+        (Operation::CheckIncarnation, ANSWER_DONE | ANSWER_MISSING | ANSWER_FOREIGN) => {
+            Outcome::IncarnationUnchanged
+        }
+        (Operation::Announce(_) | Operation::Proclaim { .. }, ANSWER_DONE | ANSWER_NOTIFIED) => {
+            Outcome::Published
+        }
         (Operation::Announce(_), _) => return Ok(None),
-        (_, MISSING) => Outcome::Missing,
-        (_, FOREIGN) => Outcome::Foreign,
+        (_, ANSWER_MISSING) => Outcome::Missing,
+        (_, ANSWER_FOREIGN) => Outcome::Foreign,
         (Operation::Raise { .. }, _) => Outcome::Raised {
             counter: counter_of(number)?,
         },
-        (Operation::Extend { .. }, DONE) => Outcome::Extended,
-        (Operation::Mark { .. }, DONE) => Outcome::Mark(None),
+        (Operation::Extend { .. }, ANSWER_DONE) => Outcome::Extended,
+        (Operation::Mark { .. }, ANSWER_DONE) => Outcome::Mark(None),
         _ => return Ok(passed_on(number, None, operation)),
     }))
 }
@@ -160,12 +165,14 @@ fn outcome_of_list(fields: &[Value], operation: &Operation) -> Option<Outcome> {
 /// Decodes the success of an operation that may wake waiters.
 fn passed_on(code: i64, waiters: Option<WaitersLeft>, operation: &Operation) -> Option<Outcome> {
     match (operation, code) {
-        (Operation::Release { .. } | Operation::Delete(_), DONE | NOTIFIED) => Some(Outcome::Released {
-            notified: code == NOTIFIED,
-            waiters,
-        }),
-        (Operation::ChangeQueue(_), DONE | NOTIFIED) => Some(Outcome::QueueChanged(waiters)),
-        (Operation::SendControlMessage { .. }, DONE | NOTIFIED) => Some(Outcome::Published),
+        (Operation::Release { .. } | Operation::Delete(_), ANSWER_DONE | ANSWER_NOTIFIED) => {
+            Some(Outcome::Released {
+                notified: code == ANSWER_NOTIFIED,
+                waiters,
+            })
+        }
+        (Operation::ChangeQueue(_), ANSWER_DONE | ANSWER_NOTIFIED) => Some(Outcome::QueueChanged(waiters)),
+        (Operation::SendControlMessage { .. }, ANSWER_DONE | ANSWER_NOTIFIED) => Some(Outcome::Published),
         _ => None,
     }
 }
@@ -194,14 +201,14 @@ fn refusal(fields: &[Value], place: Option<QueuePlace>) -> Result<Refusal, Fault
 /// Decodes why `group.lua` refused a request on a read-write lock or a semaphore.
 fn refusal_reason(why: &[Value]) -> Option<RefusalReason> {
     Some(match why {
-        [Value::Integer(1)] => RefusalReason::Readers,
-        [Value::Integer(2)] => RefusalReason::Reservation,
-        [Value::Integer(3), Value::Integer(free)] => RefusalReason::Permit {
+        [Value::Integer(names::REASON_READERS)] => RefusalReason::Readers,
+        [Value::Integer(names::REASON_RESERVATION)] => RefusalReason::Reservation,
+        [Value::Integer(names::REASON_PERMIT), Value::Integer(free)] => RefusalReason::Permit {
             next_free: u16::try_from(*free).ok(),
         },
-        [Value::Integer(4)] => RefusalReason::Semaphore,
-        [Value::Integer(5)] => RefusalReason::Lock,
-        [Value::Integer(6)] => RefusalReason::TooManyReaders,
+        [Value::Integer(names::REASON_SEMAPHORE)] => RefusalReason::Semaphore,
+        [Value::Integer(names::REASON_LOCK)] => RefusalReason::Lock,
+        [Value::Integer(names::REASON_TOO_MANY)] => RefusalReason::TooManyReaders,
         _ => return None,
     })
 }

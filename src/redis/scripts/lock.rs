@@ -158,7 +158,7 @@ pub(crate) struct Item<'a> {
 
 impl Item<'_> {
     /// Returns the owner token as the script reads it. Every request has that field.
-    pub(crate) fn owner_text(&self) -> [u8; 36] {
+    pub(crate) fn owner_text(&self) -> [u8; names::WIDTH_TOKEN] {
         self.request.owner().unwrap_or(OwnerToken::NOBODY).text()
     }
 
@@ -497,7 +497,7 @@ fn time_window(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
 }
 
 fn deletion_fields(
-    owner: &[u8; 36],
+    owner: &[u8; names::WIDTH_TOKEN],
     notice: Option<ReleaseNotice>,
     kind: u64,
     keep: Option<Duration>,
@@ -529,13 +529,13 @@ fn mark_fields(item: &Item<'_>, target: &Target, set: Option<SetMark>, to: &mut 
 }
 
 /// Encodes whether a writer, a reader or a permit's holder releases the lock, so that the script can detect a holder that should have
-/// been excluded (E7). Zero turns that check off.
+/// been excluded (E7).
 fn kind_of_holder(share: Option<Share>) -> u64 {
     match share {
-        Some(Share::WaitingWriter) => 0,
-        None => 1,
-        Some(Share::Reader) => 2,
-        Some(Share::Permit { number, .. }) => 3 + u64::from(number),
+        Some(Share::WaitingWriter) => names::HOLDER_UNCHECKED,
+        None => names::HOLDER_WRITER,
+        Some(Share::Reader) => names::HOLDER_READER,
+        Some(Share::Permit { number, .. }) => names::HOLDER_FIRST_PERMIT + u64::from(number),
     }
 }
 

@@ -2,17 +2,16 @@
 //!
 //! A mark has an expiry, so a `volatile-*` policy may evict it. `marks.lua` therefore keeps a copy in a backup key without an expiry.
 
+use super::names::{LIMIT_BACKUPS, TEXT_BACKUP_INFIX};
 use crate::options::VIEWS_SUFFIX;
 
-/// The number of backup keys under a key prefix. Looking for a missing mark reads a whole backup, so each should be small.
-const BACKUPS: u16 = 1_024;
 /// The most backups that one step of the sweep reads.
 const BACKUPS_PER_STEP: usize = 64;
 
 /// Returns the number of the backup key that holds a copy of this completion mark.
 pub(crate) fn backup_number(mark_key: &str) -> u16 {
     let digest = sha1_smol::Sha1::from(mark_key).digest().bytes();
-    u16::from_be_bytes([digest[0], digest[1]]) % BACKUPS
+    u16::from_be_bytes([digest[0], digest[1]]) % LIMIT_BACKUPS
 }
 
 /// Returns the key that holds a copy of this completion mark, in case the original is evicted. Its suffix keeps earlier versions
@@ -22,7 +21,7 @@ pub(crate) fn backup_key(prefix: &str, mark_key: &str) -> String {
 }
 
 fn numbered_key(prefix: &str, number: u16) -> String {
-    format!("{prefix}#marks:{number}{VIEWS_SUFFIX}")
+    format!("{prefix}{TEXT_BACKUP_INFIX}{number}{VIEWS_SUFFIX}")
 }
 
 /// Returns the keys and arguments of `sweep_backups.lua`. A script must declare its keys, so a call without the `first` backup only
@@ -31,7 +30,10 @@ pub(crate) fn sweep_call(prefix: &str, is_full: bool, first: Option<i64>) -> (Ve
     let mut keys = vec![format!("{prefix}#sweep{VIEWS_SUFFIX}")];
     let mut arguments = vec![if is_full { "full" } else { "" }.to_owned()];
     if let Some(first) = first.and_then(|first| u16::try_from(first).ok()) {
-        let numbers = (0..BACKUPS).cycle().skip(first.into()).take(BACKUPS_PER_STEP);
+        let numbers = (0..LIMIT_BACKUPS)
+            .cycle()
+            .skip(first.into())
+            .take(BACKUPS_PER_STEP);
         keys.extend(numbers.map(|number| numbered_key(prefix, number)));
         arguments.push(first.to_string());
     }

@@ -12,7 +12,7 @@
 //! | `client_info.rs` | encodes a client's description of itself |
 //! | `marks.rs` | chooses the backup key of a completion mark |
 //! | `table.rs` | chooses a lock's cell in the table of fencing counters |
-//! | `names.rs` | defines the letters and suffixes that Rust and Lua share |
+//! | `names.rs` | defines the letters, codes, limits and suffixes that Rust and Lua share |
 //! | `script.rs` | joins a script with its modules, strips its comments, replaces those names, and computes its SHA-1 |
 
 pub(crate) mod announcement;
@@ -62,7 +62,8 @@ pub(crate) static VIEWS: Script =
 pub(crate) static SWEEP_BACKUPS: Script =
     Script::new(|| with_modules!("sweep_backups.lua", "backup", "stored").into());
 /// Shortens the expiry of registrations (M4).
-pub(crate) const SHORTEN: &str = with_modules!("shorten.lua", "registrations", "stored");
+pub(crate) static SHORTEN: Script =
+    Script::new(|| with_modules!("shorten.lua", "registrations", "stored").into());
 /// Withdraws or shares the registrations of a client that shuts down (M4).
 pub(crate) static LEAVE: Script =
     Script::new(|| with_modules!("leave.lua", "registrations", "stored").into());

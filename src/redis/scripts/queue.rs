@@ -11,12 +11,6 @@ use crate::protocol::group::Kind;
 use crate::protocol::token::FencingToken;
 use crate::sys::host;
 
-// The flags of a place.
-const STORED: i64 = 1;
-const LAST: i64 = 2;
-const FREE: i64 = 4;
-const COUNTED: i64 = 8;
-
 /// Appends the change's letter and its entry. Unless the node `may_park`, a waiter only stores its entry.
 pub(super) fn write(change: QueueChange, may_park: bool, to: &mut BytesMut) {
     let (letter, entry) = match change {
@@ -85,10 +79,10 @@ fn write_entry(entry: Entry, to: &mut BytesMut) {
 pub(super) fn place(ahead: i64, flags: i64, nonce: Option<&str>) -> QueuePlace {
     QueuePlace {
         ahead: u16::try_from(ahead).unwrap_or(u16::MAX),
-        is_stored: flags & STORED != 0,
-        is_last: flags & LAST != 0,
-        is_free: flags & FREE != 0,
-        is_counted: flags & COUNTED != 0,
+        is_stored: flags & names::PLACE_STORED != 0,
+        is_last: flags & names::PLACE_LAST != 0,
+        is_free: flags & names::PLACE_FREE != 0,
+        is_counted: flags & names::PLACE_COUNTED != 0,
         nonce: nonce.and_then(|nonce| u64::from_str_radix(nonce, 16).ok()),
     }
 }

@@ -15,6 +15,8 @@ use crate::sys::mutex::lock;
 
 /// An unclassified error reply is truncated to this many characters.
 const MAX_MESSAGE_CHARS: usize = 200;
+/// quorlock's own scripts raise this error code, followed by a space and the key that they cannot parse.
+pub(crate) const FORMAT_ERROR: &str = "FORMAT";
 
 // What the user needs if a permission error names no command. The server does not know the key prefix.
 const KEYS: &str = "access to the keys under the key prefix; `quorlock doctor` names the rule";
@@ -274,8 +276,7 @@ pub(crate) fn named(message: &str) -> Option<Fault> {
     }
     let code = error.split(' ').next().unwrap_or_default();
     Some(match code {
-        // quorlock's own scripts raise this code, followed by the key that they cannot parse.
-        "FORMAT" => unknown_format(error.get(code.len() + 1..)?),
+        FORMAT_ERROR => unknown_format(error.get(code.len() + 1..)?),
         "WRONGTYPE" => Fault::WrongType,
         "OOM" => Fault::OutOfMemory,
         "READONLY" => Fault::ReadOnly,

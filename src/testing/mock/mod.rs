@@ -44,7 +44,7 @@ use crate::compat::exchange;
 use crate::compat::node::Node;
 use crate::error::ConnectError;
 use crate::node::{KeyValue, LocalClient, OwnerToken};
-use crate::protocol::group::{MAX_PERMITS, Share};
+use crate::protocol::group::{GROUP_HEADER, MAX_PERMITS, Share};
 use crate::sys::millis;
 use crate::sys::mutex::lock;
 use node::{Descriptions, MockNode, Time};
@@ -173,7 +173,7 @@ impl Mock {
         };
         self.rival(
             name,
-            format!("v2 group{}", String::from_iter((0..limit).map(entry))),
+            format!("{GROUP_HEADER}{}", String::from_iter((0..limit).map(entry))),
         )
     }
 

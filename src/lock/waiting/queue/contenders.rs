@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::schedule::{LONGEST_PAUSE, STAGGER};
-use crate::node::{ClientId, LockEvent, OwnerToken};
+use super::schedule::STAGGER;
+use crate::node::{ClientId, LONGEST_PAUSE, LockEvent, OwnerToken};
 
 /// This many rivals cause no delay.
 const FEW: usize = 8;

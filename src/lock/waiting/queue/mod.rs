@@ -31,8 +31,8 @@ use tokio::time::Instant;
 
 use super::retry::{Delays, Retry};
 use crate::node::{
-    ClientId, Entry, InboxState, LONGEST_TURN, LockEvent, OwnerToken, QueueChange, ReleaseKind, WaitNotice,
-    WakeUp,
+    ClientId, Entry, InboxState, LONGEST_TURN, LockEvent, OwnerToken, QueueChange, ReleaseKind,
+    SHORTEST_TURN, WaitNotice, WakeUp,
 };
 use crate::protocol::group::Kind;
 use crate::protocol::validity::default_request_timeout;
@@ -45,7 +45,7 @@ use parking::{PARKED_BEYOND_TURN, Parking};
 use refusal::Cause;
 pub(crate) use refusal::RefusedAttempt;
 pub(crate) use schedule::TICK;
-use schedule::{SHORTEST_TURN, Schedule, Signal};
+use schedule::{Schedule, Signal};
 use sweeps::Sweeps;
 pub(super) use waiters::Position;
 use waiters::{Role, Waiters};

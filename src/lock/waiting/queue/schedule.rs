@@ -9,13 +9,10 @@ use tokio::time::Instant;
 
 use super::refusal::{Cause, RefusedAttempt};
 use crate::lock::waiting::retry::Delays;
-use crate::node::OwnerToken;
+use crate::node::{LONGEST_PAUSE, OwnerToken, SHORTEST_TURN};
 use crate::protocol::tie_break;
 use crate::request::reservation::RENEWED_WITHIN;
 
-/// The length of a turn, before the client's round trips are added. A busy host may need this long to run the woken task.
-/// `wake_ups.lua` has the same constant.
-pub(super) const SHORTEST_TURN: Duration = Duration::from_millis(50);
 /// The nodes report times in whole milliseconds. A waiter adds this much, so that it does not ask just before an expiry.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
 /// After one node's wake-up, how long a client waits for wake-ups from a quorum. The wait is short, because the other nodes may be down,
@@ -29,8 +26,6 @@ const MOST_AHEAD_OF_BACKUP: u32 = 30;
 /// How often the youngest waiter asks while an outsider holds the lock. Only the two oldest waiters listen for an outsider's release, and
 /// both may have died.
 const POLL_BEHIND_OUTSIDER: Duration = Duration::from_millis(500);
-/// Even with a very long back-off, a waiter asks this often, which keeps its entry and its inbox alive.
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 
 /// The subscription through which a waiter expects to hear of a release. While that subscription works, the waiter does not poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,8 @@
 mod backups;
 mod registrations;
 
+use quorlock::simulation::lock_script::with_values;
+
 use crate::node_model::{Keyspace, Resp, Runner};
 
 /// The node's time at the start, in milliseconds since 1970.
@@ -37,7 +39,7 @@ impl Script {
         for (name, module) in MODULES {
             text += &format!("function modules.{name}()\n{module}\nend\n");
         }
-        Script(Runner::new(&(text + body)).unwrap())
+        Script(Runner::new(&with_values(&(text + body))).unwrap())
     }
 
     fn run(&self, node: &mut Keyspace, keys: &[&str], arguments: &[&str]) -> Resp {
