@@ -363,12 +363,16 @@ mod tests {
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/redis/scripts");
         let entries = [scripts.join("modules"), scripts].map(|path| fs::read_dir(path).unwrap());
         let paths = entries.into_iter().flatten().map(|entry| entry.unwrap().path());
+        let mut used = String::new();
         for path in paths.filter(|path| path.extension().is_some_and(|extension| extension == "lua")) {
             let text = fs::read_to_string(&path).unwrap();
             for line in text.lines().filter(|line| !line.trim().starts_with("--")) {
                 assert_eq!(misused_names(line), [""; 0], "{}: {line}", path.display());
+                used.push_str(line);
             }
         }
+        assert!(NUMBERS.iter().all(|(name, _)| used.contains(name)));
+        assert!(TEXTS.iter().all(|(name, _)| used.contains(name)));
     }
 
     #[test]

@@ -4,6 +4,6 @@ local queues, answer = require('queue'), {}
 for i, key in ipairs(KEYS) do
   local queue = queues.decode(key, redis.pcall('GET', key))
   -- A longer value is no queue, and could exceed the client's limit for a reply.
-  answer[i] = queue and queue.length <= queues.MOST_WAITERS and queue.entries or ''
+  answer[i] = queue and queue.length <= LIMIT_WAITERS and queue.entries or ''
 end
 return answer

@@ -8,7 +8,7 @@ local registered, failure = registrations.read(KEYS[1], now)
 if failure then return { err = failure } end
 for _, registration in ipairs(registered) do
   registration.ends = math.min(registration.ends, now + ARGV[1])
-  if registration.owner then redis.call('PEXPIRE', ARGV[2] .. registration.owner .. '#client', ARGV[1]) end
+  if registration.owner then redis.call('PEXPIRE', ARGV[2] .. registration.owner .. SUFFIX_CLIENT, ARGV[1]) end
 end
 registrations.write(KEYS[1], registered, now)
 return 1

@@ -8,8 +8,6 @@
 --
 -- Returns the number of the next backup if a step is due, but the call has not declared that backup first. Otherwise returns nothing.
 
--- As in marks.rs.
-local BACKUPS = 1024
 -- A step blocks the server for a few milliseconds at most.
 local BYTES_PER_STEP = 128 * 1024
 -- The pause after a step that had work, and after one that had none.
@@ -28,7 +26,7 @@ if is_full and stored.failure_of('DEL', KEYS[1]) then return end
 local backups, bytes, rewritten = require('backup'), 0, 0
 for i = 2, #KEYS do
   local backup = backups.read(KEYS[i])
-  number = (number + 1) % BACKUPS
+  number = (number + 1) % LIMIT_BACKUPS
   if backup then
     -- On a full node, a single stale line is worth a rewrite.
     local is_due = backups.needs_rewrite(backup) or is_full and backup.lines > backup.copies

@@ -1,7 +1,7 @@
 -- Registers a client's node list, and returns the other lists in use, so that clients can detect conflicting configurations (M4).
 --
 --   KEYS   the registrations; the incarnation record; this client's description; the membership record
---   ARGV   the 34 characters that the record begins with; the act; the lifetime (ms); this client's list; who the client is; for how
+--   ARGV   the incarnation that the record begins with; the act; the lifetime (ms); this client's list; who the client is; for how
 --          long (ms) it may take locks without a heartbeat; then the other lists that the client knows
 --
 -- The act is "read" to register nothing, "add" to register unless a list is in use that the client does not know, or "keep" to always
@@ -9,7 +9,7 @@
 --
 -- Fails with "FORMAT" and the key if a line cannot be read, and writes nothing then.
 --
--- Returns -4 if the node has another incarnation. Otherwise returns 1 if this client's list was registered, or 0; when this client last
+-- Returns ANSWER_OTHER_INCARNATION, or else a list: 1 if this client's list was registered, or 0; when this client last
 -- registered, or 0; the time in microseconds; a table of the other lists; the incarnation record; and the membership
 -- record, or ''. Each other list has four entries: the list, for how many ms more it is in use, for how many ms more locks may be taken
 -- under it, and the client that needs it longest.
@@ -17,7 +17,7 @@
 local registrations = require('registrations')
 local stamp, act, lifetime, own_list, who, fresh = unpack(ARGV, 1, 6)
 local record = redis.call('GET', KEYS[2])
-if not record or record:sub(1, 34) ~= stamp then return -4 end
+if not record or record:sub(1, WIDTH_INCARNATION) ~= stamp then return ANSWER_OTHER_INCARNATION end
 
 local is_known = {}
 for i = 7, #ARGV do is_known[ARGV[i]] = true end

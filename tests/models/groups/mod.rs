@@ -55,14 +55,14 @@ fn weaker_rules_for_entries_give_two_holders() {
         // A reader or a reservation replaces a writer.
         (
             [WRITER, "r", "w"],
-            "not holder and '' or groups.read(holder)",
-            "groups.read(holder) or ''",
+            "group = groups.read(holder) end",
+            "group = groups.read(holder) or '' end",
         ),
         // Each node counts the permits, and does not tell them apart.
         (
             ["0/2", "1/2", "0/2"],
             "if not has(group, ':' .. wanted .. '/') then",
-            "if select(2, those(group, '/')) >= limit + 0 then return (those(group, '/', TOO_MANY)) else",
+            "if select(2, refusal_by(group, '/')) >= limit + 0 then return (refusal_by(group, '/', 6)) else",
         ),
     ] {
         assert_eq!(
@@ -89,8 +89,8 @@ fn weaker_rules_for_tokens_fail() {
     use tokens::Rule::{AnyGrantCounts, Complete, NoCertification};
     let without_entry = ("if refusal then return refusal end\nlocal raised", "local raised");
     let uncounted = (
-        "is_grant = request.operation == 'a'",
-        "is_grant = not request.is_shared",
+        "if request.operation == 'a' then step = 1 end",
+        "if not request.is_shared then step = 1 end",
     );
     for (shares, edit, rule) in [
         (["r", WRITER], None, NoCertification),

@@ -34,7 +34,7 @@ local function read(key)
       values[name], expiries[name] = value, expires
     end
   end
-  if length ~= #text or text:sub(1, 1) ~= '1' then return nil, 'FORMAT ' .. key end
+  if length ~= #text or text:sub(1, 1) ~= '1' then return nil, ERROR_FORMAT .. ' ' .. key end
   last = { key = key, values = values, expiries = expiries, lines = lines, copies = copies, bytes_read = length }
   return last
 end
@@ -84,10 +84,13 @@ local function put(backup, mark, value, life)
   local may_append = backup.lines > 0 and earlier_expiry <= expires + EXPIRY_JITTER_MS
   if not backup.values[name] then backup.copies = backup.copies + 1 end
   backup.lines = backup.lines + 1
-  backup.values[name] = value
-  backup.expiries[name] = may_append and math.max(expires, earlier_expiry) or expires
-  -- The right to append is optional.
-  if may_append and not needs_rewrite(backup) and not stored.failure_of('APPEND', backup.key, line(backup, name)) then return end
+  if may_append then expires = math.max(expires, earlier_expiry) end
+  backup.values[name], backup.expiries[name] = value, expires
+  if may_append and not needs_rewrite(backup) then
+    -- The ACL permission for APPEND is optional, so a failure leads to a rewrite.
+    local failure = stored.failure_of('APPEND', backup.key, line(backup, name))
+    if not failure then return end
+  end
   return rewrite(backup)
 end
 

@@ -5,44 +5,45 @@
 -- (docs/reference/formats.md):
 --   1. The beginning of the record: "1 ", and the incarnation in 32 hexadecimal digits.
 --   2. The suffix of this database's channels.
---   3. If the call has a view: a space, the view's ID, and the set's origin. An ID (the record's VERSION) is a version and a nonce.
+--   3. If the call has a view, which is a version of the node list: a space, the view's ID, and the origin, which identifies the node set.
+--      An ID is a version number and a nonce.
 --   4. For a Sentinel group or a slot: a view as above, zeros if there is none, then a space and the server's run ID.
 
 local micros, stamp, record = require('call').micros, ARGV[#ARGV], redis.pcall('GET', KEYS[#ARGV])
-local OTHER_INCARNATION, INCARNATION_WIDTH, ID_WIDTH, VERSION_WIDTH = -4, 34, 16, 8
 if record and record.err then record = false end
 
--- A9: after `latest`, the client has timed out, and may already have sent the deletion that cleans up. Returns the refusal, or false.
-local function deadline(request)
-  local TOO_LATE = -1
-  return request.latest and micros() > request.latest and TOO_LATE
+-- After `latest`, the client has timed out, and may already have sent the deletion that cleans up. A key must not be set then (A9).
+local function is_too_late(request) return request.latest and micros() > request.latest end
+
+-- The restart guard: before `earliest`, a lock that this server has lost may still be held (M2).
+local function is_too_early(request) return micros() < request.earliest end
+
+-- No request changes the record, so the following checks serve the whole call. `run_id` keeps its leading space.
+local incarnation, sent_view, run_id = stamp, nil, nil
+if #stamp > WIDTH_INCARNATION then
+  incarnation = stamp:sub(1, WIDTH_INCARNATION)
+  sent_view, run_id = stamp:match(' (%d+)(.*)$', WIDTH_INCARNATION + 1)
 end
 
--- M2: before `earliest`, a lock that this server has lost may still be held. Returns the refusal, or false.
-local function restart_guard(request)
-  local TOO_EARLY = -5
-  return micros() < request.earliest and TOO_EARLY
+local refusal_of_call
+if not record or record:sub(1, WIDTH_INCARNATION) ~= incarnation then
+  -- The incarnation changes if the server may have lost keys (M1).
+  refusal_of_call = ANSWER_OTHER_INCARNATION
+elseif run_id and not record:find(run_id, WIDTH_INCARNATION + 1, true) then
+  -- After a planned failover, only the run ID changes (G12).
+  refusal_of_call = ANSWER_OTHER_INCARNATION
+else
+  -- A client with an outdated node list could form a quorum of its own. So the node refuses a call if its own view is later, or belongs
+  -- to another set (N2). A record's last line is its view, if it has one. That line begins with the origin, and ends with "@" and the ID.
+  local stored_id = record:match('^@(.*)', -WIDTH_VIEW_ID - 1)
+  sent_view = sent_view or '0'
+  if stored_id and stored_id ~= sent_view:sub(1, WIDTH_VIEW_ID) then
+    local VERSION_WIDTH = 8
+    local stored_view = record:match('.*\n(.*)')
+    local is_same_set = stored_view:match('^%d+') == sent_view:sub(WIDTH_VIEW_ID + 1)
+    local is_earlier = tonumber(stored_id:sub(1, VERSION_WIDTH)) < tonumber(sent_view:sub(1, VERSION_WIDTH))
+    if not (is_same_set and is_earlier) then refusal_of_call = ERROR_VIEW .. stored_view end
+  end
 end
 
--- No request changes the record, so one check of M1 and N2 serves the whole call. `run_id` keeps its leading space.
-local incarnation, sent_view, run_id, refusal_of_call = stamp, nil, nil, nil
-if #stamp > INCARNATION_WIDTH then
-  incarnation = stamp:sub(1, INCARNATION_WIDTH)
-  sent_view, run_id = stamp:match(' (%d+)(.*)$', INCARNATION_WIDTH + 1)
-end
-
--- M1: the incarnation changes if the server may have lost keys. G12: after a planned fail-over, only the run ID changes.
-local is_same_incarnation = record and record:sub(1, INCARNATION_WIDTH) == incarnation
-if not is_same_incarnation or run_id and not record:find(run_id, INCARNATION_WIDTH + 1, true) then refusal_of_call = OTHER_INCARNATION end
-
--- N2: the node refuses a call if its own view is later, or belongs to another set. A call without a view counts as view '0'.
--- A record's last line is its view, if it has one. That line begins with the origin, and ends with "@" and the ID.
-local id, sent = not refusal_of_call and record:match('^@(.*)', -ID_WIDTH - 1), sent_view or '0'
-if id and id ~= sent:sub(1, ID_WIDTH) then
-  local view = record:match('.*\n(.*)')
-  local is_same_set = view:match('^%d+') == sent:sub(ID_WIDTH + 1)
-  local is_earlier = tonumber(id:sub(1, VERSION_WIDTH)) < tonumber(sent:sub(1, VERSION_WIDTH))
-  if not (is_same_set and is_earlier) then refusal_of_call = 'VIEW ' .. view end
-end
-
-return { record = record, refusal_of_call = refusal_of_call, deadline = deadline, restart_guard = restart_guard }
+return { record = record, refusal_of_call = refusal_of_call, is_too_late = is_too_late, is_too_early = is_too_early }

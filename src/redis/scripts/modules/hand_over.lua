@@ -1,61 +1,100 @@
--- A deletion's change of the queue, and the hand-over to the next waiter (W3, W5, P2, P6). names.rs lists the changes.
+-- What follows a deletion: its change of the queue, and the handover to the next waiter (W5, W6). Start at the last function.
+--
+-- A woken waiter may be dead or stopped. So the node also tells two *backups*, the next waiter and the youngest, to ask after the turn.
 
 local queues = require('queue')
 
+-- Removes the parked request if it is the owner's own, which must never run after its owner has given up (P6). Returns another owner's.
+local function remove_own_parked(request)
+  local key = request.key .. SUFFIX_PARKED
+  local parked = redis.pcall('GET', key)
+  if not parked or parked.err then return end
+  if not parked:find(request.token, 1, true) then return parked end
+  redis.pcall('DEL', key)
+end
+
 -- Stores or removes the request's entry, which the queue may have at `index`. Returns whether the backups must learn of that.
-local function change_entry(change, entry, queue, index)
+local function change_entry(request, queue, index)
+  local stores = request.change == QUEUE_UPDATE
+  if request.change == QUEUE_STORE_IF_OTHERS_WAIT then stores = queue.length > 0 end
+  -- Most holders have left the queue with their grant.
+  if not stores and not index then return false end
+  local entry = queues.decode_entry(request.bytes, request.entry_start)
   -- A waiter at either end may have been the only one to know the holder's expiry, unless its turn has told the backups.
   local is_at_end = index == 0 or index == queue.length - 1
   local needs_backups = is_at_end and not queue.turns:find(entry.id, 1, true)
-  if change == QUEUE_UPDATE or change == QUEUE_STORE_IF_OTHERS_WAIT and queue.length > 0 then
+  if stores then
     queues.put(queue, entry)
-  elseif index and queues.entry_at(queue, index).arrival == entry.arrival then
-    -- With another arrival, the entry is a later task's.
-    queues.remove(queue, index, entry.id)
+  else
+    -- With another arrival, the stored entry belongs to a later task of the client.
+    local _, _, stored_arrival = queues.head_at(queue.entries, index)
+    if stored_arrival == entry.arrival then queues.remove(queue, index, entry.id) end
   end
   return needs_backups
 end
 
--- Follows a deletion, which has succeeded if `is_done`. `stored` is the reply to the GET of the queue. Returns after how many ms the
--- caller must check the turn, or zero if it need not. Returns nothing if nobody has waited.
-return function(request, is_done, queue_key, stored)
-  local parked_key = request.removes_parked and request.key .. SUFFIX_PARKED
-  local parked = parked_key and redis.pcall('GET', parked_key)
-  if parked and parked.err then parked = nil end
-  -- P6: this comes first, because it must not depend on the key or the queue.
-  if parked and parked:find(request.token, 1, true) then redis.pcall('DEL', parked_key) parked = nil end
-
-  local queue, change = queues.decode(queue_key, stored), request.change
-  local id = request.entry_start and struct.unpack('<c17', request.bytes, request.entry_start)
-  -- A node that has refused the holder still has its entry. Apart from that, a late or repeated deletion changes nothing.
-  if not queue or not is_done and (not id or change == QUEUE_RESTORE) then return end
-  local index = id and queues.find(queue, id)
-  if not is_done and not index then return end
-  -- Most holders have left the queue with their grant, so their entries need no decoding.
-  local entry = id and (index or change ~= QUEUE_LEAVE) and queues.decode_entry(request.bytes, request.entry_start)
+-- Follows a deletion, which has succeeded if `is_done`. `stored_queue` is the reply to the GET of the queue. Returns after how many ms the
+-- caller must check for missed turns, or zero if it need not. Returns nothing if nobody waits, and nobody was granted the lock.
+return function(request, is_done, stored_queue)
+  local BACKUPS, NO_CHECK = 2, 0
+  local change = request.change
   -- Waiters may be asleep until an expiry that is gone. A failed attempt has an announcement if others may have taken it for the holder.
-  local has_changed_expiry = request.operation == OP_KEEP or request.operation == OP_GIVE_BACK and request.text ~= ''
+  local has_changed_expiry = request.operation == OP_KEEP
+  if request.operation == OP_GIVE_BACK then has_changed_expiry = request.text ~= '' end
+
+  -- 1. Remove the owner's parked request. This comes first, because it must not depend on the key or the queue.
+  local parked
+  if request.removes_parked then parked = remove_own_parked(request) end
+
+  -- 2. Find the client's entry. A late or repeated deletion changes nothing, except on a node that has refused the holder and so still
+  -- has the holder's entry.
+  local queue = queues.decode(request.key .. SUFFIX_QUEUE, stored_queue)
+  if not queue then return end
   if change == QUEUE_RESTORE then
-    -- W3: restore the entry, and wake only the oldest. On a node that has missed the holder's key, each woken entry gives back, too.
-    if queues.put(queue, entry) > 0 then require('turns').start(request, queue, 0, 1) end
-    if has_changed_expiry then require('wake_ups').tell_backups(request, queue, 1) end
-    queues.write(queue)
+    if is_done then require('give_back')(request, queue, has_changed_expiry) end
     return
   end
-  local needs_backups = entry and change_entry(change, entry, queue, index) or change == QUEUE_LEAVE_AND_TELL_BACKUPS or has_changed_expiry
+  local index
+  if request.entry_start then index = queues.find(queue, (struct.unpack('<c17', request.bytes, request.entry_start))) end
+  if not is_done and not index then return end
 
-  local least, woken, delay = queue.turns ~= '' and require('turns').drop_late(queue) or 0, 0, nil
-  local wakes = queue.length > 0 and change ~= QUEUE_LEAVE_AND_TELL_BACKUPS and (change ~= QUEUE_CHECK or least > 0)
-  local hands_over = wakes and request.executes_parked
-  local granted_ms = hands_over and parked and require('parked')(request, parked_key, parked, queue)
-  if wakes and not granted_ms then woken, delay = require('turns').start(request, queue, least, queues.MOST_WAITERS) end
-  if queue.length > woken and (granted_ms or woken > 0 or needs_backups) then
-    -- P5: each waiter asks within LONGEST_PAUSE of schedule.rs, and so learns of a later expiry in time.
-    local LONGEST_PAUSE_MS = 16000
-    local can_park, spares_youngest = granted_ms or hands_over and woken == 1, granted_ms and granted_ms > LONGEST_PAUSE_MS
-    require('wake_ups').tell_backups(request, queue, woken, woken > 0 and delay or nil, can_park, spares_youngest)
+  -- 3. Store or remove that entry.
+  local needs_backups = change_entry(request, queue, index)
+  if change == QUEUE_LEAVE_AND_TELL_BACKUPS or has_changed_expiry then needs_backups = true end
+
+  -- 4. Drop the waiters that have missed their turns (W6).
+  local least_woken = 0
+  if queue.turns ~= '' then least_woken = require('turns').drop_late(queue) end
+
+  -- 5. Pass the lock on: execute the parked request, or else start the turns of the waiters that can be granted now.
+  local passes_on = change ~= QUEUE_LEAVE_AND_TELL_BACKUPS
+  if change == QUEUE_CHECK then passes_on = least_woken > 0 end
+  local woken, turns_ms = 0, 0
+  if passes_on and queue.length > 0 then
+    if parked and request.executes_parked then
+      local is_granted = require('parked')(request, queue, parked)
+      if is_granted then
+        queues.write(queue)
+        return NO_CHECK
+      end
+    end
+    woken, turns_ms = require('start_turns')(request, queue, least_woken, LIMIT_WAITERS)
   end
+
+  -- 6. Tell the backups to ask after the turns, or soon if they may be waiting for the wrong time.
+  local delay_ms
+  if woken > 0 then delay_ms = turns_ms elseif needs_backups then delay_ms = LIMIT_SHORTEST_TURN_MS end
+  if delay_ms and queue.length > woken then
+    local next_delay_ms = delay_ms
+    -- The next waiter asks at once, so that its request is parked when the woken waiter releases the lock (P5).
+    if woken == 1 and request.executes_parked then next_delay_ms = 0 end
+    require('wake_ups').tell_backups(request, queue, woken, next_delay_ms, delay_ms)
+  end
+
+  -- 7. Store the queue. If some waiters have been told nothing, the caller checks for missed turns on their behalf (W6).
   local is_written = queues.write(queue)
-  -- The caller checks if there are more waiters than the woken ones and the two backups (W6).
-  if queue.length > 0 or granted_ms then return is_written and queue.length > woken + 2 and delay or 0 end
+  if queue.length == 0 then return end
+  local has_untold_waiters = queue.length > woken + BACKUPS
+  if is_written and has_untold_waiters then return turns_ms end
+  return NO_CHECK
 end

@@ -12,7 +12,7 @@ local stored, backups = require('stored'), require('backup')
 local function read_mark(key, backup_key)
   local value, failure = stored.read_string(key)
   if value then
-    if not value:find('^%d+:%d+$') or value:find(('%d'):rep(16)) then return nil, 'FORMAT ' .. key end
+    if not value:find('^%d+:%d+$') or value:find(('%d'):rep(16)) then return nil, ERROR_FORMAT .. ' ' .. key end
     local left = redis.pcall('PTTL', key)
     if type(left) == 'table' then return nil, left.err end
     return value, left
@@ -26,7 +26,8 @@ end
 -- Stores a mark for `life` ms. Returns the error, or nil.
 local function store_mark(key, backup_key, value, life, may_evict)
   local backup, failure = backups.read(backup_key)
-  failure = failure or stored.failure_of('SET', key, value, 'PX', ('%.0f'):format(life))
+  if failure then return failure end
+  failure = stored.failure_of('SET', key, value, 'PX', ('%.0f'):format(life))
   if failure then return failure end
   if may_evict then return backups.put(backup, key, value, life) end
   -- If the eviction policy has changed, an old copy may exist. Remove it, or it could outlive the new mark.
@@ -47,11 +48,11 @@ local function collect_marks(key, is_wanted, found)
     local n = #found
     found[n + 1], found[n + 2], found[n + 3] = name, value, left
   end
-  if key:find('#done$') and is_wanted(key) then
+  if key:find(SUFFIX_DONE .. '$') and is_wanted(key) then
     local value, left = read_mark(key)
     if value == nil then return left end
     if value then add(key, value, left) end
-  elseif key:find('#marks:%d+#views$') then
+  elseif key:find(TEXT_BACKUP_INFIX .. '%d+' .. SUFFIX_VIEWS .. '$') then
     local backup, failure = backups.read(key)
     if not backup then return failure end
     for _, name in ipairs(backups.marks_in(backup)) do

@@ -5,7 +5,7 @@ local queues, groups = require('queue'), require('group')
 -- Returns nothing for a malformed field. `tonumber` would read "-1" as 2^64, and a loop up to that number would block the server.
 local function last_permit_of(entry) return entry.last_permit:find('%x%x') and tonumber(entry.last_permit, 16) end
 
--- Returns the numbers of the permits that are free for this entry. A hand-over asks for each entry, so the last result is kept.
+-- Returns the numbers of the permits that are free for this entry. A handover asks for each entry, so the last result is kept.
 local known_group, known_limit, known_free
 local function free_for(entry, group)
   if group == known_group and entry.last_permit == known_limit then return known_free end
@@ -18,14 +18,14 @@ local function free_for(entry, group)
   return free
 end
 
--- W2: returns whether older entries wait for all the permits that are free for this entry.
+-- Returns whether older entries wait for all the permits that are free for this entry (W2).
 local function are_kept(queue, index, entry, group)
   local free = free_for(entry, group)
   if #free == 0 or index < #free then return false end
   local rivals = 0
   for older = 0, index - 1 do
     local other = queues.entry_at(queue, older)
-    -- An older entry with a lower limit may have no use for any of these permits (B5).
+    -- An older entry with a lower limit may be unable to take any of these permits (B5).
     local last_permit = other.kind == KIND_PERMIT and last_permit_of(other)
     if not last_permit or last_permit >= free[1] then rivals = rivals + 1 end
     if rivals == #free then return true end
@@ -33,7 +33,7 @@ local function are_kept(queue, index, entry, group)
   return false
 end
 
--- B10: returns a free permit for this entry, if there is any. Woken clients should ask for different permits.
+-- Returns a free permit for this entry, if there is any. Woken clients should ask for different permits, or they would collide (B10).
 local function to_offer(entry, group, offered)
   local free = free_for(entry, group)
   for _, permit in ipairs(free) do

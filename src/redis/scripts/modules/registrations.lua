@@ -11,8 +11,8 @@ local NEEDLESS_LINES = 100
 
 -- Returns a description without its owner, and the owner, if any.
 local function split_owner(who)
-  local start = who:find('&own=', 1, true)
-  local owner = start and who:match('^&own=(%x+)$', start)
+  local start = who:find(TEXT_OWNER_FIELD, 1, true)
+  local owner = start and who:match('^%x+$', start + #TEXT_OWNER_FIELD)
   if not owner then return who end
   return who:sub(1, start - 1), owner
 end
@@ -41,7 +41,7 @@ local function read(key, now)
     local line_end = text:find('\n', start, true) or #text + 1
     if line_end > start then
       local registration = parse(text:sub(start, line_end - 1), now)
-      if not registration then return nil, 'FORMAT ' .. key end
+      if not registration then return nil, ERROR_FORMAT .. ' ' .. key end
       if registration.ends > now then found[#found + 1] = registration end
       line_count = line_count + 1
     end
@@ -52,7 +52,8 @@ end
 
 -- Returns a registration that protects all that either of two registrations of one list protects.
 local function union(one, other)
-  local longer = other.ends >= one.ends and other or one
+  local longer = one
+  if other.ends >= one.ends then longer = other end
   return { added = math.min(one.added, other.added), confirmed = math.max(one.confirmed, other.confirmed),
     fresh_until = math.max(one.fresh_until, other.fresh_until), ends = longer.ends, who = longer.who, owner = one.owner, list = one.list }
 end
@@ -62,10 +63,15 @@ local function merged(registrations, by_owner)
   if #registrations < 2 then return registrations end
   local result, places = {}, {}
   for _, registration in ipairs(registrations) do
-    local name = (by_owner and registration.owner or '') .. ' ' .. registration.list
-    local place = places[name] or #result + 1
-    places[name] = place
-    result[place] = result[place] and union(result[place], registration) or registration
+    local name = ' ' .. registration.list
+    if by_owner and registration.owner then name = registration.owner .. name end
+    local place = places[name]
+    if place then
+      result[place] = union(result[place], registration)
+    else
+      result[#result + 1] = registration
+      places[name] = #result
+    end
   end
   return result
 end
@@ -87,7 +93,9 @@ local function write(key, registrations, now)
   for _, line in ipairs(merged(registrations, true)) do
     if line.ends > now then
       local times = ('%.0f %.0f %.0f %.0f '):format(line.added, line.confirmed, line.fresh_until - line.confirmed, line.ends)
-      lines[#lines + 1] = times .. line.who .. (line.owner and '&own=' .. line.owner or '') .. ' ' .. line.list
+      local owner = ''
+      if line.owner then owner = TEXT_OWNER_FIELD .. line.owner end
+      lines[#lines + 1] = times .. line.who .. owner .. ' ' .. line.list
       last_end = math.max(last_end, line.ends)
     end
   end

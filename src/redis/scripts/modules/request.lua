@@ -7,7 +7,7 @@
 --
 --   operation                                            text
 --   OP_ACQUIRE, OP_SET, OP_REPAIR                        the TTL (ms)
---   OP_ACQUIRE_SHARED, OP_SET_SHARED, OP_REPAIR_SHARED   the TTL, " ", the share; "!" to pass reservations
+--   OP_ACQUIRE_SHARED, OP_SET_SHARED, OP_REPAIR_SHARED   the TTL, " ", the share; "!" if the lease is already held
 --   OP_EXTEND, OP_PROCLAIM                               the TTL
 --   OP_RAISE                                             empty
 --   OP_MARK                                              the infix of the mark's key, if any (L6)
@@ -33,13 +33,15 @@
 -- Returns a request as a table. lock.lua has decoded `bytes` up to the numbers, which begin at `start`. guards.lua explains
 -- `latest` and `earliest`, counter.lua the numbers for the fencing counter, and owner.lua the others.
 local function decode(key, channel_suffix, bytes, letter, token, text, start)
-  local is_shared = letter == OP_ACQUIRE_SHARED or letter == OP_SET_SHARED or letter == OP_REPAIR_SHARED
-  local operation = is_shared and letter:lower() or letter
   -- The nils reserve room for 16 fields, which is cheaper than letting the table grow.
-  local r = { key = key, channel_suffix = channel_suffix, operation = operation, token = token, text = text,
+  local r = { key = key, channel_suffix = channel_suffix, operation = letter, token = token, text = text,
     latest = nil, earliest = nil, change = nil, entry_start = nil }
-  if is_shared then r.is_shared = true end
-  local fields, rest, _ = struct.unpack, nil, nil
+  if letter == OP_ACQUIRE_SHARED or letter == OP_SET_SHARED or letter == OP_REPAIR_SHARED then
+    r.is_shared, r.operation = true, letter:lower()
+  end
+
+  -- The numbers. `rest` is the position behind them.
+  local operation, fields, rest, _ = r.operation, struct.unpack, nil, nil
   if operation == OP_ACQUIRE or operation == OP_REPAIR then
     r.least, r.latest, r.earliest, r.proposed, r.first_second, r.retention, r.cell, r.in_table, rest = fields('<dddddddd', bytes, start)
   elseif operation == OP_SET then
@@ -58,21 +60,22 @@ local function decode(key, channel_suffix, bytes, letter, token, text, start)
     _, r.term = fields('<dd', bytes, start)
   end
   if not rest or rest > #bytes then return r end
-  local REMOVES_PARKED, EXECUTES_PARKED = PARKED_REMOVE, PARKED_EXECUTE
+
+  -- What to do with a parked request, and the change of the queue.
   local change = bytes:sub(rest, rest)
-  if change == REMOVES_PARKED or change == EXECUTES_PARKED then
-    r.removes_parked, r.executes_parked = true, change == EXECUTES_PARKED
+  if change == PARKED_REMOVE or change == PARKED_EXECUTE then
+    r.removes_parked, r.executes_parked = true, change == PARKED_EXECUTE
     rest = rest + 1
     change = bytes:sub(rest, rest)
   end
   if change == QUEUE_WAIT_AND_SWEEP or change == QUEUE_PARK_AND_SWEEP then r.sweeps, change = true, change:lower() end
   if change ~= '' then r.change = change end
-  -- Only a request that meets a queue needs what follows the change.
+  -- The entry is decoded later, and only if the lock is contended.
   if rest < #bytes then r.bytes, r.entry_start = bytes, rest + 1 end
   return r
 end
 
--- Returns the request's answer. For a success that lock.lua answers with DONE or NOTIFIED, returns nil and the announcement, or ''.
+-- Returns the request's answer. For a success that may be announced, returns nil or false, and the announcement, which may be empty.
 local function execute(request)
   local operation = request.operation
   -- These operations grant nothing, so they need no guard. lock.lua has already released a key that holds the owner token itself.
@@ -81,12 +84,12 @@ local function execute(request)
   if operation == OP_CHANGE_QUEUE then return nil, '' end
   if operation == OP_ANNOUNCE then return nil, request.text end
 
-  -- The operations apply the restart guard themselves, because an extension still writes during it.
+  -- The operations apply the restart guard themselves, because an extension still writes during the guard.
   local guards = require('guards')
-  local refusal = guards.refusal_of_call or guards.deadline(request)
-  if refusal then return refusal end
+  if guards.refusal_of_call then return guards.refusal_of_call end
+  if guards.is_too_late(request) then return ANSWER_TOO_LATE end
   if operation == OP_EXTEND then return require('owner').extend(request) end
-  if operation == OP_RAISE then return require('owner').fence(request) end
+  if operation == OP_RAISE then return require('owner').raise(request) end
   if operation == OP_MARK then return require('owner').mark(request) end
   if operation == OP_PROCLAIM then return require('owner').proclaim(request) end
   if request.entry_start then return require('waiter')(request) end

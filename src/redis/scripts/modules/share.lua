@@ -1,27 +1,45 @@
--- B3: adds the owner's entry to a group of readers or permits, or extends that entry. `held_by` is that of acquire.lua.
+-- Adds the owner's entry to a group of readers or permits, or extends that entry (B3). `held_by` is the function of acquire.lua.
 
-local call, try = require('call'), redis.pcall
+local call, groups = require('call'), require('group')
 
 return function(request, queue_refusal, passes_reservations, held_by)
-  local groups, key, token = require('group'), request.key, request.token
-  local ttl, share, overtakes = request.text:match('^(%d+) ([^!]+)(!?)$')
-  local holder, is_permit = try('GET', key), share:find('/')
-  local group = not holder and '' or groups.read(holder)
-  if not group then return held_by(key, holder, is_permit and groups.LOCK) end
+  local key, token = request.key, request.token
+  local ttl, share, held_mark = request.text:match('^(%d+) ([^!]+)(!?)$')
+  local is_permit, is_held_already = share:find('/'), held_mark == '!'
+  local holder, group = redis.pcall('GET', key), ''
+  if holder then group = groups.read(holder) end
+  if not group then return held_by(key, holder, is_permit and REASON_LOCK) end
+
   local refusal, other_limit
   if groups.has(group, token) then
     group = groups.with_expiry(group, token, math.max, call.millis() + ttl)
   else
-    local against = is_permit and groups.against_permit or groups.against_reader
-    refusal, other_limit = against(group, share, overtakes == '!', passes_reservations)
-    -- It is no use to suggest another permit if the free ones are kept for others.
-    local _, _, why = unpack(refusal or {})
-    if queue_refusal and (not refusal or why == groups.PERMIT) then return queue_refusal end
-    if refusal then return refusal end
+    if is_permit then
+      refusal, other_limit = groups.against_permit(group, share)
+    elseif is_held_already then
+      -- A lease that is already held ignores reservations, and may exceed the limit of readers.
+      refusal = groups.against_reader(group, share, 2 * LIMIT_READERS)
+    else
+      refusal = groups.against_reader(group, share, LIMIT_READERS)
+      local yields_to_writers = share == SHARE_READER and not passes_reservations
+      if yields_to_writers and not refusal then refusal = groups.reserved_for_writer(group) end
+    end
+    if refusal then
+      -- It is no use to suggest another permit if the free ones are kept for older waiters.
+      local _, _, reason = unpack(refusal)
+      if queue_refusal and reason == REASON_PERMIT then return queue_refusal end
+      return refusal
+    end
+    if queue_refusal then return queue_refusal end
     group = groups.with_entry(group, token, share, call.millis() + ttl)
   end
-  local DONE = 0
-  local counted = request.operation == OP_SET and DONE or require('counter').count(request)
-  if type(counted) == 'string' then return counted end
-  return groups.write(key, group) or other_limit and { counted, other_limit } or counted
+
+  local counter = ANSWER_DONE
+  if request.operation ~= OP_SET then counter = require('counter').advance(request) end
+  local has_failed = type(counter) == 'string'
+  if has_failed then return counter end
+  local failure = groups.write(key, group)
+  if failure then return failure end
+  if other_limit then return { counter, other_limit } end
+  return counter
 end

@@ -9,13 +9,15 @@ end
 local function read_string(key)
   local value = redis.pcall('GET', key)
   if type(value) ~= 'table' then return value end
-  return nil, value.err:find('^WRONGTYPE') and 'FORMAT ' .. key or value.err
+  if value.err:find('^WRONGTYPE') then return nil, ERROR_FORMAT .. ' ' .. key end
+  return nil, value.err
 end
 
 -- Runs a command, and returns its error, or nil.
 local function failure_of(...)
   local reply = redis.pcall(...)
-  return type(reply) == 'table' and reply.err or nil
+  if type(reply) == 'table' then return reply.err end
+  return nil
 end
 
 return { node_millis = node_millis, read_string = read_string, failure_of = failure_of }

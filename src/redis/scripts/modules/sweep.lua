@@ -7,10 +7,13 @@ local function description(client) return redis.pcall('GET', call.prefix .. clie
 
 local function is_dead(request, entry)
   local client = queues.head_at(entry.text, 0)
-  local listeners = entry.inbox ~= INBOX_CLOSED and call.tell(client, request.channel_suffix, '')
-  if entry.inbox == INBOX_COUNTED then return listeners == 0 end
-  if type(listeners) == 'number' and listeners > 0 then return false end
-  -- A node that lacks even the sender's description may have lost all descriptions.
+  if entry.inbox ~= INBOX_CLOSED then
+    local listeners = call.tell(client, request.channel_suffix, '')
+    if entry.inbox == INBOX_COUNTED then return listeners == 0 end
+    if type(listeners) == 'number' and listeners > 0 then return false end
+  end
+  -- A client that polls, or whose subscription this node cannot count, is dead once its heartbeats have stopped renewing its description.
+  -- But a node that lacks even the sender's description may have lost all descriptions.
   local sender = queues.head_at(request.bytes:sub(request.entry_start), 0)
   return not description(client) and type(description(sender)) == 'string'
 end
@@ -28,7 +31,8 @@ local function drop_dead(request, queue, first, last, step)
     count = count + 1
   end
   -- All at once, because each removal copies the queue.
-  local oldest = step > 0 and first or first - count + 1
+  local oldest = first
+  if step < 0 then oldest = first - count + 1 end
   if count > 0 then queues.remove(queue, oldest, queues.entry_at(queue, oldest).id, count) end
   return count
 end
@@ -36,7 +40,8 @@ end
 -- Sweeps on both sides of the sender's `index`, which is behind the last entry if the queue had no room.
 return function(request, queue, index)
   drop_dead(request, queue, index + 1, queue.length - 1, 1)
-  local living_neighbour = index - 1 - drop_dead(request, queue, index - 1, 0, -1)
+  local dropped_ahead = drop_dead(request, queue, index - 1, 0, -1)
+  local living_neighbour = index - 1 - dropped_ahead
   -- In a crash loop, each waiter may find its neighbour alive, and die before its next sweep.
   drop_dead(request, queue, 0, living_neighbour - 1, 1)
 end

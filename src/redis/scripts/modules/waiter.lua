@@ -1,71 +1,93 @@
--- A waiter's attempt: the lock is granted in the queue's order, or the waiter's entry is stored (W2).
+-- A waiter's attempt: the lock is granted in the queue's order, or the waiter's entry is stored (W2). Start at the last function.
 
--- Returns the answer of `acquire`. A refusal gets the waiter's place in front.
-return function(request)
-  local queue_key = request.key .. SUFFIX_QUEUE
-  local acquire, stored = require('acquire'), redis.pcall('GET', queue_key)
-  -- Without a queue, nobody is older, and a grant has no entry to remove. Only a refusal names a holder.
-  local answer = not stored and acquire(request)
-  if answer and (type(answer) ~= 'table' or type(answer[2]) ~= 'string') then return answer end
+-- Tells a refusal, {ms left, holder, ...}, from the other answers of acquire.lua: a grant, a code and an error.
+local function is_refusal(answer) return type(answer) == 'table' and type(answer[2]) == 'string' end
 
+-- Returns the request's entry, and whether this node has just counted its client as a subscriber. In a cluster, PUBLISH may not count a
+-- subscriber that it reaches. So only a client that was counted once can later be found dead by a message that reaches nobody (W5).
+local function read_entry(request)
   local queues = require('queue')
-  local queue = queues.decode(queue_key, stored)
+  local entry = queues.decode_entry(request.bytes, request.entry_start)
+  if entry.inbox ~= INBOX_UNTESTED or request.change == QUEUE_YIELD then return entry, false end
+  local client = queues.head_at(entry.text, 0)
+  local subscribers = require('call').tell(client, request.channel_suffix, '')
+  if type(subscribers) ~= 'number' or subscribers == 0 then return entry, false end
+  return queues.decode_entry(entry.text:sub(1, -2) .. INBOX_COUNTED, 1), true
+end
+
+-- Acquires the lock, unless the entry at `index` must leave it to older entries. Returns the answer, and whether a free lock was left.
+local function acquire_in_order(request, queue, entry, index)
+  local queues, acquire = require('queue'), require('acquire')
+  local group = ''
+  if entry.kind == KIND_PERMIT then group = require('group').read(redis.pcall('GET', request.key)) or '' end
+  if queues.must_yield(queue, index, entry, group) then
+    local queue_refusal = { 0, '' }
+    local answer = acquire(request, queue_refusal)
+    return answer, answer == queue_refusal
+  end
+  -- Any writer in the queue is younger, and waits for this reader. So that writer's reservation must not keep this reader out (B7).
+  local passes_reservations = entry.kind == KIND_READER and queues.find(queue, KIND_WRITER)
+  return acquire(request, nil, passes_reservations), false
+end
+
+-- Returns the answer of acquire.lua. A refusal gets the waiter's place in front.
+return function(request)
+  local acquire, queue_key = require('acquire'), request.key .. SUFFIX_QUEUE
+  local stored_queue = redis.pcall('GET', queue_key)
+  local answer, is_free
+
+  -- 1. Without a queue, nobody is older, and a grant has no entry to remove.
+  if not stored_queue then
+    answer = acquire(request)
+    if not is_refusal(answer) then return answer end
+  end
+
+  -- 2. Find the waiter's place. A node that cannot read the queue serves the lock without it.
+  local queues = require('queue')
+  local queue = queues.decode(queue_key, stored_queue)
   if not queue then return acquire(request) end
-  local entry, enqueues = queues.decode_entry(request.bytes, request.entry_start), request.change ~= QUEUE_YIELD
+  local entry, is_counted = read_entry(request)
+  local index, has_entry
+  if request.change == QUEUE_YIELD then
+    index = queues.count_older(queue, entry)
+  else
+    index, has_entry = queues.put(queue, entry)
+  end
 
-  -- If the entry does not know ("?") whether PUBLISH counts its client on this node ("+"), find that out (W5).
-  local subscribers = enqueues and entry.inbox == INBOX_UNTESTED
-    and require('call').tell(queues.head_at(entry.text, 0), request.channel_suffix, '')
-  local is_counted = subscribers and type(subscribers) == 'number' and subscribers > 0
-  if is_counted then entry = queues.decode_entry(entry.text:gsub('%?$', INBOX_COUNTED), 1) end
-  local index, has_entry = (enqueues and queues.put or queues.count_older)(queue, entry)
-
-  local group = entry.kind == KIND_PERMIT and require('group').read(redis.pcall('GET', request.key)) or ''
-  local queue_refusal = queues.must_yield(queue, index, entry, group) and { 0, '' }
-  -- A younger writer waits for this reader, so its reservation must not keep this reader out (B7).
-  local passes_reservations = not queue_refusal and entry.kind == KIND_READER and queues.find(queue, KIND_WRITER)
-  if stored or queue_refusal then
-    answer = acquire(request, queue_refusal, passes_reservations)
-    if type(answer) ~= 'table' or type(answer[2]) ~= 'string' then
+  -- 3. With a queue, acquire in its order. A waiter that is not refused leaves the queue.
+  if stored_queue then
+    answer, is_free = acquire_in_order(request, queue, entry, index)
+    if not is_refusal(answer) then
       if has_entry then queues.remove(queue, index, entry.id) end
       queues.write(queue)
       return answer
     end
   end
 
-  local is_free = answer == queue_refusal
-  -- A free lock is left to the turns, which also wake the waiters behind a dead one.
+  -- 4. Drop the entries of dead clients (W12). A free lock is left to the turns, which also wake the waiters behind a dead one.
   if request.sweeps and not is_free then
     require('sweep')(request, queue, index)
     index, has_entry = queues.put(queue, entry)
   end
+
+  -- 5. Store the queue.
   local is_written = queues.write(queue, has_entry)
-  -- No turn would ever end on a node that cannot write the queue. If the node refuses all writes, the client must see that error.
-  if is_free and not is_written then return acquire(request) end
   if is_free then
-    -- The lock is kept for older waiters, so the refusal has the ms until the first turn ends, and no holder.
-    local turns = require('turns').decode(queue, require('call').millis())
-    local soonest
-    for _, turn in pairs(turns) do soonest = math.min(soonest or turn.left, turn.left) end
-    answer = { soonest or 0, '' }
+    -- No turn would ever end on a node that cannot write the queue. If the node refuses all writes, the client must see that error.
+    if not is_written then return acquire(request) end
+    -- The lock is kept for older waiters, so the refusal has the end of their turn, and no holder.
+    answer = { require('turns').first_end(queue), '' }
   end
-  local is_stored = has_entry and is_written
-  local STORED, LAST, FREE, COUNTED = 1, 2, 4, 8
-  local flags = (is_stored and STORED or 0) + (index + 1 >= queue.length and LAST or 0)
-  flags = flags + (is_free and FREE or 0) + (is_counted and COUNTED or 0)
-  local may_park = is_stored and entry.inbox == INBOX_COUNTED and request.change == QUEUE_PARK
-  local is_next = may_park and (index == 0 or index == 1 and queue.turns:find(queues.entry_at(queue, 0).id, 1, true))
-  -- P1: park only if a release will follow that knows the queue. Such a holder's token is a UUID of version 7, whose client ID
-  -- begins with "a7".
-  local TOKEN_OF_QUEUE_USER = '^%x+%-%x+%-7a7'
-  if is_next and (is_free or #answer == 2 and answer[2]:find(TOKEN_OF_QUEUE_USER)) then
-    local change_start, entry_end = request.entry_start - 1, request.entry_start + #entry.text
-    local without_change = request.bytes:sub(1, change_start - 1)
-    local nonce, nonce_end = struct.unpack('<c16', request.bytes, entry_end)
-    local life_ms = request.bytes:sub(nonce_end)
-    local value = '1' .. entry.text .. require('guards').record .. '\0' .. nonce .. without_change
-    local is_parked = not redis.pcall('SET', request.key .. SUFFIX_PARKED, value, 'PX', life_ms).err
-    if is_parked then return { TAG_PARKED, index, flags, nonce, unpack(answer) } end
+
+  -- 6. Report the place, and park the request if the client has asked for that (P1).
+  local is_stored, flags = has_entry and is_written, 0
+  if is_stored then flags = flags + PLACE_STORED end
+  if index + 1 >= queue.length then flags = flags + PLACE_LAST end
+  if is_free then flags = flags + PLACE_FREE end
+  if is_counted then flags = flags + PLACE_COUNTED end
+  if is_stored and request.change == QUEUE_PARK and entry.inbox == INBOX_COUNTED then
+    local nonce = require('park')(request, queue, entry, index, answer, is_free)
+    if nonce then return { TAG_PARKED, index, flags, nonce, unpack(answer) } end
   end
   return { TAG_QUEUED, index, flags, unpack(answer) }
 end
