@@ -1,47 +1,54 @@
-//! How many requests one client lets wait at a node (O6).
+//! An adaptive concurrency limit: how many requests one client may have queued or in flight for one node (O6).
 //!
-//! A distant node needs many requests in flight, and a busy node only makes them wait. The two differ in whether the round trip grows
-//! with the number of requests, so the limit keeps the round trip near that of a light load.
+//! A node with a high network latency needs many requests in flight, but at an overloaded node more requests only wait longer. Only in the
+//! second case does the round-trip time grow with the number of requests. So, like delay-based congestion control, the limit keeps the
+//! round-trip time near a baseline that is measured under light load.
+//!
+//! Each reply gives an estimate of the node's throughput. By Little's law, that throughput times the target round-trip time is the number
+//! of requests that may be in flight.
 
 use std::time::Duration;
 
-/// A light load never waits because of a few late replies.
+/// The lowest limit, so that a few late replies never throttle a light load. Up to this many requests in flight count as a light load.
 pub(crate) const MIN_LIMIT: usize = 32;
-/// Fewer requests than this are not what makes a reply late.
-const FEW_REQUESTS: usize = 8;
-/// The factor by which a raised limit may exceed what certainly meets the target. A silence is partly distance, so a factor of one would
-/// leave distant nodes idle.
+/// With fewer requests than this in flight, a late reply is not caused by this client's load.
+const MIN_SIGNIFICANT_LOAD: usize = 8;
+/// A raised limit is at most this multiple of the cautious estimate, which counts all of the wait for earlier replies as the node's work.
+/// Part of that wait is network latency, and not load. With a factor of one, the client would send a distant node less than it can serve.
 const MAX_OVERESTIMATE: usize = 3;
-/// The scheduling delays of a busy host, which say nothing about the node.
-const MARGIN: Duration = Duration::from_millis(50);
-/// Half of the longest heartbeat period. Slower replies do not count, whatever their timeout is (M3).
+/// Added to the target round-trip time for the scheduling delays of a busy host, which say nothing about the node's load.
+const SCHEDULING_MARGIN: Duration = Duration::from_millis(50);
+/// Caps the request timeout from which the target is derived, at half of the longest heartbeat period. A node's votes count only for one
+/// period after each heartbeat (the client's periodic check), so a slower node has gaps in which it cannot vote (M3).
 const LONGEST_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// What is in flight on a connection.
+/// The number of requests in flight on a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flight {
     pub(crate) requests: usize,
-    /// The acquires and reads among the requests. A lower limit does nothing about the others.
+    /// The acquires and reads among the requests. Only these go through admission control, so a lower limit cannot delay the others (O1).
     pub(crate) admitted: usize,
 }
 
+/// The concurrency limit for one node. There is no limit until the first late reply under load.
 #[derive(Debug)]
 pub(crate) struct LoadLimit {
     limit: usize,
-    /// The round trip under a light load.
+    /// The baseline: the mean round-trip time under light load.
     base: Option<Duration>,
-    /// The shortest round trip since the client has last made next to no calls.
+    /// The shortest round-trip time since the last heartbeat interval with almost no acquires or reads. Such an interval resets this field
+    /// to its mean.
     shortest: Duration,
-    recent: Replies,
+    recent: ReplyStats,
 }
 
-/// The replies since the last heartbeat.
+/// Statistics of the replies since the last heartbeat.
 #[derive(Debug, Default)]
-struct Replies {
+struct ReplyStats {
     all: Mean,
     under_light_load: Mean,
     peak: Flight,
-    has_late_one: bool,
+    has_late_reply: bool,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +74,7 @@ impl LoadLimit {
             limit: usize::MAX,
             base: None,
             shortest: Duration::MAX,
-            recent: Replies::default(),
+            recent: ReplyStats::default(),
         }
     }
 
@@ -79,8 +86,10 @@ impl LoadLimit {
         self.base.unwrap_or_default()
     }
 
-    /// Takes the reply to requests with this `timeout`. `flight` is what was in flight once they had been sent, and `prior_silence` is
-    /// how long the earlier requests had then gone without any reply.
+    /// Adjusts the limit after a reply. A reply within the target time can raise the limit, and a late reply can lower it.
+    ///
+    /// `timeout` is the shortest timeout of the answered requests. `flight` is what was in flight just after they were sent, and
+    /// `prior_silence` is how long the connection had by then been waiting for the next reply to earlier requests.
     pub(crate) fn observe(
         &mut self,
         round_trip: Duration,
@@ -91,30 +100,35 @@ impl LoadLimit {
         self.recent.add(round_trip, flight);
         self.shortest = self.shortest.min(round_trip);
         let target = target(*self.base.get_or_insert(round_trip), self.shortest, timeout);
-        // The conversion saturates, also for a round trip of zero.
-        let fitting = |time: Duration| (flight.requests as f64 * target.div_duration_f64(time)) as usize;
+        // How many requests the node answers within the target, if it needs `time` for those in flight. The cast saturates, so a `time` of
+        // zero is harmless.
+        let limit_for = |time: Duration| (flight.requests as f64 * target.div_duration_f64(time)) as usize;
         if round_trip <= target {
-            // The node may have done most of the earlier requests during the silence.
-            let certain = fitting(prior_silence + round_trip);
-            let estimate = fitting(round_trip).min(certain.saturating_mul(MAX_OVERESTIMATE));
+            // The node may have executed most of the earlier requests before these were sent, so the round trip alone can overstate the
+            // node's throughput.
+            let cautious_estimate = limit_for(prior_silence + round_trip);
+            let estimate = limit_for(round_trip).min(cautious_estimate.saturating_mul(MAX_OVERESTIMATE));
             self.limit = self.limit.max(estimate);
-        } else if flight.requests >= FEW_REQUESTS {
-            self.limit = self.limit.min(fitting(round_trip).max(MIN_LIMIT));
-            self.recent.has_late_one = true;
+        } else if flight.requests >= MIN_SIGNIFICANT_LOAD {
+            self.limit = self.limit.min(limit_for(round_trip).max(MIN_LIMIT));
+            self.recent.has_late_reply = true;
         }
     }
 
-    /// Updates the base, and lets the limit recover without a load that would test it. Called at each heartbeat. A base that followed
-    /// each reply would follow the queue of a node that many clients overload together.
+    /// Updates the baseline, and doubles a limit that is mostly unused, because a light load could otherwise never restore it.
+    ///
+    /// Called at each heartbeat. If each reply updated the baseline, it would rise with the queueing delay of a node that many clients
+    /// overload together.
     pub(crate) fn age(&mut self) {
         let recent = std::mem::take(&mut self.recent);
         let Some(mean) = recent.all.get() else {
             return;
         };
-        // Beside a heavy load, the replies to a few requests are late, too.
+        // While the load is heavy, even a request that is sent with few others in flight is slow, and would inflate the baseline.
         let was_light = self.limit == MIN_LIMIT || recent.peak.requests <= MIN_LIMIT;
-        if recent.peak.admitted < FEW_REQUESTS {
-            // No limit could shorten these round trips. They may be those of many renewals.
+        if recent.peak.admitted < MIN_SIGNIFICANT_LOAD {
+            // Almost none of the load was subject to the limit, so no limit could shorten these round trips. The load may have been many
+            // renewals.
             self.base = Some(mean);
             self.shortest = mean;
         } else if let Some(light) = recent.under_light_load.get().filter(|_| was_light) {
@@ -122,13 +136,13 @@ impl LoadLimit {
         } else {
             self.base = self.base.min(Some(mean));
         }
-        if !recent.has_late_one && recent.peak.requests < self.limit / 2 {
+        if !recent.has_late_reply && recent.peak.requests < self.limit / 2 {
             self.limit = self.limit.saturating_mul(2);
         }
     }
 }
 
-impl Replies {
+impl ReplyStats {
     fn add(&mut self, round_trip: Duration, flight: Flight) {
         self.all.add(round_trip);
         if flight.requests <= MIN_LIMIT {
@@ -139,27 +153,29 @@ impl Replies {
     }
 }
 
-/// Returns the round trip to aim for. The base may include other clients' queues, so the target stays clear of the timeout, unless even
-/// the `shortest` round trip does not.
+/// Returns the round-trip time to aim for: 1.5 times the baseline, plus a margin.
+///
+/// The baseline may include queueing delay that other clients cause, so the target is capped at half of the timeout. The cap is never below
+/// 1.25 times the `shortest` round trip, because no limit can make the node faster than that round trip.
 fn target(base: Duration, shortest: Duration, timeout: Duration) -> Duration {
     let ceiling = (timeout.min(LONGEST_TIMEOUT) / 2).max(shortest * 5 / 4);
-    (base * 3 / 2 + MARGIN).min(ceiling)
+    (base * 3 / 2 + SCHEDULING_MARGIN).min(ceiling)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const MOST: usize = 10_000;
+    const MAX_REQUESTS: usize = 10_000;
 
     /// Keeps the limit's number of requests in flight for 20 heartbeats. Returns that number.
     fn saturate(limit: &mut LoadLimit, millis_for: impl Fn(usize) -> usize) -> usize {
         for _ in 0..20 {
-            let requests = limit.get().min(MOST);
+            let requests = limit.get().min(MAX_REQUESTS);
             reply(limit, requests, requests, millis_for(requests));
             limit.age();
         }
-        limit.get().min(MOST)
+        limit.get().min(MAX_REQUESTS)
     }
 
     fn reply(limit: &mut LoadLimit, requests: usize, admitted: usize, millis: usize) {
@@ -198,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_has_moved_away_gets_its_throughput_back() {
-        assert_eq!(saturate(&mut with_base(1), |_| 500), MOST);
+    fn a_node_whose_latency_has_risen_gets_its_throughput_back() {
+        assert_eq!(saturate(&mut with_base(1), |_| 500), MAX_REQUESTS);
     }
 
     #[test]
@@ -210,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn many_renewals_on_a_node_that_has_moved_away_leave_room() {
+    fn many_renewals_on_a_node_whose_latency_has_risen_leave_room() {
         let mut limit = with_base(1);
         for _ in 0..2 {
             reply(&mut limit, 300, 0, 100);
