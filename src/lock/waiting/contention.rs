@@ -1,71 +1,80 @@
-//! Whether an acquire is likely enough to be refused that it should begin with the script (W10).
+//! Estimates contention, to choose whether an acquire begins with plain Redis commands or with the lock script (W10).
+//!
+//! For a free lock, plain commands cost a node less than the script. But if the plain `SET` is refused, the client must repeat the acquire
+//! with the script, which costs another round trip. So a client begins with the script if a collision with another client is likely enough.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The share of meetings is a moving average over about this many releases.
-const REMEMBERED_RELEASES: u8 = 16;
-/// How many meetings may await their releases. Acquires that time out have none.
-const MOST_OPEN_MEETINGS: u8 = 32;
-const REMEMBERED_BUSY_LOCKS: usize = 8;
-/// What the script costs for a free lock beyond plain commands, as a time to compare with round trips.
-const COST_OF_SCRIPT: Duration = Duration::from_micros(300);
-/// From this share on, the refused plain commands cost the nodes more than the needless scripts would, at any distance.
-const BREAK_EVEN_SHARE: f32 = 0.75;
-/// A needless script costs less than a needless round trip, so nodes at an unknown distance count as far.
+/// The collision rate is an exponential moving average over about this many releases.
+const AVERAGING_WINDOW: u8 = 16;
+/// Caps the collisions that no release has counted yet. An acquire that times out has no release, so its collisions would pile up.
+const MAX_PENDING_COLLISIONS: u8 = 32;
+const MAX_BUSY_LOCKS: usize = 8;
+/// The script's extra cost for a free lock, compared with plain commands. Expressed as a time, so that it can be weighed against a round
+/// trip.
+const SCRIPT_OVERHEAD: Duration = Duration::from_micros(300);
+/// From this collision rate on, refused plain commands cost the nodes more than needless script calls would, whatever the latency.
+const BREAK_EVEN_RATE: f32 = 0.75;
+/// Used until the latency is known. The value is high, because a needless script call costs less than a needless round trip.
 const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(10);
 
-/// How often a client meets other clients, and on which locks.
+/// How often a client collides with other clients, and on which locks.
 #[derive(Default)]
 pub(super) struct Contention {
-    /// The share of the released leases that have met others.
-    share: f32,
-    /// How many releases the share stands for.
-    releases: u8,
-    /// The meetings that no release has added to the share yet.
-    open_meetings: u8,
-    /// The keys for which this client has last waited behind other waiters. Plain commands would overtake such waiters.
+    /// The fraction of recently released leases, on any lock, that had a collision.
+    collision_rate: f32,
+    /// The number of samples in the average, one for each release. Stops growing at the size of the averaging window.
+    samples: u8,
+    /// The collisions that are not in the average yet. Each release adds one of them.
+    pending_collisions: u8,
+    /// The most recent locks for which this client was queued behind other waiters. Plain commands ignore the queue, and would overtake
+    /// those waiters.
     busy_locks: Vec<Arc<str>>,
-    /// The round trip to a quorum at the last refusal, or else at the first grant, if the nodes have told it.
+    /// The round-trip time to a quorum, as of the last refusal, or else the first grant. `None` until enough nodes have a measurement.
     pub(super) round_trip: Option<Duration>,
 }
 
 impl Contention {
-    /// Records a refusal, or a release that has found waiters. An acquire's further refusals are not `new`.
+    /// Records a collision: a refused acquire, or a release that has found waiters. `is_new` is false if the collision may be counted
+    /// already, as for an acquire's further refusals. It then counts only if no other collision is pending.
     pub(super) fn met_others(&mut self, is_new: bool) {
-        self.open_meetings = (self.open_meetings + u8::from(is_new)).clamp(1, MOST_OPEN_MEETINGS);
+        self.pending_collisions =
+            (self.pending_collisions + u8::from(is_new)).clamp(1, MAX_PENDING_COLLISIONS);
     }
 
     pub(super) fn waited_behind_others(&mut self, key: &Arc<str>) {
         if !self.busy_locks.contains(key) {
             self.busy_locks.insert(0, key.clone());
-            self.busy_locks.truncate(REMEMBERED_BUSY_LOCKS);
+            self.busy_locks.truncate(MAX_BUSY_LOCKS);
         }
     }
 
-    /// Returns whether the lock is busy, or refusals would cost more than the script does.
+    /// Returns whether to begin with the script: this lock recently had other waiters, or the expected cost of a refusal exceeds the
+    /// script's extra cost.
     pub(super) fn expects_others(&self, key: &Arc<str>) -> bool {
-        let share = (0..self.open_meetings).fold(self.share, |share, _| self.with_sample(share, true));
+        let rate =
+            (0..self.pending_collisions).fold(self.collision_rate, |rate, _| self.with_sample(rate, true));
         let round_trip = self.round_trip.unwrap_or(ASSUMED_ROUND_TRIP);
-        share >= BREAK_EVEN_SHARE
-            || share * round_trip.as_secs_f32() >= COST_OF_SCRIPT.as_secs_f32()
+        rate >= BREAK_EVEN_RATE
+            || rate * round_trip.as_secs_f32() >= SCRIPT_OVERHEAD.as_secs_f32()
             || self.busy_locks.contains(key)
     }
 
-    /// Counts a release. Returns whether others are expected to wait for it.
+    /// Adds a sample to the average for a release. Returns whether other clients are expected to be waiting for the lock.
     pub(super) fn count_release(&mut self, key: &Arc<str>, has_seen_others: bool) -> bool {
         let expects_others = has_seen_others || self.expects_others(key);
-        self.share = self.with_sample(self.share, self.open_meetings > 0);
-        self.releases = (self.releases + 1).min(REMEMBERED_RELEASES - 1);
-        self.open_meetings = self.open_meetings.saturating_sub(1);
+        self.collision_rate = self.with_sample(self.collision_rate, self.pending_collisions > 0);
+        self.samples = (self.samples + 1).min(AVERAGING_WINDOW - 1);
+        self.pending_collisions = self.pending_collisions.saturating_sub(1);
         if !has_seen_others {
             self.busy_locks.retain(|busy| busy != key);
         }
         expects_others
     }
 
-    fn with_sample(&self, share: f32, has_met: bool) -> f32 {
-        share + (f32::from(has_met) - share) / f32::from(self.releases + 1)
+    fn with_sample(&self, rate: f32, has_collided: bool) -> f32 {
+        rate + (f32::from(has_collided) - rate) / f32::from(self.samples + 1)
     }
 }
 
@@ -73,18 +82,18 @@ impl Contention {
 mod tests {
     use super::*;
 
-    /// Returns a client that has met nobody for a while.
-    fn at_distance(micros: u64) -> Contention {
+    /// Returns the state of a client that has had no collision for a while.
+    fn with_latency(micros: u64) -> Contention {
         Contention {
-            releases: REMEMBERED_RELEASES - 1,
+            samples: AVERAGING_WINDOW - 1,
             round_trip: Some(Duration::from_micros(micros)),
             ..Contention::default()
         }
     }
 
-    /// Returns the percentage of acquires that begin with the script, if one in `period` meets others.
+    /// Returns the percentage of acquires that begin with the script, if one acquire in `period` has a collision.
     fn scripted(period: usize, round_trip_micros: u64) -> usize {
-        let mut contention = at_distance(round_trip_micros);
+        let mut contention = with_latency(round_trip_micros);
         let key = "job".into();
         let mut scripted = 0;
         for acquire in 0..1_100 {
@@ -98,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_choice_follows_the_share_and_the_distance() {
+    fn the_choice_follows_the_collision_rate_and_the_latency() {
         assert_eq!([1, 2, 10].map(|period| scripted(period, 100)), [100, 0, 0]);
         assert_eq!([1, 2, 10].map(|period| scripted(period, 7_000)), [100, 100, 100]);
         assert_eq!(scripted(1_000, 27_000), 2);
@@ -106,7 +115,7 @@ mod tests {
 
     #[test]
     fn each_refusal_of_a_burst_counts() {
-        let mut contention = at_distance(100);
+        let mut contention = with_latency(100);
         let key = "job".into();
         for _ in 0..32 {
             contention.met_others(true);
@@ -117,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_busy_lock_is_remembered_among_free_ones_until_it_is_free() {
-        let mut contention = at_distance(100);
+        let mut contention = with_latency(100);
         let [busy, free] = ["busy", "free"].map(Arc::from);
         contention.waited_behind_others(&busy);
         contention.count_release(&busy, true);
