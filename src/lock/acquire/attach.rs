@@ -1,7 +1,8 @@
 //! Resumes or releases a lease that another process has detached (H6).
 //!
-//! Attaching is an extension with the owner token from the handle. This client takes responsibility for the keys only after a quorum has
-//! confirmed it, so a failed attach deletes nothing.
+//! Nothing renews a detached lease, and its *handle* carries the owner token to another process. Attaching extends the keys with that
+//! token. This client takes responsibility for the keys only after a quorum has confirmed the extension, so a failed attach deletes
+//! nothing.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -37,11 +38,12 @@ use crate::sys::timer::timeout;
 
 use super::attempt::{kept_until, key_expiries};
 
-/// How long an attach waits for slow nodes and for repairs, in addition to two round trips.
+/// How long an attach waits, beyond two round trips, for slow nodes and for repairs, which set the key on nodes that lack it.
 const MAX_REPAIR_WAIT: Duration = Duration::from_millis(500);
 /// A new fencing counter starts at the nodes' time. It may be at most this far ahead of that time (F5).
 const MAX_COUNTER_LEAD_MICROS: u64 = 1_000_000;
-/// The age from which a token's counter key may have expired: the shortest retention, less a second for the error of the nodes' time.
+/// The age from which a token's counter key may have expired: the shortest time for which such a key is kept, minus a second for the error
+/// in the estimate of the nodes' time.
 const MIN_EXPIRED_AGE_MICROS: u64 = 4_000_000;
 
 /// A detached lease, and what is needed to attach it.
@@ -52,17 +54,19 @@ pub(crate) struct Attach<'a> {
     pub(crate) key: Arc<str>,
     pub(crate) settings: LockSettings,
     pub(crate) detached: &'a DetachedLease,
-    /// The handle's lease, if it was never detached (L10). While it is held, the attach is one of its renewals, so G6 does not apply.
+    /// The original lease, if this attach takes over its renewal because its runtime is ending (L10). While that lease is held, the attach
+    /// is just a renewal. No release can have been missed, so a newly promoted replica may confirm it (G6).
     pub(crate) predecessor: Option<&'a SharedLease>,
 }
 
-/// An extension's replies, and the keys that it was sent for.
+/// An extension's replies, and the requester for the keys that were extended.
 struct Extended {
     requester: Requester,
     round: Round,
 }
 
-/// Locked from the check for a release until an extension or a repair is sent, so that neither follows another thread's deletion (E2).
+/// A mutex that is held from the check for a release until an extension or a repair is sent. A release on another thread waits for the
+/// mutex, so neither request can follow that release's deletion (E2).
 #[derive(Default)]
 struct SendOrder(Mutex<()>);
 
@@ -95,7 +99,7 @@ impl Attach<'_> {
             .and_then(|until| clock.now().checked_add(self.time_to(until)));
         self.check_max_hold(max_until)?;
         // Keeps the key tracked, so that a release during the attach is noticed.
-        let own = self.requester();
+        let tracker = self.requester();
         let mut note = None;
         let Extended {
             mut requester,
@@ -119,20 +123,25 @@ impl Attach<'_> {
                 // the lease.
                 (MAX_REPAIR_WAIT + 2 * round.round_trip()).min(valid_until.since(clock.now()) / 4)
             };
-            let name = self.keep_holder_name(round.nodes().clone(), self.detached.ttl + max_wait);
-            let noting = note::prolong(round.nodes().clone(), &self.key, self.detached, &mut note);
-            let order = SendOrder::of(&own);
+            let prolong_name = self.keep_holder_name(round.nodes().clone(), self.detached.ttl + max_wait);
+            let prolong_note = note::prolong(round.nodes().clone(), &self.key, self.detached, &mut note);
+            let order = SendOrder::of(&tracker);
             let repairs = repair_missing(
                 &self.detached.resource,
                 &mut round,
                 |_, node| {
                     let _sending = lock(&order.0);
-                    (clock.now() < valid_until && self.check_not_ended(&own).is_ok())
+                    (clock.now() < valid_until && self.check_not_ended(&tracker).is_ok())
                         .then(|| requester.repair(node, &settings))
                 },
                 |_, _| (),
             );
-            timeout(&context.runtime, max_wait, join3(repairs, name, noting)).await;
+            timeout(
+                &context.runtime,
+                max_wait,
+                join3(repairs, prolong_name, prolong_note),
+            )
+            .await;
             round.void_stale_votes();
             if needs_copies {
                 // The node set is changing. The step above has copied the key to the new nodes, which can confirm this second
@@ -140,7 +149,7 @@ impl Attach<'_> {
                 Extended { requester, round } = self.extend().await?;
             }
         }
-        self.check_not_ended(&own)?;
+        self.check_not_ended(&tracker)?;
         let mut votes = round.votes();
         match round.tally().hold_verdict() {
             HoldVerdict::Confirmed => {}
@@ -193,19 +202,21 @@ impl Attach<'_> {
         let lease = SharedLease::new(resource, settings, grant);
         lease.keep_for(min_until.since(lease.started));
         let lease = Lease::start(lease);
-        // Not awaited: the nodes have the note, and a cancelled attach must not release the lock.
+        // Not awaited: the nodes already store the lease's note, and cancelling the attach here would drop the lease and release the lock.
         drop(note.map(|note| lease.keep_note(note)));
         Ok(lease)
     }
 
-    /// Prolongs the description of the client that acquired the lock, which may have exited (H2). A failure only costs the name.
+    /// Extends the TTL of the stored description of the client that acquired the lock, because that client may have exited (H2). After a
+    /// failure, inspections only lack the holder's name.
     async fn keep_holder_name(&self, nodes: Nodes, ttl: Duration) {
         if let Some(client) = self.detached.owner.client() {
             join_all(nodes.iter().map(|node| node.keep_client_info(client, ttl))).await;
         }
     }
 
-    /// Returns whether no retry can succeed, because too many nodes will lack the key when their restart guard ends (G6).
+    /// Returns whether no retry can succeed, because too many nodes will lack the key when their restart guard ends. During that guard, a
+    /// node that may have missed a release, such as a newly promoted replica, confirms no attach (G6).
     async fn guard_outlasts_lock(&self, nodes: Nodes, votes: &Votes) -> bool {
         let mut may_confirm: Vec<bool> = votes.iter().map(|vote| vote.vote() != Some(Vote::No)).collect();
         let mut reads = FuturesUnordered::new();
@@ -224,7 +235,7 @@ impl Attach<'_> {
             }
         };
         timeout(&self.context.runtime, self.settings.request_timeout, compare).await;
-        // Only the members decide: during a change of the node set, the new nodes can still get a copy of the key (N9).
+        // Only the old node list decides: during a change of the node set, the new nodes can still get a copy of the key (N9).
         nodes.lists().members().filter(|node| may_confirm[*node]).count() < votes.quorum()
     }
 
@@ -270,7 +281,7 @@ impl Attach<'_> {
     ///
     /// Every quorum includes a node whose counter reached the real token, during the acquire (F3) or by a repair (E4).
     async fn check_token(&self, nodes: Nodes, votes: Votes) -> Result<(), AttachError> {
-        // A predecessor's token is genuine, even if a promoted server lacks the counter.
+        // A predecessor's token comes from a lease in this process, so it is genuine even if a promoted replica lacks the counter.
         let Some(token) = self.detached.token.filter(|_| self.predecessor.is_none()) else {
             return Ok(());
         };
@@ -305,7 +316,7 @@ impl Attach<'_> {
         let read = node.inspect(Arc::from([self.key.clone()]));
         match timeout(&self.context.runtime, after, read).await {
             Some(Ok(states)) => Ok(states.first().and_then(|state| state.counter)),
-            // No retry would help, so the clocks alone limit the token.
+            // A custom node may implement no reads, so no retry would help. The nodes' clocks alone then limit the token.
             Some(Err(fault)) if fault == Fault::not_inspectable() => Ok(None),
             Some(Err(fault)) => Err(fault),
             None => Err(Fault::Timeout { after }),
@@ -385,14 +396,14 @@ impl Attach<'_> {
 fn largest_issued(counter: Option<Counter>, time: FencingToken) -> u64 {
     let value = counter.and_then(|counter| FencingToken::new(counter.value?));
     let Some(value) = value.filter(|value| credible(*value, time)) else {
-        // The counter is gone. A new one would start at this value at most (F5).
+        // The counter is missing or corrupt. A new counter starts from the clock, so at this value at most (F5).
         return time.get() + MAX_COUNTER_LEAD_MICROS;
     };
     if counter.is_some_and(|counter| counter.has_key) {
         return value.get();
     }
-    // A token from a counter key is above its cell (F7), and a lease may outlive that key. Such a token is behind the clocks, so later
-    // grants exceed it anyway.
+    // A token from the lock's own counter key can exceed the shared counter (the cell), and the lease may outlive that key (F7). Such a
+    // token is old and so behind the clocks. Accepting it is harmless, because later grants exceed it anyway.
     value.get().max(time.get().saturating_sub(MIN_EXPIRED_AGE_MICROS))
 }
 

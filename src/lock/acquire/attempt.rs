@@ -1,7 +1,8 @@
 //! One attempt to acquire a lock: the Redlock algorithm itself (A1 to A6).
 //!
-//! The attempt sends the acquire to all nodes, waits for a quorum of grants, agrees on a fencing token, and checks that validity is
-//! left. If any step fails, dropping the claim deletes the keys that were set. Start at `run_attempt`, which has those steps.
+//! The attempt sends the acquire to all nodes, waits for a quorum of grants, agrees on a fencing token, and checks that validity is left. A
+//! *claim* is a drop guard for the keys that the attempt may have set: if any step fails, dropping the claim deletes them. Start at
+//! `run_attempt`, which has those steps.
 
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ impl AcquireCall {
         }
     }
 
-    /// Permits are numbered, and a quorum must grant the same number. A node that refuses one suggests the next free one (B9, B10).
+    /// Permits are numbered, and a quorum must grant the same number. A node that refuses a number suggests its next free number (B9, B10).
     /// Follows the nodes' suggestions until a permit is granted, or the search has gone around all permit numbers once.
     async fn search_permit(&self, limit: u16, plan: AttemptPlan) -> Result<Lease, AttemptFailure> {
         let mut wanted = plan.permit.filter(|permit| *permit < limit);
@@ -87,7 +88,8 @@ impl AcquireCall {
     /// Returns whether an immediate retry may succeed. May wait for nodes that are connecting (D3).
     pub(super) async fn is_transient(&self, failure: &AttemptFailure) -> bool {
         match failure.kind {
-            // The next attempt accounts for the clock jumps, and is executed after the deletion of this client's leftover keys.
+            // The next attempt accounts for the clock jumps. The nodes execute it after the pending deletions of this client's earlier
+            // keys.
             FailureKind::ClocksJumped
             | FailureKind::BlockedByOwnKeys
             | FailureKind::OwnKeysRemain
@@ -146,7 +148,8 @@ impl AcquireCall {
                 queue,
                 settings,
             );
-            // A waiter for a busy lock may ask the nodes to park its request. They do so only for the next waiter (P1).
+            // A waiter for a busy lock may ask the nodes to park its request: to keep it if it is refused, for the holder's release to
+            // execute. The nodes do so only for the next waiter in the queue (P1).
             if let Some(limit) = claim.round.outstanding.request().parking_limit() {
                 claim = Box::pin(self.await_release(claim, limit)).await?;
             }
@@ -193,7 +196,7 @@ impl AcquireCall {
         })
     }
 
-    /// Waits until the attempt has won, or must give its grants back (A4). By then, a quorum has replied, or none can.
+    /// Waits until the attempt has won, or must release its partial grants (A4). By then, a quorum has replied, or no quorum can reply.
     ///
     /// Cancel safe: keys that were set are deleted when `claim` is dropped.
     async fn await_quorum(&self, claim: &mut PendingClaim) -> Verdict {
@@ -247,7 +250,7 @@ impl AcquireCall {
             token,
             started,
             expiries,
-            // Users read one attempt as "the lock was free", so a parked attempt counts as two.
+            // Users take an attempt count of 1 to mean that the lock was free, so a parked attempt counts as two.
             attempts: self.retry.attempts() + 1 + u32::from(parked_for.is_some()),
             waited: self.retry.waited(),
         };

@@ -1,7 +1,8 @@
 //! Agrees on a fencing token after a quorum has granted the lock (F2, F3).
 //!
-//! Each node advances its own counter with a grant. A token is *certified* once a quorum of nodes has granted that value, or was raised to
-//! it while holding this attempt's key. Any later quorum overlaps with that one, so later tokens are larger.
+//! Each node advances its own counter with a grant. A token is *certified* once each node of a quorum has granted that value, or has had
+//! its counter raised to that value while holding this attempt's key. Any later quorum shares a node with this quorum, so later tokens are
+//! larger.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
@@ -40,7 +41,7 @@ pub(super) async fn certify(
     Box::pin(raise_lagging(claim, settings, certification)).await
 }
 
-/// Raises the counters that are behind, and takes the answers of slow nodes, until a token is certified or none can be.
+/// Raises the lagging counters, and collects slow nodes' replies to the acquire, until a token is certified or none can be.
 async fn raise_lagging(
     claim: &mut PendingClaim,
     settings: &LockSettings,
@@ -50,9 +51,9 @@ async fn raise_lagging(
     let acquire = &claim.round;
     let until = acquire.started + settings.validity;
     let nodes = acquire.answers().len();
-    let mut asked: Vec<Option<FencingToken>> = vec![None; nodes];
+    let mut requested_tokens: Vec<Option<FencingToken>> = vec![None; nodes];
     let mut raises = FuturesUnordered::new();
-    let mut raised: Vec<(usize, Answer)> = Vec::new();
+    let mut raise_answers: Vec<(usize, Answer)> = Vec::new();
     let timer = acquire.sleep_until(until);
     tokio::pin!(timer);
     let mut target = None;
@@ -71,18 +72,19 @@ async fn raise_lagging(
                 let was_resent = |node: &usize| settings.counts_in_table && claim.was_sent_twice(*node);
                 let resent = certification.behind(token).find(was_resent);
                 if let Some(node) = resent {
-                    // The first copy of the acquire may set the key again after another attempt has certified this token there. A cell
-                    // that is at least the token would then prove nothing (F3).
+                    // The acquire was sent twice, and the delayed first copy may set the key again after another attempt has certified this
+                    // token on the node. A shared counter (a cell of the node's table) that is at least the token would then prove nothing
+                    // (F3).
                     certification.exclude(node);
                     let reason = "the acquire was resent, so this node cannot confirm a higher fencing token";
-                    raised.push((node, Err(Fault::VoidVote { reason })));
+                    raise_answers.push((node, Err(Fault::VoidVote { reason })));
                     continue;
                 }
                 for node in certification.behind(token) {
-                    if asked[node] == target {
+                    if requested_tokens[node] == target {
                         continue;
                     }
-                    asked[node] = target;
+                    requested_tokens[node] = target;
                     raises.push(claim.raise(node, token, timeout));
                 }
             }
@@ -95,7 +97,7 @@ async fn raise_lagging(
                     claim.round.context().set.learn(view);
                 }
                 record_answer(&mut certification, node, &answer);
-                raised.push((node, answer));
+                raise_answers.push((node, answer));
             }
             // A slow node's reply to the acquire. If its counter equals the token, it may complete the quorum before any raise does.
             Some(node) = claim.round.next_answer() => match claim.round.answer(node) {
@@ -110,13 +112,13 @@ async fn raise_lagging(
                 let unanswered: Vec<usize> = target.map_or_else(Vec::new, |token| certification.behind(token).collect());
                 for node in unanswered {
                     certification.exclude(node);
-                    raised.push((node, Err(Fault::Timeout { after: timeout })));
+                    raise_answers.push((node, Err(Fault::Timeout { after: timeout })));
                 }
             }
         }
     };
     let mut votes = claim.round.votes();
-    for (node, answer) in raised {
+    for (node, answer) in raise_answers {
         votes.replace_answer(node, public_answer(&answer));
     }
     (token, votes)

@@ -11,10 +11,10 @@ use crate::request::round::Round;
 use crate::sys::host;
 use crate::sys::timer::timeout;
 
-/// A refused waiter looks up the holder's name, for its error message. It skips that request if this many waiters are ahead of it, and
-/// the holder has had the lock for less than `NEW_HOLD`.
-const FAR_BACK: u16 = 4;
-const NEW_HOLD: Duration = Duration::from_millis(40);
+/// A refused waiter looks up the holder's name, for its error message. The waiter skips the lookup if at least this many waiters are ahead
+/// of it, and the holder has had the lock for less than `RECENT_HOLD`.
+const FAR_BACK_IN_QUEUE: u16 = 4;
+const RECENT_HOLD: Duration = Duration::from_millis(40);
 
 /// What the replies to a failed attempt show.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ struct Evidence {
     own_keys: OwnKeys,
 }
 
-/// The keys of this client's earlier attempts and leases, among those that have refused an attempt.
+/// Whether keys that are left over from this client's earlier attempts and leases have blocked an attempt.
 #[derive(Clone, Copy, Debug)]
 struct OwnKeys {
     /// The attempt could have got a quorum without those keys.
@@ -62,8 +62,8 @@ impl AcquireCall {
     pub(super) async fn accept_refusal(&self, claim: &mut PendingClaim) -> AttemptFailure {
         let was_just_queued = claim.entry().is_some() && claim.round.parked_for.is_none();
         if was_just_queued && claim.round.tally().responsive() == Some(true) {
-            // Wait briefly for the slower nodes. Ending now would cancel the requests that store this waiter's entry there, and each
-            // node that has not answered would need a deletion.
+            // Wait briefly for the slower nodes. Ending now would cancel the requests that add this waiter to their queues, and each node
+            // that has not answered would need a deletion, in case it has set the key.
             let limit = SLOW_REPLIES.max(claim.round.round_trip());
             timeout(&self.context.runtime, limit, claim.round.settle(|_| false)).await;
         }
@@ -77,7 +77,8 @@ impl AcquireCall {
             is_held_by_readers: reason == Some(RefusalReason::Readers),
             own_keys,
         };
-        // A node whose deletions succeed is not faulty, however many of this client's tasks compete.
+        // Report this client's leftover keys as faults only if their deletion fails. Otherwise they only show that the client's own tasks
+        // compete for the lock.
         if own_keys.deletion_fails && !evidence.is_held_by_readers {
             votes = votes_with_faults;
         }
@@ -92,8 +93,8 @@ impl AcquireCall {
         failure
     }
 
-    /// Resends the deletions of this client's earlier keys that have refused the attempt. Also returns the votes with a fault in the place
-    /// of each such refusal.
+    /// Resends the deletions of this client's leftover keys that have blocked the attempt. Also returns a copy of the votes in which each
+    /// such refusal is replaced by a fault.
     fn delete_own_keys_again(&self, round: &Round, votes: &Votes) -> (OwnKeys, Votes) {
         let mut votes = votes.clone();
         let mut deletion_fails = false;
@@ -115,10 +116,10 @@ impl AcquireCall {
         let Some(holder) = votes.holder() else {
             return;
         };
-        // Far back in a queue that moves, the holder will have changed before any error names it.
+        // For a waiter far back in a fast-moving queue, the holder will have changed before any error message needs its name.
         let mut places = round.asked().filter_map(|node| round.place(node));
-        let is_far_back = places.any(|place| place.ahead >= FAR_BACK);
-        let is_recent = |began| began + NEW_HOLD > host::wall_time();
+        let is_far_back = places.any(|place| place.ahead >= FAR_BACK_IN_QUEUE);
+        let is_recent = |began| began + RECENT_HOLD > host::wall_time();
         if !(is_far_back && holder.began().is_some_and(is_recent)) {
             self.clients.look_up(holder);
         }

@@ -1,7 +1,7 @@
 //! Resolves split votes, in which several contenders have grants but none has a quorum (W3).
 //!
-//! Each contender sees in the replies which owner holds which node, and applies the same tie-break to them. The losers delete their keys,
-//! and the winner asks those nodes again. This file reads the replies, and `src/protocol/split_vote.rs` decides.
+//! Each contender sees in the replies which owner holds which node, and applies the same tie-break to those owners. The losers delete their
+//! keys, and the winner resends its acquire to those nodes. This file reads the replies, and `src/protocol/split_vote.rs` decides.
 
 use std::time::Duration;
 
@@ -21,18 +21,18 @@ use crate::sys::timer::timeout;
 /// For this long after a node was late, attempts break ties without that node.
 const UNRESPONSIVE_FOR: Duration = Duration::from_secs(1);
 
-/// Who is in the way of an attempt on one node.
+/// The holder of the key that blocks an attempt on one node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rival {
     Owner(OwnerToken),
-    /// Readers, or a writer that waits for them. A node names only one of them.
+    /// Readers, or a writer that waits for them. They count as one rival, because a node's reply names only one of them.
     Group,
-    /// Another library, whose values cannot be told apart.
+    /// A client of another library. The values of such clients cannot be told apart.
     Unknown,
 }
 
 impl AcquireCall {
-    /// Waits for further replies, or asks again, until the attempt has won or must give its grants back.
+    /// Waits for further replies, or resends the acquire, until the attempt has won or must release its partial grants.
     pub(super) async fn resolve_split(&self, claim: &mut PendingClaim) {
         let mut repeats = 0;
         loop {
@@ -72,7 +72,7 @@ impl AcquireCall {
 
     fn phase(&self, claim: &PendingClaim) -> Phase {
         match claim.refusal_reason() {
-            // An attempt for the free permit follows.
+            // Whatever the deadline, another attempt follows, for the permit that the nodes report as free.
             Some(RefusalReason::Permit { next_free: Some(_) }) => Phase::Waiting,
             _ => self
                 .retry
@@ -81,7 +81,7 @@ impl AcquireCall {
         }
     }
 
-    /// Returns the round trip to the farthest node that is connected, or the `observed` one if the nodes do not tell.
+    /// Returns the longest round-trip time among the connected nodes, or `observed` if no node has a measurement.
     pub(super) fn round_trip(&self, observed: Duration) -> Duration {
         let nodes = self.context.nodes();
         nodes
@@ -91,6 +91,7 @@ impl AcquireCall {
             .unwrap_or(observed)
     }
 
+    /// Returns when the missing replies count as late. Nodes that were recently marked as unresponsive are not waited for.
     fn replies_are_late_at(&self, round: &Round) -> Instant {
         let nodes = round.nodes();
         let late_at = |number: usize| {
@@ -98,9 +99,10 @@ impl AcquireCall {
             round.asked_at(number) + late_after(round_trip)
         };
         let awaited = round.silent().filter(|number| !nodes.is_unresponsive(*number));
-        let usual = awaited.map(late_at).max().unwrap_or(round.started);
-        // A rival that stays may be dead or hold the lock, and only the slow nodes can tell which.
-        usual + self.retry.rivals.have_stayed_for(&round.votes(), round.started)
+        let normally_late_at = awaited.map(late_at).max().unwrap_or(round.started);
+        // A rival whose keys also blocked earlier attempts may be dead, or may hold the lock. Only the slow nodes can tell which, so extend
+        // the wait by the time for which that rival has been seen.
+        normally_late_at + self.retry.rivals.have_stayed_for(&round.votes(), round.started)
     }
 
     fn role(&self, claim: &PendingClaim, repeats: u32) -> Role {
@@ -108,7 +110,7 @@ impl AcquireCall {
         if round.asked().any(|node| is_refusal_by_other_library(round, node)) {
             return Role::WithoutTieBreak;
         }
-        // Only a new attempt can count on a node that has connected since this one began (M7).
+        // A node that has connected since this attempt began can vote only in a new attempt, so the winner then starts again, too (M7).
         if is_tie_break_winner(claim)
             && !has_returned_node(&round.votes(), self.settings.guard, &self.context)
         {
@@ -118,14 +120,14 @@ impl AcquireCall {
     }
 }
 
-/// Asks the nodes that have refused again, after a pause. Returns `false` if the attempt ends instead.
+/// After a pause, resends the acquire to the nodes that have refused it. Returns `false` if the attempt ends instead.
 async fn ask_again(round: &mut Round, repeats: u32, longest_pause: Duration) -> bool {
     let refusing = round.asked().filter(|number| round.refusal(*number).is_some());
     let round_trip = refusing
         .filter_map(|number| round.nodes()[number].round_trip())
         .max();
     let pause = pause(round_trip.unwrap_or(round.round_trip()), repeats);
-    // The lease's validity counts from the first request.
+    // Retry for at most one request timeout, because the lease's validity counts from the first request.
     if round.started.elapsed() + pause >= round.timeout {
         return false;
     }
@@ -135,12 +137,12 @@ async fn ask_again(round: &mut Round, repeats: u32, longest_pause: Duration) -> 
     if round_status(round) == RoundStatus::Decided {
         return false;
     }
-    // With only the rest of the timeout, a slow node would grant the lock after this contender has given up.
+    // Restart the timeout. With only the rest of it, a slow node would grant the lock after this contender has given up.
     round.restart(|answer| matches!(answer, Ok(Outcome::Refused(_))));
     true
 }
 
-/// Spares the next attempts the wait for the nodes that have not replied.
+/// Marks the nodes that have not replied, so that the next attempts do not wait for them.
 fn mark_unresponsive(round: &Round) {
     let until = Instant::now() + UNRESPONSIVE_FOR;
     for number in round.silent() {
@@ -160,7 +162,8 @@ pub(super) fn round_status(round: &Round) -> RoundStatus {
     }
 }
 
-/// Returns whether a quorum of the members has refused the attempt for the same rival, which therefore has the lock.
+/// Returns whether a quorum has refused the attempt because of the same rival, which therefore holds the lock. Nodes that are still joining
+/// the node set do not count.
 pub(super) fn shows_holder(attempt: &Round) -> bool {
     let members = attempt.nodes().lists().members();
     let rivals = members.clone().filter_map(|node| rival(attempt, node));
@@ -171,8 +174,8 @@ pub(super) fn shows_holder(attempt: &Round) -> bool {
 fn may_show_holder(attempt: &Round) -> bool {
     let members = attempt.nodes().lists().members();
     let rivals = members.clone().filter_map(|node| rival(attempt, node));
-    let most = tie_break::first(rivals.collect()).map_or(0, |(votes, _)| votes);
-    most + attempt.tally().members.pending() >= quorum(members.len())
+    let most_votes = tie_break::first(rivals.collect()).map_or(0, |(votes, _)| votes);
+    most_votes + attempt.tally().members.pending() >= quorum(members.len())
 }
 
 fn rival(attempt: &Round, node: usize) -> Option<Rival> {
@@ -188,7 +191,8 @@ fn rival(attempt: &Round, node: usize) -> Option<Rival> {
 }
 
 fn is_tie_break_winner(claim: &PendingClaim) -> bool {
-    // The queue decides between its entries, unless several of them are granted, and ask for the same permit.
+    // Queued waiters need no tie-break, because the nodes prefer the oldest queue entry. A semaphore's waiters are the exception: the nodes
+    // may grant several of them at once, and those may ask for the same permit.
     if claim.entry().is_some_and(|entry| entry.kind.limit().is_none()) {
         return false;
     }
@@ -206,14 +210,15 @@ fn is_tie_break_winner(claim: &PendingClaim) -> bool {
     let mut rivals = Vec::new();
     for node in members {
         match attempt.refusal(node) {
-            // A new attempt follows the deletion of this client's leftover key (A6).
+            // The key is left over from this client's earlier attempt or lease. A new attempt follows its deletion (A6).
             Some(Refusal {
                 holder: Some(holder), ..
             }) if claim.is_deleting(node, holder) => return false,
             Some(Refusal {
                 holder: Some(holder), ..
             }) => rivals.push(holder),
-            // Another library gives its keys up, and the queue decides for itself. Only a new attempt shows when.
+            // The node names no owner: the key is another library's, or the free lock is kept for another waiter. The tie-break settles
+            // neither case, and only a new attempt shows when the node is available.
             Some(Refusal { holder: None, .. }) => return false,
             _ => {}
         }
