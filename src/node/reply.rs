@@ -1,4 +1,4 @@
-//! A node's reply, as users see it in [`Votes`](crate::Votes), and as their own nodes give it.
+//! A node's reply, as users see it in [`Votes`](crate::Votes), and as custom nodes return it.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use crate::schedule::period::DoneMark;
 pub enum Reply {
     /// Acquire, repair: the key holds the owner token.
     Granted {
-        /// The counter after this grant; `None` if the request asked for none.
+        /// The fencing counter after this grant; `None` if the request asked for none.
         counter: Option<FencingToken>,
     },
     /// Acquire, repair: the key holds another token.
     Held {
-        /// Until it expires; `None` if it never does.
+        /// The time until the key expires; `None` if it never does.
         remaining: Option<Duration>,
-        /// That token; `None` if the value was not written by this library.
+        /// The holder's owner token; `None` if the value was not written by this library.
         holder: Option<OwnerToken>,
     },
     /// Raise: the key holds the owner token.
@@ -43,14 +43,14 @@ pub enum Reply {
         /// [`Occurrence`](crate::Occurrence) with a mark of its own, the length is the time until the mark expires.
         mark: Option<DoneMark>,
     },
-    /// Announce: published, or the user may not publish. Proclaim: stored.
+    /// Announce: the message is published, or the Redis user lacks the ACL permission. Proclaim: the leader's term is stored.
     Announced,
-    /// Raise, extend, release, mark or proclaim: there is no such key. Raise: or there is no counter.
+    /// Raise, extend, release, mark or proclaim: there is no such key. A raise also gets this reply if there is no fencing counter.
     Missing,
-    /// Raise, extend, release, mark or proclaim: the key holds another token. Release: or readers or permits that rule out
-    /// the owner's entry.
+    /// Raise, extend, release, mark or proclaim: the key holds another token. A release also gets this reply if the key holds readers or
+    /// permits that exclude the owner.
     Foreign,
-    // The hidden variants carry an outcome's further fields through a simulated node. Only `src/compat/` makes and reads them.
+    // The hidden variants carry the remaining fields of an `Outcome` through a simulated node. Only `src/compat/` creates and reads them.
     #[doc(hidden)]
     #[non_exhaustive]
     Barred {

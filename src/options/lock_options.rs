@@ -18,7 +18,8 @@ use crate::sys::metrics::Label;
 
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
-/// The default guard window (R2). A longer default TTL widens it.
+/// The default guard window: the longest TTL that clients may use, and so how long a node that may have lost locks must grant none (M2). A
+/// longer default TTL widens the window.
 pub(crate) const DEFAULT_GUARD_WINDOW: Duration = DEFAULT_TTL;
 
 /// How long an acquire keeps trying.
@@ -51,6 +52,7 @@ pub(crate) struct LockOptions {
     pub(crate) request_timeout: Option<Duration>,
     pub(crate) drift: Drift,
     pub(crate) wait: Wait,
+    /// Subtracted from a waiter's arrival time, which moves the waiter forward in the queue (W11).
     pub(crate) head_start: Duration,
     /// Never empty.
     pub(crate) note: Option<Arc<str>>,
@@ -67,13 +69,13 @@ pub(crate) struct LockOptions {
     pub(crate) restart_guard: bool,
     /// The user's guard window. `None` means the value stored on the nodes, or else [`DEFAULT_GUARD_WINDOW`].
     pub(crate) guard_window: Option<Duration>,
-    /// The effective guard window.
+    /// The effective guard window, which no TTL may exceed.
     pub(crate) longest_ttl: Duration,
     /// Whether `longest_ttl` was read from the nodes, and not taken from this client's settings (M8).
     pub(crate) is_window_stored: bool,
     pub(crate) backoff: Backoff,
-    /// Whether the client is an observer. An observer has no registration, so other clients could not detect a conflicting list,
-    /// and it must not hold locks.
+    /// Whether the client is an observer. An observer does not register its node list on the nodes, so other clients could not detect a
+    /// conflict with their own lists. It must therefore not hold locks.
     pub(crate) only_observes: bool,
     /// The label for metrics and log events.
     pub(crate) label: Label,
@@ -152,11 +154,11 @@ impl LockOptions {
                 .min_hold
                 .max(self.grace_period.saturating_mul(2))
                 .max(self.request_timeout.unwrap_or_default().saturating_mul(2));
-            let retained = self.retention.unwrap_or(Duration::MAX) / RETENTION_IN_TTLS;
+            let longest_for_retention = self.retention.unwrap_or(Duration::MAX) / RETENTION_IN_TTLS;
             return advised
                 .max(whole_seconds(least))
                 .min(self.longest_ttl)
-                .min(retained);
+                .min(longest_for_retention);
         }
         match self.ttl {
             Some(ttl) => ttl,
@@ -239,13 +241,14 @@ impl LockOptions {
             location: self.location,
         };
         settings.check_min_hold(self.min_hold)?;
-        // A healthy lease has its validity less a third of the TTL left when a renewal is sent, and that renewal takes time, too.
-        let before_renewal = if self.watchdog {
+        // The grace period must not begin while renewals succeed. A renewal is sent after a third of the TTL, and a tenth of the validity
+        // that is then left is kept for its round trip.
+        let left_at_renewal = if self.watchdog {
             validity.saturating_sub(ttl / 3)
         } else {
             validity
         };
-        let longest = (settings.cap_at_max_hold(ttl) / 2).min(before_renewal * 9 / 10);
+        let longest = (settings.cap_at_max_hold(ttl) / 2).min(left_at_renewal * 9 / 10);
         let grace_period = self.grace_period;
         if grace_period > longest {
             return Err(ConfigError::GracePeriod {
@@ -312,9 +315,9 @@ mod tests {
             assert_eq!(error, ConfigError::Ttl { ttl });
             assert!(error.to_string().contains(&format!("{ttl:?}")), "{error}");
         }
-        let eaten = settings(|o| o.drift = Drift::from_ppm(2_000_000, Duration::ZERO)).unwrap_err();
+        let no_validity = settings(|o| o.drift = Drift::from_ppm(2_000_000, Duration::ZERO)).unwrap_err();
         assert_eq!(
-            eaten.to_string(),
+            no_validity.to_string(),
             "a TTL of 30s leaves no validity, because the drift is 60s: use a longer TTL, or less drift"
         );
     }

@@ -12,7 +12,7 @@ use crate::sys::metrics::Label;
 pub(crate) struct LockSettings {
     /// The TTL that is set on the nodes, in whole milliseconds.
     pub(crate) ttl: Duration,
-    /// The TTL that the request asked for, if it was shortened to the guard window.
+    /// The TTL that the request asked for, if it was shortened to the guard window, the longest TTL that clients may use.
     pub(crate) requested_ttl: Option<Duration>,
     /// The TTL minus the allowance for clock drift. A lease's deadline is this long after the start of the attempt that
     /// acquired or renewed it (A5).
@@ -31,9 +31,10 @@ pub(crate) struct LockSettings {
     pub(crate) fencing: bool,
     /// How long the fencing counter is kept after a grant, in whole milliseconds. `None` means forever (F5).
     pub(crate) retention: Option<Duration>,
-    /// Whether the fencing counter is a cell of the nodes' table. False if the user has chosen a retention, which needs a key (F7).
+    /// Whether the fencing counter is a cell in each node's table of shared counters. False if the user has chosen a retention, because
+    /// only a separate key can expire (F7).
     pub(crate) counts_in_table: bool,
-    /// The length of the restart guard (R2). `None` if the guard is off.
+    /// The restart guard: for how long a node that may have lost locks grants none (M2). `None` if the guard is off.
     pub(crate) guard: Option<Duration>,
     /// When the caller got the lease, as an offset from the start of the successful attempt. Hold times are measured
     /// from then. `None` if the hold time is not recorded: the lease is provisional, unused or detached.
@@ -56,8 +57,8 @@ impl LockSettings {
         }
     }
 
-    /// Returns whether a waiter's request may be parked. The minimum and the maximum hold count from the attempt's start, and a
-    /// provisional lease gets them later.
+    /// Returns whether the nodes may park a waiter's acquire, for the holder's release to execute. The minimum and the maximum hold count
+    /// from the attempt's start, so the time spent parked would shorten them. A provisional lease may get such limits later.
     pub(crate) fn may_park(&self) -> bool {
         self.held_from.is_some()
             && self.min_hold.is_zero()

@@ -1,10 +1,9 @@
 //! Decides which fencing token an acquire may return (F2 to F4).
 //!
-//! A grant raises the lock's counter on that node by one, and at least to the proposed time (F1). Taking the largest counter among the
-//! grants is not enough: the next lock may be granted by nodes whose counters lag, and get a smaller token. So a token
-//! is issued only once a quorum of nodes is *certified* for it. A node is certified if it granted the token, or if it
-//! granted less and reached at least the token while it held the attempt's key. Any later quorum contains a certified node, and
-//! therefore yields a larger token.
+//! A grant raises the lock's counter on that node by one, and at least to a timestamp that the client proposes (F1). Taking the largest
+//! counter among the grants is not enough: the next lock may be granted by nodes whose counters lag, and get a smaller token. So a token is
+//! issued only once a quorum of nodes is *certified* for it. A node is certified if it granted the token, or if it granted less and reached
+//! at least the token while it held the attempt's key. Any later quorum contains a certified node, and therefore yields a larger token.
 
 use smallvec::{SmallVec, smallvec};
 
@@ -55,8 +54,8 @@ impl Certification {
         }
     }
 
-    /// Records the counter that a node reported while it held this attempt's key, in reply to the acquire or to a later
-    /// request to raise the counter (rules F1 and F3 in `docs/design/`).
+    /// Records the counter that a node reported while it held this attempt's key, in reply to the acquire (F1) or to a later request to
+    /// raise the counter (F3).
     pub(crate) fn counted(&mut self, node: usize, counter: FencingToken) {
         self.seen[node] = match self.seen[node] {
             Seen::Nothing => Seen::Counter(counter),
@@ -82,8 +81,8 @@ impl Certification {
         let Some(highest) = self.counters().max() else {
             return CertifyStep::Wait;
         };
-        // A node whose counter is above the candidate token cannot confirm it. Keep the candidate while a quorum is
-        // possible without such nodes; otherwise restart with the highest counter (F2).
+        // A node whose counter is above the candidate token cannot confirm it, because the node may have certified that token for another
+        // holder. Keep the candidate while a quorum is possible without such nodes; otherwise restart with the highest counter (F2).
         let token = match self.token {
             Some(token) if self.has_quorum(|seen| seen <= Seen::Counter(token)) => token,
             _ => highest,

@@ -1,4 +1,4 @@
-//! Counts the votes of a round.
+//! Counts the votes of a round: one request to all nodes, with their replies.
 //!
 //! A round is won as soon as a majority has voted yes, and lost as soon as that has become impossible, so a slow node
 //! delays neither outcome (A4). While the node set is being changed, a round needs a majority of both the old and the
@@ -52,8 +52,8 @@ pub(crate) const fn quorum(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// The old and the new node list (*members* and *target*), as ranges of node indices. A round needs a quorum in each
-/// (N3).
+/// The old and the new node list (*members* and *target*), as ranges of node indices. A round needs a quorum in each, as in Raft's joint
+/// consensus (N3).
 ///
 /// Nodes that are leaving have the lowest indices, and nodes that are joining the highest. Unless the node set is being
 /// changed, both lists contain all nodes.
@@ -113,7 +113,7 @@ fn has_quorum_in(list: Range<usize>, counts: impl Fn(usize) -> bool) -> bool {
 
 /// The vote counts of one round, for the old node list (`members`) and the new one (`target`).
 ///
-/// The new list's votes matter only once a quorum of the old list has voted yes (N9).
+/// The new list's votes matter only once a quorum of the old list has voted yes, because an acquire asks the joining nodes only then (N9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tallies {
     lists: Lists,

@@ -1,6 +1,7 @@
 //! What the lock algorithm asks of a node. Each request concerns one lock's key.
 //!
-//! The script executes a request atomically. An uncontended acquire is several plain commands, which the client checks afterwards (A10).
+//! The lock script executes a request atomically. An uncontended acquire is instead sent as plain Redis commands, and the client checks
+//! their replies afterwards (A10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub(crate) struct Request {
 /// The node set that a request's sender uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SendersView {
-    /// A node rejects the request if it stores a later version (N2).
+    /// The version of the node set. A node rejects the request if it stores a later version (N2).
     pub(crate) id: ViewId,
     /// Identifies the node set across all its versions.
     pub(crate) origin: u64,
@@ -37,15 +38,17 @@ pub(crate) struct SendersView {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Acquire(Acquire),
-    /// Set the key of a lease that a quorum is known to hold, if the key is free. This is no grant, so the counter is raised to the
-    /// lease's token and the proposed time, but not incremented. A reader's repair passes reservations (E4, B7).
+    /// Restore the key of a lease that a quorum is known to hold, if the key is free (E4). This is not a new grant, so the fencing counter
+    /// is raised to the lease's token and the proposed time, but not incremented. A waiting writer's reservation does not block a reader's
+    /// repair (B7).
     Repair {
         owner: OwnerToken,
         ttl: Duration,
         share: Option<Share>,
         counting: Option<(Counting, FencingToken)>,
     },
-    /// If the owner has the key, raise its counter to `token`. `proposed_time` is that of the attempt's acquire (F3, F4).
+    /// If the owner has the key, raise the lock's fencing counter to `token` (F3). `proposed_time` is the timestamp that the attempt's
+    /// acquire has proposed as the counter's minimum (F4).
     Raise {
         owner: OwnerToken,
         token: FencingToken,
@@ -58,31 +61,35 @@ pub(crate) enum Operation {
         ttl: Duration,
         /// Whether the confirmation of a node that has just lost its data must not count (M2).
         is_guarded: bool,
-        /// For a detached lease: the guard window, for which a promoted replica confirms nothing. It may have missed the release (G6).
+        /// Set when a detached lease is attached: for how long a promoted replica must not confirm the extension. The replica may have
+        /// missed the lease's release, and a stale key has expired after this time (G6).
         guard_of_handle: Option<Duration>,
     },
-    /// The owner gives its key up, and may change the queue of waiters. With `share`, the node can tell whether a rival has the lock (E7).
+    /// The owner releases its key, and may change the queue of waiters. `share` describes a reader or a permit, so that the node can tell
+    /// whether the key's other holders exclude this owner, and so have taken the lock over (E7).
     Release {
         deletion: Deletion,
         share: Option<Share>,
         queue: Option<QueueChange>,
-        /// Whether the node looks for a parked request: to remove the owner's own (P6), or to execute another's (P2).
+        /// Whether the node looks for a parked request, a refused acquire that it has stored. The node removes the owner's own parked
+        /// request (P6), or executes another waiter's (P2).
         hands_over: bool,
     },
-    /// An operator or the client's own clean-up removes a key.
+    /// An operator or the client's own cleanup removes a key.
     Delete(Deletion),
-    /// Add a waiting writer's reservation to the readers in the key, or extend it (B7).
+    /// Add a waiting writer's reservation to the key that readers hold, or extend the reservation. It keeps new readers out (B7).
     Reserve {
         owner: OwnerToken,
         ttl: Duration,
     },
-    /// Read a completion mark. If the owner has the key, first store `set`. `mark` names an occurrence's own mark (L5, L6).
+    /// Read a completion mark, which records that scheduled work is done (L5). If the owner has the key, first store `set`. `mark` names
+    /// the mark's key if one occurrence of the work, such as a calendar day, has its own mark (L6).
     Mark {
         owner: OwnerToken,
         mark: Option<Arc<MarkKey>>,
         set: Option<SetMark>,
     },
-    /// If the owner has the key, store its term for observers, and announce a new term (V2).
+    /// If the owner has the key, store its term as leader for the election's observers, and announce the term if it is new (V2).
     Proclaim {
         owner: OwnerToken,
         term: FencingToken,
@@ -97,7 +104,7 @@ pub(crate) enum Operation {
     ChangeQueue(QueueChange),
     /// Publish a message to the lock's subscribers.
     Announce(Announcement),
-    /// Change nothing, but fail if the incarnation has changed since the last heartbeat (M1).
+    /// Change nothing, but fail if the node may have lost its keys since the last heartbeat. The node then has another incarnation ID (M1).
     CheckIncarnation,
 }
 
@@ -108,15 +115,15 @@ pub(crate) struct Acquire {
     pub(crate) ttl: Duration,
     /// `None` for a lock without fencing tokens.
     pub(crate) counting: Option<Counting>,
-    /// The guard window. `None` turns the restart guard off.
+    /// The restart guard: for how long a node that may have lost locks grants none (M2). `None` turns the guard off.
     pub(crate) guard: Option<Duration>,
-    /// For a reader or a permit: the owner's entry in the group (B1).
+    /// For a reader or a permit: the owner's entry in the group of holders that share the key (B1).
     pub(crate) share: Option<Share>,
     /// Whether a reader may acquire the lock despite a writer's reservation (B7).
     pub(crate) overtakes: bool,
     /// The waiter's entry in the queue (W2).
     pub(crate) queue: Option<QueueChange>,
-    /// Whether this is the doctor's own lock, which even a client that only observes may acquire.
+    /// Whether this is the trial lock of `quorlock doctor`, which even a client that only observes may acquire.
     pub(crate) is_trial: bool,
 }
 
@@ -140,11 +147,11 @@ impl Acquire {
 /// How a node advances a lock's fencing counter (F1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Counting {
-    /// The counter's least value afterwards (F4).
+    /// A timestamp that is the counter's minimum afterwards. It keeps tokens rising if a node loses its counter (F4, F5).
     pub(crate) proposed_time: FencingToken,
-    /// How long a counter key lives. `None`: for ever.
+    /// The TTL of the lock's own counter key. `None` means no expiry.
     pub(crate) retention: Option<Duration>,
-    /// Whether the counter is a cell of the node's table, and not a key of the lock's own (F7).
+    /// Whether the counter is a cell in the node's table of shared counters, instead of the lock's own counter key (F7).
     pub(crate) in_table: bool,
 }
 
@@ -172,8 +179,9 @@ pub struct SetMark {
     pub mark: DoneMark,
     /// How long the node keeps it.
     pub ttl: Duration,
-    /// The latest plausible end, in milliseconds since 1970. A stored mark of the same length stays if it ends after the new one, and by
-    /// this time. A mark that ends even later comes from a wrong clock.
+    /// The latest plausible end of a marked period, in milliseconds since 1970. The node keeps a stored mark for a period of the same
+    /// length if that period ends after the new mark's period, but not after this time. A period that ends even later comes from a wrong
+    /// clock.
     pub latest_plausible_ms: u64,
 }
 
@@ -198,7 +206,7 @@ impl Request {
         )
     }
 
-    /// Returns the deletion of the key that this write has set (A10).
+    /// Returns the deletion of the key that this request has set, for when the client's checks reject the grant afterwards (A10).
     pub(crate) fn undo(&self) -> Request {
         Request::silent_deletion(self.key.clone(), self.owner().unwrap_or(OwnerToken::NOBODY), None)
     }
@@ -223,7 +231,7 @@ impl Request {
         }
     }
 
-    /// Returns the TTL of a request that sets or extends the key. Such a request has a deadline (A9).
+    /// Returns the TTL of a request that sets or extends the key. The script rejects such a request if it arrives too late (A9).
     pub(crate) fn ttl(&self) -> Option<Duration> {
         match self.operation {
             Operation::Acquire(Acquire { ttl, .. })
@@ -242,7 +250,7 @@ impl Request {
         }
     }
 
-    /// Returns the group's entry that a write adds (B1).
+    /// Returns the reader's or permit's entry that the request adds to the key (B1).
     pub(crate) fn share(&self) -> Option<Share> {
         match self.operation {
             Operation::Acquire(Acquire { share, .. }) | Operation::Repair { share, .. } => share,

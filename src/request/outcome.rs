@@ -15,7 +15,7 @@ pub(crate) type Answer = Result<Outcome, Fault>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The key has the owner token. `other_limit` is that of another client of the same semaphore, if it differs.
+    /// The key has the owner token. `other_limit` is set if another client of the same semaphore uses a different number of permits.
     Granted {
         counter: Option<FencingToken>,
         other_limit: Option<u16>,
@@ -25,16 +25,16 @@ pub(crate) enum Outcome {
         counter: FencingToken,
     },
     Extended,
-    /// The node has extended the key, but the client could not check the request that set the key (A11).
+    /// The node has extended the key, but the client could not verify the request that set the key, so this vote counts as "no" (A11).
     Unchecked,
-    /// The owner's key is deleted, or stays only for its minimum hold. `notified` says whether a subscriber has heard of that.
+    /// The owner's key is deleted, or stays only for its minimum hold. `notified` says whether a subscriber received the announcement.
     Released {
         notified: bool,
         waiters: Option<WaitersLeft>,
     },
     QueueChanged(Option<WaitersLeft>),
     Mark(Option<DoneMark>),
-    /// The message is published, unless the user may not publish. A term is also stored.
+    /// The message is published, unless the Redis user lacks the ACL permission. For `Proclaim`, the leader's term is also stored.
     Published,
     IncarnationUnchanged,
     /// There is no key with this owner token, or no counter to raise.
@@ -46,9 +46,9 @@ pub(crate) enum Outcome {
 /// Why a node has not set a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Refusal {
-    /// The time until the obstacle expires. `None` if it never does.
+    /// The time until whatever blocks the request expires, such as the holder's key. `None` if it has no expiry.
     pub(crate) remaining: Option<Duration>,
-    /// `None` if the key's value was not written by this library.
+    /// `None` if the key's value was not written by this library, or if the lock is free but kept for another waiter.
     pub(crate) holder: Option<OwnerToken>,
     /// Set if readers, a waiting writer or a semaphore are the cause (B1).
     pub(crate) refusal_reason: Option<RefusalReason>,
@@ -59,7 +59,7 @@ pub(crate) struct Refusal {
 /// The lock's queue still has waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WaitersLeft {
-    /// After this time, the request's sender must check that their turn was taken (W6).
+    /// After this time, the request's sender must check that the woken waiters have taken the lock, because they may have died (W6).
     pub(crate) check_after: Option<Duration>,
 }
 
@@ -75,7 +75,7 @@ impl Outcome {
         matches!(self, Outcome::Granted { .. })
     }
 
-    /// Returns the random number of a request that the node has parked (P8).
+    /// If the node has parked the acquire for a release to execute, returns the nonce that will identify the node's later grant (P8).
     pub(crate) fn nonce(&self) -> Option<u64> {
         match self {
             Outcome::Refused(refusal) => refusal.place?.nonce,
@@ -101,7 +101,8 @@ impl Outcome {
         }
     }
 
-    /// Fails if the outcome has a counter from which no token may be issued (F3, F5).
+    /// Fails if the fencing counter in the outcome is invalid: below the token that it was to be raised to (F3), or years ahead of the
+    /// clock (F5).
     pub(super) fn check_counter(&self, request: &Request) -> Result<(), Fault> {
         match (self, &request.operation) {
             (Outcome::Raised { counter }, Operation::Raise { token, .. }) if counter < token => Err(

@@ -2,7 +2,7 @@
 //!
 //! [`Round::send_to`] sends the request. An acquire calls it through [`Round::send_to_members_first`].
 //! [`Round::verdict`] and [`Round::settle`] wait until enough nodes have replied, or until the
-//! request times out. This folder does not depend on claims, leases or waiting.
+//! request times out. This module does not depend on claims, leases or waiting.
 //! `overdue.rs` decides whether a failed round is worth repeating.
 
 mod overdue;
@@ -42,7 +42,8 @@ pub(crate) struct Round {
     pub(crate) t0: Moment,
     /// The same time as `t0`, for use with timers.
     pub(crate) started: Instant,
-    /// Each node's baseline at that time. A later change can make the node's vote void, or shorten the life of its key.
+    /// Each node's count of data losses (its epoch) and the sum of its clock's forward jumps, at that time. A later data loss makes the
+    /// node's vote void, and a later jump makes its key expire earlier.
     pub(crate) baselines: PerNode<Baseline>,
     /// The request timeout, which counts from `started` for all nodes.
     pub(crate) timeout: Duration,
@@ -59,7 +60,7 @@ pub(crate) struct Round {
     later_requests: Vec<(Range<usize>, Instant)>,
     /// How long the latest reply took.
     round_trip: Duration,
-    /// For how long the request has waited for a release, if the nodes have parked it (P9).
+    /// For how long the request has waited for a release to execute it, if the nodes have parked it (P9).
     pub(crate) parked_for: Option<Duration>,
     pub(crate) outstanding: Outstanding,
 }
@@ -140,8 +141,8 @@ impl Round {
         }
     }
 
-    /// Resends the request after `pause` to the nodes whose answer `is_repeated`, and forgets those answers. The round's timeout does
-    /// not restart. Returns `false`, and keeps the answers, if new ones would come too late.
+    /// After `pause`, resends the request to the nodes whose answer satisfies `is_repeated`, and forgets those answers. The round's timeout
+    /// does not restart. Returns `false`, and keeps the answers, if new answers would come too late.
     pub(crate) async fn repeat_after(&mut self, pause: Duration, is_repeated: fn(&Answer) -> bool) -> bool {
         let (end, round_trip) = (self.ends, self.round_trip);
         let next = Instant::now() + pause;
@@ -197,7 +198,7 @@ impl Round {
             }
             has_answer = true;
         }
-        // A minority's grants do not wake the task. If the timeout has woken it, the elapsed time is therefore no round trip.
+        // Grants from a minority do not wake the task. So if the timeout has woken the task, the elapsed time is not a round-trip time.
         if has_answer
             && let Some(elapsed) = Some(self.sent_at.elapsed()).filter(|elapsed| *elapsed < self.timeout)
         {
@@ -205,11 +206,11 @@ impl Round {
         }
     }
 
-    /// Takes the answers that have arrived. If a quorum had answered before, the measured round trip stays that of the quorum.
+    /// Takes the answers that have arrived. If a quorum had already answered, the later answers do not change the measured round trip.
     pub(crate) fn take_late_answers(&mut self, cx: &mut task::Context<'_>) {
-        let of_quorum = self.tally.responsive().map(|_| self.round_trip);
+        let quorum_round_trip = self.tally.responsive().map(|_| self.round_trip);
         self.take_answers(cx);
-        self.round_trip = of_quorum.unwrap_or(self.round_trip);
+        self.round_trip = quorum_round_trip.unwrap_or(self.round_trip);
     }
 
     /// Returns how many more members must answer before a quorum has answered.
@@ -235,7 +236,8 @@ impl Round {
         }
     }
 
-    /// Replaces the refusal of the node that has parked the request under the grant's nonce, if there is such a node (P8).
+    /// Counts a grant that a release has made for the parked request, and that has arrived by pub/sub. The grant replaces the refusal of
+    /// the node that replied with the same nonce, if there is such a node (P8).
     pub(crate) fn accept_parked(&mut self, ParkedGrant { nonce, counter }: ParkedGrant) {
         let (request, grant) = (self.outstanding.request(), Outcome::granted(counter));
         let node = self.asked().find(|node| self.nonce(*node) == Some(nonce));
@@ -302,13 +304,13 @@ impl Round {
         self.tally.verdict()
     }
 
-    /// Waits until the tally changes, which a timeout causes, too. Cancel safe.
+    /// Waits until an answer or the request timeout changes the tally. Cancel safe.
     pub(crate) async fn await_answer(&mut self) {
         let before = self.tally;
         self.settle(|tally| *tally != before).await;
     }
 
-    /// Turns a "yes" into a fault if the node's epoch has risen since it was asked, because such a node may grant the same lock to
+    /// Turns a "yes" into a fault if the node was flushed or replaced since it was asked, because such a node may grant the same lock to
     /// another client. Returns whether there was such a node.
     pub(crate) fn void_stale_votes(&mut self) -> bool {
         let mut has_stale_vote = false;
@@ -346,8 +348,8 @@ impl Round {
     pub(crate) async fn settle(&mut self, is_settled: impl Fn(&Tallies) -> bool) {
         let mut deadline = pin!(self.sleep_until(self.ends));
         poll_fn(|cx| {
-            // Answers come first, so that one that arrived in time counts even if this task is scheduled late. Those beyond the
-            // deciding one help to distinguish an outage from a held lock, and can save a clean-up.
+            // Take the answers before checking the timer, so that a timely answer counts even if this task is scheduled late. Answers
+            // beyond those that decide the round help to distinguish an outage from a held lock, and can make a deletion unnecessary.
             self.take_answers(cx);
             if is_settled(&self.tally) || self.is_over() {
                 return Poll::Ready(());
@@ -420,23 +422,23 @@ impl Round {
         self.refusal(number)?.place
     }
 
-    /// Returns the random number under which a node has parked the request, if it has.
+    /// Returns the nonce under which a node has parked the request, if it has.
     pub(crate) fn nonce(&self, number: usize) -> Option<u64> {
         self.outcome(number)?.nonce()
     }
 
     /// Returns why a request for `share` was refused, if readers, a waiting writer or a semaphore are the cause.
     pub(crate) fn refusal_reason(&self, share: Option<Share>) -> Option<RefusalReason> {
-        let stances: Vec<AttemptResponse> = self
+        let responses: Vec<AttemptResponse> = self
             .nodes
             .lists()
             .members()
-            .map(|number| self.stance(number))
+            .map(|number| self.response(number))
             .collect();
-        group::refusal_reason(share, &stances)
+        group::refusal_reason(share, &responses)
     }
 
-    fn stance(&self, number: usize) -> AttemptResponse {
+    fn response(&self, number: usize) -> AttemptResponse {
         match self.answer(number) {
             None | Some(Ok(Outcome::Granted { .. })) => AttemptResponse::Open,
             Some(Ok(_)) => {
