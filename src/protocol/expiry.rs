@@ -55,6 +55,7 @@ impl Expiries {
     /// Returns until when a quorum of nodes keeps the key, or zero if no quorum has confirmed it. `advanced` returns
     /// the sum of the forward jumps detected on a node's clock so far.
     pub(crate) fn quorum_until(&self, advanced: impl Fn(usize) -> Duration) -> Duration {
+        // While the node set changes, the lease needs a quorum of both the old list and the new list (N3).
         let members = self.list_until(self.lists.members(), &advanced);
         if self.lists.is_joint() {
             members.min(self.list_until(self.lists.target(), &advanced))

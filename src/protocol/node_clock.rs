@@ -1,12 +1,12 @@
 //! Estimates a node's clock from the timestamps in its replies, and detects when that clock jumps.
 //!
-//! The client needs the estimate to give each request a deadline in the node's time (A9). As in Cristian's algorithm, a
-//! reply bounds the *offset*, `node clock - local clock`: the node read its clock after the request was sent and before
-//! the reply arrived. All times are in microseconds. Local times count from an arbitrary fixed point.
+//! The client needs the estimate to give each request a deadline in the node's time, after which the node rejects the request (A9). As in
+//! Cristian's algorithm, a reply bounds the *offset*, `node clock - local clock`: the node read its clock after the request was sent and
+//! before the reply arrived. All times are in microseconds. Local times count from an arbitrary fixed point.
 
-/// The assumed maximum rate difference between the node's clock and the local clock, in parts per million. Ordinary
-/// quartz oscillators stay below 100.
-const WANDER_PPM: i64 = 500;
+/// The assumed maximum rate difference between the node's clock and the local clock, in parts per million. The estimate widens at this rate
+/// between samples. Ordinary quartz oscillators stay below 100.
+const ASSUMED_DRIFT_PPM: i64 = 500;
 
 /// The largest rate difference between the two clocks, in per cent, that counts as drift and not as a jump. Leases
 /// allow for the same drift.
@@ -24,7 +24,7 @@ pub(crate) struct NodeClock {
     low: i64,
     high: i64,
     at: i64,
-    /// A wider interval for the offset, which stays correct even if the clocks drift apart by `DRIFT_PERCENT`.
+    /// A wider interval for the offset, used only to detect jumps. It stays correct even if the clocks drift apart by `DRIFT_PERCENT`.
     bounds: Interval,
     /// An earlier value of `bounds`. New samples are compared with it to detect clock jumps.
     baseline: Interval,
@@ -79,7 +79,7 @@ impl NodeClock {
 
     /// Intersects the offset interval with the sample's, or restarts from the sample if the two do not overlap.
     fn narrow(&mut self, sample: NodeClock, received: i64) {
-        let slack = self.wander(received);
+        let slack = self.drift_since_sample(received);
         let low = sample.low.max(self.low.saturating_sub(slack));
         let high = sample.high.min(self.high.saturating_add(slack));
         *self = if low <= high {
@@ -100,13 +100,15 @@ impl NodeClock {
 
     /// Returns the latest time that the node's clock can show at the local time `local`.
     pub(crate) fn latest(&self, local: i64) -> i64 {
-        local.saturating_add(self.high).saturating_add(self.wander(local))
+        local
+            .saturating_add(self.high)
+            .saturating_add(self.drift_since_sample(local))
     }
 
     /// Returns how far the node's clock can be behind [`latest`](Self::latest) at the local time `local`.
     pub(crate) fn uncertainty(&self, local: i64) -> i64 {
         let width = self.high.saturating_sub(self.low);
-        width.saturating_add(self.wander(local).saturating_mul(2))
+        width.saturating_add(self.drift_since_sample(local).saturating_mul(2))
     }
 
     /// Returns the best guess for the node's clock at the local time `local`, using the middle of the offset interval.
@@ -117,8 +119,12 @@ impl NodeClock {
     }
 
     /// Returns how far the offset may have moved between the last sample and the local time `local`.
-    fn wander(&self, local: i64) -> i64 {
-        local.saturating_sub(self.at).max(0).saturating_mul(WANDER_PPM) / 1_000_000
+    fn drift_since_sample(&self, local: i64) -> i64 {
+        local
+            .saturating_sub(self.at)
+            .max(0)
+            .saturating_mul(ASSUMED_DRIFT_PPM)
+            / 1_000_000
     }
 }
 

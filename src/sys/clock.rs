@@ -52,7 +52,7 @@ impl Add<Duration> for Moment {
 /// Returns the total time for which the machine has been suspended since a fixed point. The result never decreases.
 pub(crate) type Slept = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// Returns the date and time.
+/// Returns the wall-clock time.
 pub(crate) type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 
 /// The clock that one client shares with its nodes and leases. It also counts the client's leases, because suspensions only need
@@ -67,7 +67,7 @@ pub(crate) struct Clock {
     /// Incremented when the machine was suspended or a server's clock jumped. Tasks must then recompute their deadlines.
     jumps: Arc<ChangeCount>,
     leases: Arc<Leases>,
-    /// Whether a lease was ever detached. Another process may still be using the lease.
+    /// Whether a lease was ever detached, so that another process can take it over. That process may still be using the lease.
     has_detached: Arc<AtomicBool>,
     leases_so_far: Arc<AtomicU64>,
 }
@@ -114,8 +114,8 @@ impl Clock {
         Moment(now + self.slept())
     }
 
-    /// Converts an instant using the cached suspended time, so the result misses a suspension that has not been detected yet.
-    /// This is for the request path, where the further clock readings of [`now`](Self::now) would cost too much.
+    /// Converts an instant using the cached suspended time, so the result misses a suspension that has not been detected yet. This is for
+    /// the request path, where the extra clock readings of [`now`](Self::now) would cost too much.
     pub(crate) fn roughly(&self, now: Instant) -> Moment {
         Moment(now + Duration::from_millis(self.last_slept.load(Relaxed)))
     }
@@ -125,7 +125,8 @@ impl Clock {
         let slept = (self.slept)();
         let known = Duration::from_millis(self.last_slept.load(Relaxed));
         self.last_slept.store(millis(slept), Relaxed);
-        // Without a lease, no task watches for suspensions, and the expired heartbeat would wait for its timer.
+        // Without a lease, no task polls for suspensions, so report this one here. Otherwise the next heartbeat would wait for its timer,
+        // although the last heartbeat may have expired during the suspension.
         if slept > known + SUSPENSION_CHECK_INTERVAL && !self.has_leases() {
             self.jumped();
         }
@@ -250,20 +251,20 @@ mod linux {
     /// Three clock readings take less than this, unless the thread is preempted. A slower sample is imprecise and is retried.
     const MAX_SAMPLE_NANOS: i64 = 50_000;
     const MAX_SAMPLES: usize = 5;
-    /// A measurement is reused for this long by `CLOCK_BOOTTIME`. A suspension since then is shorter than the rounding error.
+    /// A measurement is cached for this long, by `CLOCK_BOOTTIME`. Any suspension within that time is shorter than the rounding error.
     const REUSE_NANOS: i64 = 250_000;
     const NANOS_PER_MILLI: i64 = 1_000_000;
 
     /// `CLOCK_BOOTTIME` keeps running during a suspension and `CLOCK_MONOTONIC` stops, so their difference grows by the suspended
     /// time. The result is rounded to milliseconds to hide the jitter of the readings.
     pub(super) fn slept() -> Slept {
-        let base = boottime_lead();
+        let base = boottime_offset();
         let largest = AtomicU64::new(0);
         let reuse_until = AtomicI64::new(i64::MIN);
         Arc::new(move || {
             let now = nanos(clock_gettime(ClockId::Boottime));
             if now >= reuse_until.load(Acquire) {
-                let slept = (boottime_lead() - base + NANOS_PER_MILLI / 2) / NANOS_PER_MILLI;
+                let slept = (boottime_offset() - base + NANOS_PER_MILLI / 2) / NANOS_PER_MILLI;
                 largest.fetch_max(u64::try_from(slept).unwrap_or(0), Relaxed);
                 reuse_until.store(now.saturating_add(REUSE_NANOS), Release);
             }
@@ -272,22 +273,22 @@ mod linux {
     }
 
     /// Returns `CLOCK_BOOTTIME - CLOCK_MONOTONIC` in nanoseconds, from the fastest of a few samples.
-    fn boottime_lead() -> i64 {
-        let mut lead = 0;
+    fn boottime_offset() -> i64 {
+        let mut offset = 0;
         let mut fastest = i64::MAX;
         for _ in 0..MAX_SAMPLES {
             let before = nanos(clock_gettime(ClockId::Boottime));
             let monotonic = nanos(clock_gettime(ClockId::Monotonic));
             let took = nanos(clock_gettime(ClockId::Boottime)) - before;
             if took < fastest {
-                lead = before - monotonic;
+                offset = before - monotonic;
                 fastest = took;
             }
             if took < MAX_SAMPLE_NANOS {
                 break;
             }
         }
-        lead
+        offset
     }
 
     fn nanos(time: Timespec) -> i64 {

@@ -1,7 +1,7 @@
 //! A heartbeat's decision about one node: which of its votes count, and until when (M3, M4).
 //!
-//! Each client registers its node list on every node, and reads the other clients' lists. Votes count only while that registration is
-//! recent, and while no other client uses different servers for the same locks.
+//! A heartbeat is the client's periodic check of a node. It registers the client's node list on the node, and reads the other clients'
+//! lists. Votes count only while that registration is recent, and while no other client uses different servers for the same locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +19,13 @@ pub(crate) enum VoteKind {
     Renewal { ttl: Duration, is_guarded: bool },
 }
 
+/// The conditions under which one node's votes count, as of the last heartbeat.
 #[derive(Clone, Debug)]
 pub(crate) struct Eligibility {
-    /// Whether the client has registered its view, with this node's present incarnation.
+    /// Whether the client has registered its node list with this node's current incarnation: the ID that changes whenever the server may
+    /// have lost its keys.
     pub(crate) is_registered: bool,
-    /// Whether the registration only lacks the replies of other connected nodes, so that a caller may wait for it.
+    /// Whether the registration is only waiting for the replies of other connected nodes. A caller may then wait for it to complete.
     pub(crate) awaits_other_nodes: bool,
     /// When the node's votes stop counting, unless another heartbeat succeeds. Other clients rely on this limit: it
     /// bounds how long this client can overlook a restart.
@@ -33,15 +35,16 @@ pub(crate) struct Eligibility {
     /// Set if the last heartbeat found data in an unknown format, which might hide another client's conflicting node
     /// list.
     pub(crate) unreadable: Option<Fault>,
-    /// Determines the node's restart guard. The end of the guard is compared with the server's own clock.
+    /// Determines the node's restart guard: the time in which it grants no locks, because it may have lost keys. The end of the guard is
+    /// compared with the server's own clock.
     pub(crate) guard: Arc<Guard>,
-    /// Until when a node list that no client has used before gets no locks, because its nodes that have not replied yet
-    /// might report another client's conflicting list (M8).
+    /// A node list that no client has used before gets no locks until this time, because a node that has not replied yet might report
+    /// another client's conflicting list (M8).
     pub(crate) settles_at: Option<Uptime>,
     /// Until when another client may hold a lease that relies on this node's previous server or data. The node's grants
     /// do not count until then.
     pub(crate) replaced_until: Option<Uptime>,
-    /// After a fail-over or another replacement of the server, other clients may still take new locks on the old server until
+    /// After a failover or another replacement of the server, other clients may still take new locks on the old server until
     /// this time. Renewals on the new server do not count until then.
     pub(crate) in_use_until: Option<Uptime>,
 }
@@ -65,7 +68,7 @@ impl Eligibility {
     /// Returns why this vote would not count, or `None` if it would.
     pub(crate) fn rejects(&self, vote: VoteKind, now: Uptime) -> Option<Fault> {
         let (VoteKind::Grant { ttl, is_guarded } | VoteKind::Renewal { ttl, is_guarded }) = vote;
-        // The caller chose its TTL before the client read the nodes' guard window.
+        // The nodes' guard window limits all TTLs, but the caller may have chosen its TTL before the client read that window.
         if let Some(window) = self.guard.window
             && ttl > window.shortest
         {
@@ -109,8 +112,7 @@ impl Eligibility {
         self.unreadable.clone().unwrap_or(Fault::Unregistered)
     }
 
-    /// Returns whether the last heartbeat is too old for the node's votes to count, and a successful one would fix
-    /// that.
+    /// Returns whether the last heartbeat is too old for the node's votes to count, and a successful heartbeat would fix that.
     pub(crate) fn needs_heartbeat(&self, now: Uptime) -> bool {
         self.is_registered && self.unreadable.is_none() && self.has_expired(now)
     }
@@ -268,12 +270,12 @@ mod tests {
                 [true, true, false, false],
             ),
         ];
-        for (eligibility, fault, is_hit) in cases {
+        for (eligibility, fault, is_rejected) in cases {
             let votes = [grant(true), grant(false), renewal(true), renewal(false)];
             let rejections = votes.map(|vote| eligibility.rejects(vote, NOW));
             assert_eq!(
                 rejections,
-                is_hit.map(|is_hit| is_hit.then(|| fault.clone())),
+                is_rejected.map(|is_rejected| is_rejected.then(|| fault.clone())),
                 "{eligibility:?}"
             );
         }

@@ -14,19 +14,17 @@ use super::incarnation::Record;
 /// The timestamp of an event that has not happened, or that needs no restart guard. It is earlier than any real time, so it has
 /// no effect when the latest of several events is taken. The nodes store this value, too.
 pub(crate) const NEVER: i64 = 0;
-/// The "earliest allowed time" of a request that the node may execute at any time. For this value, the client also
-/// skips its check for evictions.
+/// The "earliest allowed time" of a request that the node may execute at any time.
 const UNRESTRICTED: i64 = 0;
-/// The "earliest allowed time" of a request that the node may execute at any time, unless it has evicted keys since the
-/// last heartbeat.
+/// The "earliest allowed time" of a request that the node may execute at any time, unless it has evicted keys since the last heartbeat.
+/// Like [`UNRESTRICTED`], this time has always passed. The client checks for evictions separately, with [`Guard::evictions`].
 const UNLESS_EVICTED: i64 = 1;
 
 /// The longest time that any client may leave between two heartbeats to a node, whatever its settings are.
 pub(crate) const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(5);
 const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(500);
 
-/// Returns the longest allowed time between two heartbeats to a node. It is a sixth of the guard window, but between 0.5 s and 5
-/// s.
+/// Returns the longest allowed time between two heartbeats to a node: a sixth of the guard window, but between 0.5 s and 5 s.
 pub(crate) fn heartbeat_period(window: Duration) -> Duration {
     (window / 6).clamp(MIN_HEARTBEAT_PERIOD, MAX_HEARTBEAT_PERIOD)
 }
@@ -43,8 +41,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Combines two windows into the one that is safe for both: the lower TTL limit and the longer wait after a
-    /// restart.
+    /// Returns a window that is as strict as both: it has the lower TTL limit and the longer wait after a restart.
     pub(crate) fn strictest(self, other: Window) -> Window {
         Window {
             shortest: self.shortest.min(other.shortest),
@@ -83,7 +80,7 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// The default, for requests that do not depend on the guard.
+    /// The default value, for requests that do not depend on the restart guard.
     pub(crate) const NONE: Guard = Guard {
         heartbeat_period: Duration::ZERO,
         window: None,
@@ -100,18 +97,20 @@ impl Guard {
         record.began_or_resumed().max(self.joined).max(self.evicted)
     }
 
-    /// Returns the length of the restart guard: the longer of the client's guard window `own` and the wait that the nodes store,
-    /// plus one heartbeat period, within which every client notices the loss.
-    pub(crate) fn length(&self, own: Duration) -> Duration {
-        let window = self.window.map_or(own, |stored| stored.longest.max(own));
+    /// Returns the length of the restart guard: the longer of `client_window` and the guard window that the nodes store, plus one heartbeat
+    /// period, within which every client notices the loss.
+    pub(crate) fn length(&self, client_window: Duration) -> Duration {
+        let window = self
+            .window
+            .map_or(client_window, |stored| stored.longest.max(client_window));
         window.saturating_add(self.heartbeat_period)
     }
 
-    /// Returns the time from which the node may grant locks. `own` is the client's guard window, or `None` if the client has
+    /// Returns the time from which the node may grant locks. `client_window` is the client's guard window, or `None` if the client has
     /// turned off the restart guard.
-    pub(crate) fn locks_from(&self, record: &Record, own: Option<Duration>) -> i64 {
-        match own {
-            Some(own) => after(self.started_at(record), self.length(own)),
+    pub(crate) fn locks_from(&self, record: &Record, client_window: Option<Duration>) -> i64 {
+        match client_window {
+            Some(client_window) => after(self.started_at(record), self.length(client_window)),
             None => UNRESTRICTED,
         }
     }
@@ -122,10 +121,11 @@ impl Guard {
         after(record.began().max(self.joined), self.heartbeat_period)
     }
 
-    /// Returns the time from which the node accepts a repair.
+    /// Returns the time from which the node accepts a repair, which sets a valid lease's key on a node that lacks it.
     ///
-    /// A restart with the data on disk, or an eviction, does not change the incarnation. But the node may have lost a key that a
-    /// running acquire still counts as a vote. So repairs wait for one heartbeat period after such an event.
+    /// A restart with the data on disk, or an eviction, does not change the incarnation (the ID by which clients detect data loss). But the
+    /// node may have lost a key that a running acquire still counts as a vote, and a repair could take that key's place. So repairs wait
+    /// for one heartbeat period after such an event.
     pub(crate) fn repairs_from(&self, record: &Record) -> i64 {
         let has_restarted = record.began_or_resumed() > record.began();
         let restarted_at = if has_restarted {
