@@ -1,4 +1,4 @@
-//! One request that goes to several nodes, and their answers. Each node holds a [`Responder`].
+//! Fans one request out to several nodes, and collects their answers. Each node answers through its own [`Responder`].
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -16,19 +16,20 @@ use crate::protocol::node::fault::Fault;
 use crate::protocol::quorum::Vote;
 use crate::sys::mutex::lock;
 
+/// The state that a request's caller shares with the nodes. A node's *number* is its index among the caller's nodes.
 pub(crate) struct Broadcast {
     pub(crate) request: Request,
     /// The request's bytes. The first node encodes them, and the others copy them.
     pub(crate) encoded: OnceLock<Encoded>,
-    /// The keys that the request sets or extends.
+    /// What the client knows about the owner's key on each node, so that every key that may exist gets deleted.
     pub(crate) tracked: Option<Arc<TrackedKey>>,
-    /// For each node's number: whether the caller has given up.
+    /// Whether the caller has stopped waiting for a node's answer, indexed by the node's number.
     is_abandoned: PerNode<AtomicBool>,
-    arrivals: Mutex<Arrivals>,
+    received: Mutex<ReceivedAnswers>,
 }
 
 #[derive(Default)]
-struct Arrivals {
+struct ReceivedAnswers {
     answers: PerNode<(usize, Answer)>,
     /// The number of answers that wakes the caller. A refusal or a fault wakes it sooner.
     needed: usize,
@@ -36,22 +37,22 @@ struct Arrivals {
     callback: Option<Box<dyn FnOnce() + Send>>,
 }
 
-/// Bytes in up to two parts, which go to different places of a batch.
+/// A request's encoded bytes. A plain acquire has two parts: arguments for its `SET`, and arguments for the batch's `BITFIELD`.
 #[derive(Debug)]
 pub(crate) struct Encoded {
     pub(crate) bytes: Vec<u8>,
-    pub(crate) end_of_first: usize,
+    pub(crate) first_part_len: usize,
 }
 
 impl Broadcast {
-    /// Returns a request for nodes with numbers below `nodes`. Sends nothing.
+    /// Creates a broadcast for the nodes with the numbers `0..nodes`. Sends nothing.
     pub(crate) fn new(request: Request, tracked: Option<Arc<TrackedKey>>, nodes: usize) -> Arc<Broadcast> {
         Arc::new(Broadcast {
             request,
             encoded: OnceLock::new(),
             tracked,
             is_abandoned: (0..nodes).map(|_| AtomicBool::new(false)).collect(),
-            arrivals: Mutex::default(),
+            received: Mutex::default(),
         })
     }
 
@@ -77,56 +78,58 @@ impl Broadcast {
         self.is_abandoned[number].store(true, Release);
     }
 
-    /// Takes an answer of one of these nodes. If there is none, `waker` is woken after `needed` answers, or by any but a "yes".
+    /// Removes and returns an answer from one of the nodes in `numbers`. If there is none yet, `waker` is woken once `needed` answers have
+    /// arrived, or as soon as an answer is not a "yes" vote.
     pub(super) fn take(
         &self,
         numbers: &[usize],
         needed: usize,
         waker: Option<&Waker>,
     ) -> Option<(usize, Answer)> {
-        let mut arrivals = lock(&self.arrivals);
-        if let Some(index) = arrivals
+        let mut received = lock(&self.received);
+        if let Some(index) = received
             .answers
             .iter()
             .position(|(number, _)| numbers.contains(number))
         {
-            return Some(arrivals.answers.remove(index));
+            return Some(received.answers.remove(index));
         }
         let waker = waker?;
-        arrivals.needed = needed;
-        if !arrivals.wakers.iter().any(|known| known.will_wake(waker)) {
-            arrivals.wakers.push(waker.clone());
+        received.needed = needed;
+        if !received.wakers.iter().any(|known| known.will_wake(waker)) {
+            received.wakers.push(waker.clone());
         }
         None
     }
 
-    /// Runs `callback` after `needed` answers or a fault: in the answering node's task, or here if that has happened already.
+    /// Runs `callback` once `needed` answers or a fault have arrived. It runs in the task of the node that answers, or in this call if the
+    /// answers are there already.
     pub(super) fn call_after(&self, needed: usize, callback: impl FnOnce() + Send + 'static) {
-        let mut arrivals = lock(&self.arrivals);
-        arrivals.wakers.clear();
-        if arrivals.answers.len() >= needed || arrivals.answers.iter().any(|(_, answer)| answer.is_err()) {
-            drop(arrivals);
+        let mut received = lock(&self.received);
+        received.wakers.clear();
+        if received.answers.len() >= needed || received.answers.iter().any(|(_, answer)| answer.is_err()) {
+            drop(received);
             return callback();
         }
-        arrivals.needed = needed;
-        arrivals.callback = Some(Box::new(callback));
+        received.needed = needed;
+        received.callback = Some(Box::new(callback));
     }
 
     pub(super) fn forget_wakers(&self) {
-        lock(&self.arrivals).wakers.clear();
+        lock(&self.received).wakers.clear();
     }
 
     fn deliver(&self, number: usize, answer: Answer) {
         let (is_yes, is_fault) = (vote(&answer) == Vote::Yes, answer.is_err());
-        let mut arrivals = lock(&self.arrivals);
-        arrivals.answers.push((number, answer));
-        let is_enough = arrivals.answers.len() >= arrivals.needed;
+        let mut received = lock(&self.received);
+        received.answers.push((number, answer));
+        let is_enough = received.answers.len() >= received.needed;
         if is_yes && !is_enough {
             return;
         }
-        let wakers = std::mem::take(&mut arrivals.wakers);
-        let callback = arrivals.callback.take_if(|_| is_enough || is_fault);
-        drop(arrivals);
+        let wakers = std::mem::take(&mut received.wakers);
+        let callback = received.callback.take_if(|_| is_enough || is_fault);
+        drop(received);
         wakers.into_iter().for_each(Waker::wake);
         if let Some(callback) = callback {
             callback();
@@ -134,13 +137,15 @@ impl Broadcast {
     }
 }
 
-/// A node's duty to answer a request. Dropping it answers that the connection has ended.
+/// The handle through which one node answers a request. If it is dropped without an answer, the caller is told that the connection has
+/// ended.
 ///
-/// Answering may run the caller's code, which may send further requests. So a node must not hold its own mutex meanwhile.
+/// Answering may run the caller's code, which may send further requests. So a node must not hold its own mutex while it answers.
 pub(crate) struct Responder {
     pub(crate) broadcast: Arc<Broadcast>,
     number: usize,
     pub(crate) node: NodeId,
+    /// When the request was submitted to this node, or resent.
     pub(crate) made: Instant,
     /// How long after `made` the caller waits for an answer.
     pub(crate) timeout: Duration,
@@ -154,7 +159,8 @@ impl Responder {
         &self.broadcast.request
     }
 
-    /// Returns whether the request must not be sent any more (T3).
+    /// Returns whether the caller has given up, so that the request must be dropped instead of sent (T3). An acquire is also abandoned once
+    /// its owner has begun to delete the keys.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.broadcast.is_abandoned[self.number].load(Acquire)
             || (self.is_acquire()
@@ -169,7 +175,8 @@ impl Responder {
         self.request().acquire().is_some()
     }
 
-    /// Returns whether a write of this owner was resent to this node, or has left an unchecked key there.
+    /// Returns whether a write of this owner was resent to this node, or has left an *unchecked* key there: a key that has not passed the
+    /// client's checks, and so must not count as a vote (A11). Acquires then need the script, and answers need [`KeyMachine::review`].
     pub(crate) fn needs_review(&self) -> bool {
         self.broadcast
             .tracked
@@ -177,12 +184,13 @@ impl Responder {
             .is_some_and(|tracked| tracked.needs_review(self.node))
     }
 
-    /// Passes an event to the request's key on this node. `None` if the request sets no key.
+    /// Applies `event` to the state machine of the request's key on this node. Returns `None` if the request has no tracked key.
     pub(crate) fn update_key<T>(&self, event: impl FnOnce(&mut KeyMachine) -> T) -> Option<T> {
         Some(self.broadcast.tracked.as_ref()?.update(self.node, event))
     }
 
-    /// Returns whether a request that has failed with `fault` is to be resent on the node's new connection (A8).
+    /// Prepares to resend a request that has failed with `fault`, and returns whether it may be resent. A request is resent only once, only
+    /// after a lost connection, and within its original timeout (A8).
     pub(crate) fn prepare_resend(&mut self, fault: &Fault) -> bool {
         let now = Instant::now();
         let time_left = self.timeout.saturating_sub(now - self.made);

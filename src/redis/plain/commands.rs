@@ -1,8 +1,9 @@
 //! Encodes a batch of acquires as plain commands (A10).
 //!
-//! `SET NX PX` takes each lock, and `BITFIELD` advances the fencing counters. `MGET` and `TIME` follow those writes, so their replies show
-//! whether the node still had its incarnation and the owner's key, and whether the writes were in time. An exclusive acquire
-//! that needs the script, for example to yield to older waiters, runs the same `SET` in `src/redis/scripts/modules/acquire.lua`.
+//! `SET NX PX` takes each lock, and `BITFIELD` advances the fencing counters. `MGET` and `TIME` follow those writes. Their replies show
+//! whether the node still had the owner's key and the same incarnation (the ID that changes when it may have lost keys), and whether the
+//! writes met their deadline. An exclusive acquire that needs the script, for example to yield to older waiters, runs the same `SET` in
+//! `src/redis/scripts/modules/acquire.lua`.
 
 use tokio_util::bytes::BytesMut;
 
@@ -13,7 +14,7 @@ use crate::redis::scripts::lock::{Item, Target, millis};
 use crate::redis::wire::resp;
 use crate::request::Encoded;
 
-// The fixed words are encoded by hand, because these commands are most of what a busy client writes.
+// The constant arguments are written in RESP here, to save encoding time: these commands are most of what a busy client writes.
 const SET: &[u8] = b"*6\r\n$3\r\nSET\r\n";
 const NX_PX: &[u8] = b"$2\r\nNX\r\n$2\r\nPX\r\n";
 const OVERFLOW_SAT: &[u8] = b"$8\r\nOVERFLOW\r\n$3\r\nSAT\r\n";
@@ -63,7 +64,8 @@ pub(crate) fn encode<'a>(
     }
 }
 
-/// Returns what is the same for all nodes: an acquire's `SET` after the key, and its operations of `BITFIELD`.
+/// Returns the bytes that are the same for all nodes, and so are encoded only once: the arguments of the acquire's `SET` after the key, and
+/// its `BITFIELD` subcommands.
 fn encoded<'a>(item: &Item<'a>, target: &Target) -> (&'a [u8], &'a [u8]) {
     let encoded = item.encoded.get_or_init(|| {
         let mut bytes = BytesMut::with_capacity(200);
@@ -71,24 +73,25 @@ fn encoded<'a>(item: &Item<'a>, target: &Target) -> (&'a [u8], &'a [u8]) {
         resp::word(&item.owner_text(), to);
         to.extend_from_slice(NX_PX);
         resp::number_word(millis(item.request.ttl().unwrap_or_default()) as u64, to);
-        let end_of_first = to.len();
+        let first_part_len = to.len();
         advance_cell(item, target, to);
         Encoded {
             bytes: bytes.into(),
-            end_of_first,
+            first_part_len,
         }
     });
-    encoded.bytes.split_at(encoded.end_of_first)
+    encoded.bytes.split_at(encoded.first_part_len)
 }
 
-/// Returns the owner token as the acquire's `SET` has it, which is cheaper than to format it again.
+/// Returns the owner token from the encoded `SET`, which is cheaper than formatting the token again.
 pub(super) fn owner<'a>(item: &Item<'a>, target: &Target) -> &'a [u8] {
-    const OWNER_WORD: &[u8] = b"$36\r\n";
-    &encoded(item, target).0[OWNER_WORD.len()..][..36]
+    const BULK_STRING_HEADER: &[u8] = b"$36\r\n";
+    &encoded(item, target).0[BULK_STRING_HEADER.len()..][..36]
 }
 
-/// Appends the two operations that set the lock's cell to the larger of `cell + 1` and the proposed time. The first subtracts
-/// `time - 1`, which `OVERFLOW SAT` stops at zero, and the second adds `time` (F1).
+/// Appends two `INCRBY` subcommands that set the lock's *cell*, its counter in the node's table, to `max(cell + 1, time)`, where `time` is
+/// the time that the client proposes (F1). `BITFIELD` has no maximum. So the first subcommand subtracts `time - 1`, saturating at zero, and
+/// the second adds `time`.
 fn advance_cell(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     let Some(counting) = item.request.counting() else {
         return;

@@ -1,4 +1,5 @@
-//! Judges the replies to a batch of plain acquires. It checks afterwards what `guards.lua` checks beforehand (A10).
+//! Checks the replies to a batch of plain acquires. The script checks its conditions before it writes, in `guards.lua`. Plain commands
+//! cannot, so the client checks the same conditions after the writes (A10).
 
 use super::commands;
 use super::evictions::{evicted_keys, expected_evictions};
@@ -11,7 +12,7 @@ use crate::redis::scripts::names::{WIDTH_INCARNATION, WIDTH_VIEW_ID};
 use crate::redis::wire::resp::Value;
 use crate::request::Outcome;
 
-/// The place of the run ID among the fields of that record.
+/// The index of the server's run ID among the space-separated fields of the incarnation record.
 const RUN_ID_FIELD: usize = 5;
 
 /// The result of one plain acquire.
@@ -26,25 +27,25 @@ pub(crate) enum PlainResult {
 }
 
 /// The result of each acquire, and the node's time in microseconds unless `TIME` has failed.
-pub(crate) struct Judgement {
+pub(crate) struct CheckedBatch {
     pub(crate) results: Vec<PlainResult>,
     pub(crate) node_time: Option<i64>,
 }
 
 /// What the reads at the end of a batch show about the node as a whole.
 struct NodeFacts {
-    /// The view that the node stores, if any (N2).
+    /// The ID of the node list that the node stores, if any. It changes when the node set is reconfigured (N2).
     view: Option<u64>,
     time: i64,
     evictions: Option<u64>,
 }
 
-/// Judges the `replies` to the commands for `items`. Fails if a reply cannot belong to its command.
+/// Checks the `replies` to the commands for `items`. Fails if a reply cannot belong to its command.
 pub(crate) fn judge<'a>(
     replies: &[Value],
     target: &Target,
     items: impl ExactSizeIterator<Item = Item<'a>> + Clone,
-) -> Result<Judgement, Fault> {
+) -> Result<CheckedBatch, Fault> {
     let counters = items.clone().filter(has_counter).count();
     let (sets, rest) = replies.split_at_checked(items.len()).ok_or_else(malformed)?;
     let mut rest = rest.iter();
@@ -74,10 +75,11 @@ pub(crate) fn judge<'a>(
             _ => return Err(malformed()),
         });
     }
-    Ok(Judgement { results, node_time })
+    Ok(CheckedBatch { results, node_time })
 }
 
-/// Returns `None` if a read has failed, or if the node has another incarnation than the client expects (M1).
+/// Returns `None` if a read has failed, or if the node's incarnation record is not the expected one. The node may then have lost keys (M1),
+/// or have been through a failover (G12).
 fn node_facts(
     record: Option<&Value>,
     time: Option<i64>,
@@ -109,8 +111,8 @@ fn node_facts(
     })
 }
 
-/// Returns the grant for a `SET` that has succeeded, or `None` if a check fails. `keys` are the values of the lock's key and of its
-/// counter key. `cell` has the results of the two operations on its cell.
+/// Returns the grant for a `SET` that has succeeded, or `None` if a check fails. `keys` has the values of the lock's key and of its counter
+/// key, `NAME#fence`. `cell` has the results of the two `BITFIELD` subcommands on the lock's counter in the table.
 fn grant(
     item: &Item<'_>,
     target: &Target,
@@ -122,7 +124,7 @@ fn grant(
     let (Value::Text(owner), counter_key) = keys?.split_first()? else {
         return None;
     };
-    // If the key was deleted before the cell moved, another attempt may have certified the same token (F1).
+    // If the key was deleted before the counter advanced, another attempt may have obtained the same fencing token from this node (F1).
     let is_still_ours = owner.as_slice() == commands::owner(item, target);
     let is_current_view = node.view.is_none_or(|view| view == item.request.view.id.0);
     let has_evicted = may_have_evicted(item, node.evictions);
@@ -135,20 +137,22 @@ fn grant(
     };
     let counter = cell?.last()?.as_i64()?;
     let proposed = i64::from(counting.proposed_time);
+    // A node's clock that is far from the proposed time is taken to be wrong, and is ignored.
     let clock = if node.time.abs_diff(proposed) > MAX_CLOCK_SKEW {
         proposed
     } else {
         node.time.max(proposed)
     };
-    // The script keeps the counter key up to date if there is one, and creates one for a counter that is ahead of the clock (F7).
+    // Earlier versions count in the counter key. Only the script updates that key if it exists, and creates it for a counter that is ahead
+    // of the clock. So both cases are left to the script (F7).
     if counter_key != [Value::Nil] || !(proposed..=clock).contains(&counter) {
         return None;
     }
     Some(Outcome::granted(Some(FencingToken::try_from(counter).ok()?)))
 }
 
-/// Returns whether the node may have evicted a key that matters to this request. `evictions` is its count after the request, if known.
-/// This also judges the script's grants and repairs.
+/// Returns whether the node may have evicted a key that matters to this request. `evictions` is the node's `evicted_keys` count after the
+/// request, if known. The script's grants and repairs get this check, too.
 pub(crate) fn may_have_evicted(item: &Item<'_>, evictions: Option<u64>) -> bool {
     expected_evictions(item).is_some_and(|expected| evictions != Some(expected))
 }

@@ -1,4 +1,4 @@
-//! Decides which acquires may go without the script.
+//! Decides which acquires may be sent as plain commands instead of a call of the lock script (A10).
 
 use crate::node::QueueChange;
 use crate::redis::scripts::lock::{Item, Target};
@@ -10,7 +10,8 @@ pub(crate) fn is_suitable(item: &Item<'_>, target: &Target, now: i64) -> bool {
     let Some(acquire) = item.request.acquire() else {
         return false;
     };
-    let must_yield = matches!(
+    // Plain commands ignore the waiters' queue, so they cannot let an older waiter go first.
+    let must_respect_queue = matches!(
         acquire.queue,
         Some(QueueChange::Wait {
             may_bypass: false,
@@ -18,7 +19,7 @@ pub(crate) fn is_suitable(item: &Item<'_>, target: &Target, now: i64) -> bool {
         })
     );
     if acquire.share.is_some()
-        || must_yield
+        || must_respect_queue
         || target.table != TableAccess::Count
         || now < item.earliest(target)
     {
@@ -32,9 +33,11 @@ pub(crate) fn is_suitable(item: &Item<'_>, target: &Target, now: i64) -> bool {
     else {
         return true;
     };
-    // `BITFIELD` applies only the proposed time, so no other lower bound of the counter may be above that time (F5, N7).
-    let first_second = target.record.min_fencing_counter();
-    in_table && proposed_time.get() > item.request.view.floor && now.min(proposed_time.into()) >= first_second
+    // `BITFIELD` raises the fencing counter only to the time that the client proposes. That time must therefore cover the counter's other
+    // lower bounds: the floor from the last change of the node set (N7), and the minimum that exceeds any counter which the node may have
+    // lost (F5).
+    let min_counter = target.record.min_fencing_counter();
+    in_table && proposed_time.get() > item.request.view.floor && now.min(proposed_time.into()) >= min_counter
 }
 
 pub(super) fn has_counter(item: &Item<'_>) -> bool {

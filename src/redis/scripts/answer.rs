@@ -33,7 +33,8 @@ pub(crate) fn read<'a>(
     let Value::List(mut entries) = answer else {
         return Err(Fault::protocol(format!("{} instead of a list", answer.kind())));
     };
-    // If any request made the script read the time, the time is the last entry.
+    // If any request has a TTL, the script has read the node's time to check the request's deadline, and appends that time as the last
+    // entry.
     let has_time = items.clone().any(|item| item.request.ttl().is_some());
     if entries.len() != items.len() + usize::from(has_time) {
         let count = entries.len();
@@ -56,13 +57,13 @@ pub(crate) fn read<'a>(
                 .unwrap_or_else(|| {
                     Fault::protocol("the script reported a restart guard that has already ended")
                 })),
-            (entry, _) => answer_of(entry, item.request),
+            (entry, _) => decode_answer(entry, item.request),
         })
         .collect();
     Ok(Decoded { answers, node_time })
 }
 
-fn answer_of(entry: Value, request: &Request) -> Answer {
+fn decode_answer(entry: Value, request: &Request) -> Answer {
     let outcome = match &entry {
         Value::Text(error) => {
             let text = String::from_utf8_lossy(error);
@@ -85,10 +86,10 @@ fn answer_of(entry: Value, request: &Request) -> Answer {
     outcome.ok_or_else(|| Fault::protocol(format!("{} is no answer to this request", entry.kind())))
 }
 
-/// Decodes the answer to an acquire, a repair or a reservation. `None` if the entry is none.
+/// Decodes the answer to an acquire, a repair or a waiting writer's reservation. Returns `None` if `entry` is no valid answer to those.
 fn outcome_of_write(entry: &Value, request: &Request) -> Result<Option<Outcome>, Fault> {
     let has_counter = request.counting().is_some();
-    let counter = |number| has_counter.then(|| counter_of(number)).transpose();
+    let counter = |number| has_counter.then(|| parse_counter(number)).transpose();
     Ok(Some(match entry {
         // The key existed at the SET, but had expired by the GET.
         Value::Integer(ANSWER_MISSING) => Outcome::Refused(Refusal {
@@ -136,11 +137,11 @@ fn outcome_of_number(number: i64, operation: &Operation) -> Result<Option<Outcom
         (_, ANSWER_MISSING) => Outcome::Missing,
         (_, ANSWER_FOREIGN) => Outcome::Foreign,
         (Operation::Raise { .. }, _) => Outcome::Raised {
-            counter: counter_of(number)?,
+            counter: parse_counter(number)?,
         },
         (Operation::Extend { .. }, ANSWER_DONE) => Outcome::Extended,
         (Operation::Mark { .. }, ANSWER_DONE) => Outcome::Mark(None),
-        _ => return Ok(passed_on(number, None, operation)),
+        _ => return Ok(outcome_with_waiters(number, None, operation)),
     }))
 }
 
@@ -157,13 +158,13 @@ fn outcome_of_list(fields: &[Value], operation: &Operation) -> Option<Outcome> {
         }))),
         _ => {
             let check_after = (second > 0).then(|| Duration::from_millis(second).min(LONGEST_TURN));
-            passed_on(first, Some(WaitersLeft { check_after }), operation)
+            outcome_with_waiters(first, Some(WaitersLeft { check_after }), operation)
         }
     }
 }
 
 /// Decodes the success of an operation that may wake waiters.
-fn passed_on(code: i64, waiters: Option<WaitersLeft>, operation: &Operation) -> Option<Outcome> {
+fn outcome_with_waiters(code: i64, waiters: Option<WaitersLeft>, operation: &Operation) -> Option<Outcome> {
     match (operation, code) {
         (Operation::Release { .. } | Operation::Delete(_), ANSWER_DONE | ANSWER_NOTIFIED) => {
             Some(Outcome::Released {
@@ -177,18 +178,19 @@ fn passed_on(code: i64, waiters: Option<WaitersLeft>, operation: &Operation) -> 
     }
 }
 
+/// Decodes a refused write: the key's remaining TTL, its holder, and an optional reason. `place` is the caller's place in the queue.
 fn refusal(fields: &[Value], place: Option<QueuePlace>) -> Result<Refusal, Fault> {
-    let [Value::Integer(left), holder, why @ ..] = fields else {
+    let [Value::Integer(pttl), holder, reason_fields @ ..] = fields else {
         return Err(Fault::protocol(
             "a held key without its remaining time and its holder",
         ));
     };
-    let refusal_reason = refusal_reason(why);
-    if refusal_reason.is_none() && !why.is_empty() {
+    let refusal_reason = refusal_reason(reason_fields);
+    if refusal_reason.is_none() && !reason_fields.is_empty() {
         return Err(Fault::protocol("a refusal for an unknown reason"));
     }
     // PTTL returns -1 for a key without an expiry, and -2 if the key has expired in the meantime.
-    let remaining = (*left != -1).then(|| Duration::from_millis(u64::try_from(*left).unwrap_or(0)));
+    let remaining = (*pttl != -1).then(|| Duration::from_millis(u64::try_from(*pttl).unwrap_or(0)));
     let holder = holder.as_str().and_then(OwnerToken::from_value);
     Ok(Refusal {
         remaining,
@@ -199,8 +201,8 @@ fn refusal(fields: &[Value], place: Option<QueuePlace>) -> Result<Refusal, Fault
 }
 
 /// Decodes why `group.lua` refused a request on a read-write lock or a semaphore.
-fn refusal_reason(why: &[Value]) -> Option<RefusalReason> {
-    Some(match why {
+fn refusal_reason(reason_fields: &[Value]) -> Option<RefusalReason> {
+    Some(match reason_fields {
         [Value::Integer(names::REASON_READERS)] => RefusalReason::Readers,
         [Value::Integer(names::REASON_RESERVATION)] => RefusalReason::Reservation,
         [Value::Integer(names::REASON_PERMIT), Value::Integer(free)] => RefusalReason::Permit {
@@ -213,8 +215,8 @@ fn refusal_reason(why: &[Value]) -> Option<RefusalReason> {
     })
 }
 
-/// Reads a counter. Fails if it is out of range, so that no token is issued from it (F6).
-fn counter_of(number: i64) -> Result<FencingToken, Fault> {
+/// Converts a fencing counter. Fails unless it is above 0 and below 2^53, so that no invalid token is issued (F6).
+fn parse_counter(number: i64) -> Result<FencingToken, Fault> {
     FencingToken::try_from(number)
         .map_err(|error| Fault::protocol(format!("fencing counter {number}: {error}")))
 }

@@ -22,7 +22,7 @@ use crate::redis::wire::resp;
 use crate::request::{Acquire, Counting, Deletion, Encoded, Operation, Request, SetMark};
 
 /// The largest integer that Lua represents exactly. As microseconds since 1970, it is in the year 2255.
-const MAX_EXACT: i64 = (1 << 53) - 1;
+const MAX_LUA_INTEGER: i64 = (1 << 53) - 1;
 
 /// The variant of the lock script for a kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,12 +36,12 @@ pub(crate) enum Dialect {
 
 impl Dialect {
     pub(crate) fn script(self) -> &'static Script {
-        static USUAL: Script = Script::new(|| LOCK.into());
+        static UNSHARDED: Script = Script::new(|| LOCK.into());
         static SHARDED: Script = Script::new(|| LOCK.replace("'PUBLISH'", "'SPUBLISH'"));
         if self.has_sharded_channels() {
             &SHARDED
         } else {
-            &USUAL
+            &UNSHARDED
         }
     }
 
@@ -52,20 +52,22 @@ impl Dialect {
     }
 }
 
-/// The server behind a connection. Each call includes the server's incarnation, so that the script can reject a call that was
-/// meant for an earlier one (M1).
+/// The server behind a connection. Each call includes the server's incarnation: an ID that changes whenever the server may have lost its
+/// keys. The script rejects a call that was meant for an earlier incarnation (M1).
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) prefix: Arc<str>,
     /// On a cluster: the prefix of the requests' keys, which lacks the slot's hash tag.
     pub(crate) untagged_prefix: Option<Arc<str>>,
+    /// The key of the incarnation record.
     pub(crate) record_key: Arc<str>,
+    /// The key of the table of fencing counters.
     pub(crate) table_key: Arc<str>,
     pub(crate) table: TableAccess,
-    /// Whether another process can continue this incarnation, after a planned fail-over.
+    /// Whether another server process can take over this incarnation in a planned failover.
     pub(crate) can_fail_over: bool,
     pub(crate) dialect: Dialect,
-    /// The prefix that the script expects in `record_key`, with the incarnation. It is followed by the suffix of this database's
+    /// The text with which the incarnation record must begin, including the incarnation's ID, followed by the suffix of this database's
     /// pub/sub channels.
     pub(crate) stamp: Arc<str>,
     pub(crate) record: Record,
@@ -86,7 +88,7 @@ impl Target {
         }
     }
 
-    /// Returns a request's key on this node, in two parts.
+    /// Returns a request's key on this node, as two parts to concatenate. On a cluster, this inserts the slot's hash tag.
     fn key<'a>(&'a self, key: &'a str) -> [&'a str; 2] {
         match self
             .untagged_prefix
@@ -98,19 +100,20 @@ impl Target {
         }
     }
 
-    /// Appends a request's key on this node, with a suffix, as one word.
+    /// Appends a request's key on this node, with a suffix, as one RESP bulk string.
     #[inline(always)]
     pub(crate) fn write_key(&self, key: &str, suffix: &str, to: &mut BytesMut) {
         let [prefix, name] = self.key(key);
         resp::joined_word([prefix, name, suffix], to);
     }
 
-    /// Returns the cell of a request's key.
+    /// Returns the lock's cell: its counter in the table of fencing counters.
     pub(crate) fn cell(&self, key: &str) -> Cell {
         Cell::of(self.untagged_prefix.as_ref().unwrap_or(&self.prefix), key)
     }
 
-    /// Returns the run ID that the incarnation record must have for a vote to count (G12).
+    /// Returns the run ID that the incarnation record must contain for a vote to count. A planned failover keeps the incarnation, so only
+    /// the run ID distinguishes the new master from the old master (G12).
     pub(crate) fn checked_run_id(&self) -> Option<&str> {
         self.can_fail_over.then(|| &*self.record.process().run_id)
     }
@@ -134,13 +137,14 @@ fn micros_between(earlier: i64, later: i64) -> Duration {
     Duration::from_micros(u64::try_from(later.saturating_sub(earlier)).unwrap_or(0))
 }
 
-/// Whether a node takes part in parking (P1).
+/// Whether a node takes part in parking: it keeps a waiter's refused acquire, and the holder's release executes that acquire (P1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Parking {
     Allowed,
-    /// The node's grants need checks that only a reply gets. A request may have been parked before that was known.
+    /// The client must check or delay this node's grants, which it can do only for a direct reply. The key for parked requests is still
+    /// declared, because a request may have been parked before that was known.
     Unsuitable,
-    /// The user may not declare the keys.
+    /// The call must not declare the key for parked requests, for example because the Redis user lacks the ACL permission.
     Forbidden,
 }
 
@@ -152,17 +156,17 @@ pub(crate) struct Item<'a> {
     pub(crate) latest: i64,
     pub(crate) guard: &'a Guard,
     pub(crate) parking: Parking,
-    /// The request's bytes, if another node has encoded them. Only for an acquire as plain commands, and for a release.
+    /// Caches the request's bytes, so that they are encoded once for all nodes. Used only for plain acquires and for releases.
     pub(crate) encoded: &'a OnceLock<Encoded>,
 }
 
 impl Item<'_> {
-    /// Returns the owner token as the script reads it. Every request has that field.
+    /// Returns the owner token as the script reads it. The format requires that field, so a request without an owner gets a placeholder.
     pub(crate) fn owner_text(&self) -> [u8; names::WIDTH_TOKEN] {
         self.request.owner().unwrap_or(OwnerToken::NOBODY).text()
     }
 
-    /// Returns what stands between the lock's name and the suffix in the key of the request's completion mark.
+    /// Returns the text between the lock's name and the suffix in the key of the request's completion mark, which records finished work.
     fn mark_infix(&self) -> &str {
         match &self.request.operation {
             Operation::Mark { mark: Some(mark), .. } => &mark.infix,
@@ -176,20 +180,20 @@ impl Item<'_> {
     }
 
     /// Returns how many keys [`declare_keys`](Self::declare_keys) appends.
-    fn declared_keys(&self, target: &Target) -> usize {
+    fn declared_key_count(&self, target: &Target) -> usize {
         match self.request.operation {
             Operation::Mark { .. } | Operation::CheckIncarnation => 2,
             Operation::Proclaim { .. } => 1,
             _ => {
-                let of_waiters =
+                let waiter_keys =
                     usize::from(self.declares_queue(target)) + usize::from(self.declares_parked());
-                usize::from(self.uses_counter()) + of_waiters
+                usize::from(self.uses_counter()) + waiter_keys
             }
         }
     }
 
-    /// Appends the lock's other keys that the script may touch for this request: a mark and its backup, a term, a counter, a queue, or a
-    /// parked request.
+    /// Appends the other keys that the script may access for this request, because a cluster refuses undeclared keys: a completion mark and
+    /// its backup, a leader's term, a fencing counter, the waiters' queue, or a parked request.
     fn declare_keys(&self, target: &Target, to: &mut BytesMut) {
         let key = &self.request.key;
         match self.request.operation {
@@ -218,7 +222,8 @@ impl Item<'_> {
         self.parking == Parking::Allowed && letter(self.request, false) == names::OP_HAND_OVER
     }
 
-    /// A user whose key patterns exclude the table of counters may be limited to the keys of an earlier release.
+    /// Returns whether the call declares the key of the waiters' queue. If the ACL forbids the table of counters, it may allow only the
+    /// keys that an earlier version used, so the queue is left out, too.
     pub(crate) fn declares_queue(&self, target: &Target) -> bool {
         (self.request.is_unconditional() || self.request.queue_change().is_some())
             && target.table != TableAccess::Forbidden
@@ -230,9 +235,10 @@ impl Item<'_> {
             || self.executes_parked()
     }
 
-    /// Applies when a detached lease is extended on a server that may have been a replica, and so may have missed the lease's
-    /// release. Returns the time by which such a stale key has certainly expired (G6).
-    fn handles_from(&self, target: &Target) -> Option<i64> {
+    /// Returns the time from which this server may confirm the extension of a detached lease, which a process resumes from its handle. A
+    /// server that may have been a replica may have missed the lease's release, so it must wait until such a stale key has certainly
+    /// expired (G6). `None` for any other request or server.
+    fn detached_renewals_from(&self, target: &Target) -> Option<i64> {
         let Operation::Extend {
             guard_of_handle: Some(window),
             ..
@@ -240,8 +246,8 @@ impl Item<'_> {
         else {
             return None;
         };
-        let is_copy = target.record.was_promoted() || target.dialect != Dialect::Standalone;
-        is_copy.then(|| after(target.record.began(), self.guard.length(window)))
+        let may_have_been_replica = target.record.was_promoted() || target.dialect != Dialect::Standalone;
+        may_have_been_replica.then(|| after(target.record.began(), self.guard.length(window)))
     }
 
     /// Returns the earliest time at which the node may execute this request, in microseconds of its clock. This enforces the
@@ -250,8 +256,8 @@ impl Item<'_> {
         match self.request.operation {
             Operation::Acquire(Acquire { guard, .. }) => self.guard.locks_from(&target.record, guard),
             Operation::Extend { is_guarded: true, .. } => {
-                let for_handle = self.handles_from(target).unwrap_or(0);
-                self.guard.renewals_from(&target.record).max(for_handle)
+                let if_detached = self.detached_renewals_from(target).unwrap_or(0);
+                self.guard.renewals_from(&target.record).max(if_detached)
             }
             Operation::Repair { .. } | Operation::Reserve { .. } => self.guard.repairs_from(&target.record),
             _ => 0,
@@ -276,12 +282,12 @@ pub(crate) fn encode<'a>(
     to: &mut BytesMut,
 ) {
     let keys = items.len() + 1;
-    // The server refuses a whole call that declares a forbidden key.
+    // The server refuses the whole call if it declares a key that the ACL forbids.
     let declares_table =
         target.table != TableAccess::Forbidden && items.clone().any(|item| item.uses_counter());
     let declared = items
         .clone()
-        .map(|item| item.declared_keys(target))
+        .map(|item| item.declared_key_count(target))
         .sum::<usize>()
         + usize::from(declares_table);
     // A call names one version of the node set. Use the oldest, so that an outdated request cannot pass as a current one (N2).
@@ -322,8 +328,8 @@ pub(crate) fn encode<'a>(
             .is_some_and(|deletion| deletion.keep_until.is_none())
             && !item.request.hands_over()
         {
-            // Such a release has the same bytes for every node.
-            to.extend_from_slice(&item.encoded.get_or_init(|| encode_alone(&item, target)).bytes);
+            // A release without a minimum hold or a handover has the same bytes for every node, so it is encoded only once.
+            to.extend_from_slice(&item.encoded.get_or_init(|| encode_for_reuse(&item, target)).bytes);
         } else {
             resp::word_with(|to| pack(&item, target, to), to);
         }
@@ -344,11 +350,11 @@ pub(crate) fn encode<'a>(
     );
 }
 
-fn encode_alone(item: &Item<'_>, target: &Target) -> Encoded {
+fn encode_for_reuse(item: &Item<'_>, target: &Target) -> Encoded {
     let mut bytes = BytesMut::with_capacity(160);
     resp::word_with(|to| pack(item, target, to), &mut bytes);
     Encoded {
-        end_of_first: bytes.len(),
+        first_part_len: bytes.len(),
         bytes: bytes.into(),
     }
 }
@@ -358,7 +364,7 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     let request = item.request;
     let owner = item.owner_text();
     let above_floor = request.view.floor + 1;
-    // Read once, because the letter and the numbers must agree.
+    // This reads the clock. Do so only once, because the operation's letter and the numbers must agree on whether the key is kept.
     let keep = request.deletion().and_then(Deletion::keeps_for);
     to.put_u8(letter(request, keep.is_some()));
     to.extend_from_slice(&owner);
@@ -371,13 +377,13 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             ..
         }) => {
             ttl_and_share(ttl, share, overtakes, to);
-            numbers_of_write(item, target, counting.map(|counting| (counting, above_floor)), to);
+            numeric_fields_of_write(item, target, counting.map(|counting| (counting, above_floor)), to);
         }
         Operation::Repair {
             ttl, share, counting, ..
         } => {
             ttl_and_share(ttl, share, true, to);
-            numbers_of_write(
+            numeric_fields_of_write(
                 item,
                 target,
                 counting.map(|(counting, token)| (counting, token.get().max(above_floor))),
@@ -386,12 +392,12 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         }
         Operation::Reserve { ttl, .. } => {
             ttl_and_share(ttl, Some(Share::WaitingWriter), true, to);
-            numbers_of_write(item, target, None, to);
+            numeric_fields_of_write(item, target, None, to);
         }
-        // In a group, an extension finds the owner's entry by itself.
+        // A reader or a permit needs no share here: the script finds the owner's entry in the key by its token.
         Operation::Extend { ttl, .. } => {
             resp::digits(millis(ttl) as u64, to);
-            end_of_text(item.handles_from(target).is_some().into(), to);
+            end_of_text(item.detached_renewals_from(target).is_some().into(), to);
             time_window(item, target, to);
         }
         Operation::Raise {
@@ -401,20 +407,21 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
             ..
         } => {
             end_of_text(token.get(), to);
-            place_of_counter(&request.key, in_table, target, to);
+            counter_location(&request.key, in_table, target, to);
             numbers([proposed_time.map_or(0, FencingToken::get)], to);
         }
         Operation::Release { deletion, share, .. } => {
             deletion_fields(&owner, deletion.notice, kind_of_holder(share), keep, to)
         }
         Operation::Delete(deletion) => deletion_fields(&owner, deletion.notice, 0, keep, to),
-        // The script's "keep" announces only if the owner has the key, and never extends that key.
+        // `OP_KEEP` publishes the message only if the owner has the key. It can only shorten the key's TTL, so `BEYOND_ANY_TTL` leaves the
+        // expiry unchanged.
         Operation::SendControlMessage { message, .. } => {
             deletion_fields(&owner, Some(message.notice()), 0, Some(BEYOND_ANY_TTL), to)
         }
         Operation::ChangeQueue(_) => end_of_text(0, to),
         Operation::Mark { set, .. } => mark_fields(item, target, set, to),
-        // Reading a mark is the script's cheapest operation that checks the incarnation.
+        // Reading a completion mark is the script's cheapest operation that checks the incarnation.
         Operation::CheckIncarnation => mark_fields(item, target, None, to),
         Operation::Proclaim { term, ttl, .. } => {
             resp::digits(millis(ttl) as u64, to);
@@ -468,6 +475,7 @@ fn letter(request: &Request, keeps_key: bool) -> u8 {
     }
 }
 
+/// Appends the TTL, and the share of a reader, permit or reservation. `overtakes` lets the request pass a waiting writer's reservation.
 fn ttl_and_share(ttl: Duration, share: Option<Share>, overtakes: bool, to: &mut BytesMut) {
     resp::digits(millis(ttl) as u64, to);
     if let Some(share) = share {
@@ -475,23 +483,28 @@ fn ttl_and_share(ttl: Duration, share: Option<Share>, overtakes: bool, to: &mut 
     }
 }
 
-/// Appends the numbers of a request that sets a key. `counting` comes with the counter's least value.
-fn numbers_of_write(item: &Item<'_>, target: &Target, counting: Option<(Counting, u64)>, to: &mut BytesMut) {
+/// Appends the numeric fields of a request that sets a key. `counting` is paired with a lower bound for the fencing counter.
+fn numeric_fields_of_write(
+    item: &Item<'_>,
+    target: &Target,
+    counting: Option<(Counting, u64)>,
+    to: &mut BytesMut,
+) {
     end_of_text(counting.map_or(0, |(_, least)| least), to);
     time_window(item, target, to);
     if let Some((counting, _)) = counting {
-        // This second minimum exceeds any counter that the server may have lost (F5).
-        let first_second = target.record.min_fencing_counter().clamp(0, MAX_EXACT) as u64;
-        let retention = counting.retention.map_or(0, millis).min(MAX_EXACT) as u64;
+        // A further lower bound: the end of the incarnation's first second, which exceeds any counter that the server may have lost (F5).
+        let first_second = target.record.min_fencing_counter().clamp(0, MAX_LUA_INTEGER) as u64;
+        let retention = counting.retention.map_or(0, millis).min(MAX_LUA_INTEGER) as u64;
         numbers([counting.proposed_time.get(), first_second, retention], to);
-        place_of_counter(&item.request.key, counting.in_table, target, to);
+        counter_location(&item.request.key, counting.in_table, target, to);
     }
 }
 
 /// Appends the times between which the script may execute the request.
 fn time_window(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     numbers(
-        [item.latest, item.earliest(target)].map(|time| time.clamp(0, MAX_EXACT) as u64),
+        [item.latest, item.earliest(target)].map(|time| time.clamp(0, MAX_LUA_INTEGER) as u64),
         to,
     );
 }
@@ -507,16 +520,24 @@ fn deletion_fields(
         announcement::write_release(owner, notice, to);
     }
     end_of_text(kind, to);
-    // Rounded up, so that the key is never gone early.
-    numbers(keep.map(|keep| (millis(keep) + 1).clamp(0, MAX_EXACT) as u64), to);
+    // The remaining minimum hold is rounded up, so that the key never expires early.
+    numbers(
+        keep.map(|keep| (millis(keep) + 1).clamp(0, MAX_LUA_INTEGER) as u64),
+        to,
+    );
 }
 
 fn mark_fields(item: &Item<'_>, target: &Target, set: Option<SetMark>, to: &mut BytesMut) {
     to.extend_from_slice(item.mark_infix().as_bytes());
     end_of_text(0, to);
     let fields = set.map_or([0; 4], |set| {
-        let life = millis(set.ttl).clamp(1, MAX_EXACT) as u64;
-        [set.mark.end_ms, set.mark.length_ms, life, set.latest_plausible_ms]
+        let ttl_ms = millis(set.ttl).clamp(1, MAX_LUA_INTEGER) as u64;
+        [
+            set.mark.end_ms,
+            set.mark.length_ms,
+            ttl_ms,
+            set.latest_plausible_ms,
+        ]
     });
     numbers(fields, to);
     numbers(
@@ -552,8 +573,8 @@ fn numbers(numbers: impl IntoIterator<Item = u64>, to: &mut BytesMut) {
     }
 }
 
-/// Appends the lock's cell in the table of counters, and whether the request counts in that cell (F7).
-fn place_of_counter(key: &str, in_table: bool, target: &Target, to: &mut BytesMut) {
+/// Appends the lock's cell in the table of counters, and whether the request advances that cell or the lock's own counter key (F7).
+fn counter_location(key: &str, in_table: bool, target: &Target, to: &mut BytesMut) {
     let cell = target.cell(key);
     let counts_in_table = in_table && target.table == TableAccess::Count;
     numbers([cell.number().into(), counts_in_table.into()], to);

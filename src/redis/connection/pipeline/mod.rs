@@ -1,7 +1,8 @@
 //! The request pipeline of one node: a queue in front of one connection (T1).
 //!
-//! A lone request is written at once, from the caller's task. Under load, requests are queued, and go out together as one batch (T2).
-//! The server replies in order, so each reply belongs to the oldest call in flight.
+//! A lone request is written at once, from the caller's task. Under load, requests are queued, and go out together as one batch (T2). The
+//! server replies in order, so each reply belongs to the oldest call in flight. A *call* is one execution of the lock script, or a group of
+//! *plain* acquires, which use ordinary commands such as `SET` instead of the script.
 //!
 //! The node's state machine shares the pipeline's mutex, so a request is checked and queued atomically.
 //!
@@ -10,14 +11,14 @@
 //! | `mod.rs` | accepts requests |
 //! | `send.rs` | writes a batch, as a script call and plain commands |
 //! | `window.rs` | how many batches may be in flight |
-//! | `scripted_cells.rs` | the locks that go straight to the script |
-//! | `serve.rs` | the driver's loop: reads replies, sends the queue, and notices silence |
+//! | `scripted_cells.rs` | the locks whose acquires skip the plain commands, and use the script |
+//! | `serve.rs` | the loop of the connection's task: reads replies, sends the queue, and detects overdue replies |
 //! | `replies.rs` | hands each reply to its caller, or repeats the request |
-//! | `abandoned.rs` | connections on which a plain `SET` may still be waiting |
+//! | `abandoned.rs` | abandoned connections from which the server may still execute a plain `SET` |
 //! | `machine.rs` | passes events to the node's state machine, and answers questions about the node |
 //! | `state.rs` | the data behind the mutex |
 //! | `call.rs` | a request, and a call in flight |
-//! | `votes.rs` | holds a vote back for replicas, or after a fail-over |
+//! | `votes.rs` | delays a vote until the replicas have it, or after a failover |
 
 mod abandoned;
 mod call;
@@ -57,14 +58,14 @@ use window::{EARLY_BATCH_SIZE, MAX_BATCH_SIZE, MIN_BATCHES};
 
 pub(crate) struct Pipeline {
     state: Mutex<State>,
-    /// Rises whenever the order of requests is lost. Written only while `state` is locked.
+    /// Incremented whenever requests may be executed out of order. Written only while `state` is locked.
     generation: AtomicU64,
-    /// A copy of the state machine's counter that rises when earlier votes become void, so that counting a vote needs no
-    /// mutex. Written only while `state` is locked.
+    /// A copy of the state machine's epoch, which is incremented when the node's earlier votes stop counting, as after a flush. With this
+    /// copy, counting a vote needs no mutex. Written only while `state` is locked.
     epoch: AtomicU64,
-    /// A copy of the node's limit (O6), as of the last reply.
+    /// A copy of the node's adaptive concurrency limit, as of the last reply: how many requests may be queued or in flight (O6).
     capacity: AtomicUsize,
-    /// How many deletions the clean-up has yet to send.
+    /// How many deletions the background cleanup has yet to send. They count towards the node's load.
     expected_deletions: AtomicUsize,
     /// Signals to the waiters of the whole node set that this node's health may have changed.
     health_changes: Arc<ChangeCount>,
@@ -100,7 +101,8 @@ impl Pipeline {
     pub(crate) fn submit(&self, responder: Responder) {
         let operation = &responder.request().operation;
         let mut state = self.state();
-        // Checked under the mutex, so that no acquire is resent behind its deletion (A6).
+        // A caller abandons its acquire before it submits the key's deletion. Checking under the mutex ensures that the acquire is never
+        // resent after that deletion, which would leave the key behind (A6).
         if responder.is_abandoned() {
             return;
         }
@@ -126,14 +128,15 @@ impl Pipeline {
         }
         let mut route = Route::Script;
         if let Operation::Acquire(Acquire { guard: window, .. }) = operation {
-            // An acquire whose vote would not count fails here. Such a renewal is still sent, to keep the key alive, and only
-            // its confirmation is discarded.
+            // An acquire whose vote would not count fails here. A renewal whose vote would not count is still sent, to keep the key alive,
+            // and only its confirmation is discarded.
             if let Some(fault) = rejection {
                 let fault = state.prefer_guard_fault(fault, *window);
                 drop(state);
                 return responder.answer(Err(fault));
             }
-            // The acquires of a multi-lock need the script, which executes them atomically (C1). So does a resent acquire (F1).
+            // The acquires of a multi-lock need the script, which executes them atomically (C1). So does a resent acquire: plain commands
+            // could not prove that the owner held the key while the fencing counter advanced (F1).
             if state.open_batches == 0 && !responder.needs_review() {
                 route = Route::Any;
             }
@@ -158,6 +161,7 @@ impl Pipeline {
         }
     }
 
+    /// Decides whether this request may use parking: the node keeps a refused acquire, and the holder's release executes it (P1).
     fn parking(&self, state: &State, responder: &Responder) -> Parking {
         let has_table = |link: &Arc<Link>| link.target().table != TableAccess::Forbidden;
         if !responder.request().concerns_parking()
@@ -172,10 +176,10 @@ impl Pipeline {
         }
     }
 
-    /// Holds requests back until the returned value is dropped.
+    /// Queues all new requests until the returned guard is dropped, so that they are sent together.
     pub(crate) fn batch(&self) -> impl Send + '_ {
         self.state().open_batches += 1;
-        Batch(self)
+        BatchGuard(self)
     }
 
     /// Sends plain commands over `link`, bypassing the queue, and waits for their replies. Fails if `link` was replaced.
@@ -202,10 +206,10 @@ impl Pipeline {
         self.ask_over(&self.connected()?, command).await
     }
 
-    /// Runs a script over the current connection, by its digest from the second call on (T13).
+    /// Runs a script over the current connection: with `EVAL` the first time, and with `EVALSHA` afterwards (T13).
     ///
-    /// If the server has lost the script, the call is repeated behind later commands. A caller that needs an order must await or drop
-    /// this future before its next command.
+    /// After `NOSCRIPT`, the call is repeated with `EVAL`, so commands that were sent in the meantime overtake it. A caller that depends on
+    /// the order must await or drop this future before its next command.
     pub(crate) async fn run_script(
         &self,
         script: &'static Script,
@@ -228,7 +232,7 @@ impl Pipeline {
         replies.pop().ok_or_else(Fault::connection_ended)
     }
 
-    /// Returns a number that changes whenever the order of requests is lost: the connection was replaced, or a request was resent.
+    /// Returns a number that changes whenever requests may be executed out of order: the connection was replaced, or a request was resent.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(SeqCst)
     }
@@ -242,10 +246,10 @@ impl Pipeline {
         self.expected_deletions.store(count, SeqCst);
     }
 
-    /// Returns `None` without a connection. `waker` is woken by the next reply.
+    /// Returns the node's load for admission control, or `None` without a connection. `waker` is woken by the next reply.
     pub(crate) fn load(&self, waker: Option<&Waker>) -> Option<Load> {
         let endpoint = &self.votes.endpoint;
-        let left_out = self.left_out(endpoint.rules.guard(endpoint.window.seen()));
+        let grant_fault = self.left_out(endpoint.rules.guard(endpoint.window.seen()));
         let mut state = self.state();
         state.link()?;
         if let Some(waker) = waker {
@@ -254,7 +258,7 @@ impl Pipeline {
         let requests = state.queue.len() + state.flight.requests + self.expected_deletions.load(SeqCst);
         Some(Load {
             room: self.capacity() as isize - requests as isize,
-            grants_locks: left_out.is_none(),
+            grants_locks: grant_fault.is_none(),
             is_overdue: state.node.is_suspect(),
             last_reply: state.last_reply,
         })
@@ -266,7 +270,7 @@ impl Pipeline {
         state.link().and(state.window.latest())
     }
 
-    /// Returns the shortest recent round trip, if the node is connected.
+    /// Returns the node's latency, measured as the shortest recent round trip, if the node is connected.
     pub(crate) fn distance(&self) -> Option<Duration> {
         let state = self.state();
         state.link().and(state.window.shortest())
@@ -281,18 +285,19 @@ impl Pipeline {
     }
 }
 
-/// Holds the queue back while one caller adds several requests, so that the server executes them in one script call (C1).
-struct Batch<'a>(&'a Pipeline);
+/// Pauses sending while one caller queues a multi-lock's requests, so that the server executes them in one script call (C1).
+struct BatchGuard<'a>(&'a Pipeline);
 
-impl Drop for Batch<'_> {
+impl Drop for BatchGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.open_batches -= 1;
-        // Another batch is open only if its thread is stuck (C1), and that thread must not hold these requests back.
+        // Threads take turns to queue multi-locks, so another batch is open only if its thread is stuck (C1). Send regardless of
+        // `open_batches`, so that a stuck thread cannot delay these requests.
         while state.has_room() && !state.queue.is_empty() {
             self.0.send_queued(&mut state);
         }
-        // One caller's batch is no sign that other tasks are about to send.
+        // This batch came from one caller, so it does not indicate load. The next lone request may still be written at once.
         state.is_batching = !state.queue.is_empty();
     }
 }

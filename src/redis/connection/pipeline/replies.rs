@@ -35,7 +35,7 @@ impl Pipeline {
                 .as_ref()
                 .is_some_and(|oldest| !matches!(oldest.kind, Sent::Command(_)));
             let served_locks = is_call && !matches!(replies.first(), Some(Value::Error(_)));
-            // No `report` here: a reply does not change the node's health, and must not wake its waiters.
+            // Bypass `report`, which would wake the tasks that wait for a change of the node's health. A reply is no such change.
             let actions = state
                 .node
                 .handle(Event::Replied { served_locks }, self.time.uptime(now));
@@ -67,7 +67,7 @@ impl Pipeline {
         }
     }
 
-    /// Answers the plain acquires that were granted, and repeats the others in the script (A10).
+    /// Answers the plain acquires that were granted, and retries the others with the script, which decides every other case (A10).
     fn finish_plain(
         &self,
         link: &Arc<Link>,
@@ -75,8 +75,8 @@ impl Pipeline {
         replies: &[Value],
         sent: i64,
     ) -> Result<(), Fault> {
-        let judgement = match plain::judge(replies, link.target(), items(&requests)) {
-            Ok(judgement) => judgement,
+        let checked = match plain::judge(replies, link.target(), items(&requests)) {
+            Ok(checked) => checked,
             Err(fault) => {
                 for pending in &requests {
                     self.state().lost.insert(pending, None);
@@ -86,11 +86,11 @@ impl Pipeline {
                 return Err(fault);
             }
         };
-        if let Some(server_time) = judgement.node_time {
+        if let Some(server_time) = checked.node_time {
             self.time.observe(sent, server_time);
         }
         let mut undecided = Vec::new();
-        for (pending, result) in requests.into_iter().zip(judgement.results) {
+        for (pending, result) in requests.into_iter().zip(checked.results) {
             match result {
                 PlainResult::Granted(outcome) => self.votes.pass(link, pending.responder, Ok(outcome)),
                 PlainResult::NotSet | PlainResult::Void => undecided.push((pending, result)),
@@ -102,11 +102,12 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Deletes the keys whose votes are void, and repeats the acquires whose callers still wait, in one script call.
+    /// Sends one script call that deletes the keys which have failed the checks, and retries the acquires whose callers still wait.
     fn repeat_in_script(&self, link: &Arc<Link>, undecided: Vec<(PendingRequest, PlainResult)>) {
         let now = Instant::now();
         let mut requests = Vec::with_capacity(2 * undecided.len());
-        // A caller gives up its acquire before it sends the deletion. So under this mutex, no acquire is repeated behind its deletion (A6).
+        // A caller abandons its acquire before it submits the key's deletion. Checking under this mutex ensures that the acquire is never
+        // retried after that deletion, which would leave the key behind (A6).
         let mut state = self.state();
         for (mut pending, result) in undecided {
             state.scripted_cells.insert(
@@ -134,7 +135,7 @@ impl Pipeline {
 
     /// Answers the requests of a script call, or resends them. Fails on a malformed reply, since all later replies may then be mismatched.
     ///
-    /// `evictions` is the node's count of evicted keys after the call, if it was asked for and could be read.
+    /// `evictions` is the node's `evicted_keys` count after the call, if it was requested and could be read.
     fn finish_script(
         &self,
         link: &Arc<Link>,
@@ -150,14 +151,16 @@ impl Pipeline {
         }
         match decoded {
             Ok(answers) => self.answer_all(link, requests, answers, evictions),
-            // The server does not know the script's digest, so it has executed nothing (A8).
+            // The server has not cached the script, so it has executed nothing. Resend the call with `EVAL` (A8).
             Err(Fault::NoScript) if !has_text => self.resend(link, requests, true),
-            // One forbidden key fails the whole call. Resend the requests one by one, which is safe because they are idempotent (A7).
+            // One key that the ACL forbids fails the whole call. Resend the requests one by one, which is safe because they are
+            // idempotent (A7).
             Err(Fault::NoPermission { .. } | Fault::Server { .. }) if requests.len() > 1 => {
                 for request in requests {
                     self.resend(link, vec![request], has_text);
                 }
             }
+            // The forbidden key may be the one that stores a parked request. Stop parking on this connection.
             Err(Fault::NoPermission { .. })
                 if requests.iter().any(|pending| pending.item().declares_parked()) =>
             {
@@ -167,7 +170,7 @@ impl Pipeline {
                 }
                 self.resend(link, requests, has_text);
             }
-            // The forbidden key may be the table or a queue, which a lock can do without (F7, W2).
+            // The forbidden key may be the table of fencing counters or the waiters' queue. A lock works without either (F7, W2).
             Err(Fault::NoPermission { .. })
                 if requests
                     .iter()
@@ -190,7 +193,8 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Checks the script's answers against evictions and unchecked keys, deletes the keys whose votes are void, and answers the callers.
+    /// Applies the checks that the script cannot make, and answers the callers. A grant does not count if the node may have evicted keys,
+    /// and its key is deleted if the eviction count has changed (A10). A renewal does not count if the key has not passed the checks (A11).
     fn answer_all(
         &self,
         link: &Arc<Link>,
@@ -214,7 +218,8 @@ impl Pipeline {
                     let remaining = item.guard.length(item.guarded().unwrap_or_default());
                     Fault::Evicted { remaining }
                 } else {
-                    // The key stays: a repair may have found a key that still counts, and no restart guard would cover its deletion.
+                    // Do not delete the key. A repair may have found an existing key that still counts as a vote, and no restart guard
+                    // would protect the lease against that key's loss.
                     self.state().lost.insert(pending, None);
                     let message = "INFO stats has failed, so evictions cannot be ruled out".into();
                     Fault::Server { message }
@@ -236,8 +241,9 @@ impl Pipeline {
         }
         for (pending, answer) in requests.into_iter().zip(answers) {
             let answer = match (answer, pending.rejection) {
-                // The deadline is cut short when the node's last heartbeat expires, which causes `TooLate`. Report the real
-                // cause instead, because it shows whether a retry can help.
+                // A renewal whose vote does not count fails with the reason for that. This also replaces `TooLate`, which results from the
+                // request's deadline being cut short when the node's last heartbeat expires. Only the real cause shows whether a retry can
+                // help.
                 (Ok(Outcome::Extended) | Err(Fault::TooLate), Some(fault)) => Err(*fault),
                 (answer, _) => answer,
             };
@@ -300,19 +306,22 @@ impl Pipeline {
             drop(state);
             return fail_all(requests, &Fault::connection_ended());
         }
-        // These requests are now behind later ones. A new generation tells callers that they cannot rely on the order (A6).
+        // These requests will be executed after requests that were submitted later. A new generation tells callers that a deletion may have
+        // overtaken its acquire (A6).
         self.generation.fetch_add(1, SeqCst);
         self.send(&mut state, requests, has_script_text);
     }
 }
 
+/// Returns whether the request declares the table of fencing counters or the waiters' queue, and could be retried without them.
 fn declares_optional_key(pending: &PendingRequest, link: &Link) -> bool {
     let (item, target) = (pending.item(), link.target());
     let declares_table = item.uses_counter() && target.table != TableAccess::Forbidden;
     !pending.omits_optional_keys && (declares_table || item.declares_queue(target))
 }
 
-/// Marks the key of a void acquire or repair as unchecked, and returns its deletion.
+/// Returns the deletion for an acquire or repair that has failed its checks. Marks the key as unchecked, so that it confirms no renewal in
+/// the meantime (A11).
 fn undo(write: &PendingRequest) -> PendingRequest {
     let (responder, request) = (&write.responder, write.request());
     responder.update_key(KeyMachine::undo_sent);

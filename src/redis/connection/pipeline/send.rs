@@ -1,4 +1,5 @@
-//! Writes a batch of requests: one script call, followed by the acquires that can do without the script (T2, A10).
+//! Writes a batch of requests: one script call, followed by the *plain* acquires, which use ordinary commands because those cost the server
+//! less than the script (T2, A10).
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -15,15 +16,17 @@ use crate::redis::scripts::lock::{self, Target};
 use crate::redis::scripts::table::TableAccess;
 use crate::request::Operation;
 
-/// An acquire goes without the script only if its timeout covers this many round trips: its own, the script's, and a margin.
+/// An acquire is sent as plain commands only if its timeout covers this many round trips: one for the plain commands, one for a retry with
+/// the script, and a margin.
 const MIN_ROUND_TRIPS: u32 = 4;
-/// A reply is late after this part of a request's timeout: 50 ms by default.
-const LATE_DIVISOR: u32 = 60;
-/// Other threads may have queued their requests between those of a multi-lock, but hardly more than this.
-const LOOK_AHEAD: usize = 16;
+/// A reply counts as late after the request timeout divided by this number, which is 50 ms by default.
+const LATE_REPLY_DIVISOR: u32 = 60;
+/// How many queued requests are searched for the rest of a multi-lock. Other threads may have queued requests between the multi-lock's
+/// requests, but rarely more than this.
+const MULTI_LOCK_LOOKAHEAD: usize = 16;
 
 impl Pipeline {
-    /// Sends the oldest queued requests as one batch, and skips those that nobody needs.
+    /// Sends the oldest queued requests as one batch. Skips abandoned requests, and deletions of keys that were never written.
     pub(super) fn send_queued(&self, state: &mut State) {
         let mut requests = Vec::with_capacity(state.queue.len().min(MAX_BATCH_SIZE));
         while requests.len() < MAX_BATCH_SIZE {
@@ -57,10 +60,11 @@ impl Pipeline {
                     .released(link.target(), &release.request().key);
             }
         }
-        let plain = self.take_plain(state, &mut requests, now);
+        let plain = self.take_plain_acquires(state, &mut requests, now);
         let scripted = requests;
         let Some((link, writer)) = &mut state.socket else {
-            // Answering here could deadlock, so the requests wait for the next change of connection.
+            // Answering runs the caller's code, which could deadlock on the mutex that is held here. So the requests stay queued until the
+            // connection changes.
             state.queue.extend(scripted.into_iter().chain(plain));
             return;
         };
@@ -98,8 +102,8 @@ impl Pipeline {
         state.flush();
     }
 
-    /// Removes from a batch the acquires that follow the script as plain commands.
-    fn take_plain(
+    /// Removes and returns the acquires that can be sent as plain commands, after the batch's script call.
+    fn take_plain_acquires(
         &self,
         state: &State,
         batch: &mut Vec<PendingRequest>,
@@ -108,13 +112,15 @@ impl Pipeline {
         if !batch.iter().any(|pending| pending.route == Route::Any) {
             return Vec::new();
         }
+        // The error of the estimate of the node's clock is about one round trip.
         let (Some(link), Some((node_time, round_trip))) = (state.link(), self.time.earliest_with_error(now))
         else {
             return Vec::new();
         };
-        // A late node may have stalled, and would then execute a plain `SET` whenever it resumes (A12).
+        // A node whose reply is late may have stalled. Unlike a script call, a plain `SET` has no deadline, so the node would execute it
+        // whenever it resumes (A12).
         let timeout = batch.first().map(PendingRequest::timeout).unwrap_or_default();
-        let late_after = (timeout / LATE_DIVISOR).clamp(MIN_SILENCE, MAX_SILENCE);
+        let late_after = (timeout / LATE_REPLY_DIVISOR).clamp(MIN_SILENCE, MAX_SILENCE);
         let late_after = late_after.max(round_trip.saturating_mul(MIN_ROUND_TRIPS));
         let is_late = state
             .in_flight
@@ -124,12 +130,13 @@ impl Pipeline {
             return Vec::new();
         }
         let target = link.target();
-        // The script call goes first, and no later request of the same attempt may overtake its acquire (T1).
+        // The script call is written before the plain commands. So an acquire must use the script if a later request of the same owner
+        // does, or that request would overtake the acquire (T1).
         let mut later_owners = Vec::new();
         for pending in batch.iter_mut().rev() {
             let request = pending.request();
             if pending.route != Route::Any {
-                // An owner abandons its acquires before its deletion, so they cannot share a batch (A6).
+                // Releases are ignored: an owner abandons its queued acquires before it releases, so the two never share a batch (A6).
                 if !matches!(request.operation, Operation::Release { .. }) {
                     later_owners.push(request.owner());
                 }
@@ -152,9 +159,10 @@ impl Pipeline {
     }
 }
 
-/// Returns where a full batch must end, so that a multi-lock's requests stay in one call (C1). Only these share an owner across keys.
+/// Returns the index at which a full batch must be cut, so that a multi-lock's requests stay in one script call (C1). Only a multi-lock
+/// uses one owner token for several keys.
 fn start_of_split_multi_lock(batch: &[PendingRequest], queue: &VecDeque<PendingRequest>) -> Option<usize> {
-    let starts = queue.iter().take(LOOK_AHEAD).filter_map(|later| {
+    let starts = queue.iter().take(MULTI_LOCK_LOOKAHEAD).filter_map(|later| {
         let later = later.request();
         let owner = later.owner()?;
         batch.iter().position(|earlier| {
@@ -165,7 +173,8 @@ fn start_of_split_multi_lock(batch: &[PendingRequest], queue: &VecDeque<PendingR
     starts.filter(|start| *start > 0).min()
 }
 
-/// Returns the target for a script call: without the table of counters if one of the requests must omit it.
+/// Returns the target for a script call. The table of fencing counters is marked as forbidden if a request must not declare it, because the
+/// Redis user may lack the ACL permission.
 fn target_for<'a>(requests: &[PendingRequest], target: &'a Target) -> Cow<'a, Target> {
     if !requests.iter().any(|pending| pending.omits_optional_keys) {
         return Cow::Borrowed(target);
