@@ -1,4 +1,5 @@
-//! A lease's claim, and what its release tells the tasks of this process that wait for the lock (W1).
+//! Joins a lease's claim (the guard that deletes its keys) with the tasks of this process that wait for the lock, so that a release wakes
+//! the next task (W1).
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -9,14 +10,14 @@ use crate::request::cleanup::DeletionListener;
 
 /// This process's waiters for a lock, as the lock's holder sees them.
 pub(crate) trait LocalWaiters: DeletionListener {
-    /// Called once, just before the lock is given up. Returns what the release does, except for its listener.
+    /// Called once, just before the lock is given up. Returns what the release does for waiters. The caller fills in the `listener`.
     fn releasing(&self) -> ReleaseEffects;
 
     /// Called when the lease is lost. Its remaining keys stay until its owner releases or drops it (E6).
     fn lost(&self) {}
 }
 
-/// Dropping a hold releases the lock in the background.
+/// A held lock's keys, and its local waiters. Dropping a hold releases the lock in the background.
 pub(crate) struct Hold {
     pub(crate) claim: Box<Claim>,
     /// `None` for the release of a detached lease.
@@ -34,7 +35,8 @@ impl Hold {
         release.outcome().await
     }
 
-    /// Leaves the key on the nodes, for another process to attach or to expire. For the waiters, the local holder is gone all the same.
+    /// Leaves the key on the nodes, until another process attaches the lease or the key expires. The local waiters stop waiting for this
+    /// holder, and ask the nodes.
     pub(crate) fn detach(mut self) {
         self.claim.detach();
         self.let_next_waiter_ask();

@@ -1,4 +1,8 @@
-//! Keeps a lease alive whose client's runtime has ended, through a lease that another client has attached (L10).
+//! Keeps a lease alive after its client's tokio runtime has ended (L10).
+//!
+//! A second client, on its own thread, *attaches* the lease: it extends the same keys under the same owner token, and so gets a lease of
+//! its own, the *successor*. The original lease, the *predecessor*, then copies the successor's deadline. `successor.rs` has the owner's
+//! side.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -14,13 +18,15 @@ use crate::request::context::Context;
 use crate::sys::runtime::EndOfTasks;
 use crate::sys::timer::sleep_until;
 
-/// A lease that has outlasted its runtime, as the other client sees it.
+/// A lease that has outlived its runtime, as the second client sees it.
 pub(crate) struct Predecessor {
     lease: Arc<SharedLease>,
+    /// Dropping this sender ends the owner's wait for the release.
     _done: Sender<()>,
 }
 
-/// Returns the client's leases that a watchdog should renew. From now on, their owners wait for the other client's release.
+/// Returns the client's held leases that need automatic renewal. After this call, an owner that gives up such a lease, once the runtime's
+/// tasks are gone, waits for the second client to release the keys.
 pub(crate) fn predecessors(context: &Context, end_of_tasks: &EndOfTasks) -> Vec<Predecessor> {
     let leases = context.leases.all().into_iter();
     let leases = leases.filter_map(|lease| lease.downcast::<SharedLease>().ok());
@@ -43,8 +49,8 @@ impl Predecessor {
         self.lease.settings().request_timeout
     }
 
-    /// Attaches this lease with another client, and follows that lease's deadline until one of the two ends. `release` is for work
-    /// that ends before the attach.
+    /// Attaches this lease with the second client, and copies the successor's deadline until either lease ends. `release` deletes the keys
+    /// if the work ends before the attach has succeeded.
     pub(crate) async fn continue_with(
         self,
         attach: impl AsyncFn(&DetachedLease, &SharedLease) -> Result<Lease, AttachError>,
@@ -83,7 +89,7 @@ impl Predecessor {
             match attach(&DetachedLease::of(lease), lease).await {
                 Ok(successor) => return Some(successor),
                 Err(AttachError::Lost(lost)) => lease.lose(lost.reason),
-                // Even a TTL that is refused may be allowed once the client has read the nodes' guard window.
+                // Even a TTL that was rejected as too long may be allowed once the client has read the nodes' TTL limit (the guard window).
                 Err(_) => {
                     let retry_at = lease.instant(lease.now() + retry_delay(lease.ttl()));
                     sleep_until(lease.runtime(), retry_at).await;
@@ -93,7 +99,8 @@ impl Predecessor {
         None
     }
 
-    /// The keys of a lost lease stay, because its work may still run (E6). So do those of a detached lease.
+    /// Returns whether the second client must delete the keys. The keys of a lost lease stay, because its work may still run (E6). The keys
+    /// of a detached lease stay, too, for another process to attach.
     fn is_release_due(&self) -> bool {
         let successor = self.lease.successor.get();
         successor.is_some_and(|successor| successor.has_work_ended()) && !self.lease.is_detached.load(SeqCst)
@@ -105,7 +112,7 @@ impl SharedLease {
     async fn follow(&self, other: &LeaseHandle) -> LossReason {
         loop {
             let changes = other.shared.changes.count();
-            // The two clients have their own clocks. Read in this order, the copy is not later than the original.
+            // The two clients have separate clocks. This clock is read first, so that the copied deadline is never later than the original.
             let now = self.now();
             let deadline = now + other.remaining();
             self.lock().set_deadline(deadline, self.now());

@@ -42,7 +42,7 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
     // Read once: a re-entrant acquire of the same lock may raise the TTL while this extension is in flight (S2).
     let settings = lease.settings();
     let mut round = extend(lease, &settings).await?;
-    // Allow one retry for each node, because each connection may turn out to have been closed unnoticed.
+    // Allow one retry for each node, because each connection may have been closed without the client noticing.
     let max_retries = round.nodes().len();
     let mut retries = 0;
     let mut has_copied_key = false;
@@ -58,7 +58,7 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
             }
         } else if round.tally().lacks_only_target() {
             // The node set is changing, and only the old nodes have confirmed. Copy the key to the new nodes and ask once more (N9).
-            Box::pin(follow_up(lease, &mut round, &settings)).await;
+            Box::pin(confirm_and_repair(lease, &mut round, &settings)).await;
             has_copied_key = true;
         } else {
             break;
@@ -94,12 +94,12 @@ fn send_extension(lease: &SharedLease, settings: &LockSettings) -> Option<Round>
     Some(state.keys_if_held(now)?.extend(settings, request_timeout))
 }
 
-/// Returns whether the extension failed for lack of replies, and may succeed at once if it is sent again.
+/// Returns whether the extension failed for lack of replies, so that an immediate retry may succeed.
 fn is_worth_retrying(round: &Round, retries: usize) -> bool {
     if round.tally().hold_verdict() != HoldVerdict::Unclear || round.tally().needs_copies() {
         return false;
     }
-    // After the first retry, continue only if that retry used a connection that had been closed unnoticed.
+    // After the first retry, continue only if that retry ran into a closed connection.
     retries == 0 || round.votes().any_fault(Fault::is_connection_closed)
 }
 
@@ -131,7 +131,7 @@ fn confirmed(
         .all(|answer| answer == Some(&Ok(Outcome::Extended)))
     {
         let task_lease = lease.clone();
-        let task = async move { follow_up(&task_lease, &mut round, &settings).await };
+        let task = async move { confirm_and_repair(&task_lease, &mut round, &settings).await };
         lease.runtime().spawn(task.instrument(lease.span()));
     }
     Ok(sent)
@@ -154,7 +154,7 @@ fn extension_of<'a>(round: &'a Round, settings: &LockSettings) -> Extension<'a, 
 }
 
 /// Records the confirmations of slow nodes, and repairs the key on nodes that lack it. Stops if the lease ends.
-async fn follow_up(lease: &SharedLease, round: &mut Round, settings: &LockSettings) {
+async fn confirm_and_repair(lease: &SharedLease, round: &mut Round, settings: &LockSettings) {
     let repairs = repair_missing(
         &lease.resource,
         round,
@@ -202,6 +202,7 @@ pub(crate) async fn repair_missing(
     loop {
         for node in answered.drain(..) {
             match round.outcome(node) {
+                // A confirmation is stale if the node has been flushed or replaced since the request was sent.
                 Some(Outcome::Extended) if !round.is_stale(node) => on_confirmed(round, node),
                 Some(Outcome::Missing | Outcome::Unchecked) => {
                     if let Some(request) = repair(round, node) {
@@ -252,7 +253,7 @@ fn log_renewal(span: &Span, lease: &SharedLease, outcome: &Result<Moment, Extend
     }
 }
 
-/// A reply does not show whether the node has lost the key or has never got it, so the messages claim neither.
+/// A reply does not show whether the node has lost the key or never had it, so the log messages claim neither.
 fn log_repair(resource: &str, node: &str, answer: &Answer) {
     if answer.as_ref().is_ok_and(Outcome::is_grant) {
         metrics::repair("healed");

@@ -3,9 +3,9 @@
 //! The lease's state is in one [`LeaseState`] behind one mutex. This file adds what that state machine leaves out: the clock, waking
 //! the tasks that wait for a change, and the logs and metrics of a loss.
 //!
-//! Extensions and repairs are sent while the mutex is locked. A release takes the keys out under the same mutex, so no request that
-//! sets or extends a key can follow the deletion (E2). The clock is read under the mutex, too, so once any task has seen the deadline
-//! pass, no renewal can move it.
+//! Extensions and repairs (which set the key on a node that lacks it) are sent while the mutex is locked. A release takes the keys out
+//! under the same mutex, so no request that sets or extends a key can follow the deletion (E2). The clock is read under the mutex, too, so
+//! once any task has seen the deadline pass, no renewal can move the deadline.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -44,7 +44,7 @@ pub(super) const LOG_TARGET: &str = "quorlock::lease::state::ending";
 
 type State = LeaseState<Hold, Nodes>;
 
-/// The result of a successful acquire or attach, from which a lease starts.
+/// The result of a successful acquire, or of attaching a detached lease. A lease starts from this result.
 pub(crate) struct Grant {
     pub(crate) claim: Hold,
     pub(crate) votes: Votes,
@@ -57,7 +57,7 @@ pub(crate) struct Grant {
     pub(crate) waited: Duration,
 }
 
-/// One lease. All fields except those from `state` on are fixed when the lock is acquired.
+/// One lease. The fields before `state` are fixed when the lock is acquired.
 pub(crate) struct SharedLease {
     pub(crate) resource: Arc<str>,
     /// The lock's key on the nodes.
@@ -72,7 +72,7 @@ pub(crate) struct SharedLease {
     pub(crate) token: Option<FencingToken>,
     /// The time just before the acquire was sent (A5).
     pub(crate) started: Moment,
-    /// `started`, plus the time for which the acquire was parked.
+    /// `started`, plus the time for which the acquire was parked: stored on the nodes until the previous holder's release executed it.
     held_since: Moment,
     pub(super) attempts: u32,
     pub(super) waited: Duration,
@@ -81,17 +81,18 @@ pub(crate) struct SharedLease {
     state: Mutex<State>,
     /// Increases when the deadline moves or the lease ends. Read it before the state, so that no change is missed.
     pub(super) changes: ChangeCount,
-    /// `Some` until the watchdog's task starts or the lease ends.
+    /// `Some` until the watchdog (the task that renews the lease) starts, or the lease ends.
     pub(super) deferred_watchdog: Mutex<Option<DeferredWatchdog>>,
-    /// Set when the grace period begins. It stays even if a renewal succeeds, because the work has been told to stop (E8).
+    /// Set when the grace period begins: the last stretch before `run` would drop the work. The value stays even if a renewal succeeds,
+    /// because the work has been told to stop (E8).
     pub(super) expected_loss: SetOnce<Box<Lost>>,
-    /// Whether an operator's request has fired a cancellation token (H5).
+    /// Whether an operator's request to stop the work has fired a cancellation token (H5).
     pub(super) has_token_stopped_work: AtomicBool,
-    /// Whether the work listens for such a request itself, and so decides what follows.
+    /// Whether the work awaits such a request itself, with `asked_to_stop`, and so decides how to react.
     pub(super) is_stop_awaited: AtomicBool,
-    /// Whether the owner has given the lease up without its keys.
+    /// Whether the owner has detached the lease: given it up, but left its keys on the nodes.
     pub(super) is_detached: AtomicBool,
-    /// Whether a task keeps a note for this lease (H7).
+    /// Whether a task stores the holder's note on the nodes, for inspections to show (H7).
     pub(super) has_note: AtomicBool,
     /// Set when the runtime ends, if another client is to renew and release this lease (L10).
     pub(super) successor: OnceLock<Box<Successor>>,
@@ -103,7 +104,7 @@ pub(super) struct DeferredWatchdog {
     pub(super) _deferral: Deferral,
 }
 
-/// When the first renewal is due, and the deadline that this assumes.
+/// When the first renewal is due, and the deadline from which that time was computed.
 #[derive(Clone, Copy)]
 pub(super) struct FirstRenewal {
     pub(super) due: Moment,
@@ -221,12 +222,13 @@ impl SharedLease {
         result
     }
 
-    /// Returns for how long the nodes had parked the acquire.
+    /// Returns how long the acquire waited on the nodes for the previous holder's release.
     pub(crate) fn parked_for(&self) -> Duration {
         self.held_since.since(self.started)
     }
 
-    /// Sets a minimum hold, counted from `started` (L4). The keys of a lease that has ended are not affected.
+    /// Keeps the keys until `min_hold` after `started`, even if the lock is released earlier (L4). The keys of a lease that has ended are
+    /// not affected.
     pub(crate) fn keep_for(&self, min_hold: Duration) {
         self.change_settings(|settings| settings.min_hold = settings.min_hold.max(min_hold));
         if let Some(claim) = self.lock_current().keys_if_held(self.now()) {
@@ -265,12 +267,12 @@ impl SharedLease {
             .map_or_else(Span::none, |claim| claim.span().clone())
     }
 
-    /// Returns the nodes of the current node set, which may be newer than that of the last renewal.
+    /// Returns the current nodes. The node set may have changed since the last renewal.
     pub(super) fn nodes(&self) -> Nodes {
         self.context.nodes()
     }
 
-    /// Sends a request to all current nodes. It must not set or extend the lock's key, because it is not ordered before the release.
+    /// Sends a request to all current nodes. The request must not set or extend the lock's key, because it could arrive after the release.
     pub(super) fn send(&self, request: &Request, timeout: Duration) -> Round {
         Round::start(&self.nodes(), request, timeout, &self.context)
     }
@@ -346,7 +348,7 @@ impl SharedLease {
         let mut state = self.lock();
         let given_up = state.give_up();
         if matches!(given_up, GivenUp::Held(_)) {
-            // Recorded under the mutex, so before the other client can see that the lease has ended.
+            // Recorded under the mutex, so before a client that has taken over the renewal can see that the lease has ended (L10).
             let successor = self.successor.get().filter(|successor| successor.record_end());
             self.announce_end(state);
             if let Some(successor) = successor {
@@ -356,7 +358,7 @@ impl SharedLease {
         given_up
     }
 
-    /// Unlocks the state of a lease that has just ended, and then wakes its waiters and updates the metrics.
+    /// Unlocks the state of a lease that has just ended, and then wakes the tasks that wait for a change, and updates the metrics.
     fn announce_end(&self, mut state: MutexGuard<'_, State>) {
         let counters = state.take_counters();
         drop(state);
@@ -384,7 +386,8 @@ impl SharedLease {
     }
 
     pub(super) fn lost(&self, state: &State, reason: LossReason) -> Lost {
-        // By now, a watchdog that runs would have had a renewal confirmed, or have seen one time out.
+        // A running watchdog would by now have had a renewal confirmed, or have recorded a failure. If neither has happened, the watchdog
+        // was not scheduled, for example because the runtime was blocked.
         let settings = state.settings();
         let is_renewal_overdue =
             state.deadline().since(self.now()) + settings.request_timeout < settings.ttl / 2;

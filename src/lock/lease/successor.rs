@@ -1,4 +1,5 @@
-//! Lets a lease's owner wait for the client that has taken over the lease's renewal (L10).
+//! Lets a lease's owner wait for the release by the second client, which renews the lease after the first client's runtime has ended (L10).
+//! `predecessor.rs` has the second client's side.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -8,14 +9,14 @@ use std::time::Duration;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::EndOfTasks;
 
-/// How long an owner waits for the release by the other client. The process may exit right afterwards.
+/// How long an owner blocks for the second client's release. The owner waits because the process may exit right afterwards.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The other client, as the lease's owner sees it.
+/// The second client, as the lease's owner sees it.
 pub(super) struct Successor {
     end_of_tasks: EndOfTasks,
     has_work_ended: AtomicBool,
-    /// Closes when the other client is done with the lease.
+    /// Closes when the second client is done with the lease.
     done: Mutex<Receiver<()>>,
 }
 
@@ -32,8 +33,8 @@ impl Successor {
         self.has_work_ended.load(SeqCst)
     }
 
-    /// Records that the owner has given the lease up, and returns whether that means the end of the work. It does not while the
-    /// runtime drops its tasks, because a task's blocking thread works on.
+    /// Records that the owner has given the lease up, and returns whether the work has certainly ended. That is not certain while the
+    /// runtime is dropping its tasks, because a blocking thread that such a task has started may still be working.
     pub(super) fn record_end(&self) -> bool {
         let has_work_ended = self.end_of_tasks.has_passed();
         self.has_work_ended.store(has_work_ended, SeqCst);

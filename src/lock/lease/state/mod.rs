@@ -29,7 +29,7 @@ use crate::protocol::quorum::Lists;
 use crate::sys::clock::{LeaseCount, Moment};
 use crate::sys::metrics::GaugeGuard;
 
-/// One version of the node set. Nodes are numbered within it.
+/// A view: one version of the node set. A node's index is valid only within its view.
 pub(super) trait NodeView: Clone {
     /// Increases with each change of the node set.
     fn version(&self) -> u64;
@@ -39,12 +39,12 @@ pub(super) trait NodeView: Clone {
     fn clock_advanced(&self, node: usize) -> Duration;
 }
 
-/// The state of one lease. `K` is the lease's claim.
+/// The state of one lease. `K` is the lease's claim: the guard that deletes the lock's keys on the nodes when it is dropped.
 ///
 /// No method drops a `K`, because that sends requests. The keys are returned to the caller, who drops them after unlocking.
 pub(super) struct LeaseState<K, V> {
     phase: Phase<K>,
-    /// Taken out when the lease ends.
+    /// `None` once the lease has ended, and the counters have been taken.
     counters: Option<HeldCounters>,
     /// The number of `Lease` values that own the lock. It exceeds 1 if a scope acquires the same resource again (S1).
     owners: usize,
@@ -61,7 +61,7 @@ pub(super) struct LeaseState<K, V> {
     acquire: AcquireTerms,
     last_confirmed: LastConfirmed,
     renewals: u64,
-    /// The replies to the last extension, if it failed.
+    /// The replies to the last extension, if that extension failed.
     last_failure: Option<Box<Votes>>,
     /// Whether the last renewal that was logged had failed. Only the first failure in a row causes a warning.
     is_renewal_failing: bool,
@@ -83,9 +83,9 @@ enum Phase<K> {
     Released,
 }
 
-/// Count the lease as held until they are dropped.
+/// Guards that count the lease as held until they are dropped.
 pub(super) struct HeldCounters {
-    /// While this count is above zero, the client checks whether the machine was suspended.
+    /// While the client counts any lease, its clock checks whether the machine was suspended.
     pub(super) _clock: LeaseCount,
     pub(super) _gauge: GaugeGuard,
 }
@@ -102,14 +102,14 @@ struct LastConfirmed {
     deadline: Moment,
     /// The total time for which this machine had been suspended by then.
     slept: Duration,
-    /// The longest TTL confirmed so far. `settings` may already ask for a longer one.
+    /// The longest TTL confirmed so far. `settings` may already ask for a longer TTL.
     ttl: Duration,
 }
 
 /// An extension that was sent to the nodes.
 pub(super) struct Extension<'a, V> {
     pub(super) view: &'a V,
-    /// The time just before it was sent.
+    /// The time just before the extension was sent.
     pub(super) sent: Moment,
     pub(super) ttl: Duration,
     /// The TTL minus the allowance for clock drift.
@@ -236,7 +236,9 @@ impl<K, V: NodeView> LeaseState<K, V> {
 
     /// Recomputes the deadline if the number of clock jumps has changed. Returns whether the deadline moved earlier.
     ///
-    /// Keys expire by the node's clock, so they expire early where it has jumped forward. The keys of slow nodes may make up for that.
+    /// Keys expire by the node's clock, so they expire early on a node whose clock has jumped forward. Slow nodes may make up for those
+    /// keys: `late_grants` returns the nodes that granted the acquire after a quorum had, each with its clock's total jump before the
+    /// acquire.
     pub(super) fn apply_clock_jumps(
         &mut self,
         jumps: u64,
@@ -323,7 +325,8 @@ impl<K, V: NodeView> LeaseState<K, V> {
         true
     }
 
-    /// Takes over the deadline of another client's lease on the same keys (L10). Has no effect once this lease's time is up.
+    /// Copies the deadline of the client that renews these keys since this client's runtime has ended (L10). Has no effect once this lease
+    /// has ended or its deadline has passed.
     pub(super) fn set_deadline(&mut self, deadline: Moment, now: Moment) {
         if !self.remaining(now).is_zero() {
             self.deadline = self.max_hold_end().map_or(deadline, |end| end.min(deadline));
@@ -345,7 +348,8 @@ impl<K, V: NodeView> LeaseState<K, V> {
         }
     }
 
-    /// Records the replies to an extension without a quorum, to report them if the lease expires. The deadline stays (E1).
+    /// Records the replies to an extension that no quorum has confirmed, to report them if the lease expires. The deadline does not move
+    /// (E1).
     pub(super) fn record_failure(&mut self, votes: Votes) {
         self.last_failure = Some(Box::new(votes));
     }
@@ -433,7 +437,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
         self.take_lost_keys().map_or(GivenUp::NoKeys, GivenUp::Lost)
     }
 
-    /// Takes the counters once the lease has ended. Dropping them calls the user's metrics recorder, so the caller unlocks first.
+    /// Takes the counters once the lease has ended. Dropping them calls the user's metrics recorder, so the caller unlocks the mutex first.
     pub(super) fn take_counters(&mut self) -> Option<HeldCounters> {
         if self.has_ended() {
             self.counters.take()
