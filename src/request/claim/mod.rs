@@ -32,7 +32,8 @@ use requester::acquire_timeout;
 pub(crate) struct ReleaseEffects {
     pub(crate) notice: Option<ReleaseNotice>,
     pub(crate) queue: Option<QueueChange>,
-    /// Whether the nodes look for a parked request to execute, which costs time if there is none (P2).
+    /// Whether the nodes look for a parked request: the next waiter's acquire, which the release then executes. The lookup wastes server
+    /// time if there is no such request (P2).
     pub(crate) hands_over: bool,
     pub(crate) listener: Option<Arc<dyn DeletionListener>>,
 }
@@ -48,11 +49,11 @@ impl ReleaseEffects {
     }
 }
 
-/// What has set the claim's keys. That decides what their deletion tells the waiters.
+/// Who has set the claim's keys. That decides what their deletion tells the waiters.
 enum Claimant {
     /// An attempt that has not won yet. If a node refuses the attempt, the node adds this entry to its queue.
     Attempt(Option<Entry>),
-    /// A lease or a reservation.
+    /// A lease, or a reservation: a waiting writer's entry that keeps new readers out (B7).
     Owner,
 }
 
@@ -60,9 +61,9 @@ enum Claimant {
 pub(crate) struct Claim {
     requester: Requester,
     claimant: Claimant,
-    /// Whether nodes may have parked the acquire.
+    /// Whether nodes may have parked the acquire: stored it for the holder's release to execute (P1).
     may_be_parked: bool,
-    /// Polls the custom nodes that had not answered when the lock was won.
+    /// Polls the acquires of custom nodes (the user's own `Node` implementations) that had not answered when the lock was won.
     slow_acquires: Option<DetachedCalls>,
     /// The end of the minimum hold. An earlier release lets the keys expire at this time instead of deleting them (L4).
     keep_until: Option<Instant>,
@@ -139,17 +140,17 @@ impl Claim {
         Release::send(self.give_up(effects))
     }
 
-    /// Leaves the deletion to the clean-up (L2).
+    /// Leaves the deletion to the cleanup (L2).
     pub(crate) fn release_in_background(&mut self, effects: ReleaseEffects) {
         self.give_up(effects).delete_in_background();
     }
 
-    /// Leaves the key on the nodes. Acquires of slow nodes continue.
+    /// Leaves the key on the nodes. Acquires that slow nodes have not answered yet continue.
     pub(crate) fn detach(&mut self) {
         self.is_responsible = false;
     }
 
-    /// Cancels the acquires that are not sent yet, and returns the key with its deletion.
+    /// Cancels the acquires that are not sent yet, and returns the key with the request that deletes it.
     fn give_up(
         &mut self,
         ReleaseEffects {
@@ -270,7 +271,7 @@ impl PendingClaim {
         tracked.lock().on(NodeId::of(&nodes[node])).is_resent()
     }
 
-    /// Raises a node's counter to `token` (F3).
+    /// Raises a node's fencing counter to `token`, so that the node's later grants get higher tokens (F3).
     pub(crate) fn raise(&self, node: usize, token: FencingToken, timeout: Duration) -> Outstanding {
         let counting = self.round.outstanding.request().counting();
         let raise = Operation::Raise {
@@ -297,8 +298,8 @@ impl PendingClaim {
 
     /// Turns a successful attempt into the claim of a lease.
     ///
-    /// Acquires that are still queued for slow nodes are not cancelled: a lease with keys on a bare quorum would be lost with a
-    /// single node.
+    /// Acquires that are still queued for slow nodes are not cancelled: a lease with keys on a bare quorum would be lost if a single node
+    /// failed.
     pub(crate) fn win(self, token: Option<FencingToken>) -> Box<Claim> {
         let PendingClaim { round, mut claim } = self;
         let mut tracked = claim.requester.tracked.lock();
@@ -309,7 +310,8 @@ impl PendingClaim {
                     .on(node)
                     .won_without_answer(round.baselines[number].clock_advanced);
             } else if round.place(number).is_some_and(|place| place.is_stored) {
-                // A node that has refused keeps the winner's entry, so it needs the release, too (W5).
+                // A node that has refused keeps the winner's entry in its queue of waiters. The release removes that entry, so this node
+                // needs the release, too (W5).
                 tracked.on(node).assume_set();
             }
         }

@@ -1,7 +1,7 @@
 //! Deletes the key of a claim on all nodes (A6, L1, L2).
 //!
-//! A release sends one deletion to every node, and waits for a quorum. Whatever is not confirmed by then goes to the clean-up. A dropped
-//! claim goes to the clean-up at once.
+//! A release sends one deletion to every node, and waits for a quorum. Deletions that are not confirmed by then go to the background
+//! cleanup, which retries them. The deletions of a dropped claim go to the cleanup at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::request::outcome::Answer;
 use crate::request::outstanding::Outstanding;
 use crate::request::round::Round;
 
-/// The time between the deletions of a release that follows a slot to its new master. Finding that master takes a few round trips.
+/// The pause between a release's retries while a cluster's hash slot moves to a new master. Finding that master takes a few round trips.
 const REDIRECTION_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) struct ReleaseResult {
@@ -36,10 +36,10 @@ pub(super) struct GivenUpKey {
     pub(super) listener: Option<Arc<dyn DeletionListener>>,
 }
 
-/// A release that every connection has taken, so that this client's next acquire is executed after it.
+/// A release that is queued on every connection, so that this client's next acquire is executed after the release.
 pub(crate) struct Release {
     round: Round,
-    /// `None` once the clean-up has what is left to do.
+    /// `None` once the remaining work has been passed to the cleanup.
     key: Option<Box<GivenUpKey>>,
 }
 
@@ -57,7 +57,7 @@ impl Release {
         release
     }
 
-    /// Waits until the replies decide the outcome, and leaves the rest to the clean-up (L1). Cancel safe.
+    /// Waits until the replies decide the outcome, and leaves the rest to the cleanup (L1). Cancel safe.
     pub(crate) async fn outcome(&mut self) -> ReleaseResult {
         let round = &mut self.round;
         let (outcome, denial) = match hold_verdict(round).await {
@@ -70,7 +70,7 @@ impl Release {
         ReleaseResult { outcome, denial }
     }
 
-    /// Judges the answers so far, and arranges for the others to be judged when they arrive.
+    /// Processes the answers that have arrived, and arranges for the other answers to be processed when they arrive.
     fn finish(&mut self) {
         if let Some(key) = self.key.take() {
             let unanswered = key.take_answers(&mut self.round);
@@ -87,7 +87,7 @@ impl Drop for Release {
 }
 
 impl GivenUpKey {
-    /// Ends the round, and judges the answer of each node that may have the key. Returns the nodes that have yet to answer.
+    /// Ends the round, and processes the answer of each node that may have the key. Returns the requests that are still unanswered.
     fn take_answers(&self, round: &mut Round) -> Outstanding {
         let numbers = self.requester.to_delete();
         let unanswered = round.outstanding.split_off(|number| numbers.contains(&number));
@@ -102,14 +102,15 @@ impl GivenUpKey {
         unanswered
     }
 
-    /// Most releases return before the slowest nodes have replied. To spare the clean-up's tasks, the node that answers last, or fails
-    /// first, judges those replies.
+    /// Most releases return before the slowest nodes have replied. To avoid waking the cleanup tasks, a callback processes those replies
+    /// once the last node has answered, or any node has failed.
     fn await_slow_nodes(self: Box<Self>, unanswered: Outstanding, round: &Round) {
         if unanswered.numbers().is_empty() {
             return;
         }
         let sent = round.started;
-        // A drain must see each node's confirmation as it arrives, and not only with the last one (L3).
+        // A drain (a graceful shutdown) waits for a quorum of confirmations. Until there is a quorum, the drain must see each confirmation
+        // as it arrives, and the callback would run too late (L3).
         if !self.is_confirmed(round) {
             return self.clean_up_unanswered(unanswered, sent);
         }
@@ -126,16 +127,16 @@ impl GivenUpKey {
     fn is_confirmed(&self, round: &Round) -> bool {
         let nodes = round.nodes();
         let mut tracked = self.requester.tracked.lock();
-        let is_left: PerNode<bool> = nodes
+        let is_leftover: PerNode<bool> = nodes
             .iter()
             .map(|node| tracked.on(NodeId::of(node)).is_leftover)
             .collect();
         nodes
             .lists()
-            .have_quorum(|number| round.outcome(number).is_some() && !is_left[number])
+            .have_quorum(|number| round.outcome(number).is_some() && !is_leftover[number])
     }
 
-    /// Judges the answers that have arrived meanwhile, and lets the clean-up await the others.
+    /// Processes the answers that have arrived meanwhile, and lets the cleanup await the other answers.
     fn clean_up_unanswered(&self, mut unanswered: Outstanding, sent: Instant) {
         while let Some((number, answer)) = unanswered.take(0, None) {
             self.accept(number, &answer, sent);
@@ -146,7 +147,7 @@ impl GivenUpKey {
         }
     }
 
-    /// Leaves the deletion to the clean-up (L2). The listener is told once a quorum of connections has the deletion.
+    /// Leaves the deletion to the cleanup (L2). The listener is told once a quorum of connections has the deletion.
     pub(super) fn delete_in_background(&self) {
         let numbers = self.requester.to_delete();
         let needed = numbers.len().min(quorum(self.requester.nodes.members().len()));
@@ -163,7 +164,7 @@ impl GivenUpKey {
         }
     }
 
-    /// Takes a node's answer to the deletion that was `sent`.
+    /// Processes a node's answer to the deletion that was sent at `sent`. Unless the answer is final, the cleanup repeats the deletion.
     fn accept(&self, number: usize, answer: &Answer, sent: Instant) {
         if let (Some(listener), Ok(outcome)) = (&self.listener, answer) {
             listener.answered(outcome);
@@ -174,7 +175,7 @@ impl GivenUpKey {
         }
     }
 
-    /// Passes the key to a node's clean-up task, with the deletion that is in flight, if any.
+    /// Passes the key to a node's cleanup task, with the deletion that is in flight, if any.
     fn clean_up(
         &self,
         number: usize,
@@ -198,22 +199,23 @@ impl GivenUpKey {
     }
 }
 
-/// Waits for the verdict of the members. A node that is joining the node set may never have had the key.
+/// Waits until the replies of the current members decide the release. A node that is still joining the node set does not count, because it
+/// may never have had the key.
 async fn hold_verdict(round: &mut Round) -> HoldVerdict {
     let is_decided = |tally: &Tallies| tally.members.hold_verdict() != HoldVerdict::Pending;
     round.settle(is_decided).await;
     round.tally().members.hold_verdict()
 }
 
-/// Returns the outcome of a release that no quorum has confirmed. If a slot has just changed its master, first repeats the failed
-/// deletions until the round's timeout.
+/// Returns the outcome of a release that no quorum has confirmed. If a cluster's hash slot is moving to a new master, first retries the
+/// failed deletions until the round's timeout.
 async fn follow_redirection(round: &mut Round) -> ReleaseOutcome {
     let votes = round.votes();
     let is_redirected = votes.any_fault(|fault| fault.has_cause(Cause::SlotMoving));
     while is_redirected && round.repeat_after(REDIRECTION_PAUSE, Result::is_err).await {
         match hold_verdict(round).await {
             HoldVerdict::Confirmed => return ReleaseOutcome::Released,
-            // That shows no loss of the lease: an earlier deletion may have been executed without a reply.
+            // A missing key does not prove that the lease was lost: an earlier deletion may have been executed without a reply.
             HoldVerdict::Refused => break,
             HoldVerdict::Unclear | HoldVerdict::Pending => {}
         }

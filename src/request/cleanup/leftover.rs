@@ -1,4 +1,4 @@
-//! A key that the clean-up must delete on one node.
+//! A key that the cleanup must delete on one node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::sys::metrics::GaugeGuard;
 /// The shortest timeout of a background deletion. It is generous, because no caller waits for the reply.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Delays a shutdown and a drain until it is dropped.
+/// Tokens that make `shutdown` and `drain` wait until they are dropped.
 pub(crate) type Unfinished = SmallVec<[TaskTrackerToken; 2]>;
 
-/// Marks the key as a leftover, in its machine and in the gauge, until it is dropped.
+/// One key to delete on one node. Until this value is dropped, the key counts as a leftover in its `KeyMachine` and in the metrics.
 pub(in crate::request) struct Leftover {
     pub(super) tracked: Arc<TrackedKey>,
     pub(super) node: NodeId,
@@ -35,14 +35,15 @@ pub(in crate::request) struct Leftover {
     pub(crate) listener: Option<Arc<dyn DeletionListener>>,
     /// A deletion that is in flight, and when it was sent. Boxed, because queued leftovers have none.
     pub(crate) in_flight: Option<Box<(Instant, Outstanding)>>,
-    /// Whether a deletion was sent. The first one is sent even if the key should have expired, because the node's clock may have jumped.
+    /// Whether a deletion was sent. The first deletion is sent even if the key should have expired, because the node's clock may have
+    /// jumped.
     pub(super) was_sent: bool,
-    /// Whether the deletion was already deferred for a plain `SET`.
+    /// Whether the deletion was already postponed once, because a plain `SET` on an abandoned connection could still set the key (A12).
     pub(super) has_awaited_plain_set: bool,
     /// Held while a deletion that the caller sent itself is in flight.
     pub(super) direct_send: Option<Arc<()>>,
     _gauge: GaugeGuard,
-    /// Delays the shutdown. Declared last, so that the gauge has fallen by then.
+    /// Delays the shutdown. Declared last, so that the gauge is decremented before the shutdown continues.
     pub(super) unfinished: Option<Unfinished>,
 }
 
@@ -60,7 +61,7 @@ impl Leftover {
         let request = shared.unwrap_or_else(|| Arc::new(deletion.clone()));
         state.deletion = Some(request.clone());
         state.on(node).is_leftover = true;
-        // A node whose clock is inexact may execute a write after its timeout, and the key then expires later, too.
+        // The client only estimates the node's clock, so the node may execute a write after its timeout. The key then expires later, too.
         let last_write = state.on(node).last_write();
         Leftover {
             tracked: tracked.clone(),
@@ -93,8 +94,9 @@ impl Leftover {
     }
 }
 
-/// Returns a deletion for sending it late or again. It stores no entry, because the entry's waiter may have left the queue since.
-pub(super) fn belated(deletion: &Request) -> Request {
+/// Returns a copy of a deletion to send late, or as a retry. The copy stores no entry in the node's queue of waiters, because the entry's
+/// waiter may have left since.
+pub(super) fn for_late_send(deletion: &Request) -> Request {
     let mut deletion = deletion.clone();
     if let Operation::Release { queue, .. } = &mut deletion.operation {
         queue.take_if(|change| matches!(change, QueueChange::GiveBack(_) | QueueChange::StoreNextHead(_)));
@@ -102,7 +104,7 @@ pub(super) fn belated(deletion: &Request) -> Request {
     deletion
 }
 
-/// Returns whether a deletion leaves the key no minimum hold (L4).
+/// Returns whether the request deletes the key immediately, instead of letting it expire at the end of a minimum hold (L4).
 pub(super) fn deletes_at_once(request: &Request) -> bool {
     request
         .deletion()

@@ -1,4 +1,4 @@
-//! Deletes, in the background, the keys that attempts and leases leave on the nodes (A6).
+//! Deletes, in the background, the *leftovers*: the keys that failed attempts and ended leases leave on the nodes (A6).
 //!
 //! The first deletion of a key is normally sent at once, by the caller. One task per node (`worker.rs`) awaits the reply, and retries
 //! until the node confirms the deletion or the key has expired. `leftover.rs` describes one such key, and `listener.rs` tells the next
@@ -28,7 +28,7 @@ use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
 pub(super) use leftover::Leftover;
-use leftover::{MIN_TIMEOUT, Unfinished, belated, deletes_at_once};
+use leftover::{MIN_TIMEOUT, Unfinished, deletes_at_once, for_late_send};
 pub(crate) use listener::DeletionListener;
 pub(super) use listener::SentLatch;
 pub(super) use worker::deletion_answered;
@@ -49,16 +49,16 @@ struct Shared {
     workers: Mutex<Vec<Arc<WorkerHandle>>>,
 }
 
-/// The sending side of one node's clean-up task.
+/// The sending side of one node's cleanup task.
 #[derive(Debug)]
 struct WorkerHandle {
     node: Arc<dyn Voter>,
     leftovers: mpsc::UnboundedSender<Leftover>,
-    /// Has a clone for each deletion in flight that a caller has sent itself.
+    /// A counter: each deletion that a caller has sent itself, bypassing the task, holds a clone while it is in flight.
     direct_sends: Arc<()>,
-    /// Set while deletions on this node fail. The task then sends only one at a time.
+    /// Set while deletions on this node fail. The task then sends only one deletion at a time.
     is_failing: Arc<AtomicBool>,
-    /// Has a token for each request that a drain needs this node to confirm.
+    /// Has a token for each request that this node must confirm before it counts towards the quorum of a drain (a graceful shutdown, L3).
     unconfirmed: TaskTracker,
 }
 
@@ -103,7 +103,7 @@ impl Cleanup {
         &self.0.tracker
     }
 
-    /// Returns a node's clean-up task. If the node has just joined the node set, spawns its task, and drops the handles of nodes that
+    /// Returns a node's cleanup task. If the node has just joined the node set, spawns its task, and drops the handles of nodes that
     /// were removed.
     fn worker(&self, node: &Arc<dyn Voter>) -> Arc<WorkerHandle> {
         let mut workers = lock(&self.0.workers);
@@ -155,10 +155,11 @@ impl Cleanup {
         tokens
     }
 
-    /// Returns whether the nodes that are up and have confirmed each deletion are a quorum (L3).
+    /// Returns whether the cleanup has nothing left to do, or a quorum of nodes is up and has confirmed every deletion. A drain waits for
+    /// this, so that another client can take the locks (L3).
     pub(crate) fn is_confirmed_by_quorum(&self) -> bool {
         let nodes = self.0.context.nodes();
-        // A node that has been down all along has nothing to delete, but grants no lock either.
+        // A node that has been down all along has nothing to delete, but does not count, because it cannot grant the next holder's lock.
         let is_clean =
             |node: &Arc<dyn Voter>| node.health(None).is_up() && self.worker(node).unconfirmed.is_empty();
         self.0.unfinished.is_empty() || nodes.lists().have_quorum(|number| is_clean(&nodes[number]))
@@ -175,7 +176,7 @@ impl Cleanup {
     }
 
     /// Resends an unconfirmed deletion of this owner token at once, so that this client's next request is executed after it. Returns
-    /// whether there was such a deletion, or one has just been confirmed.
+    /// whether there was such a deletion, or a delayed deletion has just removed the key.
     pub(crate) fn delete_again(&self, node: &Arc<dyn Voter>, key: &Arc<str>, owner: OwnerToken) -> bool {
         let Some(tracked) = self.0.tracker.find(key, owner) else {
             return false;
@@ -184,7 +185,7 @@ impl Cleanup {
             return tracked.lock().on(NodeId::of(node)).was_deleted_late;
         };
         // The reply is ignored: the next acquire shows whether the key is gone.
-        let (_, deletion) = send(node, &tracked, &belated(&request), MIN_TIMEOUT);
+        let (_, deletion) = send(node, &tracked, &for_late_send(&request), MIN_TIMEOUT);
         self.0.context.in_background(MIN_TIMEOUT, deletion);
         true
     }
@@ -205,7 +206,7 @@ impl Cleanup {
             .filter(|request| is_leftover && deletes_at_once(request))
     }
 
-    /// Waits until every accepted key is confirmed as deleted or has expired. A timer bounds the wait, so it also ends if the clean-up
+    /// Waits until every accepted key is confirmed as deleted or has expired. A timer bounds the wait, so it also ends if the cleanup
     /// tasks are not being polled.
     pub(crate) async fn finished(&self) {
         self.0.unfinished.close();

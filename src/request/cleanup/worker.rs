@@ -12,7 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::leftover::{Leftover, belated, deletes_at_once};
+use super::leftover::{Leftover, deletes_at_once, for_late_send};
 use crate::node::Fault;
 use crate::protocol::backoff::Backoff;
 use crate::request::broadcast::Broadcast;
@@ -24,11 +24,12 @@ use crate::request::voters::voter::Voter;
 
 const LOG_TARGET: &str = "quorlock::keys::cleanup::worker";
 
-/// How many requests may be in flight to a node that does not tell.
-const USUAL_CAPACITY: usize = 128;
-/// How many keys that were deleted late stay tracked.
+/// How many deletions may be in flight to a node that reports no concurrency limit.
+const DEFAULT_MAX_IN_FLIGHT: usize = 128;
+/// The maximum length of `CleanupWorker::recent_keys`.
 const RECENT_KEYS: usize = 128;
-/// How long the clean-up waits for a plain `SET` on an abandoned connection, once the node answers on a new one (A12).
+/// How long the cleanup waits before it deletes a key again that a plain `SET` on an abandoned connection may still set. The time counts
+/// from the node's answer on a new connection (A12).
 const PLAIN_SET_DELAY: Duration = Duration::from_secs(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -48,13 +49,14 @@ pub(super) struct CleanupWorker {
     backoff: Backoff,
     /// Deletions that are ready to be sent.
     queued: VecDeque<Leftover>,
-    /// Deletions whose reply was not final, because a delayed acquire could still set the key. Each is queued again once no such
-    /// acquire can be executed any more (its horizon). Sorted by that time.
+    /// Deletions whose reply was not final, because a delayed acquire could still set the key. Each deletion is queued again once no such
+    /// acquire can be executed any more. Sorted by that time.
     deferred: VecDeque<(Instant, Leftover)>,
     outage: Option<Outage>,
     /// Mirrors `outage.is_some()` for `Cleanup::delete`.
     pub(super) is_failing: Arc<AtomicBool>,
-    /// Tracks the last keys that were deleted late, for an acquire that reads its refusal only afterwards.
+    /// Keeps the latest keys tracked that a delayed or retried deletion has removed. An acquire that such a key has refused may read its
+    /// reply only afterwards, and must still recognise the key as this client's leftover.
     recent_keys: VecDeque<Arc<TrackedKey>>,
 }
 
@@ -93,7 +95,8 @@ impl CleanupWorker {
             if in_flight.is_empty() && self.queued.is_empty() && self.outage.take().is_some() {
                 self.is_failing.store(false, Relaxed);
             }
-            // A node whose deletions fail may still grant locks.
+            // Queued deletions count towards the node's load, which delays new acquires. They do not count during an outage, because a node
+            // whose deletions fail may still grant locks.
             let expected = if self.outage.is_none() {
                 self.queued.len()
             } else {
@@ -133,8 +136,8 @@ impl CleanupWorker {
             Some(outage) if is_idle && !self.queued.is_empty() => Some(outage.retry_at),
             _ => None,
         };
-        let horizon = self.deferred.front().map(|(due, _)| *due);
-        retry_at.into_iter().chain(horizon).min()
+        let next_deferred = self.deferred.front().map(|(due, _)| *due);
+        retry_at.into_iter().chain(next_deferred).min()
     }
 
     fn handle_answer(&mut self, mut leftover: Leftover, sent: Instant, answer: &Answer) {
@@ -149,10 +152,11 @@ impl CleanupWorker {
         }
         let due = match step {
             NextStep::RepeatAt(due) => due,
-            // Only once, for the sake of a shutdown. A client that keeps running repeats the deletion after heartbeats.
+            // One more deletion, in case the client is shutting down. A client that keeps running also repeats the deletion after later
+            // heartbeats.
             NextStep::AwaitPlainSet if !leftover.has_awaited_plain_set => {
                 leftover.has_awaited_plain_set = true;
-                // A late key's TTL begins on its arrival, so this deletion is sent even if a timely key has expired.
+                // The TTL of a delayed `SET` begins when the node executes it, so this deletion is sent even after `expired_at`.
                 leftover.was_sent = false;
                 (Instant::now() + PLAIN_SET_DELAY).min(leftover.expired_at)
             }
@@ -237,7 +241,7 @@ async fn delete(node: Arc<dyn Voter>, mut leftover: Leftover) -> (Leftover, Inst
         None => send(
             &node,
             &leftover.tracked,
-            &belated(&leftover.request),
+            &for_late_send(&leftover.request),
             leftover.timeout,
         ),
     };
@@ -251,13 +255,13 @@ async fn delete(node: Arc<dyn Voter>, mut leftover: Leftover) -> (Leftover, Inst
     (leftover, sent, answer)
 }
 
-/// Returns how many deletions may be in flight to a healthy node. They may take all of its room from new acquires (O1), but a renewal
-/// must not wait behind the deletions of many leases that were dropped together.
+/// Returns how many deletions may be in flight to a healthy node. Deletions may use the node's whole concurrency limit, and so delay new
+/// acquires (O1). The bound keeps a renewal from waiting behind the deletions of many leases that were dropped together.
 pub(super) fn max_in_flight(node: &Arc<dyn Voter>) -> usize {
-    node.delivery().capacity.unwrap_or(USUAL_CAPACITY)
+    node.delivery().capacity.unwrap_or(DEFAULT_MAX_IN_FLIGHT)
 }
 
-/// Sends a deletion, and also returns the time just before.
+/// Sends a deletion. Returns the time just before it was sent, and the pending request.
 pub(super) fn send(
     node: &Arc<dyn Voter>,
     tracked: &Arc<TrackedKey>,
@@ -270,7 +274,7 @@ pub(super) fn send(
     (now, deletion)
 }
 
-/// Reports the answer to a deletion to the key's machine.
+/// Passes the answer to a deletion to the key's state machine, which decides whether to delete again.
 pub(crate) fn deletion_answered(
     tracked: &TrackedKey,
     node: &Arc<dyn Voter>,

@@ -1,7 +1,11 @@
-//! What the client knows of one owner's key on one node (A6 to A12). This file has no I/O, and reads no clock.
+//! A state machine for what the client knows of one owner's key on one node (A6 to A12). This file has no I/O, and reads no clock.
 //!
 //! A *write* is a request that may create the key: an acquire or a repair. A write is *open* until an answer shows that the node has
-//! executed it, or never will.
+//! executed it, or never will. A deletion that overtakes an open write would leave the key behind.
+//!
+//! An uncontended acquire is sent as a *plain* `SET`, without the script. The client then makes the script's checks afterwards, on the
+//! replies: for example, that the node has not lost its data. If a check fails, the client deletes the key again, which is an *undo*. A key
+//! whose checks have failed, or whose replies were lost, is *unchecked*, and must not count towards a quorum.
 //!
 //! | rule | methods |
 //! |---|---|
@@ -19,75 +23,81 @@ use tokio::time::Instant;
 use crate::protocol::node::fault::Fault;
 use crate::request::outcome::{Answer, Outcome};
 
-/// A node rejects a request that arrives after its deadline (A9), but clocks drift. So a request is assumed to be executable for at
-/// least this much longer.
-const MIN_LATENESS: Duration = Duration::from_millis(100);
+/// A node rejects a request that arrives after its deadline (A9), but clocks drift. So the client assumes that a node may execute a request
+/// for at least this long after the deadline.
+const MIN_DEADLINE_MARGIN: Duration = Duration::from_millis(100);
 
-/// Public only for the fencing model.
+/// The state of one key on one node. Public only for the model test in `tests/models/fencing/`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct KeyMachine {
     phase: Phase,
-    /// Whether the node has reported the key, or may have it from another process.
+    /// Whether the node has granted a write, or may have the key for another reason, such as another process's acquire.
     may_exist: bool,
     open_writes: u32,
     /// `None` unless a write is open.
-    horizon: Option<Horizon>,
+    barrier: Option<WriteBarrier>,
+    /// Whether a write was sent a second time, on a new connection (A8).
     is_resent: bool,
     has_cancelled_write: bool,
     is_unchecked: bool,
-    /// Whether a write without checks may still set the key, even after a deletion.
+    /// Whether the replies needed to check a write were lost. That write may still set the key, even after a deletion.
     has_lost_checks: bool,
-    /// The unanswered deletions of A10. Each could remove a key that was granted later.
+    /// The number of unanswered undos (A10). Each undo may still arrive, and delete a key that was granted later.
     open_undos: u32,
     abandoned_set: Option<AbandonedSet>,
-    /// Whether the clean-up is deleting the key.
+    /// Whether the cleanup is deleting the key.
     pub(crate) is_leftover: bool,
-    /// Whether a repeated or delayed deletion has found the key. An acquire can overtake such a deletion.
+    /// Whether a retried or delayed deletion has found the key. This client's next acquire may have overtaken that deletion, and so have
+    /// been refused by the old key.
     pub(crate) was_deleted_late: bool,
     has_granted_acquire: bool,
-    /// If the lock was won without this node: how far the node's clock had jumped forward when the acquire was sent.
+    /// Set if the lock was won before this node answered: how far the node's clock had jumped forward when the acquire was sent.
     slow_acquire: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
+    /// The key has not been given up.
     #[default]
     Owned,
     /// The first deletion has no answer yet.
     Deleting,
+    /// The first deletion was answered, or will not be sent.
     DeletionTried,
 }
 
-/// Which deletions are executed after all open writes.
+/// Says which deletions cannot overtake an open write. Either condition is enough.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Horizon {
-    /// Deletions that are sent from this time on.
+struct WriteBarrier {
+    /// Deletions that are sent from this time on, when the deadlines of all open writes have passed.
     from: Instant,
-    /// Deletions that are answered on this connection.
+    /// Deletions that are answered on this connection, which carried all open writes and keeps requests in order.
     connection: Option<u64>,
 }
 
-/// A plain `SET` that may be waiting on an abandoned connection.
+/// A plain `SET` that the node may still read from a connection that the client has abandoned. A `SET` has no deadline, so the key's
+/// deletion is written behind it on that same connection (A12).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AbandonedSet {
     Alone,
     FollowedByDeletion,
 }
 
-/// What follows an answer to a deletion.
+/// What to do after a node has answered a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextStep {
     Done,
-    /// The node has failed.
+    /// The deletion has failed.
     Retry,
-    /// A write may set the key until this time, even if another owner has the key now.
+    /// Delete again at this time. Until then, an open write may set the key, even if another owner has the key now.
     RepeatAt(Instant),
-    /// A plain `SET` may set the key at any time.
+    /// A plain `SET` on an abandoned connection may still set the key at any time.
     AwaitPlainSet,
 }
 
 impl KeyMachine {
-    /// Records a write that goes over `connection` or a later one. `late_by` is the error of the client's estimate of the node's clock.
+    /// Records a write that is sent on `connection`, or on a later connection. `late_by` is the error of the client's estimate of the
+    /// node's clock.
     pub(crate) fn write_sent(
         &mut self,
         now: Instant,
@@ -95,14 +105,14 @@ impl KeyMachine {
         late_by: Option<Duration>,
         connection: Option<u64>,
     ) {
-        let from = deadline + late_by.unwrap_or_default().max(MIN_LATENESS);
+        let from = deadline + late_by.unwrap_or_default().max(MIN_DEADLINE_MARGIN);
         self.open_writes = self.open_writes.saturating_add(1);
-        self.horizon = Some(match self.horizon {
-            Some(earlier) if earlier.from > now => Horizon {
+        self.barrier = Some(match self.barrier {
+            Some(earlier) if earlier.from > now => WriteBarrier {
                 from: from.max(earlier.from),
                 connection: connection.filter(|_| connection == earlier.connection),
             },
-            _ => Horizon { from, connection },
+            _ => WriteBarrier { from, connection },
         });
     }
 
@@ -111,7 +121,8 @@ impl KeyMachine {
         if self.phase != Phase::Owned || answer.as_ref().is_err_and(Fault::may_have_executed) {
             return;
         }
-        // A release may execute a parked write until its deadline (P7).
+        // A nonce means that the node has parked the refused acquire. The holder's release may execute that acquire until its deadline, so
+        // the write stays open (P7).
         if answer.as_ref().is_ok_and(|outcome| outcome.nonce().is_some()) {
             return;
         }
@@ -131,7 +142,7 @@ impl KeyMachine {
     fn close_write(&mut self) {
         self.open_writes = self.open_writes.saturating_sub(1);
         if self.open_writes == 0 {
-            self.horizon = None;
+            self.barrier = None;
         }
     }
 
@@ -140,7 +151,8 @@ impl KeyMachine {
         self.has_cancelled_write && !self.may_exist && self.open_writes == 0 && !self.is_unchecked
     }
 
-    /// Returns whether a write may be resent on a new connection. The first copy stays open.
+    /// Records that a write is resent on a new connection, and returns `true`, unless the key has been given up. The first copy stays open,
+    /// because it may still arrive.
     pub fn resend(&mut self) -> bool {
         if self.phase != Phase::Owned {
             return false;
@@ -150,12 +162,13 @@ impl KeyMachine {
         true
     }
 
-    /// Returns whether the first copy of a write may set the key again (F3).
+    /// Returns whether a write was resent. If so, its first copy may still arrive, and set the key again after the node has lost it (F3).
     pub fn is_resent(&self) -> bool {
         self.is_resent
     }
 
-    /// Records that the node may have the key, or the owner's entry in a queue, without a grant to this client.
+    /// Records that the node needs a deletion although it has granted this client nothing: the node may have the key, or the owner's entry
+    /// in its queue of waiters.
     pub(crate) fn assume_set(&mut self) {
         self.phase = Phase::Owned;
         self.may_exist = true;
@@ -177,19 +190,20 @@ impl KeyMachine {
         self.open_undos += 1;
     }
 
-    /// Records the server's own answer, after which that deletion will not be executed later.
+    /// Records the server's reply to an undo, after which that undo cannot be executed any more. A timeout is not a reply.
     pub fn undo_answered(&mut self, has_succeeded: bool) {
         self.open_undos = self.open_undos.saturating_sub(1);
         self.is_unchecked = !has_succeeded || self.has_lost_checks || self.open_undos > 0;
     }
 
-    /// Records that the replies which would check or delete the key are lost. Returns whether that is the first time.
+    /// Records that the replies to the key's checks, or to its undo, are lost. Returns whether this is the first such loss.
     pub fn checks_lost(&mut self) -> bool {
         self.is_unchecked = true;
         !std::mem::replace(&mut self.has_lost_checks, true)
     }
 
-    /// Returns what an outcome of the script is worth.
+    /// Returns the answer to count for an outcome of the script. The extension of an unchecked key is no vote (A11), and a grant is void
+    /// while an undo is unanswered.
     pub(crate) fn review(&mut self, outcome: Outcome) -> Answer {
         match outcome {
             Outcome::Extended if self.is_unchecked => Ok(Outcome::Unchecked),
@@ -198,7 +212,7 @@ impl KeyMachine {
         }
     }
 
-    /// A grant or repair that has passed its checks makes the key count again, unless a deletion may still follow.
+    /// Records a grant or repair that has passed its checks, which makes the key count again. Fails if an undo may still delete the key.
     pub fn review_grant(&mut self) -> Result<(), Fault> {
         if self.open_undos > 0 {
             let reason = "an earlier deletion of the key may still arrive";
@@ -208,7 +222,7 @@ impl KeyMachine {
         Ok(())
     }
 
-    /// Returns whether acquires need the script, and replies need a review.
+    /// Returns whether acquires must use the script instead of a plain `SET`, and replies must pass through `review`.
     pub fn needs_review(&self) -> bool {
         self.is_unchecked || self.is_resent
     }
@@ -221,7 +235,8 @@ impl KeyMachine {
     pub(super) fn poll_deletion_behind_set(&mut self) -> bool {
         let is_due = match self.phase {
             Phase::Owned => false,
-            // A key that counts must still be there for the release, or the caller would take its lease for lost (E7).
+            // The release must find a key that counts as a vote, or the caller would conclude that its lease was lost (E7). So only an
+            // unchecked key is deleted here before the release has its answer.
             Phase::Deleting => self.is_unchecked,
             Phase::DeletionTried => true,
         };
@@ -241,14 +256,15 @@ impl KeyMachine {
         self.abandoned_set = None;
     }
 
-    /// A slow node gets the deletion even if it has refused, because it may keep the winner's entry in its queue (W5).
+    /// Returns whether the node must get a deletion. A node that answered after the lock was won gets the deletion even if it refused,
+    /// because that node may have the winner's entry in its queue of waiters (W5).
     pub(crate) fn needs_deletion(&self) -> bool {
         self.may_exist || self.open_writes > 0 || self.is_unchecked || self.slow_acquire.is_some()
     }
 
     /// Returns until when an open write may be executed, unless it is a plain `SET`.
     pub(crate) fn last_write(&self) -> Option<Instant> {
-        self.horizon.map(|horizon| horizon.from)
+        self.barrier.map(|barrier| barrier.from)
     }
 
     pub(super) fn give_up(&mut self) {
@@ -262,7 +278,8 @@ impl KeyMachine {
         }
     }
 
-    /// Judges the answer to a deletion that was `sent`. `connection` is the node's current one.
+    /// Decides whether a deletion is final, or must be repeated because it failed or may have overtaken an open write (A6). `sent` is when
+    /// the deletion was sent, and `connection` is the node's current connection.
     pub(crate) fn deletion_answered(
         &mut self,
         answer: &Answer,
@@ -278,15 +295,15 @@ impl KeyMachine {
             Err(Fault::NoMember | Fault::OtherNodes(_)) => return NextStep::Done,
             Err(_) => return NextStep::Retry,
         };
-        let Some(horizon) = self.horizon else {
+        let Some(barrier) = self.barrier else {
             return NextStep::Done;
         };
         let is_only_write = self.open_writes == 1 && !self.may_exist && self.open_undos == 0;
-        let is_in_order = connection.is_some() && connection == horizon.connection;
+        let is_in_order = connection.is_some() && connection == barrier.connection;
         if is_in_order || (has_found_key && is_only_write) {
             NextStep::Done
-        } else if sent < horizon.from {
-            NextStep::RepeatAt(horizon.from)
+        } else if sent < barrier.from {
+            NextStep::RepeatAt(barrier.from)
         } else if self.abandoned_set.is_some() {
             NextStep::AwaitPlainSet
         } else {
@@ -295,7 +312,8 @@ impl KeyMachine {
     }
 }
 
-/// Returns a node's result for a request whose `first` copy was lost.
+/// Returns a node's result for a request that was resent (A8). `first` is the fault of the first copy, and `second` answers the second
+/// copy.
 pub(crate) fn answer_after_resend(first: Fault, second: Answer, is_deletion: bool) -> Answer {
     match second {
         Err(_) => Err(first),
