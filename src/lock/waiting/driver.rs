@@ -1,4 +1,4 @@
-//! Connects a queue's state machine with the world: its mutex, its timer, and the nodes.
+//! Does the I/O for a local queue's state machine: holds its mutex, runs its timer, and sends its requests to the nodes.
 //!
 //! Tasks and subscriptions pass their events to the state machine directly, and the state machine names the task to wake. A background
 //! task, the *driver*, owns the timer. It runs only under contention.
@@ -37,24 +37,26 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Measures the distance for a client that has never been refused. A release's reply cannot, because it must not call the nodes.
+    /// Records the round-trip time to a quorum, unless a refusal has done so already. This cannot wait for a release's reply, because the
+    /// code that handles the reply must not call the nodes.
     pub(super) fn learn_distance(&self) {
         if lock(&self.contention).round_trip.is_none() {
-            self.update_distance();
+            self.update_round_trip();
         }
     }
 
-    fn update_distance(&self) {
-        if let Some(round_trip) = self.distance_to_quorum() {
+    fn update_round_trip(&self) {
+        if let Some(round_trip) = self.round_trip_to_quorum() {
             lock(&self.contention).round_trip = Some(round_trip);
         }
     }
 
-    fn distance_to_quorum(&self) -> Option<Duration> {
+    /// Returns the round-trip time of the slowest node in the fastest quorum. `None` if it is known for too few nodes.
+    fn round_trip_to_quorum(&self) -> Option<Duration> {
         let nodes = self.context.nodes();
-        let mut distances = Vec::from_iter(nodes.members().iter().filter_map(|node| node.distance()));
-        distances.sort_unstable();
-        distances.get(quorum(nodes.members().len()) - 1).copied()
+        let mut round_trips = Vec::from_iter(nodes.members().iter().filter_map(|node| node.distance()));
+        round_trips.sort_unstable();
+        round_trips.get(quorum(nodes.members().len()) - 1).copied()
     }
 }
 
@@ -70,17 +72,18 @@ pub(super) struct SharedQueue {
 
 pub(super) struct State {
     pub(super) queue: LocalQueue,
-    /// The latest failure of any waiter. Others report it if they time out just afterwards.
+    /// The latest failure of any waiter. Other waiters report this failure if they time out just afterwards.
     pub(super) failure: Option<Arc<SharedFailure>>,
-    /// The answer for the waiters whose time was up when a final attempt won, or was shed.
+    /// The failure to report for waiters that had already timed out when another task's final attempt took the lock, or was shed because
+    /// the nodes were overloaded.
     pub(super) for_late_waiters: Option<Arc<SharedFailure>>,
-    /// When a waiter has last got the lock.
+    /// When a waiter last got the lock.
     pub(super) last_served: Option<Instant>,
-    /// The claim of the head's attempt, while that is parked (P10).
+    /// The claim of the oldest task's attempt, while nodes may have parked that attempt for the holder's release to execute (P10).
     pub(super) parked: Option<Box<Claim>>,
     /// When the driver wakes. `None` while no driver runs.
     timer: Option<Instant>,
-    /// To the lock's own channel (W8).
+    /// The subscription to the lock's pub/sub channel, which announces the releases of clients that do not use the nodes' queue (W8).
     subscription: Option<Subscription>,
 }
 
@@ -108,10 +111,11 @@ impl SharedQueue {
         }
     }
 
-    /// Records for the client that a waiter has these places in the nodes' queues. Call it before the state machine learns of them.
+    /// Records a waiter's places in the nodes' queues, for the client's inbox and its estimate of contention. Call this before the state
+    /// machine learns of the refusal, so that the collision is still recognised as new.
     pub(super) fn was_queued(&self, places: &[Option<QueuePlace>]) {
         self.client.inbox.keep_open(places);
-        self.client.update_distance();
+        self.client.update_round_trip();
         let is_new = !self.read(|state| state.queue.has_seen_others());
         let mut contention = lock(&self.client.contention);
         contention.met_others(is_new);
@@ -128,7 +132,8 @@ impl SharedQueue {
         question(&lock(&self.state))
     }
 
-    /// Passes an event to the state machine, and carries out what follows from it.
+    /// Passes an event to the state machine, and then carries out its output: sends messages, wakes tasks, and updates the timer and the
+    /// subscription.
     pub(super) fn update<R>(self: &Arc<Self>, event: impl FnOnce(&mut State, Instant) -> R) -> R {
         let mut state = lock(&self.state);
         let now = Instant::now();
@@ -139,21 +144,22 @@ impl SharedQueue {
         }
         let armed = state.timer;
         let wanted = match state.queue.next_timeout(now) {
-            // The driver must end, because it keeps the queue alive.
+            // Wake the driver so that it exits, because its `Arc` keeps the unused queue alive.
             None if armed.is_some() && state.queue.is_unused() => Some(now),
             wanted => wanted,
         };
-        // A timer that fires too early costs less than a wake-up of the driver for each event.
+        // The timer is only ever moved earlier here. A timer that fires too early costs less than waking the driver for each event.
         let is_sooner = wanted.is_some_and(|at| armed.is_none_or(|armed| at < armed));
         if is_sooner {
             state.timer = wanted;
         }
         let is_parked = state.queue.parking.has_claim;
-        let given_back = state.parked.take_if(|_| !is_parked);
+        let revoked_claim = state.parked.take_if(|_| !is_parked);
         drop(state);
 
-        // This restores the entry, so it must precede the messages.
-        drop(given_back);
+        // Dropping the claim deletes its keys, and restores its entry in the nodes' queues. The messages may change or remove that entry,
+        // so they must be sent afterwards.
+        drop(revoked_claim);
         for message in messages {
             self.send(message);
         }
@@ -163,7 +169,7 @@ impl SharedQueue {
         if is_sooner && armed.is_some() {
             self.timer_changed.notify_one();
         } else if is_sooner {
-            // If the client is closed or its runtime has ended, the task ends at once, and no other one is started.
+            // If the client is closed or its runtime has ended, the driver ends at once, and no other driver is started.
             let context = &self.client.context;
             let driver = context
                 .closed
@@ -186,7 +192,8 @@ impl SharedQueue {
         }
     }
 
-    /// Sends a message to all nodes. A shutdown waits until a quorum has it, so that a process leaves no entry behind.
+    /// Sends a message to all nodes. A shutdown waits until a quorum has replied, so that an exiting process leaves no entry in the nodes'
+    /// queues.
     fn send(self: &Arc<Self>, message: Message) {
         let Client { context, cleanup, .. } = &*self.client;
         if !can_enter_runtime() {
@@ -226,7 +233,8 @@ impl SharedQueue {
         });
     }
 
-    /// No event of a subscription makes the state machine send a message, so a node is never called from its own callback.
+    /// Subscribes to the lock's channel. No event of the subscription makes the state machine send a message, so a node is never called
+    /// from its own callback.
     fn subscribe(self: &Arc<Self>) -> Subscription {
         let shared = Arc::downgrade(self);
         Subscription::open(&self.client.context, self.key.clone(), move |event| {

@@ -1,7 +1,10 @@
 //! One client's waiters for one lock, as a state machine without I/O and without a clock.
 //!
-//! Only the oldest task, the *head*, asks the nodes. The queue decides when, and keeps the client's entry on the nodes in step with its
-//! head.
+//! Only the oldest task, the *head*, sends requests, and this queue decides when. Each node has a queue of its own, with one *entry* for
+//! each waiting client. This queue keeps the client's entry in step with the head.
+//!
+//! A release wakes the oldest entry's client through that client's pub/sub channel, its *inbox*. The nodes then keep the lock free for that
+//! client for a short time, its *turn* (W5). A node may also *park* a refused acquire, for the release to execute (P1).
 //!
 //! | file | job |
 //! |---|---|
@@ -54,16 +57,17 @@ use waiters::{Role, Waiters};
 const LINGER: Duration = Duration::from_millis(50);
 /// After a hold of this length, other waiters may have gathered unnoticed.
 const LONG_HOLD: Duration = Duration::from_millis(100);
-/// A polling task stores an entry only after this wait, because the lock idles during its turn (W7).
-const POLLS_WITHOUT_ENTRY: Duration = Duration::from_millis(200);
-/// How long the other tasks have to show that they are polled, after the head was not.
-const RESPONSE_TIME: Duration = Duration::from_millis(5);
+/// A task that polls, because its client has no inbox, stores an entry only after this wait. The lock would idle during that task's turn,
+/// until the next poll (W7).
+const POLLING_TIME_WITHOUT_ENTRY: Duration = Duration::from_millis(200);
+/// After the head was skipped because its future was not polled: how long the other tasks have to show that they are still polled.
+const TIME_TO_BE_POLLED: Duration = Duration::from_millis(5);
 
-/// How a task asks the nodes. By default, it bypasses their queue.
+/// How a task asks the nodes for the lock. The default bypasses the nodes' queues.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AttemptPlan {
     pub(crate) queue: Option<QueueChange>,
-    /// The permit that is known to be free. A lock is the permit 0.
+    /// The semaphore permit that is known to be free. An exclusive lock counts as permit 0.
     pub(crate) permit: Option<u16>,
 }
 
@@ -85,7 +89,7 @@ pub(super) struct Identity {
 pub(super) struct LocalQueue {
     id: Identity,
     inbox: InboxState,
-    /// How long the nodes took to answer last.
+    /// The latest round-trip time to the nodes.
     round_trip: Duration,
     waiters: Waiters,
     grants: Grants,
@@ -98,28 +102,28 @@ pub(super) struct LocalQueue {
     /// This client's entry, if the nodes may have one.
     stored: Option<Entry>,
     others: OtherWaiters,
-    /// When to check the turn that this client has started (W6).
+    /// When to ask the nodes whether the waiter that this client has woken has missed its turn (W6).
     check_at: Option<Instant>,
     lingers_until: Option<Instant>,
     messages: Vec<Message>,
 }
 
-/// What this client knows of other clients that wait for the lock. It keeps the client from overtaking them (W2).
+/// What this client knows of other clients that wait for the lock. This knowledge keeps the client from overtaking them (W2).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OtherWaiters {
     Unlikely,
-    /// They may have been waiting at the last release.
+    /// Other clients may have been waiting at the last release.
     Possible,
-    /// The nodes' queue has shown them since the last release.
+    /// The nodes' queues have shown other clients since the last release.
     Seen,
 }
 
 #[derive(Clone, Copy)]
 enum HeadState {
     Asleep,
-    /// The head's attempt has been due since then.
+    /// The head's attempt has been due since this time, but its future has not been polled yet.
     Woken(Instant),
-    /// This task's attempt has been in flight since then. There is one at a time, also for permits.
+    /// This task's attempt has been in flight since this time. The queue waits for only one attempt at a time, even for a semaphore.
     Asking(Position, Instant),
 }
 
@@ -163,12 +167,13 @@ impl LocalQueue {
         position
     }
 
-    /// Returns whether a task has gone before the head whose attempt is in flight.
+    /// Returns whether a task with a head start (a higher priority) has moved ahead of the task whose attempt is in flight (W11).
     pub(super) fn is_head_overtaken(&self) -> bool {
         matches!(self.head, HeadState::Asking(asking, _) if self.waiters.head().is_some_and(|head| head < asking))
     }
 
-    /// Returns this task's attempt, or `None` if `waker` is woken for it. A client that `expects_others` begins with the script (W10).
+    /// Returns the plan for this task's attempt, or `None` if the task must wait until `waker` is woken. A client that `expects_others` to
+    /// want the lock sends the script at once, because a refused plain `SET` would cost an extra round trip (W10).
     pub(super) fn poll(
         &mut self,
         position: Position,
@@ -190,14 +195,15 @@ impl LocalQueue {
         }
         self.head = HeadState::Asking(position, now);
         let entry = self.entry(position.arrival);
-        let is_starving = self.has_seen_others() && now >= position.since + POLLS_WITHOUT_ENTRY;
+        let is_starving = self.has_seen_others() && now >= position.since + POLLING_TIME_WITHOUT_ENTRY;
         let enqueues = self.inbox != InboxState::Closed || self.stored.is_some() || is_starving;
         if self.is_entry_outdated() {
-            // A cancelled attempt may never be sent, and a node removes an entry only if its arrival matches.
+            // Replace the previous head's entry with a separate request. This attempt may be cancelled before it is sent, and the old entry
+            // would then stay, because a node removes an entry only if its arrival time matches.
             self.store(Some(entry));
         }
         self.stored = enqueues.then_some(entry);
-        // On the lock's channel, a release wakes more than one waiter.
+        // A release that is announced on the lock's channel wakes more than one waiter, so a listening client cannot rely on its turn.
         let has_turn = self.schedule.has_turn() && !self.is_listening();
         let may_bypass = has_turn || (self.others == OtherWaiters::Unlikely && !expects_others);
         let may_park = self.id.kind == Kind::Exclusive && self.inbox != InboxState::Closed && !may_bypass;
@@ -216,7 +222,8 @@ impl LocalQueue {
         })
     }
 
-    /// Returns whether the queue keeps the claim of the attempt with this `entry`. It does not if the task was passed over.
+    /// Returns whether the queue keeps the claim of the attempt with this `entry`. It does not if the task was skipped because its future
+    /// was not polled (P10).
     pub(super) fn begin_parking(&mut self, entry: Option<Entry>) -> bool {
         let arrival = entry.map(|entry| entry.arrival);
         let is_head = matches!(self.head, HeadState::Asking(head, _) if Some(head.arrival) == arrival);
@@ -232,7 +239,7 @@ impl LocalQueue {
         self.parking.end(was_parked);
     }
 
-    /// Returns the messages for the parked head. `waker` is woken for the next one.
+    /// Returns the nodes' messages for the parked head, and registers `waker` for the next message.
     pub(super) fn poll_parked(&mut self, waker: &Waker) -> Vec<(usize, NodeMessage)> {
         if let HeadState::Asking(head, _) = self.head {
             self.waiters.set_waker(head, waker);
@@ -240,7 +247,7 @@ impl LocalQueue {
         self.parking.take_messages()
     }
 
-    /// Returns an attempt that yields to older entries, and may run beside the head's.
+    /// Returns an attempt that yields to older entries but stores none, and so may run at the same time as the head's attempt.
     pub(super) fn attempt_without_entry(&self, arrival: u64) -> AttemptPlan {
         let change = QueueChange::Wait {
             entry: self.entry(arrival),
@@ -280,7 +287,8 @@ impl LocalQueue {
         self.draw_contention_delay(now);
         self.schedule.refused(refusal, delays, now);
         if refusal.is_backup() || matches!(refusal.cause, Cause::Holder) {
-            // The turn is over, or the head watches it.
+            // No separate check is needed: either the lock has a holder again, or the head is a backup, which asks when the turn is over
+            // (W5).
             self.check_at = None;
         }
         let notice = self.outsiders.refused(refusal, self.turn(), now);
@@ -300,13 +308,14 @@ impl LocalQueue {
         is_head
     }
 
-    /// Returns whether this late task may ask the nodes. One at a time does, so that many timeouts cause only one request.
+    /// Returns whether this timed-out task may make a final attempt. Only one task at a time may, so that many timeouts cause only one
+    /// request.
     pub(super) fn poll_final_attempt(&mut self, position: Position, waker: &Waker) -> bool {
         self.waiters.set_waker(position, waker);
         self.waiters.begin_final_attempt(position)
     }
 
-    /// Removes a task that was served, has given up, or was cancelled.
+    /// Removes a task that has got the lock (`is_served`), has given up, or was cancelled.
     pub(super) fn leave(&mut self, position: Position, is_served: bool, now: Instant) {
         self.correct_entry_if_overdue(position);
         self.waiters.leave(position);
@@ -315,7 +324,7 @@ impl LocalQueue {
                 .stored
                 .is_some_and(|stored| stored.arrival == position.arrival)
         {
-            // The next task may be younger than another client's.
+            // The next task does not inherit the turn, because another client's task may have waited longer.
             self.schedule.end_turn();
         }
         if self.end_attempt(position) {
@@ -333,6 +342,7 @@ impl LocalQueue {
         }
     }
 
+    /// Returns the semaphore permit to ask for: the `wanted` permit, or else a permit that no local task holds or asks for, if any (B9).
     pub(super) fn begin_search(&mut self, wanted: Option<u16>, random: u16, now: Instant) -> u16 {
         let permit = wanted.unwrap_or_else(|| self.grants.unused(random, self.limit(), now));
         self.grants.begin_search(permit, now + self.id.request_timeout);
@@ -358,7 +368,8 @@ impl LocalQueue {
         self.sweeps.saw_hand_over();
         self.stored.take_if(|stored| Some(*stored) == entry);
         if self.schedule.has_many_contenders() {
-            // The rivals count this client until it signs a release.
+            // The other contenders count this client as waiting until it announces a release with its ID, which needs the subscription
+            // (W9).
             self.outsiders.keep_listening(now);
         }
         self.grants.insert(Grant {
@@ -377,7 +388,7 @@ impl LocalQueue {
             .grants
             .get_mut(holder)
             .map_or((now, None), |holder| (holder.since, holder.entry.take()));
-        let entry = entry.filter(|entry| !self.stands_for_head(entry));
+        let entry = entry.filter(|entry| !self.is_entry_of_head(entry));
         self.others = if self.has_seen_others() || now >= since + LONG_HOLD {
             OtherWaiters::Possible
         } else {
@@ -386,7 +397,8 @@ impl LocalQueue {
         let (notice, mut leaves_gap) = self.outsiders.releasing(now);
         leaves_gap |= self.parking.draws_gap(now - since + self.round_trip);
         let mut gap_end = now + self.turn();
-        // A client that asked again at once would always be ahead of the contenders that poll.
+        // With many contenders, the lock is left free for longer. A client that asked again at once would always beat the contenders that
+        // poll.
         let has_many_contenders = self.schedule.has_many_contenders();
         if has_many_contenders {
             gap_end += self.draw_contention_delay(now);
@@ -410,13 +422,13 @@ impl LocalQueue {
         }
     }
 
-    /// Records that this holder's deletions are on their way, so that the next attempt is executed after them.
+    /// Records that this holder's deletions are queued on the connections, so that the next attempt is executed after them.
     pub(super) fn released(&mut self, holder: u64, now: Instant) {
         let Some(holder) = self.grants.remove(holder) else {
             return;
         };
         self.schedule.released(holder.permit, now);
-        // The lease was detached, or stays for its minimum hold, so no release has removed the entry.
+        // If the holder still has an entry, no release has removed it: the lease was detached, or its key stays for the minimum hold.
         self.remove_entries_of_holders(holder.entry);
     }
 
@@ -431,13 +443,14 @@ impl LocalQueue {
 
     // Events from the nodes.
 
-    /// Records that a release or a message of this queue has left waiters on a node.
+    /// Records that a node has reported remaining waiters, in its reply to a release or to a message of this queue.
     pub(super) fn found_waiters(&mut self, check_after: Option<Duration>, now: Instant) {
         self.others = OtherWaiters::Seen;
         self.check_at = self.check_at.max(check_after.map(|after| now + after + TICK));
         self.lingers_until = self.lingers_until.max(Some(now + LINGER));
     }
 
+    /// Records that the announcement of a release has reached subscribers of the lock's channel, who may be waiting (W8).
     pub(super) fn release_was_heard(&mut self, now: Instant) {
         self.outsiders.release_was_heard();
         self.lingers_until = self.lingers_until.max(Some(now + LINGER));
@@ -447,7 +460,7 @@ impl LocalQueue {
         match wake_up {
             _ if self.stored.is_none() => return,
             WakeUp::Turn { permit } => self.schedule.woken(node, permit, now),
-            // If the attempt has ended, it has given this grant back, and the lock is free.
+            // If the parked attempt has already ended, its claim has deleted the granted key, and the lock is free.
             WakeUp::Grant(_) => self.schedule.woken(node, 0, now),
             WakeUp::Backup { after } if after.is_zero() => self.schedule.ask_by(now),
             WakeUp::Backup { after } => self.schedule.ask_by(now + after + TICK),
@@ -484,7 +497,8 @@ impl LocalQueue {
         self.contenders.heard(event, now);
         match self.outsiders.heard(event) {
             Some((owner, ReleaseKind::Free)) => self.schedule.heard_release(node, self.permit_of(owner), now),
-            // Not at once: if attempts fail because there are too many, each would cause the next ones.
+            // Back off instead of asking at once. If attempts fail because of contention, each failure would otherwise trigger more
+            // attempts.
             Some(_) => self.schedule.ask_after_backoff(now),
             None => {}
         }
@@ -500,13 +514,13 @@ impl LocalQueue {
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) is due next.
     pub(super) fn next_timeout(&self, now: Instant) -> Option<Instant> {
-        let of_head = match self.head {
+        let head_timeout = match self.head {
             HeadState::Asleep if self.is_entry_outdated() => Some(now),
             HeadState::Asleep => self.waiters.head().and_then(|_| self.next_attempt(now)),
             HeadState::Woken(_) | HeadState::Asking(..) => self.head_is_overdue_at(),
         };
         [
-            of_head,
+            head_timeout,
             self.check_at,
             self.lingers_until,
             self.grants.next_leave(),
@@ -517,7 +531,7 @@ impl LocalQueue {
         .min()
     }
 
-    /// Does the work that needs no task. An early call has no effect.
+    /// Does the work that is due by now, and that no waiting task does. An early call has no effect.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         self.outsiders.handle_timeout(now);
         self.lingers_until.take_if(|until| *until <= now);
@@ -527,7 +541,8 @@ impl LocalQueue {
         let entries = Vec::from_iter(self.grants.take_due_entries(now));
         self.remove_entries_of_holders(entries);
         if self.head_is_overdue_at().is_some_and(|at| at <= now) {
-            // Other clients would leave gaps that nobody uses. A later refusal brings the subscription back.
+            // Unsubscribe, or other clients would keep leaving the lock free for a task that is not polled (W8). A later refusal subscribes
+            // again.
             self.outsiders.stop_listening();
             if take(&mut self.parking.has_claim) {
                 self.store(None);
@@ -540,7 +555,7 @@ impl LocalQueue {
         }
     }
 
-    // Questions.
+    // Queries.
 
     pub(super) fn has_seen_others(&self) -> bool {
         self.others == OtherWaiters::Seen
@@ -568,7 +583,7 @@ impl LocalQueue {
         self.outsiders.is_listening()
     }
 
-    /// Returns where this client's holder has requested the lock.
+    /// Returns the source location at which this client's holder requested the lock.
     pub(super) fn holder_location(&self) -> Option<&'static Location<'static>> {
         self.grants.location()
     }
@@ -601,7 +616,7 @@ impl LocalQueue {
         }
     }
 
-    /// Returns when the head's future counts as not being polled (W1).
+    /// Returns the time from which the head's future counts as not being polled, so that the queue skips the head (W1).
     fn head_is_overdue_at(&self) -> Option<Instant> {
         match self.head {
             HeadState::Woken(at) => Some(at + 2 * self.turn()),
@@ -615,7 +630,8 @@ impl LocalQueue {
         }
     }
 
-    /// Wakes all tasks, and keeps those in line that respond. Many may be kept unpolled together, for example in a paused stream.
+    /// Skips a head whose future is not polled. Wakes all tasks, and keeps only those in line that are then polled, because many futures
+    /// may be stalled together, for example in a paused stream.
     fn pass_over_head(&mut self, now: Instant) {
         if let HeadState::Asking(position, _) = self.head {
             if self.waiters.len() == 1 {
@@ -627,7 +643,7 @@ impl LocalQueue {
         self.head = HeadState::Asleep;
         self.waiters.wake_all(Role::InLine, Role::Absent);
         self.schedule.ask_by(now);
-        self.schedule.pause_until(now + RESPONSE_TIME);
+        self.schedule.pause_until(now + TIME_TO_BE_POLLED);
     }
 
     fn draw_contention_delay(&mut self, now: Instant) -> Duration {
@@ -638,7 +654,7 @@ impl LocalQueue {
         delay
     }
 
-    /// Returns whether the queue was waiting for this task's attempt.
+    /// Ends the wait for this task's attempt. Returns `false`, and changes nothing, if the queue was not waiting for that attempt.
     fn end_attempt(&mut self, position: Position) -> bool {
         let was_awaited = matches!(self.head, HeadState::Asking(asking, _) if asking == position);
         if was_awaited {
@@ -647,14 +663,15 @@ impl LocalQueue {
         was_awaited
     }
 
-    /// Returns whether a holder's entry stands for the head by now. Tasks with a head start can have equal arrivals (W11).
-    fn stands_for_head(&self, entry: &Entry) -> bool {
+    /// Returns whether a holder's entry has become the head's entry, and so must not be removed. That can happen because tasks with a head
+    /// start can have equal arrival times (W11).
+    fn is_entry_of_head(&self, entry: &Entry) -> bool {
         Entry::has_head_start(entry.arrival) && self.stored.is_some_and(|own| own.arrival == entry.arrival)
     }
 
     fn remove_entries_of_holders(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
-            if !self.stands_for_head(&entry) {
+            if !self.is_entry_of_head(&entry) {
                 self.messages
                     .push(Message::ChangeQueue(QueueChange::Leave(entry)));
             }
@@ -669,7 +686,8 @@ impl LocalQueue {
         })
     }
 
-    /// The attempt of a head that was passed over may have given its entry back (W3), in place of the `stored` one.
+    /// Corrects the client's entry on the nodes after a skipped head's attempt. When that attempt deletes its partial grants, it restores
+    /// its own entry (W3), which may replace the `stored` entry.
     fn correct_entry_if_overdue(&mut self, position: Position) {
         if self.waiters.role(position) == Some(Role::Overdue) {
             let leave = QueueChange::Leave(self.entry(position.arrival));
@@ -693,7 +711,7 @@ impl LocalQueue {
             InboxState::Untested | InboxState::Counted => Duration::ZERO,
         };
         let needed = self.turn() + until_next_poll;
-        // A changed entry makes each node rewrite its queue.
+        // Keep the stored length of the turn if it is nearly enough, because a changed entry makes each node rewrite its queue.
         let unchanged = self
             .stored
             .filter(|stored| stored.inbox != InboxState::Closed && self.inbox != InboxState::Closed)
@@ -709,6 +727,7 @@ impl LocalQueue {
         }
     }
 
+    /// Returns how long the nodes keep the lock free for this client after waking it (W5).
     fn turn(&self) -> Duration {
         (SHORTEST_TURN + 2 * self.round_trip).min(LONGEST_TURN)
     }

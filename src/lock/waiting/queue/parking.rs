@@ -1,4 +1,7 @@
-//! What the nodes tell the head while its attempt is in flight or parked (P8 to P11).
+//! Collects the nodes' messages to the head (the oldest local task) while its attempt is in flight or parked (P8 to P11).
+//!
+//! A node *parks* a refused acquire: it stores the request, and the holder's release executes it. The grant then arrives as a pub/sub
+//! message in the client's own channel, the *inbox*.
 
 use std::mem::take;
 use std::time::Duration;
@@ -8,36 +11,40 @@ use tokio::time::Instant;
 use super::schedule::TICK;
 use crate::node::{ParkedGrant, WakeUp};
 
-/// A request stays parked for a turn and this time. A waiter that hangs meanwhile gets the lock, and blocks it for a TTL.
+/// A request stays parked for at most a turn (the time that a woken waiter has to take the lock) plus this time. The time is short, because
+/// a waiter that hangs meanwhile still gets the lock, and blocks it for a TTL.
 pub(super) const PARKED_BEYOND_TURN: Duration = Duration::from_millis(200);
-/// The mean time between the gaps of a lock that is never free otherwise.
+/// The mean time between *gaps*: releases that leave the lock free for a moment. A lock that always passes directly to a parked request
+/// would otherwise never be free for other libraries (P11).
 const TIME_BETWEEN_GAPS: Duration = Duration::from_secs(3);
 
 /// What a node's wake-up means for a request that the node has parked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NodeMessage {
     Grant(ParkedGrant),
-    /// No release will execute the request, or none after this time.
+    /// The head must make a new attempt by this time, because no later release will execute the parked request.
     AskBy(Instant),
 }
 
 #[derive(Default)]
 pub(crate) struct Parking {
-    /// The latest one of each node. A grant may overtake the reply that says "parked".
+    /// The latest message of each node. A grant may overtake the reply that says "parked".
     messages: Vec<(usize, NodeMessage)>,
     /// Whether the queue keeps the claim of the head's attempt.
     pub(crate) has_claim: bool,
-    /// When the oldest message arrived that the head has not seen.
+    /// The arrival time of the oldest message that the head has not seen.
     pub(super) unseen_since: Option<Instant>,
-    /// Whether the holder has outlasted a parked request, and no node has spoken since.
+    /// Whether the holder kept the lock for longer than a request stayed parked, and no node has sent a wake-up since. Parking again would
+    /// gain nothing.
     is_hold_long: bool,
-    /// Whether the inbox has changed since the last attempt, and lacks a node. That node will need another attempt to learn
-    /// that it counts this client (W5), and a parked request would delay that attempt (P7).
+    /// Whether the inbox's subscriptions have changed since the last attempt, and a node is still missing. That node needs another attempt
+    /// to learn that it can count this client as a subscriber (W5). A parked request would delay that attempt, because a client does not
+    /// ask a node again while its request is parked there (P7).
     pub(super) expects_subscriptions: bool,
 }
 
 impl Parking {
-    /// Records the start of an attempt. Returns whether it is worth parking.
+    /// Records the start of an attempt. Returns whether the attempt is worth parking.
     pub(super) fn attempt_began(&mut self) -> bool {
         self.messages.clear();
         self.unseen_since = None;
@@ -49,13 +56,13 @@ impl Parking {
         self.is_hold_long |= was_parked && self.messages.is_empty();
     }
 
-    /// Takes a wake-up. Returns whether a parked head must look at it.
+    /// Records a node's wake-up. Returns whether the head is parked, and must be woken to read the message.
     pub(super) fn woken(&mut self, node: usize, wake_up: WakeUp, now: Instant) -> bool {
         self.is_hold_long = false;
         let message = match wake_up {
             WakeUp::Grant(grant) => NodeMessage::Grant(grant),
             WakeUp::Turn { .. } => NodeMessage::AskBy(now),
-            // The attempt in flight is the answer to this wake-up (P5).
+            // This wake-up tells the next waiter to ask at once (P5), which the attempt in flight already does.
             WakeUp::Backup { after } if after.is_zero() => return false,
             WakeUp::Backup { after } => NodeMessage::AskBy(now + after + TICK),
         };
@@ -70,10 +77,11 @@ impl Parking {
         self.messages.clone()
     }
 
-    /// Decides whether the release of the latest attempt's lease leaves a gap. The holders' times add up to the lock's, so the holders
-    /// need not agree on anything.
-    pub(super) fn draws_gap(&self, hold_and_hand_over: Duration) -> bool {
+    /// Decides at random whether the release leaves a gap, if the lease came from a parked request. The probability is proportional to the
+    /// time for this hold and its handover. These times add up to the lock's busy time, so the holders reach the mean time between gaps
+    /// without any coordination.
+    pub(super) fn draws_gap(&self, hold_and_handover: Duration) -> bool {
         let is_grant = |(_, message): &(_, _)| matches!(message, NodeMessage::Grant(_));
-        self.messages.iter().any(is_grant) && TIME_BETWEEN_GAPS.mul_f64(fastrand::f64()) < hold_and_hand_over
+        self.messages.iter().any(is_grant) && TIME_BETWEEN_GAPS.mul_f64(fastrand::f64()) < hold_and_handover
     }
 }
