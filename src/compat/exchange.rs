@@ -168,7 +168,7 @@ pub fn request(key: &str, owner: OwnerToken, action: Action) -> Request {
             owner,
             ttl,
             is_guarded,
-            guard_of_handle: None,
+            attach_guard: None,
         },
         Action::Release {
             notice, keep_until, ..

@@ -72,7 +72,7 @@ impl Trial<'_> {
                 owner,
                 ttl,
                 is_guarded: false,
-                guard_of_handle: None,
+                attach_guard: None,
             })
             .await
         };

@@ -11,25 +11,25 @@ use crate::node::votes::Votes;
 
 #[derive(Clone, Default)]
 pub(crate) struct Rivals {
-    /// The owners in the last split vote, each with the start of the attempt that has first met it.
-    met: Box<[(OwnerToken, Instant)]>,
+    /// The owners in the last split vote, each with the start of the attempt that has first seen it.
+    seen: Box<[(OwnerToken, Instant)]>,
 }
 
 impl Rivals {
     /// Records the split `votes` of the attempt that `began` then.
-    pub(crate) fn meet(&mut self, votes: &Votes, began: Instant) {
+    pub(crate) fn record(&mut self, votes: &Votes, began: Instant) {
         let with_time = |owner| (owner, self.first_met(owner).unwrap_or(began));
-        self.met = votes.owners().map(with_time).collect();
+        self.seen = votes.owners().map(with_time).collect();
     }
 
-    /// Returns how long before their attempt `began` the call has met one of the owners in `votes`.
-    pub(crate) fn have_stayed_for(&self, votes: &Votes, began: Instant) -> Duration {
+    /// Returns how long before their attempt `began` the call has seen one of the owners in `votes`.
+    pub(crate) fn seen_for(&self, votes: &Votes, began: Instant) -> Duration {
         let earliest = votes.owners().filter_map(|owner| self.first_met(owner)).min();
         earliest.map_or(Duration::ZERO, |earliest| began - earliest)
     }
 
     fn first_met(&self, owner: OwnerToken) -> Option<Instant> {
-        let (_, at) = self.met.iter().find(|(known, _)| *known == owner)?;
+        let (_, at) = self.seen.iter().find(|(known, _)| *known == owner)?;
         Some(*at)
     }
 }

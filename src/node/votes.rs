@@ -246,13 +246,13 @@ impl Votes {
     }
 
     /// Returns whether a quorum of the members has answered that the key is another client's.
-    pub(crate) fn show_rival(&self) -> bool {
+    pub(crate) fn show_other_holder(&self) -> bool {
         self.members_with(Some(Ok(Reply::Foreign))) >= self.quorum()
     }
 
-    /// Returns whether [`show_rival`](Self::show_rival) is false, but could become true with the outstanding answers.
+    /// Returns whether [`show_other_holder`](Self::show_other_holder) is false, but could become true with the outstanding answers.
     pub(crate) fn may_yet_show_rival(&self) -> bool {
-        !self.show_rival()
+        !self.show_other_holder()
             && self.members_with(Some(Ok(Reply::Foreign))) + self.members_with(None) >= self.quorum()
     }
 

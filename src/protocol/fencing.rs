@@ -121,7 +121,7 @@ impl Certification {
 
 /// Returns whether a fencing counter is less than ten years ahead of `seed`, the time that the acquire proposed. A
 /// larger counter is treated as a fault of its node: copied to all nodes, it could exhaust the range of tokens.
-pub(crate) fn credible(counter: FencingToken, seed: FencingToken) -> bool {
+pub(crate) fn is_plausible(counter: FencingToken, seed: FencingToken) -> bool {
     counter.get() < seed.get().saturating_add(TEN_YEARS)
 }
 
@@ -301,10 +301,10 @@ mod tests {
     fn counter_ten_years_ahead_is_rejected() {
         let now = token(1_795_826_400_000_000);
         for counter in [1, now.get(), now.get() + TEN_YEARS / 2] {
-            assert!(credible(token(counter), now), "{counter}");
+            assert!(is_plausible(token(counter), now), "{counter}");
         }
-        assert!(!credible(token(now.get() + TEN_YEARS), now));
-        assert!(!credible(FencingToken::MAX, now));
+        assert!(!is_plausible(token(now.get() + TEN_YEARS), now));
+        assert!(!is_plausible(FencingToken::MAX, now));
     }
 
     #[test]

@@ -24,7 +24,7 @@ const LONGEST_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The number of requests in flight on a connection.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Flight {
+pub(crate) struct RequestCounts {
     pub(crate) requests: usize,
     /// The acquires and reads among the requests. Only these go through admission control, so a lower limit cannot delay the others (O1).
     pub(crate) admitted: usize,
@@ -47,7 +47,7 @@ pub(crate) struct LoadLimit {
 struct ReplyStats {
     all: Mean,
     under_light_load: Mean,
-    peak: Flight,
+    peak: RequestCounts,
     has_late_reply: bool,
 }
 
@@ -94,7 +94,7 @@ impl LoadLimit {
         &mut self,
         round_trip: Duration,
         prior_silence: Duration,
-        flight: Flight,
+        flight: RequestCounts,
         timeout: Duration,
     ) {
         self.recent.add(round_trip, flight);
@@ -143,7 +143,7 @@ impl LoadLimit {
 }
 
 impl ReplyStats {
-    fn add(&mut self, round_trip: Duration, flight: Flight) {
+    fn add(&mut self, round_trip: Duration, flight: RequestCounts) {
         self.all.add(round_trip);
         if flight.requests <= MIN_LIMIT {
             self.under_light_load.add(round_trip);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     fn reply(limit: &mut LoadLimit, requests: usize, admitted: usize, millis: usize) {
-        let flight = Flight { requests, admitted };
+        let flight = RequestCounts { requests, admitted };
         limit.observe(
             Duration::from_millis(millis as u64),
             Duration::ZERO,
@@ -204,7 +204,7 @@ mod tests {
     fn a_quick_reply_just_behind_a_slow_batch_at_most_triples_the_limit() {
         let mut limit = with_base(100);
         reply(&mut limit, 400, 400, 400);
-        let flight = Flight {
+        let flight = RequestCounts {
             requests: 200,
             admitted: 200,
         };

@@ -63,7 +63,7 @@ pub(crate) enum Operation {
         is_guarded: bool,
         /// Set when a detached lease is attached: for how long a promoted replica must not confirm the extension. The replica may have
         /// missed the lease's release, and a stale key has expired after this time (G6).
-        guard_of_handle: Option<Duration>,
+        attach_guard: Option<Duration>,
     },
     /// The owner releases its key, and may change the queue of waiters. `share` describes a reader or a permit, so that the node can tell
     /// whether the key's other holders exclude this owner, and so have taken the lock over (E7).

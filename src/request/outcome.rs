@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::operation::{Operation, Request};
 use crate::node::{Fault, OwnerToken, QueuePlace, Reply};
-use crate::protocol::fencing::credible;
+use crate::protocol::fencing::is_plausible;
 use crate::protocol::group::RefusalReason;
 use crate::protocol::quorum::Vote;
 use crate::protocol::token::FencingToken;
@@ -116,7 +116,7 @@ impl Outcome {
                 _,
             ) if request
                 .counting()
-                .is_some_and(|counting| !credible(*counter, counting.proposed_time)) =>
+                .is_some_and(|counting| !is_plausible(*counter, counting.proposed_time)) =>
             {
                 Err(Fault::protocol(format!(
                     "fencing counter {counter}: years ahead of the clock; `quorlock break --counter NAME` deletes it"

@@ -20,7 +20,7 @@ use crate::lock::waiting::{LocalQueues, QueueId};
 use crate::node::votes::{GuardCase, NodeVote, Votes};
 use crate::node::{Counter, Fault, KeyValue, NodeState, Reply};
 use crate::options::{LockSettings, MAX_TTL};
-use crate::protocol::fencing::credible;
+use crate::protocol::fencing::is_plausible;
 use crate::protocol::quorum::{HoldVerdict, Vote};
 use crate::protocol::token::FencingToken;
 use crate::request::claim::{Claim, Requester};
@@ -395,7 +395,7 @@ impl Attach<'_> {
 /// Returns the largest token that a node with this counter can have certified, at the nodes' `time`.
 fn largest_issued(counter: Option<Counter>, time: FencingToken) -> u64 {
     let value = counter.and_then(|counter| FencingToken::new(counter.value?));
-    let Some(value) = value.filter(|value| credible(*value, time)) else {
+    let Some(value) = value.filter(|value| is_plausible(*value, time)) else {
         // The counter is missing or corrupt. A new counter starts from the clock, so at this value at most (F5).
         return time.get() + MAX_COUNTER_LEAD_MICROS;
     };

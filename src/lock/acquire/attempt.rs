@@ -25,7 +25,7 @@ use crate::protocol::split_vote::RoundStatus;
 use crate::protocol::token::FencingToken;
 use crate::request::admission::Admission;
 use crate::request::claim::PendingClaim;
-use crate::request::round::{Round, may_retry, wait_for_emptied};
+use crate::request::round::{Round, may_retry, wait_for_flushed_node};
 use crate::sys::clock::Moment;
 use crate::sys::metrics::{self, Label};
 use crate::sys::spans::{self, Instrument, Span};
@@ -97,7 +97,9 @@ impl AcquireCall {
             FailureKind::NoQuorum => {
                 let votes = &failure.votes;
                 let max_wait = self.retry.deadline.time_to_connect();
-                if self.settings.guard.is_none() && wait_for_emptied(votes, max_wait, &self.context).await {
+                if self.settings.guard.is_none()
+                    && wait_for_flushed_node(votes, max_wait, &self.context).await
+                {
                     return true;
                 }
                 may_retry(votes, max_wait, &self.context).await

@@ -19,7 +19,7 @@ use crate::sys::metrics;
 /// Returns the certified token, or `None` if there is none, and each node's last answer.
 ///
 /// Normally all counters agree, and nothing is sent. Otherwise the counters that are behind are raised to the token. That may take one
-/// request timeout, which restarts whenever the token grows, but never longer than the lease would be valid.
+/// request timeout, which restarts whenever the token grows, but never longer than the validity of one TTL.
 ///
 /// Cancel safe: a raise that was sent may still be executed, but it only increases a counter, and only while the node has this attempt's
 /// key.

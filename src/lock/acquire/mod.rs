@@ -87,7 +87,7 @@ impl AcquireCall {
         }
         self.retry.last_failure = Some(failure.kind);
         if failure.kind.is_split() {
-            self.retry.rivals.meet(&failure.votes, failure.began);
+            self.retry.rivals.record(&failure.votes, failure.began);
         }
         let retry_at = self
             .retry

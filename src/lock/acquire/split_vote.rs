@@ -102,7 +102,7 @@ impl AcquireCall {
         let normally_late_at = awaited.map(late_at).max().unwrap_or(round.started);
         // A rival whose keys also blocked earlier attempts may be dead, or may hold the lock. Only the slow nodes can tell which, so extend
         // the wait by the time for which that rival has been seen.
-        normally_late_at + self.retry.rivals.have_stayed_for(&round.votes(), round.started)
+        normally_late_at + self.retry.rivals.seen_for(&round.votes(), round.started)
     }
 
     fn role(&self, claim: &PendingClaim, repeats: u32) -> Role {

@@ -65,7 +65,7 @@ impl AcquireCall {
             },
             Phase::Over => self.await_connecting_node(&failure).await?,
         }
-        self.retry.rivals.meet(&failure.votes, failure.began);
+        self.retry.rivals.record(&failure.votes, failure.began);
         Ok(Admission::for_further_step())
     }
 

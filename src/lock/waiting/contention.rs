@@ -38,7 +38,7 @@ pub(super) struct Contention {
 impl Contention {
     /// Records a collision: a refused acquire, or a release that has found waiters. `is_new` is false if the collision may be counted
     /// already, as for an acquire's further refusals. It then counts only if no other collision is pending.
-    pub(super) fn met_others(&mut self, is_new: bool) {
+    pub(super) fn record_collision(&mut self, is_new: bool) {
         self.pending_collisions =
             (self.pending_collisions + u8::from(is_new)).clamp(1, MAX_PENDING_COLLISIONS);
     }
@@ -52,7 +52,7 @@ impl Contention {
 
     /// Returns whether to begin with the script: this lock recently had other waiters, or the expected cost of a refusal exceeds the
     /// script's extra cost.
-    pub(super) fn expects_others(&self, key: &Arc<str>) -> bool {
+    pub(super) fn expects_contention(&self, key: &Arc<str>) -> bool {
         let rate =
             (0..self.pending_collisions).fold(self.collision_rate, |rate, _| self.with_sample(rate, true));
         let round_trip = self.round_trip.unwrap_or(ASSUMED_ROUND_TRIP);
@@ -63,14 +63,14 @@ impl Contention {
 
     /// Adds a sample to the average for a release. Returns whether other clients are expected to be waiting for the lock.
     pub(super) fn count_release(&mut self, key: &Arc<str>, has_seen_others: bool) -> bool {
-        let expects_others = has_seen_others || self.expects_others(key);
+        let expects_contention = has_seen_others || self.expects_contention(key);
         self.collision_rate = self.with_sample(self.collision_rate, self.pending_collisions > 0);
         self.samples = (self.samples + 1).min(AVERAGING_WINDOW - 1);
         self.pending_collisions = self.pending_collisions.saturating_sub(1);
         if !has_seen_others {
             self.busy_locks.retain(|busy| busy != key);
         }
-        expects_others
+        expects_contention
     }
 
     fn with_sample(&self, rate: f32, has_collided: bool) -> f32 {
@@ -97,9 +97,9 @@ mod tests {
         let key = "job".into();
         let mut scripted = 0;
         for acquire in 0..1_100 {
-            scripted += usize::from(acquire >= 100 && contention.expects_others(&key));
+            scripted += usize::from(acquire >= 100 && contention.expects_contention(&key));
             if acquire % period == 0 {
-                contention.met_others(true);
+                contention.record_collision(true);
             }
             contention.count_release(&key, false);
         }
@@ -118,10 +118,10 @@ mod tests {
         let mut contention = with_latency(100);
         let key = "job".into();
         for _ in 0..32 {
-            contention.met_others(true);
+            contention.record_collision(true);
         }
         assert!((0..32).all(|_| contention.count_release(&key, false)));
-        assert!(contention.expects_others(&key));
+        assert!(contention.expects_contention(&key));
     }
 
     #[test]
@@ -132,6 +132,6 @@ mod tests {
         contention.count_release(&busy, true);
         assert!((0..1_000).all(|_| !contention.count_release(&free, false)));
         assert!(contention.count_release(&busy, false));
-        assert!(!contention.expects_others(&busy));
+        assert!(!contention.expects_contention(&busy));
     }
 }

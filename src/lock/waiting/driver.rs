@@ -39,7 +39,7 @@ pub(super) struct Client {
 impl Client {
     /// Records the round-trip time to a quorum, unless a refusal has done so already. This cannot wait for a release's reply, because the
     /// code that handles the reply must not call the nodes.
-    pub(super) fn learn_distance(&self) {
+    pub(super) fn init_round_trip(&self) {
         if lock(&self.contention).round_trip.is_none() {
             self.update_round_trip();
         }
@@ -54,7 +54,7 @@ impl Client {
     /// Returns the round-trip time of the slowest node in the fastest quorum. `None` if it is known for too few nodes.
     fn round_trip_to_quorum(&self) -> Option<Duration> {
         let nodes = self.context.nodes();
-        let mut round_trips = Vec::from_iter(nodes.members().iter().filter_map(|node| node.distance()));
+        let mut round_trips = Vec::from_iter(nodes.members().iter().filter_map(|node| node.min_round_trip()));
         round_trips.sort_unstable();
         round_trips.get(quorum(nodes.members().len()) - 1).copied()
     }
@@ -76,7 +76,7 @@ pub(super) struct State {
     pub(super) failure: Option<Arc<SharedFailure>>,
     /// The failure to report for waiters that had already timed out when another task's final attempt took the lock, or was shed because
     /// the nodes were overloaded.
-    pub(super) for_late_waiters: Option<Arc<SharedFailure>>,
+    pub(super) failure_for_timed_out: Option<Arc<SharedFailure>>,
     /// When a waiter last got the lock.
     pub(super) last_served: Option<Instant>,
     /// The claim of the oldest task's attempt, while nodes may have parked that attempt for the holder's release to execute (P10).
@@ -100,7 +100,7 @@ impl SharedQueue {
             state: Mutex::new(State {
                 queue,
                 failure: None,
-                for_late_waiters: None,
+                failure_for_timed_out: None,
                 last_served: None,
                 parked: None,
                 timer: None,
@@ -118,14 +118,14 @@ impl SharedQueue {
         self.client.update_round_trip();
         let is_new = !self.read(|state| state.queue.has_seen_others());
         let mut contention = lock(&self.client.contention);
-        contention.met_others(is_new);
+        contention.record_collision(is_new);
         if places.iter().flatten().all(|place| place.ahead > 0) {
             contention.waited_behind_others(&self.key);
         }
     }
 
-    pub(super) fn expects_others(&self) -> bool {
-        lock(&self.client.contention).expects_others(&self.key)
+    pub(super) fn expects_contention(&self) -> bool {
+        lock(&self.client.contention).expects_contention(&self.key)
     }
 
     pub(super) fn read<R>(&self, question: impl FnOnce(&State) -> R) -> R {

@@ -28,7 +28,7 @@ impl LocalQueues {
             return Arc::new(Reader(self.clone(), id.clone()));
         }
         let shared = self.get_or_create(id);
-        shared.client.learn_distance();
+        shared.client.init_round_trip();
         let number = shared.update(|state, now| {
             // The grant outdates the holder or the outage that a failure describes.
             state.failure = None;
@@ -55,9 +55,9 @@ impl LocalWaiters for LocalHolder {
     fn releasing(&self) -> ReleaseEffects {
         let shared = &self.shared;
         shared.update(|state, now| {
-            let expects_others =
+            let expects_contention =
                 lock(&shared.client.contention).count_release(&shared.key, state.queue.has_seen_others());
-            state.queue.releasing(self.number, expects_others, now)
+            state.queue.releasing(self.number, expects_contention, now)
         })
     }
 
@@ -84,7 +84,7 @@ impl DeletionListener for LocalHolder {
                 .update(|state, now| state.queue.release_was_heard(now));
         }
         if let Some(WaitersLeft { check_after }) = waiters {
-            lock(&self.shared.client.contention).met_others(false);
+            lock(&self.shared.client.contention).record_collision(false);
             self.shared
                 .update(|state, now| state.queue.found_waiters(check_after, now));
         }

@@ -14,7 +14,7 @@
 //! | `registry.rs` | finds the local queue for a lock or for a wake-up |
 //! | `driver.rs` | a local queue's mutex and timer, and its requests |
 //! | `inbox.rs` | the channel in which the nodes wake this client |
-//! | `contention.rs` | whether this client often meets others |
+//! | `contention.rs` | how often this client's locks are contended |
 //! | `queue/` | the state machine, which decides which task asks the nodes, and when |
 //! | `retry.rs` | the back-off and the time limit of one acquire |
 

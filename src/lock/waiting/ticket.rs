@@ -44,10 +44,10 @@ impl LocalQueues {
     pub(crate) fn join(&self, id: &QueueId, retry: &Retry) -> (Ticket, Option<AttemptPlan>) {
         let shared = self.get_or_create(id);
         let arrival = arrival(&shared, retry);
-        let expects_others = shared.expects_others();
+        let expects_contention = shared.expects_contention();
         let (position, plan) = shared.update(|state, now| {
             let position = state.queue.join(retry, arrival, now);
-            let plan = state.queue.poll(position, Waker::noop(), expects_others, now);
+            let plan = state.queue.poll(position, Waker::noop(), expects_contention, now);
             (position, plan)
         });
         let ticket = Ticket {
@@ -96,8 +96,11 @@ impl Ticket {
                 if end.is_some_and(|end| end <= now) {
                     return Poll::Ready(None);
                 }
-                let expects_others = self.shared.expects_others();
-                match state.queue.poll(self.position, cx.waker(), expects_others, now) {
+                let expects_contention = self.shared.expects_contention();
+                match state
+                    .queue
+                    .poll(self.position, cx.waker(), expects_contention, now)
+                {
                     Some(plan) => Poll::Ready(Some(plan)),
                     None => Poll::Pending,
                 }
@@ -131,7 +134,7 @@ impl Ticket {
     pub(crate) fn share(&self, failure: &AttemptFailure, retry: &Retry) {
         self.shared.update(|state, at| {
             let latest = match failure.kind {
-                FailureKind::Shed => &mut state.for_late_waiters,
+                FailureKind::Shed => &mut state.failure_for_timed_out,
                 _ => &mut state.failure,
             };
             *latest = Some(Arc::new(SharedFailure {
@@ -147,7 +150,7 @@ impl Ticket {
     pub(crate) fn share_win(&self, held: AttemptFailure) {
         self.shared.update(|state, at| {
             if state.queue.is_held_here(at) {
-                state.for_late_waiters = Some(Arc::new(SharedFailure {
+                state.failure_for_timed_out = Some(Arc::new(SharedFailure {
                     at,
                     failure: held,
                     unreachable_since: None,
@@ -192,7 +195,10 @@ impl Ticket {
             |shared: &Arc<SharedFailure>| shared.at + max_age >= end && !shared.failure.is_inconclusive();
         let outcome = poll_fn(|cx| {
             self.shared.update(|state, _| {
-                let since_limit = state.for_late_waiters.clone().filter(|shared| shared.at >= end);
+                let since_limit = state
+                    .failure_for_timed_out
+                    .clone()
+                    .filter(|shared| shared.at >= end);
                 let failure = state.failure.clone().filter(is_current).or(since_limit);
                 if failure.is_some() || state.queue.poll_final_attempt(self.position, cx.waker()) {
                     return Poll::Ready(failure);

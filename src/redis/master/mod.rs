@@ -149,8 +149,8 @@ impl Voter for RedisNode {
         self.handle.pipeline.round_trip()
     }
 
-    fn distance(&self) -> Option<Duration> {
-        self.handle.pipeline.distance()
+    fn min_round_trip(&self) -> Option<Duration> {
+        self.handle.pipeline.min_round_trip()
     }
 
     fn load(&self, waker: Option<&Waker>) -> Option<Load> {

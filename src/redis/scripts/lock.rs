@@ -240,7 +240,7 @@ impl Item<'_> {
     /// expired (G6). `None` for any other request or server.
     fn detached_renewals_from(&self, target: &Target) -> Option<i64> {
         let Operation::Extend {
-            guard_of_handle: Some(window),
+            attach_guard: Some(window),
             ..
         } = self.request.operation
         else {

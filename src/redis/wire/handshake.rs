@@ -23,7 +23,7 @@ tokio::task_local! {
 #[derive(Clone, Default)]
 pub(crate) struct Handshakes {
     servers: Arc<Mutex<Vec<SocketAddr>>>,
-    /// The shortest round trip that the node has had, or zero. Opening a TCP connection shows only the distance of a proxy.
+    /// The shortest round trip that the node has had, or zero. Opening a TCP connection shows only the latency to a proxy.
     round_trip: Duration,
 }
 

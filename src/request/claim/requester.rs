@@ -124,13 +124,13 @@ impl Requester {
         &self,
         settings: &LockSettings,
         timeout: Duration,
-        guard_of_handle: Option<Duration>,
+        attach_guard: Option<Duration>,
     ) -> Round {
         let extend = Operation::Extend {
             owner: self.owner(),
             ttl: settings.ttl,
             is_guarded: settings.guard.is_some(),
-            guard_of_handle,
+            attach_guard,
         };
         let mut round = self.round(self.request(extend), timeout);
         round.send_to(0..self.nodes.len());

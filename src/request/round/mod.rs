@@ -31,7 +31,7 @@ use crate::sys::clock::Moment;
 use crate::sys::metrics;
 use crate::sys::timer::sleep_until;
 
-pub(crate) use overdue::{has_returned_node, may_retry, wait_for_emptied, wait_for_returning_node};
+pub(crate) use overdue::{has_returned_node, may_retry, wait_for_flushed_node, wait_for_returning_node};
 
 /// One request to all nodes, with the answers so far.
 ///

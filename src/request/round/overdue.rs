@@ -81,7 +81,7 @@ fn overdue_of(nodes: &Nodes) -> FuturesUnordered<BoxFuture<'static, ()>> {
 /// Returns whether `votes` show a flushed node. If so, first waits up to `limit` until the failed nodes have been probed again.
 ///
 /// Only a client whose restart guard is off uses this, because only that client gets locks from a flushed node at once.
-pub(crate) async fn wait_for_emptied(votes: &Votes, limit: Duration, context: &Context) -> bool {
+pub(crate) async fn wait_for_flushed_node(votes: &Votes, limit: Duration, context: &Context) -> bool {
     if !votes.any_fault(|fault| *fault == Fault::OtherMemory) {
         return false;
     }

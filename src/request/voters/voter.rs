@@ -41,7 +41,7 @@ pub(crate) trait Voter: Inspect + fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns the shortest recent round trip, if the node is connected. Unlike a single reply's, it leaves out the wait for a busy host.
-    fn distance(&self) -> Option<Duration> {
+    fn min_round_trip(&self) -> Option<Duration> {
         None
     }
 

@@ -362,7 +362,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
     /// Keeps the replies to a refused extension or release if they prove a takeover: a quorum has another client's key although the
     /// deadline has not passed (E7).
     pub(super) fn record_denial(&mut self, votes: &Votes, now: Moment) {
-        if votes.show_rival() && now < self.deadline {
+        if votes.show_other_holder() && now < self.deadline {
             self.taken_over = Some(Box::new(votes.clone()));
         }
     }

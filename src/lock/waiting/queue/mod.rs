@@ -172,13 +172,13 @@ impl LocalQueue {
         matches!(self.head, HeadState::Asking(asking, _) if self.waiters.head().is_some_and(|head| head < asking))
     }
 
-    /// Returns the plan for this task's attempt, or `None` if the task must wait until `waker` is woken. A client that `expects_others` to
-    /// want the lock sends the script at once, because a refused plain `SET` would cost an extra round trip (W10).
+    /// Returns the plan for this task's attempt, or `None` if the task must wait until `waker` is woken. A client that
+    /// `expects_contention` sends the script at once, because a refused plain `SET` would cost an extra round trip (W10).
     pub(super) fn poll(
         &mut self,
         position: Position,
         waker: &Waker,
-        expects_others: bool,
+        expects_contention: bool,
         now: Instant,
     ) -> Option<AttemptPlan> {
         match self.waiters.role(position) {
@@ -205,7 +205,7 @@ impl LocalQueue {
         self.stored = enqueues.then_some(entry);
         // A release that is announced on the lock's channel wakes more than one waiter, so a listening client cannot rely on its turn.
         let has_turn = self.schedule.has_turn() && !self.is_listening();
-        let may_bypass = has_turn || (self.others == OtherWaiters::Unlikely && !expects_others);
+        let may_bypass = has_turn || (self.others == OtherWaiters::Unlikely && !expects_contention);
         let may_park = self.id.kind == Kind::Exclusive && self.inbox != InboxState::Closed && !may_bypass;
         let timeout = self.id.request_timeout.min(default_request_timeout(self.id.ttl));
         let limit = (self.turn() + PARKED_BEYOND_TURN).min(timeout);
@@ -365,7 +365,7 @@ impl LocalQueue {
         now: Instant,
     ) -> u64 {
         self.set_round_trip(round_trip);
-        self.sweeps.saw_hand_over();
+        self.sweeps.saw_handover();
         self.stored.take_if(|stored| Some(*stored) == entry);
         if self.schedule.has_many_contenders() {
             // The other contenders count this client as waiting until it announces a release with its ID, which needs the subscription
@@ -383,7 +383,12 @@ impl LocalQueue {
     }
 
     /// Returns what this holder's release does for the lock's waiters.
-    pub(super) fn releasing(&mut self, holder: u64, expects_others: bool, now: Instant) -> ReleaseEffects {
+    pub(super) fn releasing(
+        &mut self,
+        holder: u64,
+        expects_contention: bool,
+        now: Instant,
+    ) -> ReleaseEffects {
         let (since, entry) = self
             .grants
             .get_mut(holder)
@@ -417,7 +422,7 @@ impl LocalQueue {
         };
         ReleaseEffects {
             queue: change,
-            hands_over: self.id.kind == Kind::Exclusive && expects_others,
+            hands_over: self.id.kind == Kind::Exclusive && expects_contention,
             ..ReleaseEffects::announcing(notice)
         }
     }
@@ -465,7 +470,7 @@ impl LocalQueue {
             WakeUp::Backup { after } if after.is_zero() => self.schedule.ask_by(now),
             WakeUp::Backup { after } => self.schedule.ask_by(now + after + TICK),
         }
-        self.sweeps.saw_hand_over();
+        self.sweeps.saw_handover();
         if self.parking.woken(node, wake_up, now)
             && let HeadState::Asking(head, _) = self.head
         {

@@ -17,7 +17,7 @@ pub(super) struct Sweeps {
 
 impl Sweeps {
     /// Records a wake-up or a grant. The next attempt is part of a hand-over, which must not pay for a sweep.
-    pub(super) fn saw_hand_over(&mut self) {
+    pub(super) fn saw_handover(&mut self) {
         self.is_lock_quiet = false;
     }
 

@@ -129,7 +129,7 @@ impl ServerTime {
         }
     }
 
-    /// Returns the server's distance, which its load does not change. `None` before the first reply.
+    /// Returns the server's network latency, which its load does not change. `None` before the first reply.
     pub(crate) fn shortest_round_trip(&self) -> Option<Duration> {
         let micros = self.shortest_round_trip.load(Relaxed);
         (micros != u64::MAX).then(|| Duration::from_micros(micros))

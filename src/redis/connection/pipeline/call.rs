@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::node::{Fault, QueueChange, ReleaseKind};
-use crate::protocol::load_limit::Flight;
+use crate::protocol::load_limit::RequestCounts;
 use crate::protocol::set::restart_guard::Guard;
 use crate::protocol::timeouts::{MAX_SILENCE, MIN_SILENCE};
 use crate::redis::scripts::lock::{Item, Parking};
@@ -131,8 +131,8 @@ pub(super) struct InFlight {
     /// The shortest timeout of the requests.
     pub(super) timeout: Duration,
     /// The requests of this call, and those together with the calls that were in flight before it.
-    pub(super) own: Flight,
-    pub(super) with_earlier: Flight,
+    pub(super) own: RequestCounts,
+    pub(super) with_earlier: RequestCounts,
     /// How long those earlier calls had gone without any reply when this call was sent.
     pub(super) prior_silence: Duration,
     /// The number of replies that the server will send.
@@ -164,7 +164,7 @@ impl InFlight {
         let (own, timeout) = match &kind {
             Sent::Script { requests, .. } | Sent::Plain(requests) => {
                 let acquires = requests.iter().filter(|pending| pending.responder.is_acquire());
-                let own = Flight {
+                let own = RequestCounts {
                     requests: requests.len(),
                     admitted: acquires.count(),
                 };
@@ -172,7 +172,7 @@ impl InFlight {
                 (own, shortest_timeout.unwrap_or_default())
             }
             Sent::Command(_) => (
-                Flight {
+                RequestCounts {
                     requests: 1,
                     admitted: 1,
                 },

@@ -10,7 +10,7 @@ use super::Pipeline;
 use super::abandoned::{LostRequests, abandon};
 use super::call::{Route, Sent};
 use crate::node::{Fault, NodeState};
-use crate::protocol::load_limit::Flight;
+use crate::protocol::load_limit::RequestCounts;
 use crate::protocol::node::event::{Action, Event};
 use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::set::incarnation::IncarnationId;
@@ -81,7 +81,7 @@ impl Pipeline {
                 _ => None,
             };
             let abandoned = abandoned.map(abandon);
-            state.flight = Flight::default();
+            state.flight = RequestCounts::default();
             for in_flight in std::mem::take(&mut state.in_flight) {
                 let requests = match in_flight.kind {
                     Sent::Plain(acquires) => {

@@ -271,7 +271,7 @@ impl Pipeline {
     }
 
     /// Returns the node's latency, measured as the shortest recent round trip, if the node is connected.
-    pub(crate) fn distance(&self) -> Option<Duration> {
+    pub(crate) fn min_round_trip(&self) -> Option<Duration> {
         let state = self.state();
         state.link().and(state.window.shortest())
     }

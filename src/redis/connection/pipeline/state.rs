@@ -14,7 +14,7 @@ use super::call::{InFlight, PendingRequest, Sent};
 use super::scripted_cells::ScriptedCells;
 use super::window::{BatchWindow, MAX_BATCH_SIZE, MIN_BATCHES, batches_for};
 use crate::node::Fault;
-use crate::protocol::load_limit::{Flight, LoadLimit};
+use crate::protocol::load_limit::{LoadLimit, RequestCounts};
 use crate::protocol::node::event::Action;
 use crate::protocol::node::machine::NodeMachine;
 use crate::redis::connection::link::Link;
@@ -47,7 +47,7 @@ pub(super) struct State {
     /// In the order in which they were sent, which is also the order of their replies.
     pub(super) in_flight: VecDeque<InFlight>,
     /// The sum over `in_flight`.
-    pub(super) flight: Flight,
+    pub(super) flight: RequestCounts,
     pub(super) window: BatchWindow,
     pub(super) limit: LoadLimit,
     /// Wakes the task that admits calls, at the next reply.
@@ -81,7 +81,7 @@ impl State {
             write_error: None,
             queue: VecDeque::new(),
             needless: Vec::new(),
-            flight: Flight::default(),
+            flight: RequestCounts::default(),
             window: BatchWindow::default(),
             limit: LoadLimit::new(),
             awaits_room: None,
@@ -261,7 +261,7 @@ impl State {
         }
     }
 
-    /// Returns how many requests may be queued or in flight. A few batches beyond the distance's keep the connection busy. More would
+    /// Returns how many requests may be queued or in flight. A few batches beyond the latency's keep the connection busy. More would
     /// only wait, and spread the client's work over more memory (O6).
     pub(super) fn capacity(&self) -> usize {
         let batches = self.window.batches().min(batches_for(self.limit.base()));

@@ -12,10 +12,10 @@ pub(super) const EARLY_BATCH_SIZE: usize = 32;
 /// One batch is executed while the next one is on its way.
 pub(super) const MIN_BATCHES: usize = 2;
 const MAX_BATCHES: usize = 256;
-/// A round trip adds one batch for each such time, which allows 32,000 requests a second at any distance.
+/// A round trip adds one batch for each such time, which allows 32,000 requests a second at any latency.
 const TIME_PER_BATCH: Duration = Duration::from_millis(4);
 
-/// Follows the shortest recent round trip, which shows the distance. Longer ones also include the wait for a busy server.
+/// Follows the shortest recent round trip, which shows the network latency. Longer ones also include the wait for a busy server.
 #[derive(Default)]
 pub(super) struct BatchWindow {
     /// The shortest round trip before the last heartbeat, and the shortest since.
@@ -34,7 +34,7 @@ impl BatchWindow {
         self.latest
     }
 
-    /// Forgets the older round trips, because the distance may change. Called at each heartbeat.
+    /// Forgets the older round trips, because the latency may change. Called at each heartbeat.
     pub(super) fn age(&mut self) {
         self.shortest = [self.shortest[1], None];
     }
