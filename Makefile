@@ -66,7 +66,7 @@ trial: ## one long trial, such as NAME=chaos; without a name, their list
 	@scripts/trial $(if $(filter command line,$(origin NAME)),"$$NAME" $(ARGS))
 
 SCRIPTS := .ci/run tests/released/script.sh $(wildcard deploy/kubernetes/*.sh deploy/kubernetes/hooks/* scripts/*/*.sh) \
-	$(filter-out %.py scripts/kubernetes scripts/systemd,$(wildcard scripts/*))
+	$(filter-out %.py scripts/__pycache__ scripts/kubernetes scripts/systemd,$(wildcard scripts/*))
 
 # The program of the releases compiles without features in the first clippy line, and with all in the second.
 lint: ## formats, linters, licences, and that released programs compile
