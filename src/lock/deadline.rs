@@ -1,7 +1,7 @@
 //! When an acquire must answer. Nothing else computes how long a call goes on.
 //!
 //! * A call waits for the lock until its limit, and then makes a last attempt (D1).
-//! * Split votes get a grace period, which depends on round trips, and not on the TTL (D2).
+//! * Split votes get extra time, which depends on round trips, and not on the TTL (D2).
 //! * Beyond that, the call waits only for a node that could change its answer, and is not known to be down (D3).
 
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::options::Wait;
 use crate::protocol::split_vote::Phase;
 use crate::protocol::timeouts::REGISTRATION_TIMEOUT;
 
-/// The grace period of a client next to its nodes. The winner of the tie-break may be on another continent, or on a busy host.
-pub(crate) const SHORTEST_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The extra time of a client next to its nodes. The winner of the tie-break may be on another continent, or on a busy host.
+pub(crate) const SHORTEST_EXTRA_TIME: Duration = Duration::from_secs(2);
 /// A tie-break takes about four round trips, and may have to be repeated.
-const GRACE_PERIOD_ROUND_TRIPS: u32 = 8;
+const EXTRA_TIME_ROUND_TRIPS: u32 = 8;
 
 /// Returns how long a call waits for the outcome of a rival's attempt, on nodes that are this far away (D2, S3).
-pub(crate) fn grace_period(round_trip: Duration) -> Duration {
-    SHORTEST_GRACE_PERIOD + GRACE_PERIOD_ROUND_TRIPS * round_trip
+pub(crate) fn extra_time(round_trip: Duration) -> Duration {
+    SHORTEST_EXTRA_TIME + EXTRA_TIME_ROUND_TRIPS * round_trip
 }
 
 #[derive(Clone, Copy)]
@@ -30,7 +30,7 @@ pub(crate) struct Deadline {
     connect_timeout: Duration,
     is_waiting: bool,
     /// The start of the first attempt after the wait that has ended with split votes.
-    grace_period_began: Option<Instant>,
+    extra_time_began: Option<Instant>,
 }
 
 impl Deadline {
@@ -46,7 +46,7 @@ impl Deadline {
             request_timeout,
             connect_timeout,
             is_waiting: true,
-            grace_period_began: None,
+            extra_time_began: None,
         }
     }
 
@@ -88,22 +88,22 @@ impl Deadline {
         self.is_waiting &= !self.has_reached_limit();
     }
 
-    pub(crate) fn grace_period_used(&self) -> Duration {
-        self.grace_period_began
+    pub(crate) fn extra_time_used(&self) -> Duration {
+        self.extra_time_began
             .map_or(Duration::ZERO, |began| began.elapsed())
     }
 
-    /// Lets the grace period count from this time, unless it runs already or the call still waits.
-    pub(crate) fn begin_grace_period(&mut self, at: Instant) {
+    /// Lets the extra time count from this time, unless it runs already or the call still waits.
+    pub(crate) fn begin_extra_time(&mut self, at: Instant) {
         if !self.is_waiting {
-            self.grace_period_began.get_or_insert(at);
+            self.extra_time_began.get_or_insert(at);
         }
     }
 
     /// Returns for how much longer the votes of the attempt that `began` then may stay split (D2).
-    pub(crate) fn grace_period_left(&self, began: Instant, round_trip: Duration) -> Duration {
-        let used = self.grace_period_began.unwrap_or(began).elapsed();
-        grace_period(round_trip)
+    pub(crate) fn extra_time_left(&self, began: Instant, round_trip: Duration) -> Duration {
+        let used = self.extra_time_began.unwrap_or(began).elapsed();
+        extra_time(round_trip)
             .min(self.request_timeout)
             .saturating_sub(used)
     }
@@ -112,10 +112,10 @@ impl Deadline {
     pub(crate) fn phase(&self, began: Instant, round_trip: Duration) -> Phase {
         if self.is_waiting {
             Phase::Waiting
-        } else if self.grace_period_left(began, round_trip).is_zero() {
+        } else if self.extra_time_left(began, round_trip).is_zero() {
             Phase::Over
         } else {
-            Phase::GracePeriod
+            Phase::ExtraTime
         }
     }
 
@@ -127,7 +127,7 @@ impl Deadline {
     /// Returns what is left of that time for a split vote. `None` if the attempt `began` after its end, and so has asked every node
     /// that came in time.
     pub(crate) fn time_left_to_connect(&self, began: Instant) -> Option<Duration> {
-        let end = self.grace_period_began.unwrap_or(began) + self.time_to_connect();
+        let end = self.extra_time_began.unwrap_or(began) + self.time_to_connect();
         (began < end).then(|| end.saturating_duration_since(Instant::now()))
     }
 }

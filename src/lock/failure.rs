@@ -47,7 +47,7 @@ pub(crate) enum FailureKind {
     Held,
     /// A quorum of nodes replied, but shows no holder. The lock may be free.
     Split,
-    /// The votes have stayed split for the whole grace period (D2).
+    /// The votes have stayed split for the whole extra time (D2).
     Undecided,
     /// Too few nodes replied.
     NoQuorum,

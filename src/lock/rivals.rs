@@ -18,17 +18,17 @@ pub(crate) struct Rivals {
 impl Rivals {
     /// Records the split `votes` of the attempt that `began` then.
     pub(crate) fn record(&mut self, votes: &Votes, began: Instant) {
-        let with_time = |owner| (owner, self.first_met(owner).unwrap_or(began));
+        let with_time = |owner| (owner, self.first_seen(owner).unwrap_or(began));
         self.seen = votes.owners().map(with_time).collect();
     }
 
     /// Returns how long before their attempt `began` the call has seen one of the owners in `votes`.
     pub(crate) fn seen_for(&self, votes: &Votes, began: Instant) -> Duration {
-        let earliest = votes.owners().filter_map(|owner| self.first_met(owner)).min();
+        let earliest = votes.owners().filter_map(|owner| self.first_seen(owner)).min();
         earliest.map_or(Duration::ZERO, |earliest| began - earliest)
     }
 
-    fn first_met(&self, owner: OwnerToken) -> Option<Instant> {
+    fn first_seen(&self, owner: OwnerToken) -> Option<Instant> {
         let (_, at) = self.seen.iter().find(|(known, _)| *known == owner)?;
         Some(*at)
     }

@@ -14,7 +14,7 @@ pub struct ClientId(u64);
 
 impl ClientId {
     /// The first 8 bits of the ID of a client whose releases wake the nodes' queue (W8).
-    const QUEUE_MARK: u64 = 0xa7;
+    pub(crate) const QUEUE_MARK: u64 = 0xa7;
 
     /// Parses the last 10 characters of `text` as a client ID, in the format of `Display`.
     pub(crate) fn at_end_of(text: &str) -> Option<ClientId> {

@@ -251,7 +251,7 @@ impl Votes {
     }
 
     /// Returns whether [`show_other_holder`](Self::show_other_holder) is false, but could become true with the outstanding answers.
-    pub(crate) fn may_yet_show_rival(&self) -> bool {
+    pub(crate) fn may_yet_show_other_holder(&self) -> bool {
         !self.show_other_holder()
             && self.members_with(Some(Ok(Reply::Foreign))) + self.members_with(None) >= self.quorum()
     }

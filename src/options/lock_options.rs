@@ -18,8 +18,8 @@ use crate::sys::metrics::Label;
 
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
-/// The default guard window: the longest TTL that clients may use, and so how long a node that may have lost locks must grant none (M2). A
-/// longer default TTL widens the window.
+/// The default guard window: the longest TTL that clients may use. A node that may have lost locks grants none for at least this long
+/// (M2). A longer default TTL widens the window.
 pub(crate) const DEFAULT_GUARD_WINDOW: Duration = DEFAULT_TTL;
 
 /// How long an acquire keeps trying.

@@ -34,7 +34,8 @@ pub(crate) struct LockSettings {
     /// Whether the fencing counter is a cell in each node's table of shared counters. False if the user has chosen a retention, because
     /// only a separate key can expire (F7).
     pub(crate) counts_in_table: bool,
-    /// The restart guard: for how long a node that may have lost locks grants none (M2). `None` if the guard is off.
+    /// The guard window: the longest TTL in use. A node that may have lost locks grants none for at least this long (M2).
+    /// `None` if that restart guard is off.
     pub(crate) guard: Option<Duration>,
     /// When the caller got the lease, as an offset from the start of the successful attempt. Hold times are measured
     /// from then. `None` if the hold time is not recorded: the lease is provisional, unused or detached.

@@ -27,7 +27,7 @@ pub(crate) const TERM_SUFFIX: &str = "#term";
 pub(crate) const QUEUE_SUFFIX: &str = "#queue#views";
 /// Suffix of the key with a lock's parked request.
 pub(crate) const PARKED_SUFFIX: &str = "#parked#views";
-/// Suffix of the key with the notes of a lock's holders. `inspect.lua` reads that key.
+/// Suffix of the key with the notes of a lock's holders. `inspect.lua` spells it out.
 pub(crate) const NOTES_SUFFIX: &str = "#notes#views";
 /// Follows a lock's key in the name of the channel in which the nodes count its watchers.
 pub(crate) const WATCHERS_SUFFIX: &str = "#watchers#views";

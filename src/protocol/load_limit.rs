@@ -2,7 +2,7 @@
 //!
 //! A node with a high network latency needs many requests in flight, but at an overloaded node more requests only wait longer. Only in the
 //! second case does the round-trip time grow with the number of requests. So, like delay-based congestion control, the limit keeps the
-//! round-trip time near a baseline that is measured under light load.
+//! round-trip time near a base value that is measured under light load.
 //!
 //! Each reply gives an estimate of the node's throughput. By Little's law, that throughput times the target round-trip time is the number
 //! of requests that may be in flight.
@@ -34,7 +34,7 @@ pub(crate) struct RequestCounts {
 #[derive(Debug)]
 pub(crate) struct LoadLimit {
     limit: usize,
-    /// The baseline: the mean round-trip time under light load.
+    /// The base value: the mean round-trip time under light load.
     base: Option<Duration>,
     /// The shortest round-trip time since the last heartbeat interval with almost no acquires or reads. Such an interval resets this field
     /// to its mean.
@@ -115,16 +115,16 @@ impl LoadLimit {
         }
     }
 
-    /// Updates the baseline, and doubles a limit that is mostly unused, because a light load could otherwise never restore it.
+    /// Updates the base value, and doubles a limit that is mostly unused, because a light load could otherwise never restore it.
     ///
-    /// Called at each heartbeat. If each reply updated the baseline, it would rise with the queueing delay of a node that many clients
+    /// Called at each heartbeat. If each reply updated the base value, it would rise with the queueing delay of a node that many clients
     /// overload together.
     pub(crate) fn age(&mut self) {
         let recent = std::mem::take(&mut self.recent);
         let Some(mean) = recent.all.get() else {
             return;
         };
-        // While the load is heavy, even a request that is sent with few others in flight is slow, and would inflate the baseline.
+        // While the load is heavy, even a request that is sent with few others in flight is slow, and would inflate the base value.
         let was_light = self.limit == MIN_LIMIT || recent.peak.requests <= MIN_LIMIT;
         if recent.peak.admitted < MIN_SIGNIFICANT_LOAD {
             // Almost none of the load was subject to the limit, so no limit could shorten these round trips. The load may have been many
@@ -153,10 +153,10 @@ impl ReplyStats {
     }
 }
 
-/// Returns the round-trip time to aim for: 1.5 times the baseline, plus a margin.
+/// Returns the round-trip time to aim for: 1.5 times the base value, plus a margin.
 ///
-/// The baseline may include queueing delay that other clients cause, so the target is capped at half of the timeout. The cap is never below
-/// 1.25 times the `shortest` round trip, because no limit can make the node faster than that round trip.
+/// The base value may include queueing delay that other clients cause, so the target is capped at half of the timeout. The cap is never
+/// below 1.25 times the `shortest` round trip, because no limit can make the node faster than that round trip.
 fn target(base: Duration, shortest: Duration, timeout: Duration) -> Duration {
     let ceiling = (timeout.min(LONGEST_TIMEOUT) / 2).max(shortest * 5 / 4);
     (base * 3 / 2 + SCHEDULING_MARGIN).min(ceiling)

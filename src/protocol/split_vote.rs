@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// How often the winner of the tie-break asks again outside of the grace period.
+/// How often the winner of the tie-break asks again outside of the extra time.
 const MAX_REPEATS: u32 = 3;
 /// The scheduling delays of a busy host.
 const SCHEDULING_MARGIN: Duration = Duration::from_millis(50);
@@ -19,7 +19,7 @@ pub(crate) enum Phase {
     /// Another attempt follows this one (D1).
     Waiting,
     /// The call goes on until it has the lock, or knows the holder (D2).
-    GracePeriod,
+    ExtraTime,
     /// The attempt's result is the call's answer (D3).
     Over,
 }
@@ -72,7 +72,7 @@ pub(crate) fn next_step(status: RoundStatus, role: Role, phase: Phase, are_repli
     match (depends_on_replies, role, phase) {
         (true, Role::WithoutTieBreak, _) | (true, _, Phase::Over) => Step::AwaitReply,
         (true, _, _) if !are_replies_late => Step::AwaitTimelyReply,
-        (_, Role::Winner { .. }, Phase::GracePeriod) => Step::AskAgain,
+        (_, Role::Winner { .. }, Phase::ExtraTime) => Step::AskAgain,
         (
             _,
             Role::Winner {
@@ -115,7 +115,7 @@ mod tests {
     const WINNER: Role = Winner { repeats: 0 };
     const TIRED_WINNER: Role = Winner { repeats: MAX_REPEATS };
 
-    /// The status, the role, whether replies are late, and the step while waiting, in the grace period, and after it.
+    /// The status, the role, whether replies are late, and the step while waiting, in the extra time, and after it.
     #[rustfmt::skip]
     const CASES: &[(RoundStatus, Role, bool, [Step; 3])] = &[
         (Decided,       WINNER,          false, [End,              End,              End]),
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn each_case_has_its_step() {
         for &(status, role, is_late, expected) in CASES {
-            let phases = [Phase::Waiting, Phase::GracePeriod, Phase::Over];
+            let phases = [Phase::Waiting, Phase::ExtraTime, Phase::Over];
             let steps = phases.map(|phase| next_step(status, role, phase, is_late));
             assert_eq!(steps, expected, "{status:?}, {role:?}, late: {is_late}");
         }

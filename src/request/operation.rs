@@ -61,8 +61,8 @@ pub(crate) enum Operation {
         ttl: Duration,
         /// Whether the confirmation of a node that has just lost its data must not count (M2).
         is_guarded: bool,
-        /// Set when a detached lease is attached: for how long a promoted replica must not confirm the extension. The replica may have
-        /// missed the lease's release, and a stale key has expired after this time (G6).
+        /// Set when a detached lease is attached: the guard window. A promoted replica must not confirm the extension for at least
+        /// this long, because it may have missed the lease's release, and a stale key has expired by then (G6).
         attach_guard: Option<Duration>,
     },
     /// The owner releases its key, and may change the queue of waiters. `share` describes a reader or a permit, so that the node can tell
@@ -115,7 +115,8 @@ pub(crate) struct Acquire {
     pub(crate) ttl: Duration,
     /// `None` for a lock without fencing tokens.
     pub(crate) counting: Option<Counting>,
-    /// The restart guard: for how long a node that may have lost locks grants none (M2). `None` turns the guard off.
+    /// The guard window: the longest TTL in use. A node that may have lost locks grants none for at least this long (M2).
+    /// `None` turns that restart guard off.
     pub(crate) guard: Option<Duration>,
     /// For a reader or a permit: the owner's entry in the group of holders that share the key (B1).
     pub(crate) share: Option<Share>,

@@ -101,16 +101,16 @@ impl AcquireCall {
     async fn end_wait(&mut self, ticket: &Ticket) -> Next {
         self.retry.deadline.end_wait_if_due();
         let began = Instant::now();
-        let grace_period = self
+        let extra_time = self
             .retry
             .deadline
-            .grace_period_left(began, self.round_trip(Duration::ZERO));
-        if let Some(shared) = ticket.time_out(&self.retry, grace_period).await {
+            .extra_time_left(began, self.round_trip(Duration::ZERO));
+        if let Some(shared) = ticket.time_out(&self.retry, extra_time).await {
             return Next::GiveUp(Box::new(shared.failure_now()));
         }
-        if began.elapsed() >= grace_period {
+        if began.elapsed() >= extra_time {
             // The other task's split vote was this task's, too.
-            self.retry.deadline.begin_grace_period(began);
+            self.retry.deadline.begin_extra_time(began);
         }
         Next::LastAttempt
     }

@@ -13,7 +13,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::AcquireCall;
 use super::several::{AcquireAll, finalise, too_late};
 use crate::error::AcquireError;
-use crate::lock::deadline::grace_period;
+use crate::lock::deadline::extra_time;
 use crate::lock::failure::AttemptFailure;
 use crate::lock::lease::Lease;
 use crate::lock::lease::shared::SharedLease;
@@ -177,7 +177,7 @@ impl ScopeLeases {
         attempts.push(CrossPartitionAttempt {
             resources: parts.iter().map(|part| part.resource.clone()).collect(),
             ended: ended.clone(),
-            due: Instant::now() + grace_period(round_trips),
+            due: Instant::now() + extra_time(round_trips),
         });
         AttemptGuard {
             _listed: ended.drop_guard(),

@@ -55,10 +55,10 @@ impl AcquireCall {
                 }
                 Step::AskAgain => {
                     let longest_pause = match phase {
-                        Phase::GracePeriod => self
+                        Phase::ExtraTime => self
                             .retry
                             .deadline
-                            .grace_period_left(round.started, self.round_trip(round.round_trip())),
+                            .extra_time_left(round.started, self.round_trip(round.round_trip())),
                         Phase::Waiting | Phase::Over => Duration::MAX,
                     };
                     if !ask_again(round, repeats, longest_pause).await {

@@ -11,7 +11,7 @@ use futures_util::stream::{self, Stream, StreamExt};
 use tokio::time::Instant;
 
 use super::AcquireCall;
-use crate::lock::deadline::SHORTEST_GRACE_PERIOD;
+use crate::lock::deadline::SHORTEST_EXTRA_TIME;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::node::votes::{NodeVote, Votes};
 use crate::node::{KeyState, KeyValue, OwnerToken, Reply};
@@ -51,17 +51,17 @@ impl AcquireCall {
             return Err(failure);
         }
         self.retry.deadline.end_wait_if_due();
-        self.retry.deadline.begin_grace_period(failure.began);
+        self.retry.deadline.begin_extra_time(failure.began);
         match self
             .retry
             .deadline
             .phase(failure.began, self.round_trip(failure.round_trip))
         {
             Phase::Waiting => return Err(failure),
-            Phase::GracePeriod => tokio::select! {
+            Phase::ExtraTime => tokio::select! {
                 biased;
                 outcome = self.yield_to_winner(&failure) => outcome?,
-                () = self.end_of_grace_period(&failure) => {}
+                () = self.end_of_extra_time(&failure) => {}
             },
             Phase::Over => self.await_connecting_node(&failure).await?,
         }
@@ -72,7 +72,7 @@ impl AcquireCall {
     /// Waits until a quorum of the nodes agrees. Fails if that quorum shows a holder.
     async fn yield_to_winner(&self, split: &AttemptFailure) -> Result<(), AttemptFailure> {
         let began = Instant::now();
-        let elapsed = self.retry.deadline.grace_period_used();
+        let elapsed = self.retry.deadline.extra_time_used();
         let groups_until = began + late_after(self.round_trip(split.round_trip)) + elapsed;
         let agreed = self.read_until_agreed(split, groups_until).await;
         let content = agreed.map_err(|votes| AttemptFailure::after(FailureKind::Held, votes))?;
@@ -99,19 +99,19 @@ impl AcquireCall {
         })
     }
 
-    async fn end_of_grace_period(&self, split: &AttemptFailure) {
+    async fn end_of_extra_time(&self, split: &AttemptFailure) {
         loop {
             let left = self
                 .retry
                 .deadline
-                .grace_period_left(split.began, self.round_trip(split.round_trip));
+                .extra_time_left(split.began, self.round_trip(split.round_trip));
             if left.is_zero() {
                 return;
             }
-            // In steps, because the grace period shrinks when slow nodes recover.
+            // In steps, because the extra time shrinks when slow nodes recover.
             sleep_until(
                 &self.context.runtime,
-                Instant::now() + left.min(SHORTEST_GRACE_PERIOD),
+                Instant::now() + left.min(SHORTEST_EXTRA_TIME),
             )
             .await;
         }

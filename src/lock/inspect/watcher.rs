@@ -132,20 +132,20 @@ impl Watcher<'_> {
             return Ok(wakeup);
         }
         self.freezes += 1;
-        self.start_grace_period();
+        self.start_extra_time();
         Ok(Wakeup::Thawed)
     }
 
     /// Makes the read with this number the last.
     fn end_with_read(&mut self, number: u64) {
         self.last_read = Some(number);
-        self.start_grace_period();
+        self.start_extra_time();
     }
 
-    fn start_grace_period(&mut self) {
+    fn start_extra_time(&mut self) {
         // The last read may have to wait for a read that is in flight.
-        let grace_period = self.inspector.context.read_timeout * 5 / 2;
-        self.deadline = Some(Instant::now() + grace_period);
+        let extra_time = self.inspector.context.read_timeout * 5 / 2;
+        self.deadline = Some(Instant::now() + extra_time);
     }
 
     fn track_holders(&mut self, snapshot: &Snapshot) {

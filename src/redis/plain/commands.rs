@@ -9,6 +9,7 @@ use tokio_util::bytes::BytesMut;
 
 use super::evictions::{INFO_STATS, needs_info};
 use super::suitable::has_counter;
+use crate::node::OwnerToken;
 use crate::options::COUNTER_SUFFIX;
 use crate::redis::scripts::lock::{Item, Target, millis};
 use crate::redis::wire::resp;
@@ -86,7 +87,7 @@ fn encoded<'a>(item: &Item<'a>, target: &Target) -> (&'a [u8], &'a [u8]) {
 /// Returns the owner token from the encoded `SET`, which is cheaper than formatting the token again.
 pub(super) fn owner<'a>(item: &Item<'a>, target: &Target) -> &'a [u8] {
     const BULK_STRING_HEADER: &[u8] = b"$36\r\n";
-    &encoded(item, target).0[BULK_STRING_HEADER.len()..][..36]
+    &encoded(item, target).0[BULK_STRING_HEADER.len()..][..OwnerToken::WIDTH]
 }
 
 /// Appends two `INCRBY` subcommands that set the lock's *cell*, its counter in the node's table, to `max(cell + 1, time)`, where `time` is

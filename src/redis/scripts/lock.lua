@@ -22,7 +22,7 @@
 -- Lua allocates a function anew in each call of a script. So this file has none, and only what an uncontended release needs.
 -- `require` (script.rs) creates the functions of a file in modules/ when a request first needs them.
 
--- All databases share the channels, so a channel's name ends with the database's suffix.
+-- All databases share the channels, so a channel's name ends with the database's suffix, which follows the stamp's incarnation.
 local stamp, channel_suffix = ARGV[#ARGV], SUFFIX_CHANNEL
 if #stamp ~= WIDTH_INCARNATION then channel_suffix = SUFFIX_CHANNEL .. stamp:match('^%S*', WIDTH_INCARNATION + 1) end
 
@@ -31,10 +31,11 @@ local try, unpack_fields, type = redis.pcall, struct.unpack, type
 local answers, now = { ANSWER_DONE }, nil
 for i = 1, #ARGV - 1 do
   local key, bytes = KEYS[i], ARGV[i]
+  -- A request begins with its operation, the owner token and a text. Its numbers begin at `start`.
   local letter, token, text, start = unpack_fields('<c1c36s', bytes)
   local answer, announcement, request
 
-  -- 1. Execute the request. A success that may be announced leaves `answer` empty.
+  -- 1. Execute the request. After a success that may be announced, `answer` is nil or false.
   local is_release = letter == OP_RELEASE or letter == OP_HAND_OVER or letter == OP_GIVE_BACK
   if is_release and try('GET', key) == token then
     -- The key is deleted only if its value is the owner token (L1).
@@ -65,7 +66,7 @@ for i = 1, #ARGV - 1 do
   -- 3. After a deletion, pass the lock on to its waiters (W5).
   if is_release or request.is_deletion then
     local stored_queue = try('GET', key .. SUFFIX_QUEUE)
-    -- Without a queue, a release has work left only if a request is parked. The other deletions may have to store an entry.
+    -- Without a queue, OP_RELEASE is finished, and OP_HAND_OVER may have to remove its own parked request. The others may store an entry.
     local has_work = stored_queue or letter ~= OP_RELEASE
     if letter == OP_HAND_OVER and not stored_queue then has_work = try('GET', key .. SUFFIX_PARKED) end
     if has_work then

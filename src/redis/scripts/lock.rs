@@ -413,13 +413,19 @@ fn pack(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
         Operation::Release { deletion, share, .. } => {
             deletion_fields(&owner, deletion.notice, kind_of_holder(share), keep, to)
         }
-        Operation::Delete(deletion) => deletion_fields(&owner, deletion.notice, 0, keep, to),
+        Operation::Delete(deletion) => {
+            deletion_fields(&owner, deletion.notice, names::HOLDER_UNCHECKED, keep, to)
+        }
         // `OP_KEEP` publishes the message only if the owner has the key. It can only shorten the key's TTL, so `BEYOND_ANY_TTL` leaves the
         // expiry unchanged.
-        Operation::SendControlMessage { message, .. } => {
-            deletion_fields(&owner, Some(message.notice()), 0, Some(BEYOND_ANY_TTL), to)
-        }
-        Operation::ChangeQueue(_) => end_of_text(0, to),
+        Operation::SendControlMessage { message, .. } => deletion_fields(
+            &owner,
+            Some(message.notice()),
+            names::HOLDER_UNCHECKED,
+            Some(BEYOND_ANY_TTL),
+            to,
+        ),
+        Operation::ChangeQueue(_) => end_of_text(names::HOLDER_UNCHECKED, to),
         Operation::Mark { set, .. } => mark_fields(item, target, set, to),
         // Reading a completion mark is the script's cheapest operation that checks the incarnation.
         Operation::CheckIncarnation => mark_fields(item, target, None, to),
@@ -479,7 +485,11 @@ fn letter(request: &Request, keeps_key: bool) -> u8 {
 fn ttl_and_share(ttl: Duration, share: Option<Share>, overtakes: bool, to: &mut BytesMut) {
     resp::digits(millis(ttl) as u64, to);
     if let Some(share) = share {
-        let _ = write!(to, " {share}{}", if overtakes { "!" } else { "" });
+        let _ = write!(
+            to,
+            " {share}{}",
+            if overtakes { names::TEXT_OVERTAKES } else { "" }
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A mark has an expiry, so a `volatile-*` policy may evict it. `marks.lua` therefore keeps a copy in a backup key without an expiry.
 
-use super::names::{LIMIT_BACKUPS, TEXT_BACKUP_INFIX};
+use super::names::{LIMIT_BACKUP_KEYS, TEXT_BACKUP_INFIX};
 use crate::options::VIEWS_SUFFIX;
 
 /// The most backups that one step of the sweep reads.
@@ -11,7 +11,7 @@ const BACKUPS_PER_STEP: usize = 64;
 /// Returns the number of the backup key that holds a copy of this completion mark.
 pub(crate) fn backup_number(mark_key: &str) -> u16 {
     let digest = sha1_smol::Sha1::from(mark_key).digest().bytes();
-    u16::from_be_bytes([digest[0], digest[1]]) % LIMIT_BACKUPS
+    u16::from_be_bytes([digest[0], digest[1]]) % LIMIT_BACKUP_KEYS
 }
 
 /// Returns the key that holds a copy of this completion mark, in case the original is evicted. Its suffix keeps earlier versions
@@ -30,7 +30,7 @@ pub(crate) fn sweep_call(prefix: &str, is_full: bool, first: Option<i64>) -> (Ve
     let mut keys = vec![format!("{prefix}#sweep{VIEWS_SUFFIX}")];
     let mut arguments = vec![if is_full { "full" } else { "" }.to_owned()];
     if let Some(first) = first.and_then(|first| u16::try_from(first).ok()) {
-        let numbers = (0..LIMIT_BACKUPS)
+        let numbers = (0..LIMIT_BACKUP_KEYS)
             .cycle()
             .skip(first.into())
             .take(BACKUPS_PER_STEP);

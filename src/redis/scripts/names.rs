@@ -46,7 +46,7 @@ names! {
     OP_RAISE: u8 = b'f';
     /// If the owner has the key, deletes the key.
     OP_RELEASE: u8 = b'r';
-    /// As [`OP_RELEASE`], where a waiter's request may be parked.
+    /// As [`OP_RELEASE`], and then may execute the next waiter's parked acquire.
     OP_HAND_OVER: u8 = b'h';
     /// As [`OP_RELEASE`], for a waiter's failed attempt.
     OP_GIVE_BACK: u8 = b'b';
@@ -141,8 +141,8 @@ names! {
     // The answers that are a single code.
 
     ANSWER_DONE: i64 = 0;
-    /// A success whose announcement has reached a client that wants the lock. A request that can return a fencing counter, which may be 1
-    /// as well, never announces.
+    /// A success whose announcement has reached a subscriber. For a release, watchers do not count. A request that can return a fencing
+    /// counter, which may be 1 as well, never announces.
     ANSWER_NOTIFIED: i64 = 1;
     /// The request has arrived after its deadline.
     ANSWER_TOO_LATE: i64 = -1;
@@ -173,7 +173,7 @@ names! {
 
     // Who releases a lock, so that the script can report an entry that this holder should have excluded (E7).
 
-    /// A reservation excludes no holder.
+    /// For a deletion that ends no hold, such as that of a reservation.
     HOLDER_UNCHECKED: u64 = 0;
     HOLDER_WRITER: u64 = 1;
     HOLDER_READER: u64 = 2;
@@ -203,7 +203,7 @@ names! {
     LIMIT_CELL_LEAD: u64 = MAX_CELL_LEAD;
     LIMIT_TEN_YEARS: u64 = TEN_YEARS;
     /// The number of keys with copies of completion marks. Looking for a missing mark reads a whole key, so each should be small.
-    LIMIT_BACKUPS: u16 = 1_024;
+    LIMIT_BACKUP_KEYS: u16 = 1_024;
 }
 
 names! {
@@ -234,6 +234,8 @@ names! {
     TEXT_KEY_INFIX: &str = KEY_INFIX;
     /// Stands between the key prefix and the number of a key with copies of completion marks.
     TEXT_BACKUP_INFIX: &str = "#marks:";
+    /// Follows the share of a repair, a nested reader or a reservation, which waiting writers do not keep out.
+    TEXT_OVERTAKES: &str = "!";
     /// Precedes the ID of a client that may withdraw its registration.
     TEXT_OWNER_FIELD: &str = "&own=";
 }
@@ -281,6 +283,8 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::node::ClientId;
+    use crate::redis::scripts::LOCK;
 
     fn names() -> impl Iterator<Item = &'static str> {
         let letters = LETTERS.iter().map(|(name, _)| *name);
@@ -382,6 +386,18 @@ mod tests {
                 !text.contains(|character| r"'\^$()%.[]*+-?".contains(character)),
                 "{name}"
             );
+        }
+    }
+
+    /// A name cannot stand inside a string, and joining the string in each call would cost the server time.
+    #[test]
+    fn formats_and_patterns_have_the_values_of_the_names() {
+        for (part, count) in [
+            (format!("c1c{WIDTH_TOKEN}s'"), 2),
+            (format!("[%d{SHARE_READER}{SHARE_RESERVATION}/]"), 1),
+            (format!("%-7{:x}'", ClientId::QUEUE_MARK), 1),
+        ] {
+            assert_eq!(LOCK.matches(&part).count(), count, "{part}");
         }
     }
 

@@ -26,7 +26,7 @@ if is_full and stored.failure_of('DEL', KEYS[1]) then return end
 local backups, bytes, rewritten = require('backup'), 0, 0
 for i = 2, #KEYS do
   local backup = backups.read(KEYS[i])
-  number = (number + 1) % LIMIT_BACKUPS
+  number = (number + 1) % LIMIT_BACKUP_KEYS
   if backup then
     -- On a full node, a single stale line is worth a rewrite.
     local is_due = backups.needs_rewrite(backup) or is_full and backup.lines > backup.copies

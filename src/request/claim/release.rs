@@ -228,7 +228,7 @@ async fn follow_redirection(round: &mut Round) -> ReleaseOutcome {
 async fn final_denial(round: &mut Round) -> Votes {
     loop {
         let votes = round.votes();
-        if round.is_over() || !votes.may_yet_show_rival() {
+        if round.is_over() || !votes.may_yet_show_other_holder() {
             return votes;
         }
         let pending = round.tally().members.pending();

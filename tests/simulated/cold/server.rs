@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::rc::Rc;
 
-use quorlock::simulation::OwnerToken;
+use quorlock::simulation::{OwnerToken, lock_script};
 
 use super::cluster;
 use super::network::ConnectionId;
@@ -35,7 +35,7 @@ impl Script {
             let script = Rc::new(Script {
                 text: text.to_vec(),
                 digest: sha1_smol::Sha1::from(text).digest().to_string(),
-                is_lock_script: source.contains("TOO_LATE"),
+                is_lock_script: source.replace("'SPUBLISH'", "'PUBLISH'") == lock_script::text(),
                 runner: Runner::new(source).unwrap(),
             });
             scripts.push(script.clone());

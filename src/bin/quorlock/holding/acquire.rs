@@ -81,7 +81,7 @@ async fn contend(
             Ok(lease) => return Ok(lease),
             Err(error) => error,
         };
-        // An attempt that has reached the limit was the last one. A further call would get a grace period of its own.
+        // An attempt that has reached the limit was the last one. A further call would get extra time of its own.
         let wait = wait.filter(|wait| started.elapsed() < wait.limit());
         let Some((wait, obstacle)) = wait.zip(obstacle(&first)) else {
             return Err(not_acquired(&identified(redlock, first).await));

@@ -135,8 +135,9 @@ impl Pipeline {
                 drop(state);
                 return responder.answer(Err(fault));
             }
-            // The acquires of a multi-lock need the script, which executes them atomically (C1). So does a resent acquire: plain commands
-            // could not prove that the owner held the key while the fencing counter advanced (F1).
+            // The acquires of a multi-lock need the script, which executes them atomically (C1). So does an acquire with an unchecked
+            // key (A11), or a resent one: its first copy could set a lost key again before the `MGET`, and so hide that the owner lacked
+            // the key when the fencing counter advanced (F1).
             if state.open_batches == 0 && !responder.needs_review() {
                 route = Route::Any;
             }

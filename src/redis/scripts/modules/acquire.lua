@@ -15,6 +15,7 @@ local function held_by(key, holder, reason)
 end
 
 -- Returns the request's answer. If the request must yield to older waiters, `queue_refusal` is its answer for a free lock (W2).
+-- `passes_reservations` lets a reader in although a writer has reserved the lock (B7).
 return function(request, queue_refusal, passes_reservations)
   if require('guards').is_too_early(request) then return ANSWER_TOO_EARLY end
   if request.is_shared then return require('share')(request, queue_refusal, passes_reservations, held_by) end

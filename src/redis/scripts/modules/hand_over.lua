@@ -9,6 +9,7 @@ local function remove_own_parked(request)
   local key = request.key .. SUFFIX_PARKED
   local parked = redis.pcall('GET', key)
   if not parked or parked.err then return end
+  -- The value contains its owner's token.
   if not parked:find(request.token, 1, true) then return parked end
   redis.pcall('DEL', key)
 end
@@ -20,7 +21,8 @@ local function change_entry(request, queue, index)
   -- Most holders have left the queue with their grant.
   if not stores and not index then return false end
   local entry = queues.decode_entry(request.bytes, request.entry_start)
-  -- A waiter at either end may have been the only one to know the holder's expiry, unless its turn has told the backups.
+  -- The oldest and the youngest waiter watch the holder's expiry. If either changes, the new backups must ask for that expiry, unless
+  -- this waiter's turn has told them already.
   local is_at_end = index == 0 or index == queue.length - 1
   local needs_backups = is_at_end and not queue.turns:find(entry.id, 1, true)
   if stores then
@@ -38,7 +40,8 @@ end
 return function(request, is_done, stored_queue)
   local BACKUPS, NO_CHECK = 2, 0
   local change = request.change
-  -- Waiters may be asleep until an expiry that is gone. A failed attempt has an announcement if others may have taken it for the holder.
+  -- Waiters sleep until the expiry that they were told. OP_KEEP moves that expiry, and OP_GIVE_BACK removes it. A failed attempt has an
+  -- announcement in its `text` only if others may have taken that attempt for the holder.
   local has_changed_expiry = request.operation == OP_KEEP
   if request.operation == OP_GIVE_BACK then has_changed_expiry = request.text ~= '' end
 
@@ -55,7 +58,10 @@ return function(request, is_done, stored_queue)
     return
   end
   local index
-  if request.entry_start then index = queues.find(queue, (struct.unpack('<c17', request.bytes, request.entry_start))) end
+  if request.entry_start then
+    local entry_id = struct.unpack('<c17', request.bytes, request.entry_start)
+    index = queues.find(queue, entry_id)
+  end
   if not is_done and not index then return end
 
   -- 3. Store or remove that entry.

@@ -7,7 +7,8 @@ return function(request, queue, entry, index, refusal, is_free)
   if index > 1 then return end
   if index == 1 and not queue.turns:find(require('queue').entry_at(queue, 0).id, 1, true) then return end
 
-  -- A release must follow that looks at the queue. Such a holder's token is a UUID of version 7, whose client ID begins with "a7" (H1).
+  -- Park only behind a writer whose release will read the queue. A refusal by readers or permits has a reason. The token of such a
+  -- writer is a UUID of version 7, whose client ID begins with "a7" (H1).
   local holder, reason = refusal[2], refusal[3]
   local holder_uses_queue = not reason and holder:find('^%x+%-%x+%-7a7')
   if not is_free and not holder_uses_queue then return end

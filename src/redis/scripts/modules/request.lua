@@ -7,7 +7,7 @@
 --
 --   operation                                            text
 --   OP_ACQUIRE, OP_SET, OP_REPAIR                        the TTL (ms)
---   OP_ACQUIRE_SHARED, OP_SET_SHARED, OP_REPAIR_SHARED   the TTL, " ", the share; "!" if the lease is already held
+--   OP_ACQUIRE_SHARED, OP_SET_SHARED, OP_REPAIR_SHARED   the TTL, " ", the share; TEXT_OVERTAKES, or nothing
 --   OP_EXTEND, OP_PROCLAIM                               the TTL
 --   OP_RAISE                                             empty
 --   OP_MARK                                              the infix of the mark's key, if any (L6)
@@ -40,7 +40,7 @@ local function decode(key, channel_suffix, bytes, letter, token, text, start)
     r.is_shared, r.operation = true, letter:lower()
   end
 
-  -- The numbers. `rest` is the position behind them.
+  -- The numbers. `rest` is the position behind them, and `_` a number that the operation does not use.
   local operation, fields, rest, _ = r.operation, struct.unpack, nil, nil
   if operation == OP_ACQUIRE or operation == OP_REPAIR then
     r.least, r.latest, r.earliest, r.proposed, r.first_second, r.retention, r.cell, r.in_table, rest = fields('<dddddddd', bytes, start)
@@ -78,7 +78,8 @@ end
 -- Returns the request's answer. For a success that may be announced, returns nil or false, and the announcement, which may be empty.
 local function execute(request)
   local operation = request.operation
-  -- These operations grant nothing, so they need no guard. lock.lua has already released a key that holds the owner token itself.
+  -- These operations grant nothing, so they need no guard. lock.lua releases a key whose value is the owner token, so a release
+  -- that arrives here removes the owner's entry from a group, or is refused.
   if operation == OP_RELEASE or operation == OP_HAND_OVER or operation == OP_GIVE_BACK then return require('owner').leave_group(request) end
   if operation == OP_KEEP then return require('owner').keep(request) end
   if operation == OP_CHANGE_QUEUE then return nil, '' end

@@ -4,8 +4,8 @@ local call, groups = require('call'), require('group')
 
 return function(request, queue_refusal, passes_reservations, held_by)
   local key, token = request.key, request.token
-  local ttl, share, held_mark = request.text:match('^(%d+) ([^!]+)(!?)$')
-  local is_permit, is_held_already = share:find('/'), held_mark == '!'
+  local ttl, share, ending = request.text:match('^(%d+) ([%w/]+)(.?)$')
+  local is_permit, overtakes = share:find('/'), ending == TEXT_OVERTAKES
   local holder, group = redis.pcall('GET', key), ''
   if holder then group = groups.read(holder) end
   if not group then return held_by(key, holder, is_permit and REASON_LOCK) end
@@ -16,8 +16,8 @@ return function(request, queue_refusal, passes_reservations, held_by)
   else
     if is_permit then
       refusal, other_limit = groups.against_permit(group, share)
-    elseif is_held_already then
-      -- A lease that is already held ignores reservations, and may exceed the limit of readers.
+    elseif overtakes then
+      -- A repair, a nested reader or a reservation ignores reservations, and has twice the limit.
       refusal = groups.against_reader(group, share, 2 * LIMIT_READERS)
     else
       refusal = groups.against_reader(group, share, LIMIT_READERS)

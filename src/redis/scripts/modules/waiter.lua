@@ -3,8 +3,8 @@
 -- Tells a refusal, {ms left, holder, ...}, from the other answers of acquire.lua: a grant, a code and an error.
 local function is_refusal(answer) return type(answer) == 'table' and type(answer[2]) == 'string' end
 
--- Returns the request's entry, and whether this node has just counted its client as a subscriber. In a cluster, PUBLISH may not count a
--- subscriber that it reaches. So only a client that was counted once can later be found dead by a message that reaches nobody (W5).
+-- Returns the request's entry, and whether an empty test message in the client's inbox has just reported a subscriber. In a cluster,
+-- PUBLISH may not count a subscriber that it reaches. So only after this test does a count of zero mean that the client is dead (W5).
 local function read_entry(request)
   local queues = require('queue')
   local entry = queues.decode_entry(request.bytes, request.entry_start)
@@ -21,6 +21,7 @@ local function acquire_in_order(request, queue, entry, index)
   local group = ''
   if entry.kind == KIND_PERMIT then group = require('group').read(redis.pcall('GET', request.key)) or '' end
   if queues.must_yield(queue, index, entry, group) then
+    -- acquire.lua returns this same table if nothing but the queue refuses the request.
     local queue_refusal = { 0, '' }
     local answer = acquire(request, queue_refusal)
     return answer, answer == queue_refusal
@@ -73,7 +74,8 @@ return function(request)
   -- 5. Store the queue.
   local is_written = queues.write(queue, has_entry)
   if is_free then
-    -- No turn would ever end on a node that cannot write the queue. If the node refuses all writes, the client must see that error.
+    -- No turn would ever end on a node that cannot write the queue, so such a node ignores the queue, which costs only fairness. If the
+    -- node refuses all writes, the client gets that error.
     if not is_written then return acquire(request) end
     -- The lock is kept for older waiters, so the refusal has the end of their turn, and no holder.
     answer = { require('turns').first_end(queue), '' }
