@@ -49,9 +49,8 @@ impl Servers {
     }
 
     pub(crate) async fn describe(&self) -> Outcome<String> {
-        let info = info::info(&self.masters(Masters::Five)[0], "server").await?;
-        let redis = info::field(&info, "redis_version").ok_or("no version in INFO")?;
-        let mut text = format!("5 masters (Redis {redis})");
+        let server = info::version(&self.masters(Masters::Five)[0]).await?;
+        let mut text = format!("5 masters ({server})");
         if let Some(database) = &self.database {
             let row = database
                 .connect()

@@ -83,11 +83,10 @@ async fn main() -> Outcome {
 }
 
 async fn describe(testbed: &Testbed, quick: bool) -> Outcome<String> {
-    let server = info::info(&testbed.nodes()[0], "server").await?;
+    let server = info::version(&testbed.nodes()[0]).await?;
     Ok(format!(
-        "Redis {} and the client on one machine with {} cores; tokio multi_thread with 2 workers; quorlock {}, \
+        "{server} and the client on one machine with {} cores; tokio multi_thread with 2 workers; quorlock {}, \
          rslock {RSLOCK_VERSION}.{}",
-        info::field(&server, "redis_version").ok_or("no version in INFO")?,
         thread::available_parallelism()?,
         env!("CARGO_PKG_VERSION"),
         report::caveat(quick),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use quorlock::testbed::{TestNode, Testbed, TestbedBuilder};
 
 use crate::Outcome;
-use crate::common::info::{field, info};
+use crate::common::info::{self, field, info};
 use crate::common::init;
 use crate::contender::Quorlock;
 
@@ -34,13 +34,7 @@ pub(crate) fn urls(addresses: &[SocketAddr]) -> Vec<String> {
 
 /// Returns the servers' product and version, such as "Valkey 9.1.0".
 pub(crate) async fn version(testbed: &Testbed) -> Outcome<String> {
-    let info = info(&testbed.nodes()[0], "server").await?;
-    // Valkey also reports a version of Redis.
-    if let Some(version) = field(&info, "valkey_version") {
-        return Ok(format!("Valkey {version}"));
-    }
-    let version = field(&info, "redis_version").ok_or("no version in INFO")?;
-    Ok(format!("Redis {version}"))
+    info::version(&testbed.nodes()[0]).await
 }
 
 /// Returns a server's CPU time so far, in microseconds, as the mean of all. It includes the kernel's work on the sockets.
