@@ -6,6 +6,8 @@
 
 -- An owner that has sent no heartbeat for this long counts as ended.
 local SILENCE_MS = 60000
+-- Each heartbeat rewrites all lines, so only this many running owners keep lines of their own.
+local MOST_OWNERS = 32
 -- A key with this many needless lines counts as bloated.
 local NEEDLESS_LINES = 100
 
@@ -76,19 +78,22 @@ local function merged(registrations, by_owner)
   return result
 end
 
--- An ended client withdraws nothing, so its registrations become shared. A running client also keeps those of its earlier lists.
-local function share_those_of_ended_owners(registrations, now)
-  local is_running = {}
+-- Takes the owner from the registrations that must become shared. An ended client withdraws nothing, and so needs no line of its own.
+-- A running client also keeps the lines of its earlier lists. New lines come last, so a new owner never takes the place of another.
+local function limit_owners(registrations, now)
+  local keeps_lines, owners = {}, 0
   for _, registration in ipairs(registrations) do
-    if registration.owner and now - registration.confirmed < SILENCE_MS then is_running[registration.owner] = true end
+    local owner = registration.owner
+    local is_running = owner and now - registration.confirmed < SILENCE_MS
+    if is_running and not keeps_lines[owner] and owners < MOST_OWNERS then keeps_lines[owner], owners = true, owners + 1 end
   end
   for _, registration in ipairs(registrations) do
-    if not is_running[registration.owner] then registration.owner = nil end
+    if not keeps_lines[registration.owner] then registration.owner = nil end
   end
 end
 
 local function write(key, registrations, now)
-  share_those_of_ended_owners(registrations, now)
+  limit_owners(registrations, now)
   local lines, last_end = {}, now
   for _, line in ipairs(merged(registrations, true)) do
     if line.ends > now then
@@ -109,7 +114,7 @@ end
 -- Rewrites a bloated key, for a caller that has nothing to store. That caller must not fail if the node refuses writes.
 local function shrink(key, registrations, line_count, now)
   if line_count < NEEDLESS_LINES then return end
-  share_those_of_ended_owners(registrations, now)
+  limit_owners(registrations, now)
   local needed = merged(registrations, true)
   if line_count - #needed >= NEEDLESS_LINES then pcall(write, key, needed, now) end
 end

@@ -10,6 +10,7 @@ use crate::node_model::{Keyspace, Resp};
 const STAMP: &str = "1 00000000000000000000000000000001";
 const FRESH: i64 = 5_000;
 const HOUR: i64 = 3_600_000;
+const MOST_OWNERS: u8 = 32;
 
 /// For how long each list is in use, and for how long locks may be taken under it.
 type Lists = BTreeMap<String, (i64, i64)>;
@@ -66,6 +67,15 @@ impl Node {
         );
     }
 
+    /// Adds a line for each owner, as clients of 0.2.9 do, however many owners there are.
+    fn add_lines(&mut self, owners: impl Iterator<Item = u8>, list: &str, lifetime: i64) {
+        let (now, stored) = (self.keyspace.now / 1_000, self.keyspace.string("#views"));
+        let added =
+            owners.map(|owner| format!("{now} {now} {FRESH} {} -&own={owner} {list}", now + lifetime));
+        let lines = Vec::from_iter(stored.map(str::to_owned).into_iter().chain(added));
+        self.keyspace.execute(&["SET", "#views", &lines.join("\n")]);
+    }
+
     fn lists(&mut self) -> Lists {
         self.heartbeat("read", None, "observer", 1)
     }
@@ -98,18 +108,21 @@ fn lists_of(heartbeats: &[Heartbeat], now: i64) -> Lists {
 
 #[test]
 fn no_registration_ends_early() {
-    for seed in 0..40 {
+    for seed in 0..48 {
         let mut random = Rng::with_seed(seed);
         let mut node = Node::new();
         let mut model = Vec::new();
         // Within a minute, no owner counts as ended, so each withdrawal is complete.
         let is_brief = seed % 2 == 0;
-        for _ in 0..100 {
+        // A large fleet has more owners than a node keeps lines for, so its withdrawals are not complete.
+        let is_large = seed >= 40;
+        let (clients, steps) = if is_large { (80, 200) } else { (6, 100) };
+        for _ in 0..steps {
             let now = advance(
                 &mut node.keyspace,
                 random.i64(0..if is_brief { 600 } else { 20_000 }),
             );
-            let client = random.u8(..6);
+            let client = random.u8(..clients);
             match random.u8(..6) {
                 0 => {
                     node.leave(client, "withdraw");
@@ -137,7 +150,7 @@ fn no_registration_ends_early() {
             let found = node.lists();
             let needed = lists_of(&model, now);
             assert!(
-                !is_brief || found == needed,
+                !is_brief || is_large || found == needed,
                 "seed {seed}: {found:?}, not {needed:?}"
             );
             for (list, (remaining, fresh)) in needed {
@@ -173,15 +186,79 @@ fn a_running_owner_withdraws_its_earlier_lists() {
 }
 
 #[test]
+fn further_owners_share_one_line() {
+    let mut node = Node::new();
+    for owner in (0..100).chain((0..100).rev()) {
+        node.heartbeat("keep", Some(owner), "a", HOUR);
+        assert!(node.lines() <= usize::from(MOST_OWNERS) + 1);
+    }
+    advance(&mut node.keyspace, 1_000);
+    for owner in 0..100 {
+        node.leave(owner, "withdraw");
+    }
+    assert_eq!(node.lines(), 1);
+    assert_eq!(node.lists()["a"], (HOUR - 1_000, FRESH - 1_000));
+}
+
+#[test]
+fn the_most_owners_withdraw_all_their_lists() {
+    let mut node = Node::new();
+    // Owners that have ended take up no room.
+    node.add_lines(100..200, "a", 90_000);
+    advance(&mut node.keyspace, 60_000);
+    for list in ["b", "c"] {
+        for owner in 0..MOST_OWNERS {
+            node.heartbeat("keep", Some(owner), list, HOUR);
+        }
+    }
+    for owner in 0..MOST_OWNERS {
+        node.leave(owner, "withdraw");
+    }
+    assert_eq!(Vec::from_iter(node.lists().into_keys()), ["a"]);
+}
+
+#[test]
+fn the_rest_of_a_large_fleet_withdraws_once_the_merged_part_has_expired() {
+    let (mut node, lifetime) = (Node::new(), 600_000);
+    for owner in 0..100 {
+        node.heartbeat("keep", Some(owner), "a", lifetime);
+    }
+    // None of the remaining owners has had a line of its own.
+    let rest = 100 - MOST_OWNERS..100;
+    for owner in 0..rest.start {
+        node.leave(owner, "withdraw");
+    }
+    for _ in 0..20 {
+        advance(&mut node.keyspace, lifetime / 20);
+        for owner in rest.clone() {
+            node.heartbeat("keep", Some(owner), "a", lifetime);
+        }
+    }
+    for owner in rest {
+        node.leave(owner, "withdraw");
+    }
+    assert_eq!(node.lines(), 0);
+}
+
+#[test]
+fn lines_of_an_earlier_release_take_no_owners_place() {
+    let mut node = Node::new();
+    node.heartbeat("keep", Some(0), "b", HOUR);
+    node.add_lines(1..=100, "a", HOUR);
+    node.heartbeat("keep", Some(0), "b", HOUR);
+    assert_eq!(node.lines(), usize::from(MOST_OWNERS) + 1);
+    node.leave(0, "withdraw");
+    assert_eq!(node.lists(), Lists::from([("a".into(), (HOUR, FRESH))]));
+}
+
+#[test]
 fn a_reader_rewrites_only_a_bloated_key() {
     // The ended owners, the lifetime of their lines, and how many of those a reader leaves.
     for (owners, lifetime, left) in [(100, HOUR, 100), (101, HOUR, 1), (100, 55_000, 0)] {
         let mut node = Node::new();
-        for owner in 1..=owners {
-            node.heartbeat("keep", Some(owner), "a", lifetime);
-        }
+        node.add_lines(1..=owners, "a", lifetime);
         advance(&mut node.keyspace, 50_000);
-        node.heartbeat("keep", Some(0), "b", HOUR);
+        node.add_lines(0..1, "b", HOUR);
         node.lists();
         assert_eq!(node.lines(), usize::from(owners) + 1, "all owners still run");
 
