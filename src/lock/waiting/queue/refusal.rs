@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::lock::failure::AttemptFailure;
-use crate::node::{OwnerToken, Reply};
+use crate::node::{MAX_WAITERS, OwnerToken, Reply};
 use crate::options::MAX_TTL;
 use crate::protocol::group::RefusalReason;
 
@@ -96,6 +96,14 @@ impl RefusedAttempt {
     }
 
     pub(super) fn is_backup(&self) -> bool {
-        self.is_in_front() || self.is_last
+        self.is_in_front() || (self.is_last && !self.waits_for_room())
+    }
+
+    /// Returns whether the queue is full of older waiters, and this waiter has nothing to do until there is room (W4).
+    pub(super) fn waits_for_room(&self) -> bool {
+        let is_full = self.ahead.is_some_and(|ahead| ahead >= MAX_WAITERS);
+        // If the lock is free and no turn runs, the older waiters may all be dead.
+        let is_urgent = matches!(self.cause, Cause::Fault | Cause::Turn(Duration::ZERO));
+        is_full && !is_urgent && !self.must_reserve
     }
 }

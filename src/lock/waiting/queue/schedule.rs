@@ -26,6 +26,8 @@ const MOST_AHEAD_OF_BACKUP: u32 = 30;
 /// How often the youngest waiter asks while an outsider holds the lock. Only the two oldest waiters listen for an outsider's release, and
 /// both may have died.
 const POLL_BEHIND_OUTSIDER: Duration = Duration::from_millis(500);
+/// The longest pause of a waiter for which the queue has no room. Each of its attempts makes the nodes read the whole queue.
+const PAUSE_WITHOUT_ROOM: Duration = Duration::from_secs(8);
 
 /// The subscription through which a waiter expects to hear of a release. While that subscription works, the waiter does not poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +158,12 @@ impl Schedule {
         if refusal.holder != self.last_holder || matches!(refusal.cause, Cause::Turn(_)) {
             (self.last_holder, self.changed_at) = (refusal.holder, Some(now));
         }
+        if refusal.waits_for_room() {
+            // The older waiters watch the holder's expiry and the turns. The pause is random, so that the others do not all ask at once.
+            let pause = PAUSE_WITHOUT_ROOM.mul_f64(fastrand::f64());
+            self.poll = None;
+            return self.ask_by(now + pause.max(delays.backoff));
+        }
         let (mut poll, mut longest) = (delays.backoff, delays.longest);
         if refusal.is_stored {
             longest = (longest + STAGGER * ahead).min(LONGEST_PAUSE);
@@ -195,6 +203,76 @@ impl Schedule {
             }
             Cause::Turn(left) => self.ask_by(now + left + TICK),
             _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::MAX_WAITERS;
+
+    const BACKOFF: Duration = Duration::from_millis(200);
+
+    fn behind_full_queue(cause: Cause) -> RefusedAttempt {
+        RefusedAttempt {
+            cause,
+            holder: None,
+            expires_in: Some(Duration::from_secs(1)),
+            ahead: Some(MAX_WAITERS),
+            is_stored: false,
+            is_last: true,
+            quorum: 2,
+            round_trip: Duration::from_millis(1),
+            must_reserve: false,
+        }
+    }
+
+    /// Returns the shortest and the longest of many pauses after this refusal.
+    fn pauses(refusal: &RefusedAttempt, backoff: Duration) -> (Duration, Duration) {
+        fastrand::seed(1);
+        let delays = Delays {
+            backoff,
+            next_backoff: backoff,
+            longest: 50 * backoff,
+        };
+        let pauses = [(); 200].map(|()| {
+            let (mut schedule, now) = (Schedule::default(), Instant::now());
+            schedule.refused(refusal, delays, now);
+            schedule.next(|_| true).unwrap() - now
+        });
+        (*pauses.iter().min().unwrap(), *pauses.iter().max().unwrap())
+    }
+
+    #[test]
+    fn waiter_without_room_pauses_at_random_between_its_backoff_and_eight_seconds() {
+        let turn = Cause::Turn(SHORTEST_TURN);
+        for cause in [Cause::Holder, Cause::Outsider, Cause::Unclear, turn] {
+            let (shortest, longest) = pauses(&behind_full_queue(cause), BACKOFF);
+            assert!((BACKOFF..Duration::from_secs(1)).contains(&shortest), "{cause:?}");
+            assert_eq!(longest.as_secs(), 7, "{cause:?}");
+        }
+        let minute = Duration::from_secs(60);
+        assert_eq!(
+            pauses(&behind_full_queue(Cause::Holder), minute),
+            (minute, minute)
+        );
+    }
+
+    #[test]
+    fn full_queue_delays_no_retry_after_a_fault_and_no_reservation() {
+        let reserving = RefusedAttempt {
+            must_reserve: true,
+            ..behind_full_queue(Cause::Outsider)
+        };
+        let [fault, unattended] = [Cause::Fault, Cause::Turn(Duration::ZERO)].map(behind_full_queue);
+        for refusal in [reserving, fault, unattended] {
+            assert_eq!(
+                pauses(&refusal, BACKOFF),
+                (BACKOFF, BACKOFF),
+                "{:?}",
+                refusal.cause
+            );
         }
     }
 }

@@ -16,9 +16,11 @@
 //! | `parked.rs` | hand-overs by parked requests: their round trips, and their faults |
 //! | `leftovers.rs` | the queue's key goes with its last waiter |
 //! | `sweeps.rs` | killed waiters leave the queue during a long hold |
+//! | `full.rs` | waiters for which the queue has no room |
 //! | `missing.rs` | waiters on nodes that cannot keep a queue |
 
 mod cost;
+mod full;
 mod head_start;
 mod idle;
 mod leftovers;

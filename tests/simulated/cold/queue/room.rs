@@ -316,6 +316,10 @@ impl Drop for Room {
     }
 }
 
+pub(super) fn queue_key() -> String {
+    format!("quorlock:{NAME}#queue#views")
+}
+
 /// Returns `None` if the waiter has given up.
 async fn wait(request: LockRequest, waiter: Waiter) -> Option<Lease> {
     let outcome = match waiter {

@@ -1,6 +1,6 @@
 //! Killed waiters leave the queue while the lock stays held (W12).
 
-use super::room::{DEFAULT_TTL, Kind, NAME, NODES, Room, Waiter};
+use super::room::{DEFAULT_TTL, Kind, NODES, Room, Waiter, queue_key};
 use super::run;
 
 const SHORT_TTL: u64 = 2_000;
@@ -58,10 +58,6 @@ fn standby_takes_over_behind_a_queue_of_dead_waiters() {
 fn add_killed_waiter(room: &mut Room) {
     let clients = room.add_waiters(&[Waiter::Once], 1);
     room.kill(clients[0]);
-}
-
-fn queue_key() -> String {
-    format!("quorlock:{NAME}#queue#views")
 }
 
 /// Returns the number of entries on each node.

@@ -190,7 +190,8 @@ async fn waiter_polls_beside_a_full_queue() {
     assert_eq!(queue_of(&servers[0]), Some(full));
     kill_waiters(&servers);
     let _ = lease.release().await;
-    let _lease = timeout(ms(600), waiting).await.unwrap().unwrap().unwrap();
+    // A waiter without room asks again within 8 s (W4).
+    let _lease = timeout(ms(8_000), waiting).await.unwrap().unwrap().unwrap();
     assert_eq!(queue_of(&servers[0]), None);
 }
 
@@ -226,6 +227,28 @@ async fn writer_behind_a_dead_one_keeps_the_readers_of_outsiders_out() {
             .unwrap_err()
             .is_held()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn writer_behind_a_full_queue_keeps_the_readers_of_outsiders_out() {
+    let servers = servers(3);
+    let readers = format!("v2 group {}:r:9999999999999", OwnerToken::from(1).value());
+    on_all(&servers, &["SET", KEY, &readers]);
+    add_silent_waiters(&servers, &dead_waiters(1_024, '?'));
+    let _waiting = tokio::spawn(new_client(&servers).lock("job").acquire());
+    let reader = new_client(&servers);
+    for _ in 0..20 {
+        sleep(ms(500)).await;
+        assert!(
+            reader
+                .lock("job")
+                .shared()
+                .try_acquire()
+                .await
+                .unwrap_err()
+                .is_held()
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
