@@ -162,7 +162,7 @@ impl Schedule {
             // The older waiters watch the holder's expiry and the turns. The pause is random, so that the others do not all ask at once.
             let pause = PAUSE_WITHOUT_ROOM.mul_f64(fastrand::f64());
             self.poll = None;
-            return self.ask_by(now + pause.max(delays.backoff));
+            return self.ask_by(now + pause.max(delays.backoff).min(PAUSE_WITHOUT_ROOM));
         }
         let (mut poll, mut longest) = (delays.backoff, delays.longest);
         if refusal.is_stored {
@@ -255,7 +255,7 @@ mod tests {
         let minute = Duration::from_secs(60);
         assert_eq!(
             pauses(&behind_full_queue(Cause::Holder), minute),
-            (minute, minute)
+            (PAUSE_WITHOUT_ROOM, PAUSE_WITHOUT_ROOM)
         );
     }
 

@@ -26,7 +26,7 @@ local function change_entry(request, queue, index)
   local is_at_end = index == 0 or index == queue.length - 1
   local needs_backups = is_at_end and not queue.turns:find(entry.id, 1, true)
   if stores then
-    queues.put(queue, entry)
+    queues.put(request, queue, entry)
   else
     -- With another arrival, the stored entry belongs to a later task of the client.
     local _, _, stored_arrival = queues.head_at(queue.entries, index)

@@ -83,7 +83,7 @@ local function remove(queue, index, id, count)
 end
 
 -- Puts the entry in the place of its earlier version, and ends its turn. Returns its index, and whether the queue had room.
-local function put(queue, entry)
+local function put(request, queue, entry)
   if queue.length == 0 then
     queue.entries, queue.length, queue.is_changed = entry.text, 1, true
     return 0, true
@@ -96,6 +96,10 @@ local function put(queue, entry)
   if index then queues.remove(queue, index, entry.id) end
   index = queues.count_older(queue, entry)
   if index >= LIMIT_WAITERS then return index, false end
+  if queue.length >= LIMIT_WAITERS then
+    -- The youngest entry is pushed out. Its client must ask again, or it would wait for a wake-up that cannot come (W4).
+    require('wake_ups').wake(request, queue, LIMIT_WAITERS - 1, WAKE_BACKUP, 0)
+  end
   local younger = queue.entries:sub(index * WIDTH_ENTRY + 1, (LIMIT_WAITERS - 1) * WIDTH_ENTRY)
   queue.entries = queue.entries:sub(1, index * WIDTH_ENTRY) .. entry.text .. younger
   queue.length, queue.is_changed = #queue.entries / WIDTH_ENTRY, true

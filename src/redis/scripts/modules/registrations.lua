@@ -78,17 +78,31 @@ local function merged(registrations, by_owner)
   return result
 end
 
--- Takes the owner from the registrations that must become shared. An ended client withdraws nothing, and so needs no line of its own.
--- A running client also keeps the lines of its earlier lists. New lines come last, so a new owner never takes the place of another.
-local function limit_owners(registrations, now)
-  local keeps_lines, owners = {}, 0
-  for _, registration in ipairs(registrations) do
+-- Returns the set of the owners that keep lines of their own. An ended client withdraws nothing, and so needs none.
+local function owners_to_keep(registrations, now)
+  local running, is_listed = {}, {}
+  for place, registration in ipairs(registrations) do
     local owner = registration.owner
-    local is_running = owner and now - registration.confirmed < SILENCE_MS
-    if is_running and not keeps_lines[owner] and owners < MOST_OWNERS then keeps_lines[owner], owners = true, owners + 1 end
+    if owner and not is_listed[owner] and now - registration.confirmed < SILENCE_MS then
+      running[#running + 1] = { owner = owner, lifetime = registration.ends - registration.confirmed, place = place }
+      is_listed[owner] = true
+    end
   end
+  if #running <= MOST_OWNERS then return is_listed end
+  -- A merged line cannot be withdrawn, so the shortest lifetimes are merged. New lines come last, and so displace no equal owner.
+  table.sort(running, function(one, other)
+    if one.lifetime ~= other.lifetime then return one.lifetime > other.lifetime end
+    return one.place < other.place
+  end)
+  for rank = MOST_OWNERS + 1, #running do is_listed[running[rank].owner] = nil end
+  return is_listed
+end
+
+-- Makes the registrations of all other owners shared. An owner that is kept also keeps the lines of its earlier lists.
+local function limit_owners(registrations, now)
+  local is_kept = owners_to_keep(registrations, now)
   for _, registration in ipairs(registrations) do
-    if not keeps_lines[registration.owner] then registration.owner = nil end
+    if not is_kept[registration.owner] then registration.owner = nil end
   end
 end
 

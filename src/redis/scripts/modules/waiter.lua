@@ -52,7 +52,7 @@ return function(request)
   if request.change == QUEUE_YIELD then
     index = queues.count_older(queue, entry)
   else
-    index, has_entry = queues.put(queue, entry)
+    index, has_entry = queues.put(request, queue, entry)
   end
 
   -- 3. With a queue, acquire in its order. A waiter that is not refused leaves the queue.
@@ -68,7 +68,7 @@ return function(request)
   -- 4. Drop the entries of dead clients (W12). A free lock is left to the turns, which also wake the waiters behind a dead one.
   if request.sweeps and not is_free then
     require('sweep')(request, queue, index)
-    index, has_entry = queues.put(queue, entry)
+    index, has_entry = queues.put(request, queue, entry)
   end
 
   -- 5. Store the queue.

@@ -201,6 +201,20 @@ fn further_owners_share_one_line() {
 }
 
 #[test]
+fn owner_with_a_longer_window_withdraws_beside_a_large_fleet() {
+    let mut node = Node::new();
+    for owner in 0..50 {
+        node.heartbeat("keep", Some(owner), "a", HOUR);
+    }
+    node.heartbeat("keep", Some(200), "a", 24 * HOUR);
+    for owner in 0..50 {
+        node.heartbeat("keep", Some(owner), "a", HOUR);
+    }
+    node.leave(200, "withdraw");
+    assert_eq!(node.lists()["a"], (HOUR, FRESH));
+}
+
+#[test]
 fn the_most_owners_withdraw_all_their_lists() {
     let mut node = Node::new();
     // Owners that have ended take up no room.

@@ -161,6 +161,17 @@ fn full_queue_stores_no_younger_entry() {
     let mut script = with_queue("", &full);
     assert_eq!(script.wait(2000, WRITER), kept(1024, LAST, 0));
     script.assert_queue("", &full);
+    script.assert_told(&[]);
+}
+
+#[test]
+fn older_entry_pushes_the_youngest_out_of_a_full_queue_and_tells_it() {
+    let mut script = held_by(2, with_queue("", &entries(2..1025, WRITER)));
+    script.wait(1, WRITER);
+    script.assert_told(&[]);
+    script.wait(0, WRITER);
+    script.assert_queue("", &entries(0..1024, WRITER));
+    script.assert_told(&[(1024, 'b', 0)]);
 }
 
 #[test]
