@@ -7,6 +7,7 @@ pub(crate) mod memory;
 pub(crate) mod network;
 pub(crate) mod report;
 pub(crate) mod rslock;
+pub(crate) mod server_work;
 pub(crate) mod sockets;
 pub(crate) mod stats;
 pub(crate) mod wire;

@@ -1,22 +1,14 @@
 //! Reads what the servers have spent, and how many clients they have.
 
-use std::fs;
-use std::time::Duration;
-
 use futures_util::future::try_join_all;
 use quorlock::testbed::TestNode;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
 use tokio_postgres::Client;
 
-use crate::common::{Outcome, info, wire};
+use crate::common::server_work::{cpu_us, or_unknown, script_calls, start_backlog, until};
+use crate::common::{Outcome, info};
 use crate::contender::ContenderKind;
 use crate::load::Masters;
 use crate::servers::Servers;
-
-const READING_TIMEOUT: Duration = Duration::from_secs(2);
-const SETTLING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One server's totals so far. NaN stands for a figure that could not be read.
 #[derive(Clone, Copy)]
@@ -119,55 +111,4 @@ impl Meter<'_> {
             .map(|row| row.get::<_, i32>(0).cast_unsigned())
             .collect())
     }
-}
-
-async fn script_calls(node: &TestNode) -> Outcome<f64> {
-    let stats = info::info(node, "commandstats").await?;
-    let calls = |name| {
-        info::field(&stats, name)?
-            .split(['=', ','])
-            .nth(1)?
-            .parse::<f64>()
-            .ok()
-    };
-    Ok(["cmdstat_eval", "cmdstat_evalsha"]
-        .into_iter()
-        .filter_map(calls)
-        .sum())
-}
-
-/// Poses as a replica for a moment. From then on, the master writes and counts its replication stream, and no replica needs a core.
-async fn start_backlog(node: &TestNode) -> Outcome {
-    node.command(&["CONFIG", "SET", "repl-backlog-ttl", "0"]).await?;
-    let mut replica = TcpStream::connect(node.direct_addr()).await?;
-    replica.write_all(&wire::command(&["PSYNC", "?", "-1"])).await?;
-    until("a node has no replication backlog", async || {
-        Ok(info::number(node, "replication", "repl_backlog_active").await? > 0.0)
-    })
-    .await
-}
-
-/// Asks Linux, which answers at once even for an overloaded server.
-fn cpu_us(pid: u32) -> f64 {
-    let text = fs::read_to_string(format!("/proc/{pid}/schedstat")).unwrap_or_default();
-    let nanoseconds = text.split(' ').next().and_then(|word| word.parse().ok());
-    nanoseconds.unwrap_or(f64::NAN) / 1e3
-}
-
-async fn or_unknown(reading: impl Future<Output = Outcome<f64>>) -> f64 {
-    match timeout(READING_TIMEOUT, reading).await {
-        Ok(Ok(value)) => value,
-        _ => f64::NAN,
-    }
-}
-
-async fn until(otherwise: &str, holds: impl AsyncFn() -> Outcome<bool>) -> Outcome {
-    let polling = async {
-        while !holds().await? {
-            sleep(Duration::from_millis(10)).await;
-        }
-        Ok(())
-    };
-    let outcome = timeout(SETTLING_TIMEOUT, polling).await;
-    outcome.map_err(|_| format!("{otherwise} after {SETTLING_TIMEOUT:?}"))?
 }

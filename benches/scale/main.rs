@@ -1,155 +1,131 @@
-//! Costs that grow with a fleet: listing many locks, and the heartbeats of many idle clients.
+//! How the cost of one node grows with a fleet: with its idle clients, with the waiters for one name, and with the locks that are listed.
 //!
-//! `cargo bench -p quorlock-benches --bench scale -- [--json FILE]`. `docs/reference/benchmarks/fleet.md` has the results.
+//! `cargo bench -p quorlock-benches --bench scale -- [--only idle|waiters|listing] [--json FILE]`. It needs Linux, and takes about four
+//! minutes. `docs/reference/benchmarks/fleet.md` has the results.
 //!
-//! The benchmark lists 100,000 held locks on five masters, beside a bare `SCAN` of all five. It then connects 1,000 clients that
-//! take no lock, and reads one server's processor time and traffic for 10 s.
+//! Each row has servers of its own. Light rows run at the same time, and a row that can saturate a core runs alone.
 
 #[path = "../common/mod.rs"]
 mod common;
 
-use std::time::{Duration, Instant};
+mod clients;
+mod idle;
+mod listing;
+mod meter;
+mod waiters;
+
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use quorlock::testbed::{TestNode, Testbed};
-use quorlock::{LockStatus, Redlock, RedlockBuilder};
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::time::sleep;
 
-use common::report::{Report, Row};
+use common::report::{Report, Row, caveat};
 use common::{Outcome, info};
+use idle::Setup;
 
-/// How many clients connect, or locks are acquired, at once.
-const STEP: usize = 20;
+const PARTS: [&str; 3] = ["idle", "waiters", "listing"];
+/// The numbers of clients, in groups that run at the same time.
+const IDLE: &[&[(Setup, usize)]] = &[
+    &[(Setup::Defaults, 1_000)],
+    &[(Setup::LongTtl, 1_000)],
+    &[
+        (Setup::Leaders, 100),
+        (Setup::Standbys, 100),
+        (Setup::Sentinel, 40),
+        (Setup::Cluster { partitions: 1 }, 40),
+        (Setup::Cluster { partitions: 16 }, 10),
+    ],
+];
+const WAITERS: &[&[usize]] = &[&[8, 64, 256], &[1_000], &[2_500]];
+const LISTED_LOCKS: usize = 100_000;
+
+#[derive(Clone, Copy)]
+struct Times {
+    /// From the last connection to the measurement. A queued waiter first asks again after 8 s.
+    settle: Duration,
+    /// The length of a measurement: four heartbeats of an idle client.
+    window: Duration,
+}
+
+struct Measured {
+    row: Row,
+    failure: Option<String>,
+}
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome {
     let arguments: Vec<String> = std::env::args().collect();
+    let value_of = |flag: &str| arguments.iter().skip_while(|word| *word != flag).nth(1);
+    let only = value_of("--only");
+    if let Some(part) = only.filter(|part| !PARTS.contains(&part.as_str())) {
+        return Err(format!("no part is called `{part}`; known: {}", PARTS.join(", ")).into());
+    }
+    let runs = |part: &str| only.is_none_or(|only| only == part);
     // `cargo test` only checks that the benchmark runs.
-    let is_measured = arguments.iter().any(|word| word == "--bench");
-    let (locks, clients, seconds) = if is_measured {
-        (100_000, 1_000, 10)
-    } else {
-        (STEP, STEP, 1)
+    let is_quick = !arguments.iter().any(|word| word == "--bench");
+    let scaled = |count: usize| if is_quick { count.min(4) } else { count };
+    let (settle, window) = if is_quick { (200, 400) } else { (8_000, 15_000) };
+    let times = Times {
+        settle: Duration::from_millis(settle),
+        window: Duration::from_millis(window),
     };
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit)?;
 
     let mut report = Report::default();
+    report.note("method", &format!("{}{}", describe().await?, caveat(is_quick)));
     report.note_load("load at the start");
-    report.table("Listing", "locks", vec![list(locks).await?]);
-    report.table(
-        "Idle clients, on each server",
-        "clients",
-        vec![idle(clients, Duration::from_secs(seconds)).await?],
-    );
+    if runs("idle") {
+        let mut rows = Vec::new();
+        for group in IDLE {
+            let measurements = group
+                .iter()
+                .map(|&(setup, count)| idle::measure(setup, scaled(count), times));
+            for measured in try_join_all(measurements).await? {
+                rows.push(measured.into_row(&mut report));
+            }
+        }
+        report.table("an idle client", "setup: clients", rows);
+    }
+    if runs("waiters") {
+        let (mut waiting, mut granted) = (Vec::new(), Vec::new());
+        for group in WAITERS {
+            let measurements = group.iter().map(|&count| waiters::measure(scaled(count), times));
+            for (row, grants) in try_join_all(measurements).await? {
+                waiting.push(row);
+                granted.push(grants.into_row(&mut report));
+            }
+        }
+        report.table("a waiter behind a long hold", "waiters", waiting);
+        report.table("a grant among waiters", "waiters", granted);
+    }
+    if runs("listing") {
+        let locks = if is_quick { 20 } else { LISTED_LOCKS };
+        report.table("Listing", "locks", vec![listing::list(locks).await?]);
+    }
     let figures = report.finish();
-    if let Some(file) = arguments.iter().skip_while(|word| *word != "--json").nth(1) {
+    if let Some(file) = value_of("--json") {
         std::fs::write(file, format!("{figures:#}\n"))?;
     }
     Ok(())
 }
 
-async fn start() -> Outcome<Testbed> {
-    Ok(Testbed::builder()
-        .nodes(5)
-        .arg("appendonly", "no")
-        .start()
-        .await?)
-}
-
-fn client(testbed: &Testbed) -> RedlockBuilder {
-    Redlock::builder().urls(testbed.urls()).restart_guard(false)
-}
-
-async fn list(count: usize) -> Outcome<Row> {
-    let testbed = start().await?;
-    let holder = client(&testbed).ttl(Duration::from_secs(3_600)).connect().await?;
-    // A node's first second leaves counter keys.
-    sleep(Duration::from_secs(2)).await;
-    for first in (0..count).step_by(STEP) {
-        let acquires = (first..first + STEP).map(|number| holder.lock(format!("order:{number}")).acquire());
-        for lease in try_join_all(acquires).await? {
-            lease.try_detach()?;
+impl Measured {
+    fn into_row(self, report: &mut Report) -> Row {
+        if let Some(failure) = self.failure {
+            report.failed(failure);
         }
+        self.row
     }
-    let mut locks = client(&testbed).observe().connect().await?.locks("*");
-    let (started, mut held) = (Instant::now(), 0);
-    while let Some(lock) = locks.next().await {
-        held += usize::from(lock.status == LockStatus::Held);
-    }
-    let listing = started.elapsed().as_secs_f64();
-    if held != count {
-        return Err(format!("{held} of {count} locks were listed").into());
-    }
-    let started = Instant::now();
-    for node in testbed.nodes() {
-        scan(node).await?;
-    }
-    let mut row = Row::new(count.to_string());
-    row.show("seconds", "seconds", listing, 1);
-    row.show(
-        "x a bare SCAN",
-        "times_scan",
-        listing / started.elapsed().as_secs_f64(),
-        1,
-    );
+}
+
+async fn describe() -> Outcome<String> {
+    let testbed = quorlock::testbed::Testbed::start(1).await?;
+    let server = info::version(&testbed.nodes()[0]).await?;
     testbed.shutdown().await;
-    Ok(row)
-}
-
-async fn scan(node: &TestNode) -> Outcome {
-    let mut connection = redis::Client::open(node.url())?
-        .get_multiplexed_async_connection()
-        .await?;
-    let mut cursor = 0_u64;
-    loop {
-        let mut command = redis::cmd("SCAN");
-        (cursor, _) = command
-            .arg((cursor, "COUNT", 250))
-            .query_async::<(u64, Vec<String>)>(&mut connection)
-            .await?;
-        if cursor == 0 {
-            return Ok(());
-        }
-    }
-}
-
-async fn idle(count: usize, time: Duration) -> Outcome<Row> {
-    let testbed = start().await?;
-    let mut clients = Vec::new();
-    while clients.len() < count {
-        clients.extend(try_join_all((0..STEP).map(|_| client(&testbed).connect())).await?);
-        // Spreads the clients over a heartbeat period.
-        sleep(Duration::from_millis(70)).await;
-    }
-    sleep(time / 2).await;
-    let before = spent(&testbed.nodes()[0]).await?;
-    sleep(time).await;
-    let after = spent(&testbed.nodes()[0]).await?;
-    let mut row = Row::new(count.to_string());
-    row.show(
-        "% of a core",
-        "cpu_percent",
-        100.0 * (after.0 - before.0) / time.as_secs_f64(),
-        1,
-    );
-    row.show(
-        "MB a second",
-        "megabytes_per_s",
-        (after.1 - before.1) / 1e6 / time.as_secs_f64(),
-        2,
-    );
-    testbed.shutdown().await;
-    Ok(row)
-}
-
-/// Returns the server's seconds of processor time, and its bytes in both directions.
-async fn spent(node: &TestNode) -> Outcome<(f64, f64)> {
-    let read = |name| info::number(node, "default", name);
-    Ok((
-        read("used_cpu_sys").await? + read("used_cpu_user").await?,
-        read("total_net_input_bytes").await? + read("total_net_output_bytes").await?,
+    let version = env!("CARGO_PKG_VERSION");
+    Ok(format!(
+        "{server} without persistence, and all clients in one thread; quorlock {version}."
     ))
 }
