@@ -1,4 +1,5 @@
 # An example of a job under a lock. Replace `args` with your command, and the image with one that has it beside the tool.
+# Give each job its own lock name. If the command has a pipe, put it into a script with `set -o pipefail`.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -18,7 +19,8 @@ spec:
             - name: job
               image: quorlock
               # Kubernetes may start two pods for one job. The job's name ends with the scheduled time.
-              command: [quorlock, run, --once-for, $(JOB), --wait, forever, nightly-report, "--"]
+              # A job that hangs would block all later runs. Set `--max-hold` to a few times the job's longest normal run.
+              command: [quorlock, run, --once-for, $(JOB), --max-hold, 1h, --wait, forever, nightly-report, "--"]
               args: [echo, the report is written]
               envFrom:
                 - configMapRef: {name: quorlock-client}

@@ -65,3 +65,11 @@ fn clients_get_the_nodes_and_mount_the_password() {
         assert_eq!(secret, Some("quorlock"), "{name}");
     }
 }
+
+/// With `concurrencyPolicy: Forbid`, a job that hangs would block all later runs.
+#[test]
+fn the_job_has_a_time_limit() {
+    let [_, _, (_, job), _] = pods();
+    let command = &containers(&job)[0]["command"];
+    assert!(items(command).any(|word| word.as_str() == Some("--max-hold")));
+}
