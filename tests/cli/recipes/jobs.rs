@@ -221,3 +221,69 @@ async fn a_cancelled_job_runs_again() {
         job.runs_again(&testbed).await;
     }
 }
+
+#[tokio::test]
+async fn a_failed_dump_keeps_the_old_backup_and_is_not_done() {
+    let (testbed, job) = (one_node().await, Job::daily());
+    let script = block_in(GUIDE, "bash", "pipefail")
+        .replace("pg_dump", "./pg_dump")
+        .replace("/backups/", "./");
+    // The file stays executable, and gets the page's own first line.
+    executable(&job.folder, "work", "");
+    fs::write(job.folder.path().join("work"), script).unwrap();
+    let old = finish(sh(&[], &job.folder, "echo old | gzip > shop.gz")).await;
+    assert!(old.status.success(), "{old:?}");
+    for (dump, code, backup) in [
+        ("echo half; exit 4", 4, "old\n"),
+        ("echo whole", 0, "whole\n"),
+        ("echo skipped", 0, "whole\n"),
+    ] {
+        executable(&job.folder, "pg_dump", dump);
+        let output = finish(job.command(&testbed)).await;
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        let restored = finish(sh(&[], &job.folder, "gzip -dc shop.gz")).await;
+        assert_eq!(text(&restored.stdout), backup, "{dump}");
+    }
+}
+
+/// Returns the guide's nested runs of this job, whose script is in `folder`.
+fn nested(testbed: &Testbed, folder: &TempDir, zone: &str, script: &str) -> Command {
+    let crontab = block_in(GUIDE, "crontab", "prune.sh");
+    let line = crontab.lines().find(|line| line.ends_with(script)).unwrap();
+    let (_, runs) = line.split_once("* * *").unwrap();
+    let runs = format!("exec {}", runs.replace("/opt/", "./"));
+    let mut command = sh(&testbed.urls(), folder, &runs);
+    command.env("TZ", zone);
+    command
+}
+
+#[tokio::test]
+async fn nested_jobs_exclude_each_other_and_each_runs_once() {
+    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
+    let zone = midday_zone();
+    // `mkdir` fails while the other job runs.
+    let work = "set -e; mkdir busy; echo ran >> $0.runs; sleep 1; rmdir busy";
+    let scripts = ["dump.sh", "prune.sh"];
+    for script in scripts {
+        executable(&folder, script, work);
+    }
+    let starts = scripts.iter().cycle().take(4);
+    let hosts = starts.map(|script| finish(nested(&testbed, &folder, zone, script)));
+    for output in futures_util::future::join_all(hosts).await {
+        let mail = text(&output.stdout) + &text(&output.stderr);
+        assert_eq!((output.status.code(), &*mail), (Some(0), ""));
+    }
+    for script in scripts {
+        assert_eq!(lines(&folder, &format!("{script}.runs")), 1, "{script}");
+    }
+}
+
+#[tokio::test]
+async fn a_nested_job_that_fails_runs_again() {
+    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
+    let zone = midday_zone();
+    executable(&folder, "prune.sh", WORK);
+    for code in [4, 0] {
+        end_work(working(nested(&testbed, &folder, zone, "prune.sh")).await, code).await;
+    }
+}

@@ -6,15 +6,31 @@ use quorlock::testbed::Testbed;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{WORK, block, end_work, executable, exits, fail_minority, lines, sh, working};
-use crate::one_node;
-use crate::support::{Running, finish, free, holder, on_all, text};
+use super::{WORK, block, end_work, executable, exits, fail_minority, lines, on_every_node, sh, working};
+use crate::support::{Running, finish, free, on_all, text};
+
+/// Starts nodes that grant locks at once under the recipe's key prefix.
+async fn prepared(nodes: usize) -> Testbed {
+    let testbed = Testbed::builder().nodes(nodes).key_prefix("deploy:");
+    testbed.start().await.unwrap()
+}
+
+#[tokio::test]
+async fn the_steps_do_not_inherit_the_pipelines_key_prefix() {
+    let (testbed, folder) = (prepared(1).await, tempfile::tempdir().unwrap());
+    for step in ["deploy.sh", "smoke-test.sh"] {
+        executable(&folder, step, "! printenv QUORLOCK_KEY_PREFIX");
+    }
+    let output = finish(sh(&testbed.urls(), &folder, &block("sh", "# deploy"))).await;
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+}
 
 #[tokio::test]
 async fn a_pipeline_holds_its_lock_from_step_to_step() {
-    let (testbed, folder) = (one_node().await, tempfile::tempdir().unwrap());
+    let (testbed, folder) = (prepared(1).await, tempfile::tempdir().unwrap());
     let urls = testbed.urls();
-    let is_held = "quorlock show --json deploy-production | grep -c '\"status\":\"held\"' >> held";
+    let is_held =
+        "quorlock show --json --key-prefix deploy: deploy-production | grep -c '\"status\":\"held\"' >> held";
     let script = block("sh", "# deploy");
     for (smoke_test, code) in [(is_held, 0), ("exit 4", 4)] {
         executable(&folder, "deploy.sh", is_held);
@@ -29,7 +45,8 @@ async fn a_pipeline_holds_its_lock_from_step_to_step() {
         "1\n1\n1\n"
     );
     // Without the lock, no step runs.
-    let mut other = holder(&urls, "deploy-production").await;
+    let hold = "exec quorlock run --key-prefix deploy: deploy-production -- sh -c 'echo working; cat'";
+    let mut other = working(on_every_node(sh(&urls, &folder, hold))).await;
     let impatient = script.replace("--wait 30m", "--no-wait");
     let output = finish(sh(&urls, &folder, &impatient)).await;
     assert_eq!(output.status.code(), Some(75), "{}", text(&output.stderr));
@@ -47,7 +64,7 @@ async fn deploying(testbed: &Testbed, folder: &TempDir) -> Running {
 
 #[tokio::test]
 async fn a_pipeline_succeeds_without_a_minority() {
-    let testbed = Testbed::start(5).await.unwrap();
+    let testbed = prepared(5).await;
     let folder = tempfile::tempdir().unwrap();
     fail_minority(&testbed).await;
     let mut running = deploying(&testbed, &folder).await;
@@ -60,7 +77,7 @@ async fn a_pipeline_succeeds_without_a_minority() {
 /// The key also vanishes if a step hangs for longer than the TTL.
 #[tokio::test]
 async fn a_lease_that_is_lost_in_any_step_fails_the_pipeline() {
-    let testbed = one_node().await;
+    let testbed = prepared(1).await;
     for is_last_step in [false, true] {
         let folder = tempfile::tempdir().unwrap();
         let mut running = deploying(&testbed, &folder).await;
@@ -69,7 +86,7 @@ async fn a_lease_that_is_lost_in_any_step_fails_the_pipeline() {
             assert!(running.line().await.contains("valid for another"));
             assert_eq!(running.line().await, "working");
         }
-        on_all(&testbed, &["DEL", "quorlock:deploy-production"]).await;
+        on_all(&testbed, &["DEL", "deploy:deploy-production"]).await;
         running.send_line("0").await;
         assert!(!running.rest().await.contains("working"));
         exits(running, 79).await;
@@ -78,7 +95,7 @@ async fn a_lease_that_is_lost_in_any_step_fails_the_pipeline() {
 
 #[tokio::test]
 async fn a_cancelled_pipeline_releases_after_its_step() {
-    let testbed = one_node().await;
+    let testbed = prepared(1).await;
     let folder = tempfile::tempdir().unwrap();
     let mut running = deploying(&testbed, &folder).await;
     running.signal(Signal::TERM);
