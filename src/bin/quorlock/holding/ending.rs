@@ -1,6 +1,6 @@
 //! Decides what follows the end of a command or of its lease. It does no input or output, and reads no clock.
 //!
-//! `docs/reference/tool/running.md` has the same table.
+//! `docs/reference/tool/running.md` has the same table, and `docs/design/leases.md` lists the exit codes.
 
 use std::time::Duration;
 
