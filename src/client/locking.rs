@@ -48,6 +48,10 @@ impl Redlock {
     /// The [promises](crate::docs::guarantees#the-promises) of a lock hold for each resource. The request does not deadlock,
     /// unless the caller holds other locks. While the request waits, it may hold some of its resources.
     ///
+    /// On a cluster with [partitions](crate::docs::reference::deployments#partitions), a single or last attempt locks one partition after
+    /// another, so the first resources are held for longer. One more round trip follows if their leases must be renewed, for a long
+    /// [`min_hold`](LockRequest::min_hold) or without the watchdog. To avoid both, give all names the same hash tag.
+    ///
     /// ```no_run
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
     /// redlock.lock_all(["account:1", "account:2"]).run(|lease| async move {

@@ -359,6 +359,10 @@ impl RedlockBuilder {
     /// waits. On a cluster, the bound applies to each partition.
     ///
     /// Calls that wait for a holder do not count, nor do [`forever`](crate::LockRequest::forever) and campaigns, which are never shed.
+    /// Calls whose requests are in flight do not count either. A call that only reads reports the fault `Overloaded` for each node.
+    ///
+    /// In the first two seconds of a burst, even calls with short time limits wait, and can fill a small bound. For the same reason,
+    /// overload that comes in pulses is refused later than steady overload.
     pub fn max_waiting_calls(mut self, calls: usize) -> Self {
         self.max_waiting_calls = calls;
         self

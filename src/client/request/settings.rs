@@ -18,8 +18,7 @@ impl<R> LockRequest<R> {
     /// on the longer TTL is rejected: [`watchdog(false)`](Self::watchdog), a [`min_hold`](Self::min_hold) beyond the
     /// window, and [`detach`](crate::Lease::detach).
     ///
-    /// Renewals stop while the runtime is blocked, so [blocking work](crate::docs::library#blocking-work) needs `spawn_blocking` or
-    /// [`own_thread`](crate::RedlockBuilder::own_thread).
+    /// Renewals stop while the runtime is blocked: see [blocking work](crate::docs::library#blocking-work).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
         self.options.may_shorten_ttl = true;
@@ -63,8 +62,12 @@ impl<R> LockRequest<R> {
     /// Others read it in [`Inspection::note`](crate::Inspection::note), for as long as this lease holds the lock. An empty text is no note.
     ///
     /// The acquire takes one more round trip, to store the note. If that fails, the lock is held all the same, a warning is logged, and
-    /// each renewal tries again. The notes of a lock's readers or permits may have 64 KB in all, and each acquire or release
-    /// with a note rewrites them all. A lease that a [`Scope`](crate::Scope) reuses keeps its first note.
+    /// each renewal tries again. A lease that a [`Scope`](crate::Scope) reuses keeps its first note. A detached lease keeps its note, too,
+    /// unless no node returns the note within half a second, or a client of version 0.2.3 extends the lease.
+    ///
+    /// The notes of a lock's readers or permits may have 64 KB in all. Each acquire or release with a note rewrites them all, also in the
+    /// AOF and on the replicas: 40 bytes and the text for each holder. So ten times as many busy holders write up to a hundred times the
+    /// bytes. A renewal rewrites no notes.
     pub fn note(mut self, text: impl AsRef<str>) -> Self {
         self.options.note = Some(text.as_ref()).filter(|text| !text.is_empty()).map(Arc::from);
         self
@@ -97,6 +100,7 @@ impl<R> LockRequest<R> {
 
     /// Gives the work this time to stop if its lease runs out. Off by default; at most half of the TTL, and half of `max_hold`.
     /// A large [`Drift`](crate::Drift) lowers that limit, because a healthy lease must always have more than its grace period left.
+    /// A longer grace period is an error.
     ///
     /// The [`cancellation_token`](crate::LeaseHandle::cancellation_token) fires this long before `run` drops the work, while the lock
     /// is still held. `run` then reports a loss, even if the work returns in time or a renewal succeeds. If the nodes reply that the lock
@@ -136,6 +140,9 @@ impl<R> LockRequest<R> {
     ///
     /// Waiters that have waited for longer than `time` still go first, so nobody starves. A head start never takes the lock from a
     /// holder, and does not lengthen the wait's limit.
+    ///
+    /// The queue stores only the earlier time, so an inspection cannot tell when such a waiter really arrived. The tool of version 0.2.3
+    /// shows the earlier time as the arrival.
     pub fn head_start(mut self, time: Duration) -> Self {
         self.options.head_start = time;
         self
