@@ -32,7 +32,7 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       # The targets fetch their servers and tools with it.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
       # conda-forge has no luacheck.
       - if: contains(matrix.targets, 'lint')
