@@ -3,7 +3,7 @@
 CARGO ?= cargo
 export PATH := $(PATH):$(CURDIR)/target/tools/bin
 
-WITHOUT_SERVERS := --lib --bins --test guide --test simulated --test source
+QUICK_SUITES := --lib --bins --test guide --test simulated --test source
 # These tests share servers, and so a process: starting servers takes longer than most of them.
 SHARING := ::n1 ::n3 ::n4 ::n5 stores::
 ONE_PROCESS := QUORLOCK_ONE_PROCESS=1 scripts/test
@@ -35,14 +35,14 @@ demo-fencing: ## a paused holder overwrites newer work; with fencing tokens, the
 	@echo
 	@"$${CARGO_TARGET_DIR:-target}"/debug/examples/stale_writer
 
-quick: ## the tests that need no server
-	scripts/progress scripts/test $(WITHOUT_SERVERS) -- --skip thorough::
+quick: ## the unit tests, the simulator, the guide and the source checks; a few start a server, which scripts/setup installs
+	scripts/progress scripts/test $(QUICK_SUITES) -- --skip thorough::
 
 # One run shows all failures, so a part that fails does not stop the others.
 test: ## those, and every behaviour on real servers
 	@scripts/setup tests
 	@trap 'exit 130' INT; failed=; \
-	scripts/progress scripts/test $(WITHOUT_SERVERS) --test servers --test cli -- --skip thorough:: $(addprefix --skip ,$(SHARING)) \
+	scripts/progress scripts/test $(QUICK_SUITES) --test servers --test cli -- --skip thorough:: $(addprefix --skip ,$(SHARING)) \
 		|| failed="$$failed, the main suites"; \
 	$(ONE_PROCESS) --test servers -- --skip thorough:: $(SHARING) || failed="$$failed, the tests that share servers"; \
 	$(ONE_PROCESS) --doc || failed="$$failed, the documentation tests"; \
