@@ -100,7 +100,7 @@ services:
     command:
       - |
         cd /data
-        # The servers rewrite their files at each fail-over, so these are written only once.
+        # The servers rewrite their files at each failover, so these are written only once.
         for port in 6391 6392 6393; do
           [ -f $$port.conf ] || if [ $$port = 6391 ]; then :; else echo "replicaof 127.0.0.1 6391"; fi >$$port.conf
           [ -f 2$$port.conf ] || printf 'sentinel %s\n' "monitor quorlock 127.0.0.1 6391 2" "down-after-milliseconds quorlock 2000" >2$$port.conf

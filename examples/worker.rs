@@ -1,11 +1,11 @@
 //! A job worker: a lock for each job, a semaphore, an elected scheduler, and a shutdown in the right order. Start several copies on
-//! one folder, and stop them with Ctrl-C, TERM or `quorlock break`.
+//! one directory, and stop them with Ctrl-C, TERM or `quorlock break`.
 //!
 //! ```text
 //! cargo run --features cli -- testbed -- cargo run --example worker -- /tmp/jobs
 //! ```
 //!
-//! A job is a file in the folder's `todo`, with the milliseconds of one step on each line. A finished job moves to `done`.
+//! A job is a file in the directory's `todo`, with the milliseconds of one step on each line. A finished job moves to `done`.
 
 #[path = "shared/signals.rs"]
 mod signals;

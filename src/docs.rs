@@ -1,7 +1,7 @@
 #![doc = include_str!("../docs/README.md")]
 #![doc = concat!("<script data-page=\"../docs/README.md\">\n", include_str!("../docs/links.js"), "</script>")]
 
-/// Returns a page, with the script that points its links at other pages of the rustdoc. So the modules must mirror the folders.
+/// Returns a page, with the script that points its links at other pages of the rustdoc. So the modules must mirror the directories.
 macro_rules! text {
     ($file:literal) => {
         concat!(

@@ -96,7 +96,7 @@ impl Election {
         self
     }
 
-    /// Waits until this candidate leads, however long that takes. During an outage it keeps retrying with a back-off,
+    /// Waits until this candidate leads, however long that takes. During an outage it keeps retrying with a backoff,
     /// and logs one warning.
     ///
     /// # Errors

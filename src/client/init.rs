@@ -58,7 +58,7 @@ impl Redlock {
     /// follow with their next [heartbeat](crate::docs::glossary).
     ///
     /// **For operators only: never call it at start-up.** Emptied nodes look like new ones, and a lock that they have forgotten would
-    /// get a second holder. The Redis user needs the right `+scan`.
+    /// get a second holder. The Redis user needs the permission `+scan`.
     ///
     /// Waits up to five seconds, counted from the first connection of any client to the nodes. Running clients announce themselves
     /// on the nodes within that time. Detached leases and paused holders do not, and so go unnoticed. Then scans all keys of each

@@ -1,5 +1,5 @@
 //! The client, [`Redlock`]: the library's entry point. It owns the connections to one node set, and creates lock
-//! requests. This folder validates those requests, and wires the lock algorithm (`src/lock/`) to Redis nodes (`src/redis/`).
+//! requests. This directory validates those requests, and wires the lock algorithm (`src/lock/`) to Redis nodes (`src/redis/`).
 //!
 //! * `blocking/`: a synchronous wrapper around the rest.
 //! * `builder/`: configures a client, and connects it.

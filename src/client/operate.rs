@@ -408,7 +408,7 @@ impl Redlock {
             let pending = OutcomeGuard::release(None);
             let mut resource = &release.detached.resource;
             let mut outcome = release.release().await;
-            // Also after an uncertain outcome, or the clean-up would repeat only the wrong name's deletion.
+            // Also after an uncertain outcome, or the cleanup would repeat only the wrong name's deletion.
             if outcome != ReleaseOutcome::Released
                 && let Some(trimmed) = second_try
                 && let Ok(release) = self.prepare_attach(trimmed, &options).await

@@ -120,7 +120,7 @@ impl Redlock {
     ///
     /// # Errors
     /// [`NotReady::NoQuorum`] if too many nodes are down for ten seconds, or stay excluded ten seconds longer than expected: because they
-    /// keep evicting keys, for instance. A Sentinel group or a cluster may be down for ten minutes, which cover its fail-over. A
+    /// keep evicting keys, for instance. A Sentinel group or a cluster may be down for ten minutes, which cover its failover. A
     /// node's first connection attempt gets the whole connect timeout.
     ///
     /// # Cancel safety
@@ -315,7 +315,7 @@ fn awaits_node(health: &ClientHealth, is_late: impl Fn(&NodeStatus) -> bool) -> 
     has_guarded_node && health.nodes().any(is_late) && health.ready_in() != Some(Duration::ZERO)
 }
 
-/// Returns whether the node is down for a reason that a restart or a fail-over can end, unlike a wrong password or certificate.
+/// Returns whether the node is down for a reason that a restart or a failover can end, unlike a wrong password or certificate.
 fn may_come_back(node: &NodeStatus) -> bool {
     match &node.state {
         NodeState::Up { .. } => false,

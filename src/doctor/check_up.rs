@@ -75,7 +75,7 @@ impl CheckUp {
 }
 
 impl RedlockBuilder {
-    /// Looks for everything that makes the nodes unfit for locks: settings, rights, refused writes, speed, clocks, replicas, the
+    /// Looks for everything that makes the nodes unfit for locks: settings, permissions, refused writes, speed, clocks, replicas, the
     /// list of nodes, locks that never expire. Takes a lock with a random name on each node, but stores no
     /// [registration](crate::docs::glossary).
     ///

@@ -97,7 +97,7 @@ fn right_denied_by(reply: &Value, right: &str, prefix: &str) -> Option<String> {
     if ErrKind::of_message(message) == Some(ErrKind::UnknownCommand) {
         return Some(right.trim_start_matches('+').replace('|', " ").to_uppercase());
     }
-    // The server checks the command before the database, so the user has this right.
+    // The server checks the command before the database, so the user has this permission.
     if denies_database(reply) {
         return None;
     }

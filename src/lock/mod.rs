@@ -1,6 +1,6 @@
 //! The lock algorithm: acquiring, holding and releasing a lock on a quorum of nodes.
 //!
-//! This folder reaches the nodes only through `src/request/`, and knows nothing of Redis. Start at `run_attempt` in
+//! This directory reaches the nodes only through `src/request/`, and knows nothing of Redis. Start at `run_attempt` in
 //! `acquire/attempt.rs`, which is one Redlock attempt. Each entry imports only entries further down.
 //!
 //! | entry | job |

@@ -64,7 +64,7 @@ pub enum ReleaseKind {
     /// Nothing is published. The next task's acquire follows at once, or else [`StatusEvent::Released`].
     Unannounced,
     /// An attempt failed or was cancelled, so the lock was held briefly or never. Or the lock stays for its minimum hold, and expires
-    /// earlier than waiters expect. A waiter asks once more, after its current back-off.
+    /// earlier than waiters expect. A waiter asks once more, after its current backoff.
     Abandoned,
 }
 

@@ -47,7 +47,7 @@ pub(crate) const MIN_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(250);
 /// conflicting list. It exceeds the longest reconnect delay, so every reachable node is connected by then.
 pub(crate) const FIRST_USE_DELAY: Duration = Duration::from_millis(2_500);
 
-// Proving that a fail-over has lost nothing (G11).
+// Proving that a failover has lost nothing (G11).
 
 /// How long the old master may take to become a replica. Redis 6.2 connects to its new master only once a second.
 pub(crate) const PROOF_PERIOD: Duration = Duration::from_millis(1_500);
@@ -65,7 +65,7 @@ pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a wait without a limit tolerates an outage of a Sentinel group or a cluster. With Sentinel's defaults, a crash is noticed
 /// after 30 s, and a failed election is repeated after 6 minutes. A cluster's defaults need a minute and a half for the same.
 pub(crate) const FAIL_OVER_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// The longest wait of `connect` while a standalone address leads to a replica (R1). A proxy or DNS follows a fail-over by then, and a
+/// The longest wait of `connect` while a standalone address leads to a replica (R1). A proxy or DNS follows a failover by then, and a
 /// wrong address must be reported in the end.
 pub(crate) const MAX_WAIT_FOR_MASTER: Duration = Duration::from_secs(60);
 /// The same while the address leads to several servers, as a proxy's may until its next health checks.
@@ -111,7 +111,7 @@ pub(crate) const HANDSHAKE_LIMIT: Duration = Duration::from_secs(30);
 pub(crate) const BUSY_CHECK_INTERVAL: Duration = MAX_RECONNECT_DELAY_AFTER_HANG;
 /// A server that reacts within this time, beyond the network's delay, has no backlog of handshakes.
 pub(crate) const IDLE_SERVER_DELAY: Duration = Duration::from_millis(100);
-/// How long a DNS look-up runs alone. The system repeats a lost query only after 5 s, which is the whole default connect timeout.
+/// How long a DNS lookup runs alone. The system repeats a lost query only after 5 s, which is the whole default connect timeout.
 pub(crate) const LOOK_UP_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a reconnect waits for DNS before it dials the last address (T8). The name may have moved since the connection ended.
 pub(crate) const LOOK_UP_WAIT: Duration = Duration::from_millis(100);

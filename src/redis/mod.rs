@@ -1,9 +1,9 @@
 //! Implements the trait `Voter` of `src/request/` on Redis and Valkey servers: single masters, Sentinel groups and cluster slots.
 //!
-//! Start with [`RedisConnector`], which creates the nodes. This folder knows nothing of attempts, leases or waiting. Each folder below
-//! imports only folders further down.
+//! Start with [`RedisConnector`], which creates the nodes. This directory knows nothing of attempts, leases or waiting. Each directory
+//! below imports only directories further down.
 //!
-//! | folder | job |
+//! | directory | job |
 //! |---|---|
 //! | `master/` | one node, and the task that keeps it connected |
 //! | `heartbeat/` | registers this client on all nodes, and learns which nodes' votes count |

@@ -1,4 +1,4 @@
-//! A request, its round, its key, and that key's clean-up. This folder knows nothing of Redis, of leases or of waiting.
+//! A request, its round, its key, and that key's cleanup. This directory knows nothing of Redis, of leases or of waiting.
 //!
 //! An [`Operation`] goes to the nodes in a `Round`, and each node answers with an [`Outcome`]. A request that has timed out may still set
 //! a key, so every attempt and every lease owns a *claim*: a guard that deletes the key on all nodes when it is dropped (A6).

@@ -148,7 +148,7 @@ async fn bench_prints_plan_and_results() {
         "round trip",
         "one task",
         "4 tasks",
-        "hand-over, 3",
+        "handover, 3",
         "\n  3 of 3 nodes",
         "\n  1 % of requests take ",
         "A TTL of 1h is long enough.",
@@ -171,7 +171,7 @@ async fn bench_shows_progress_on_terminal() {
             .env("TERM", "xterm")
             .env("QUORLOCK_NODES", testbed.urls().join(","));
     });
-    for progress in ["1/4", "round trips", "4/4", "hand-over", "nodes vote"] {
+    for progress in ["1/4", "round trips", "4/4", "handover", "nodes vote"] {
         terminal.shows(progress).await;
     }
     assert!(terminal.end().await.0.success());
@@ -319,7 +319,7 @@ async fn interrupted_bench_reports_and_cleans_up() {
     for (during, duration, signal, code) in [
         ("round trips", "1m", Signal::TERM, 143),
         ("one task", "2s", Signal::INT, 130),
-        ("hand-over, 3 waiters", "2s", Signal::INT, 130),
+        ("handover, 3 waiters", "2s", Signal::INT, 130),
     ] {
         let options = lasting(duration, &["--json", "--hold", "20ms"]);
         let mut running = Running::start(with(&testbed.urls(), &options));
@@ -446,7 +446,7 @@ async fn the_chart_has_titles_units_and_every_node() {
         "4 tasks: acquire",
         "4 tasks: release",
         "locks a second",
-        "hand-over",
+        "handover",
     ];
     for word in nodes.chain(fixed.map(str::to_owned)) {
         assert!(words.contains(&word), "{word:?} is not in {words}");
@@ -460,7 +460,7 @@ async fn the_chart_has_titles_units_and_every_node() {
     let rate = row.unwrap().split_whitespace().nth(6).unwrap();
     assert!(words.contains(&format!("4 tasks: {rate}\n")), "{rate}: {words}");
 
-    // A measurement that fails leaves the folder as it was.
+    // A measurement that fails leaves the directory as it was.
     std::fs::write(&chart, "old").unwrap();
     for node in testbed.nodes() {
         node.kill().await.unwrap();

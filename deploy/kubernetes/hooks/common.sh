@@ -4,7 +4,7 @@
 #   REDISCLI_AUTH   the servers' password
 #   SENTINEL_AUTH   the sentinels' password, if it differs; empty for none
 #   REDIS_CLI       the client with its options, such as `redis-cli --tls --cacert /tls/ca.crt`
-#   QUORLOCK_NODES  if set, the hook runs `quorlock status` after the fail-over, so the container needs the tool
+#   QUORLOCK_NODES  if set, the hook runs `quorlock status` after the failover, so the container needs the tool
 
 : "${REDIS_CLI:=$(command -v redis-cli || command -v valkey-cli)}"
 
@@ -39,7 +39,7 @@ require_master() {
     reply=$(role)
     [ "$reply" != slave ] || exit 0
     [ "$reply" = master ] || fail "the server on port $port does not tell its role: $reply"
-    [ -n "$(replicas)" ] || fail "no replica is in sync, so the master stops without a fail-over"
+    [ -n "$(replicas)" ] || fail "no replica is in sync, so the master stops without a failover"
 }
 
 # within SECONDS COMMAND...: repeats the command until it succeeds.

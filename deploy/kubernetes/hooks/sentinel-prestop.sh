@@ -27,9 +27,9 @@ is_replaced() {
     read_master && [ "$named" != "$old" ]
 }
 
-# A sentinel refuses while it finishes an earlier fail-over, or has no news of a restarted replica. Writes go on between the attempts.
+# A sentinel refuses while it finishes an earlier failover, or has no news of a restarted replica. Writes go on between the attempts.
 begin_fail_over() {
-    # After that earlier fail-over, another one would hit the new master, which is not paused.
+    # After that earlier failover, another one would hit the new master, which is not paused.
     if is_replaced; then return 0; fi
     reply=$(server CLIENT PAUSE 15000 WRITE)
     [ "$reply" = OK ] || fail "writes cannot be paused: $reply"
@@ -55,7 +55,7 @@ trap 'exit 1' INT TERM
 # Even a paused master pings its replicas. A ping after the promotion would be a write that the new master lacks.
 server CONFIG SET repl-ping-replica-period 1000000 >/dev/null
 
-within 15 begin_fail_over || fail "the sentinel refuses the fail-over: $reply"
+within 15 begin_fail_over || fail "the sentinel refuses the failover: $reply"
 within 10 is_replaced || fail "no replica has taken over"
 # The sentinels would demote the old master only after several seconds, which is too late for the proof.
 # shellcheck disable=SC2086 # A host and a port.

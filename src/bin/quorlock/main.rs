@@ -2,11 +2,11 @@
 //! nodes.
 //!
 //! `main` parses the command line, fills in options from environment variables and the configuration file, and runs the
-//! subcommand on a single-threaded tokio runtime. Each folder imports only the folders listed below it.
+//! subcommand on a single-threaded tokio runtime. Each directory imports only the directories listed below it.
 //!
-//! | folder | job |
+//! | directory | job |
 //! |---|---|
-//! | `commands/` | one file or folder for each subcommand |
+//! | `commands/` | one file or directory for each subcommand |
 //! | `holding/` | acquires a lock, and supervises a child process while the lock is held |
 //! | `survey/` | reads and formats the state of nodes, locks and elections, for operators |
 //! | `settings/` | parses the command line, and merges in environment variables and the configuration file |

@@ -48,7 +48,7 @@ impl RedlockBuilder {
     /// get 2.5 s to report a conflicting list, within the timeout. On a cluster, [each partition](Self::for_resources)
     /// needs a quorum.
     ///
-    /// During a fail-over, a standalone address may lead to a replica. If the other nodes are too few, the call logs a warning, and waits
+    /// During a failover, a standalone address may lead to a replica. If the other nodes are too few, the call logs a warning, and waits
     /// for a master [as for a node that is down](Self::connect_within), but for a minute at most.
     ///
     /// # Errors

@@ -57,7 +57,7 @@ impl RedlockBuilder {
         if !self.has_restart_guard() && self.participation == Participation::Full {
             tracing::warn!(
                 target: "quorlock::guard_off",
-                "the restart guard is off: after a restart, a flush or a fail-over, a lock can have two holders. Keep it on if the lock protects data"
+                "the restart guard is off: after a restart, a flush or a failover, a lock can have two holders. Keep it on if the lock protects data"
             );
         }
     }

@@ -158,7 +158,7 @@ impl QuorumWait<'_> {
         None
     }
 
-    /// Returns whether a node that is a replica counts as down, because a fail-over may be under way.
+    /// Returns whether a node that is a replica counts as down, because a failover may be under way.
     fn awaits_master(&self, now: Instant) -> bool {
         if self.fails_over {
             return !self.settings.connect_within.is_zero();
@@ -183,7 +183,7 @@ impl QuorumWait<'_> {
         let replicas = health.nodes.iter().filter(|node| is_replica(node));
         tracing::warn!(
             target: LOG_TARGET,
-            "found a replica at {}: waiting up to {} for a master, in case a fail-over is under way",
+            "found a replica at {}: waiting up to {} for a master, in case a failover is under way",
             Vec::from_iter(replicas.map(|node| &*node.name)).join(", "),
             short(limit)
         );

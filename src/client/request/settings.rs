@@ -41,7 +41,7 @@ impl<R> LockRequest<R> {
 
     /// Keeps trying as long as a quorum of nodes answers. An outage of more than a TTL (and more than 10 s) ends it with
     /// [`AcquireError::NoQuorum`](crate::AcquireError::NoQuorum). With a Sentinel group or a cluster, it also lasts at least 10
-    /// minutes, which cover a fail-over.
+    /// minutes, which cover a failover.
     ///
     /// Nodes that are waiting out the [`restart_guard`](crate::RedlockBuilder::restart_guard) do not count as an
     /// outage.
@@ -170,7 +170,7 @@ impl<R> LockRequest<R> {
     /// least ten TTLs, and 5 seconds. [`Duration::MAX`] keeps it forever: one small key for each resource that was ever locked.
     ///
     /// By default, resources share a table of counters that never expires, which is faster and leaves no key behind. An
-    /// [upgrade](crate::docs::reference::upgrading) may need a retention. A Redis user without the right `+bitfield` always
+    /// [upgrade](crate::docs::reference::upgrading) may need a retention. A Redis user without the permission `+bitfield` always
     /// counts in keys, by default for 24 hours, or ten TTLs if that is longer.
     ///
     /// After a counter key has expired, the next token comes from the nodes' clocks. Tokens then rise only if those clocks agree to within

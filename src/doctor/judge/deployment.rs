@@ -1,4 +1,4 @@
-//! Classifies the deployment, states its guarantees, and checks the parts that take part in a fail-over: replicas,
+//! Classifies the deployment, states its guarantees, and checks the parts that take part in a failover: replicas,
 //! sentinels and cluster shards.
 
 use super::facts::{DiscoveryFacts, NodeFacts, ServerFacts, SetFacts};
@@ -31,7 +31,7 @@ pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
     let (kind, promise) = if facts.nodes.iter().any(|node| node.is_slot) {
         (
             "cluster",
-            "Cluster: the nodes of a lock are three hash slots. A lock has one holder through fail-overs and finished moves of slots, unless a majority \
+            "Cluster: the nodes of a lock are three hash slots. A lock has one holder through failovers and finished moves of slots, unless a majority \
              of the masters is replaced by force. Locks survive the loss of a shard if the slots are on different shards, \
              and cluster-require-full-coverage is no.",
         )
@@ -42,20 +42,20 @@ pub(crate) fn deployment(facts: &SetFacts) -> Option<Deployment> {
     {
         (
             "replicated_master",
-            "A master has replicas, and clients cannot see who decides on a fail-over. A lock can then have two holders, unless all \
+            "A master has replicas, and clients cannot see who decides on a failover. A lock can then have two holders, unless all \
              replicas acknowledge each vote. Tokens still rise while the clocks agree.",
         )
     } else if facts.nodes.iter().all(|node| node.is_group) {
         (
             "sentinel",
-            "Sentinel: a lock has one holder through fail-overs and partitions, while the sentinels keep their configuration files. \
-             After a fail-over, a group grants no new locks until the restart guard has ended.",
+            "Sentinel: a lock has one holder through failovers and partitions, while the sentinels keep their configuration files. \
+             After a failover, a group grants no new locks until the restart guard has ended.",
         )
     } else if facts.nodes.len() == 1 {
         (
             "single_master",
             "One master: a lock has one holder, and there are no locks while it is down. If a service hides a standby behind its \
-             address, a fail-over can give a lock two holders.",
+             address, a failover can give a lock two holders.",
         )
     } else {
         (
@@ -120,7 +120,7 @@ pub(super) fn too_few_replicas(node: &NodeFacts) -> Option<Finding> {
     })
 }
 
-/// Returns the findings about fail-overs: an unhealthy Sentinel group or cluster, or a standalone master that could be
+/// Returns the findings about failovers: an unhealthy Sentinel group or cluster, or a standalone master that could be
 /// replaced without the client noticing.
 pub(super) fn fail_over(server: &ServerFacts, node: &NodeFacts) -> Vec<Finding> {
     if let Some(group) = &server.discovery {
@@ -146,7 +146,7 @@ pub(super) fn fail_over(server: &ServerFacts, node: &NodeFacts) -> Vec<Finding> 
         Some(0) => {}
         Some(_) => findings.push(Finding::warning(
             "watched_by_sentinel",
-            "a sentinel watches it: after a fail-over it is a replica, or a second master if it is cut off",
+            "a sentinel watches it: after a failover it is a replica, or a second master if it is cut off",
             USE_SENTINEL_URL_ADVICE,
         )),
     }
@@ -211,7 +211,7 @@ fn judge_sentinel_group(
         ));
     }
     if node.info().is_some() && replicas(node) == 0 {
-        let seen = "its master has no replica, so there can be no fail-over";
+        let seen = "its master has no replica, so there can be no failover";
         findings.push(Finding::warning("no_standby", seen, "start a replica"));
     }
     findings
@@ -235,7 +235,7 @@ fn judge_slot(DiscoveryFacts { count, failures }: &DiscoveryFacts, server: &Serv
     if count.size < 3 {
         let seen = match count.size {
             1 => {
-                "the cluster has one shard, so no other master can report a fail-over: if its master is cut off and replaced, a lock can have two holders"
+                "the cluster has one shard, so no other master can report a failover: if its master is cut off and replaced, a lock can have two holders"
             }
             _ => "the cluster has two shards, and locks need both",
         };

@@ -1,4 +1,4 @@
-//! The facts that the doctor has collected about a node set. They are the only input of the checks in this folder.
+//! The facts that the doctor has collected about a node set. They are the only input of the checks in this directory.
 
 use std::sync::Arc;
 use std::time::Duration;

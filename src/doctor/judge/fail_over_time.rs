@@ -1,4 +1,4 @@
-//! Checks that leases outlast a fail-over, wherever the crash of one master takes the quorum.
+//! Checks that leases outlast a failover, wherever the crash of one master takes the quorum.
 //!
 //! A lease is renewed after a third of its TTL, so two thirds must cover the time until the crash is noticed, and the recovery.
 
@@ -55,7 +55,7 @@ fn of_cluster(facts: &SetFacts) -> Option<Finding> {
     }
     let Some(timeout) = facts.peers.node_timeout else {
         return Some(Finding::unknown(
-            "whether leases outlast a fail-over",
+            "whether leases outlast a failover",
             "CONFIG GET cluster-node-timeout was refused",
             "give the user +config|get to have it checked",
         ));
@@ -114,7 +114,7 @@ fn compare(ttl: Duration, timeout: Duration, setting: &str, how: &str) -> Option
     Some(Finding::warning("slow_fail_over", seen, advice))
 }
 
-/// Advises the shortest TTL that outlasts a fail-over after `timeout`.
+/// Advises the shortest TTL that outlasts a failover after `timeout`.
 fn longer_ttl(timeout: Duration) -> String {
     // The added second covers the rounding in `compare`.
     let seconds = timeout.saturating_add(RECOVERY).as_millis() * 3 / 2_000 + 1;

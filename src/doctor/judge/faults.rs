@@ -20,7 +20,7 @@ const SLOW_ADVICE: &str = "the server accepts connections, but is slow or hangs:
 pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on it; its log has the reason";
 
 /// Returns the finding for a node with this `fault`. It is a warning if the node only waits or loads after a restart,
-/// fail-over or move, and otherwise an error.
+/// failover or move, and otherwise an error.
 pub(crate) fn finding(fault: &Fault, was_used: bool, prefix: &str) -> Finding {
     let seen = fault.to_string();
     if let Fault::Disconnected { .. } = fault
@@ -122,7 +122,7 @@ fn advice(fault: &Fault) -> &'static str {
         }
         Fault::Busy => "end the other program's script with SCRIPT KILL, and use the node for locks only",
         Fault::HomeSlots { .. } => {
-            "bring the shards of these slots back, or wait for the cluster's own fail-over; do not force one"
+            "bring the shards of these slots back, or wait for the cluster's own failover; do not force one"
         }
         Fault::ClusterDown => {
             "bring the cluster's masters back; cluster-require-full-coverage no lets the other shards go on"

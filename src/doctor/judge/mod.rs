@@ -1,4 +1,4 @@
-//! Turns the collected facts into findings. This folder is pure: it sends no request and reads no clock.
+//! Turns the collected facts into findings. This directory is pure: it sends no request and reads no clock.
 //!
 //! | file | job |
 //! |---|---|
@@ -13,7 +13,7 @@
 //! | `marks.rs` | reports nodes that lack completion marks |
 //! | `shards.rs` | checks how a cluster's hash slots are spread over its shards |
 //! | `slot_moves.rs` | plans the moves that part slots on one shard, and writes their commands |
-//! | `fail_over_time.rs` | compares the time that a fail-over takes with the TTL |
+//! | `fail_over_time.rs` | compares the time that a failover takes with the TTL |
 //! | `tests.rs` | tests all of these through `judge` |
 
 mod deployment;

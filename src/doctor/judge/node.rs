@@ -145,7 +145,7 @@ fn judge_server(
         None => findings.push(Finding::unknown(
             "persistence, eviction, memory and replicas",
             "INFO was refused",
-            "correct the rights of the user, and run the check again",
+            "correct the user's ACL permissions, and run the check again",
         )),
     }
     findings.extend(foreign_keys::judge(node));

@@ -1,4 +1,4 @@
-//! The ACL permissions ("rights") that the library needs, and the findings for those that a user lacks.
+//! The ACL permissions that the library needs, and the findings for those that a user lacks.
 //!
 //! Each entry of [`RIGHTS`] has a harmless trial command, which `doctor/permissions.rs` sends, and the purpose for
 //! which the library needs the command.
@@ -167,7 +167,7 @@ pub(crate) fn judge(missing: &[MissingRight], prefix: &str) -> Vec<Finding> {
             seen.push_str("; beside users with that access, the order of tokens rests on the clocks");
         }
         findings.push(Finding {
-            // The rights of 0.2.1 lack `+bitfield`, and must keep passing. Such a user still reads the table, so tokens stay in order.
+            // The permissions of 0.2.1 lack `+bitfield`, and must keep passing. Such a user still reads the table, so tokens stay in order.
             is_optional: !lacks_key,
             ..Finding::warning("cannot_use_counter_table", seen, advice(&names))
         });
@@ -219,7 +219,7 @@ fn names_for(missing: &[MissingRight], purpose: Purpose) -> Option<String> {
 fn advice(names: &str) -> String {
     if names.split(' ').any(|name| name.starts_with(char::is_uppercase)) {
         return format!(
-            "allow {names} on the server: no right brings back a command that is renamed or disabled"
+            "allow {names} on the server: no permission brings back a command that is renamed or disabled"
         );
     }
     format!("give the user {names}")

@@ -21,7 +21,7 @@ const MAX_NAMES_SHOWN: usize = 3;
 pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     let target = facts.lists.target.as_deref();
     let mut findings = Vec::new();
-    // A single Sentinel group needs no further nodes: it survives the loss of its master by a fail-over.
+    // A single Sentinel group needs no further nodes: it survives the loss of its master by a failover.
     let is_one_group = target.is_none() && matches!(&facts.nodes[..], [node] if node.is_group);
     if !is_one_group {
         findings.extend(node_count(
@@ -32,7 +32,7 @@ pub(crate) fn judge(facts: &SetFacts) -> Vec<Finding> {
     if !facts.has_restart_guard {
         findings.push(Finding::warning(
             "restart_guard_off",
-            "the restart guard is off: after a restart, a flush or a fail-over, a lock can have two holders",
+            "the restart guard is off: after a restart, a flush or a failover, a lock can have two holders",
             "if the locks protect data, remove restart_guard=off from the URLs, and unset QUORLOCK_NO_RESTART_GUARD",
         ));
     }

@@ -1,6 +1,6 @@
 //! Acquires locks: makes attempts (A1 to A6), and waits between them (W1, W2).
 //!
-//! Start at `run_attempt` in `attempt.rs`. This folder connects `src/request/claim/` and `lease/` with `waiting/`.
+//! Start at `run_attempt` in `attempt.rs`. This directory connects `src/request/claim/` and `lease/` with `waiting/`.
 //!
 //! | file | job |
 //! |---|---|

@@ -15,7 +15,7 @@ use crate::node::Fault;
 /// restored on a node meanwhile. It is returned twice if a node fails meanwhile, or resizes its table of keys.
 ///
 /// The listing scans all nodes at once, in short steps. It reads the locks from only a minority at a time, so that acquires do not wait
-/// for it. It is several times faster if the Redis user has the rights `+exists` and `+getrange`.
+/// for it. It is several times faster if the Redis user has the permissions `+exists` and `+getrange`.
 ///
 /// A node that fails does not end the listing, but locks that only this node has are missing. Check
 /// [`faults`](Self::faults) after the last lock.

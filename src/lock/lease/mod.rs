@@ -1,6 +1,6 @@
 //! A lease: a held lock, with a deadline by which it must be renewed.
 //!
-//! This file has the public API, [`Lease`] and [`LeaseHandle`]. Both point to one `SharedLease`. This folder does not depend on
+//! This file has the public API, [`Lease`] and [`LeaseHandle`]. Both point to one `SharedLease`. This directory does not depend on
 //! waiting. The rules are in `docs/design/leases.md`.
 //!
 //! | file | job |

@@ -1,6 +1,6 @@
 //! Waiting for a lock, a shared lock or a permit, in the order of arrival (`docs/design/waiting.md`).
 //!
-//! The nodes order the clients, and this folder orders each client's tasks. Start with `queue/mod.rs`.
+//! The nodes order the clients, and this directory orders each client's tasks. Start with `queue/mod.rs`.
 //!
 //! A wrong order cannot give a lock two holders, but one safety rule lives here (P10 in `docs/design/parking.md`). The local queue keeps
 //! a parked attempt's claim. Either the attempt takes that claim for its lease, or the queue drops the claim, which deletes its keys:
@@ -16,7 +16,7 @@
 //! | `inbox.rs` | the channel in which the nodes wake this client |
 //! | `contention.rs` | how often this client's locks are contended |
 //! | `queue/` | the state machine, which decides which task asks the nodes, and when |
-//! | `retry.rs` | the back-off and the time limit of one acquire |
+//! | `retry.rs` | the backoff and the time limit of one acquire |
 
 mod contention;
 mod driver;

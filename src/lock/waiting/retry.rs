@@ -17,7 +17,7 @@ const SHORTEST_OUTAGE_LIMIT: Duration = Duration::from_secs(10);
 const NOTIFIED_FACTOR: u32 = 16;
 
 /// Returns how long an outage may last before `forever()` ends. Nodes that fail over recover without an operator, so the wait
-/// outlasts their fail-over.
+/// outlasts their failover.
 pub(crate) fn outage_limit(ttl: Duration, fails_over: bool) -> Duration {
     if fails_over {
         ttl.max(FAIL_OVER_TIMEOUT)
@@ -31,7 +31,7 @@ pub(crate) fn outage_limit(ttl: Duration, fails_over: bool) -> Duration {
 pub(crate) struct Delays {
     /// If nothing wakes the waiter.
     pub(crate) backoff: Duration,
-    /// The limit of the next back-off.
+    /// The limit of the next backoff.
     pub(crate) next_backoff: Duration,
     /// In case a wake-up is lost.
     pub(crate) longest: Duration,
@@ -44,7 +44,7 @@ pub(crate) struct Retry {
     backoff: Backoff,
     pub(super) head_start: Duration,
     attempts: u32,
-    /// Failed attempts since the last reset of the back-off.
+    /// Failed attempts since the last reset of the backoff.
     failures: u32,
     pub(crate) rivals: Rivals,
     /// How long nodes may be out of reach before `forever()` ends.

@@ -20,7 +20,7 @@
 //! recent heartbeat has made its incarnation *eligible*. The heartbeat stores the client's node list on the servers, and checks that no
 //! other client sees a different incarnation at the same address. Eligibility lasts one *heartbeat period*, 5 s by default.
 //!
-//! # A fail-over, step by step
+//! # A failover, step by step
 //!
 //! 1. Every heartbeat asks the sentinels (or the cluster's masters) who the master is. While a majority confirms the connected server,
 //!    [`Event::HeartbeatSucceeded`] lets its votes count for one more heartbeat period (G2).
@@ -32,7 +32,7 @@
 //!      its eligibility expires. So the old master stops voting within one heartbeat period, although it still accepts writes.
 //! 3. The machine ends in `disconnect`: requests fail fast, and the other nodes decide without this one. Only a hung connection may skip
 //!    this step, if its replacement reaches the new master first.
-//! 4. [`Action::Connect`] looks up the master that a majority names, connects, and probes it. Attempts fail, with a back-off, until there
+//! 4. [`Action::Connect`] looks up the master that a majority names, connects, and probes it. Attempts fail, with a backoff, until there
 //!    is such a majority. The replicated incarnation names the old master's `run_id`, so the probe writes a new incarnation (G3).
 //!    If the old master proves that nothing was lost, the incarnation continues instead, and the node votes again at once (G11).
 //! 5. `use_connection` sees the new incarnation. It discards the old eligibility, and raises [`NodeMachine::epoch`], which voids the old

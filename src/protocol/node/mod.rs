@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `machine.rs` | the state machine: connecting, suspicion, heartbeats and fail-over |
+//! | `machine.rs` | the state machine: connecting, suspicion, heartbeats and failover |
 //! | `event.rs` | the machine's inputs and outputs |
 //! | `eligibility.rs` | which votes of a connected node count |
 //! | `retry.rs` | the delay between connection attempts |

@@ -190,7 +190,7 @@ fn closed_connection_resumes_without_a_heartbeat() {
     );
     assert_eq!(node.machine.offline_fault(), Some(&broken()));
     assert!(node.is_recovering());
-    assert_eq!(node.send(Event::Timeout), [], "the back-off is not over");
+    assert_eq!(node.send(Event::Timeout), [], "the backoff is not over");
     assert_eq!(node.timer(), Some(MIN_RECONNECT_DELAY));
     assert_eq!(node.expire(), [SHORT_PROBE]);
     assert_eq!(node.connect(1), [Action::UseConnection { keeps_queue: true }]);

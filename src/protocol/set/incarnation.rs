@@ -24,7 +24,7 @@ const NONE: &str = "-";
 const DURABLE: &str = "+";
 /// Separates the run ID from the configuration epoch in a serialised record.
 const EPOCH: char = '/';
-/// Separates the run ID from the marks of a planned fail-over. To earlier releases, the marks are part of another run ID.
+/// Separates the run ID from the marks of a planned failover. To earlier releases, the marks are part of another run ID.
 const MARK: char = '~';
 /// The bits of an incarnation's ID that its successors on the same node keep (G3).
 const LINEAGE: u128 = u64::MAX as u128;
@@ -124,7 +124,7 @@ pub(crate) struct Record {
     /// Whether the server's persistence settings guarantee that a restart loses no acknowledged write.
     durable: bool,
     process: Process,
-    /// When a client found `process` promoted, as long as no client has proven that the fail-over lost nothing (G10).
+    /// When a client found `process` promoted, as long as no client has proven that the failover lost nothing (G10).
     unproven_since: Option<i64>,
     pub(crate) clock_lead: Option<ClockLead>,
 }
@@ -179,7 +179,7 @@ impl Record {
         }
     }
 
-    /// Returns this record once the old master has proven that the fail-over lost nothing (G11).
+    /// Returns this record once the old master has proven that the failover lost nothing (G11).
     pub(crate) fn proven(&self, clock_lead: Option<ClockLead>) -> Record {
         Record {
             unproven_since: None,

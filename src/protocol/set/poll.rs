@@ -21,7 +21,7 @@ pub(crate) const UNKNOWN_HOST: &str = "?";
 pub(crate) struct Master {
     pub(crate) host: Arc<str>,
     pub(crate) port: u16,
-    /// A Sentinel group's configuration epoch, which increases with each fail-over. 0 on a cluster.
+    /// A Sentinel group's configuration epoch, which increases with each failover. 0 on a cluster.
     pub(crate) epoch: u64,
     /// The server's ID in its cluster.
     pub(crate) id: Option<Arc<str>>,
@@ -78,7 +78,7 @@ impl fmt::Display for Master {
 pub(crate) struct PeerReport {
     pub(crate) id: Arc<str>,
     pub(crate) master: Master,
-    /// A sentinel's `quorum` setting: how many sentinels must consider the master down before a fail-over starts.
+    /// A sentinel's `quorum` setting: how many sentinels must consider the master down before a failover starts.
     pub(crate) quorum: usize,
     /// The IDs of the other sentinels or cluster masters that this server lists.
     pub(crate) others: Vec<Arc<str>>,

@@ -51,7 +51,7 @@ pub(crate) enum Role {
     WritableReplica,
 }
 
-/// Why a fail-over may have lost a lock.
+/// Why a failover may have lost a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProofFailure {
     OldMasterMissing,
@@ -122,7 +122,7 @@ impl MasterRecord {
 }
 
 /// Returns by how much clients must delay the new master's grants (G13). `measured` is an upper bound of its clock's lead over the old
-/// master's, and `now` its time, both in microseconds. `earlier` is the delay from the previous fail-over.
+/// master's, and `now` its time, both in microseconds. `earlier` is the delay from the previous failover.
 pub(crate) fn clock_lead(
     measured: i64,
     earlier: Option<ClockLead>,

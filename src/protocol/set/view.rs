@@ -235,7 +235,7 @@ mod tests {
             // A node that lost its data.
             ("1@a 2@b 3@c", "1@a 9@b 3@c", same(&["b"])),
             ("1@a 2@b 3@c", "7@a 8@b 9@c", same(&["a", "b", "c"])),
-            // A group under other sentinels, or as its master, across a fail-over. The large ID is a successor of 1.
+            // A group under other sentinels, or as its master, across a failover. The large ID is a successor of 1.
             ("1@m@s1", "18446744073709551617@m@s2", same(&["m@s1"])),
             (
                 "1@m@s1 2@b 3@c",

@@ -32,7 +32,7 @@ pub(crate) async fn inspect(
     pipeline.check_readable()?;
     let mut plain = Vec::new();
     if keys.len() > CHUNK {
-        // The user may lack the rights for this. The script meets any other error again.
+        // The user may lack the permissions for this. The script meets any other error again.
         plain = read_plain(pipeline, prefix, keys).await.unwrap_or_default();
     }
     plain.resize(keys.len().div_ceil(CHUNK), None);

@@ -16,7 +16,7 @@ const CELL_MASK: u64 = (1 << 53) - 1;
 /// Deletes the counter key `KEYS[1]`, and clears the cell with the number `ARGV[3]` in the table `ARGV[2]`, each only if its value is at
 /// least `ARGV[1]`. Other data is kept. Returns how many of the two it reset, or the text of `BITFIELD`'s error.
 ///
-/// The table is optional in `KEYS`, and is read with `GET`, so that a user without rights to it can still delete the counter key.
+/// The table is optional in `KEYS`, and is read with `GET`, so that a user without permissions to it can still delete the counter key.
 static RESET_COUNTER: Script = Script::new(|| {
     "\
     local least, start = tonumber(ARGV[1]), 8 * ARGV[3] \

@@ -1,4 +1,4 @@
-//! Administrative requests to one node. No acquire, renewal or release passes through this folder.
+//! Administrative requests to one node. No acquire, renewal or release passes through this directory.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The configuration of nodes: how to reach each one, and the settings that they share. This folder sends no requests.
+//! The configuration of nodes: how to reach each one, and the settings that they share. This directory sends no requests.
 //!
 //! | file | job |
 //! |---|---|

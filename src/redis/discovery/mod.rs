@@ -10,7 +10,7 @@
 //!
 //! A client polls before each connection attempt and with each heartbeat. It connects only to a confirmed master, and a
 //! heartbeat fails unless its poll confirms the connected master. So every client leaves the old master within one
-//! heartbeat period of a fail-over (G2). The counting is pure, and is in `protocol/set/poll.rs`.
+//! heartbeat period of a failover (G2). The counting is pure, and is in `protocol/set/poll.rs`.
 //!
 //! | file | job |
 //! |---|---|

@@ -162,7 +162,7 @@ impl Peer {
 
     /// Asks for the master that this sentinel monitors under this name.
     async fn ask_sentinel(&self, name: &str) -> Result<Answer, Fault> {
-        // While a sentinel leads a fail-over, only its reply to the last of these commands has the new master's address.
+        // While a sentinel leads a failover, only its reply to the last of these commands has the new master's address.
         let commands = vec![
             resp::command(&["SENTINEL", "MASTER", name]),
             resp::command(&["SENTINEL", "MYID"]),

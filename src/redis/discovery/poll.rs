@@ -392,7 +392,7 @@ impl Poll {
             .collect()
     }
 
-    /// Returns whether two sentinels name different addresses in one epoch. An epoch has only one master, so no fail-over
+    /// Returns whether two sentinels name different addresses in one epoch. An epoch has only one master, so no failover
     /// explains that.
     fn has_two_spellings(&self) -> bool {
         let masters = self.reports.iter().map(|report| &report.master);

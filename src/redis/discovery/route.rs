@@ -76,7 +76,7 @@ impl Route {
     }
 
     /// Returns the route to a former master, with the credentials that were just fetched for its successor. A provider may take
-    /// longer than the proof of a fail-over can wait (G11).
+    /// longer than the proof of a failover can wait (G11).
     pub(crate) async fn to_former_master(
         node: &NodeConfig,
         peers: &DiscoveryPeers,
@@ -161,7 +161,7 @@ impl Route {
         opened.map_err(|fault| self.explain(fault))
     }
 
-    /// Names the entry of the address map and the failed look-up in a failure to connect, because either may be the cause.
+    /// Names the entry of the address map and the failed lookup in a failure to connect, because either may be the cause.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
         fault
             .at_mapping(self.fallback.as_deref())

@@ -493,7 +493,7 @@ async fn confirm_master(node: &NodeHandle, link: &Link) -> Result<(), Fault> {
     if link.master() == Some(&master) {
         return Ok(());
     }
-    tracing::info!(target: FAIL_OVER_LOG_TARGET, node = &**node.address(), %master, epoch = master.epoch, "fail-over: another master is named");
+    tracing::info!(target: FAIL_OVER_LOG_TARGET, node = &**node.address(), %master, epoch = master.epoch, "failover: another master is named");
     node.pipeline.report(Event::MasterChanged(link.id));
     Err(Fault::server_changed())
 }

@@ -12,7 +12,7 @@
 //! | `membership/` | decides from the replies, without I/O |
 //! | `time_limits.rs` | how long a heartbeat waits for slow nodes |
 //! | `register.rs` | the commands that a heartbeat sends to one node |
-//! | `succession.rs` | stores what the proof of a planned fail-over needs |
+//! | `succession.rs` | stores what the proof of a planned failover needs |
 //! | `sweep.rs` | removes expired copies of completion marks |
 //! | `availability.rs` | logs when locks stop and return, on one node or on the whole set |
 

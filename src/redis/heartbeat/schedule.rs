@@ -61,7 +61,7 @@ impl Heartbeat {
 
     /// Waits until the heartbeat after the one that was `started` is due.
     ///
-    /// An idle client of healthy masters needs no spare heartbeat: it has no lease to lose if one fails. A planned fail-over must be
+    /// An idle client of healthy masters needs no spare heartbeat: it has no lease to lose if one fails. A planned failover must be
     /// noticed soon, so groups and clusters keep the regular interval.
     async fn next_is_due(&self, started: Instant, must_retry: bool) {
         let clock = &self.uptime.clock;

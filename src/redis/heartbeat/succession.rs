@@ -1,6 +1,6 @@
-//! A heartbeat's part in planned fail-overs: it records who the master is (G10), and removes a clock lead that has run out (G13).
+//! A heartbeat's part in planned failovers: it records who the master is (G10), and removes a clock lead that has run out (G13).
 //!
-//! Nobody waits for these writes. If one fails, a fail-over or an earlier release merely starts the restart guard.
+//! Nobody waits for these writes. If one fails, a failover or an earlier release merely starts the restart guard.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,7 +13,7 @@ use crate::redis::connection::link::succession::{cluster_info, store_master_reco
 use crate::redis::scripts::RECORD;
 use crate::redis::wire::resp::Value;
 
-/// Returns the reply to `CLUSTER INFO` if the node is a slot. A user without that right asks only once.
+/// Returns the reply to `CLUSTER INFO` if the node is a slot. A user without that permission asks only once.
 pub(super) async fn read_cluster_info(node: &NodeHandle, link: &Arc<Link>) -> Option<Value> {
     let endpoint = &node.endpoint;
     if endpoint.cluster.is_none() || endpoint.lacks_cluster_info.load(Relaxed) {

@@ -83,7 +83,7 @@ impl Worker {
                 humantime::format_duration(within)
             )),
             Err(fault @ Fault::NoPermission { .. }) if !fault.is_database_denied() => {
-                Err("the user needs the right +wait, or +waitaof for persisted_by".into())
+                Err("the user needs the permission +wait, or +waitaof for persisted_by".into())
             }
             Err(fault) => Err(fault.to_string()),
         }

@@ -1,6 +1,6 @@
 //! Acquires without a script: `SET NX PX` for each lock, and a few commands for the whole batch that count and check (A10).
 //!
-//! This folder only recognises a flawless grant. The lock script decides every other case, so no rule for a refusal exists twice.
+//! This directory only recognises a flawless grant. The lock script decides every other case, so no rule for a refusal exists twice.
 //!
 //! | file | job |
 //! |---|---|

@@ -12,7 +12,7 @@ pub(crate) const CELL_TYPE: &str = "u53";
 pub(crate) enum TableAccess {
     Count,
     Read,
-    /// A script may not declare the table, which takes the rights to both read and write that key.
+    /// A script may not declare the table, which takes the permissions to both read and write that key.
     Forbidden,
 }
 

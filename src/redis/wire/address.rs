@@ -32,7 +32,7 @@ const LOG_TARGET: &str = "quorlock::redis::wire::address";
 
 type LookUp = Shared<BoxFuture<'static, LookUpResult>>;
 type Resolver = dyn Fn(Arc<str>, u16) -> BoxFuture<'static, LookUpResult> + Send + Sync;
-/// At least one address, or the reason why the look-up failed.
+/// At least one address, or the reason why the lookup failed.
 type LookUpResult = Result<Vec<SocketAddr>, Arc<str>>;
 
 /// A host's name or IP address, without brackets, and a port.
@@ -56,14 +56,14 @@ pub(crate) struct Choice {
     pub(crate) fallback: Option<String>,
 }
 
-/// The DNS state of one host name: the look-up in flight, and the address in use.
+/// The DNS state of one host name: the lookup in flight, and the address in use.
 pub(crate) struct Addresses {
-    /// The host name and the port. `None` for an IP address or a Unix socket, which need no look-up.
+    /// The host name and the port. `None` for an IP address or a Unix socket, which need no lookup.
     name: Option<HostAndPort>,
     resolver: Arc<Resolver>,
-    /// The latest look-up, and its start. Callers share it while it is in flight, so a hanging DNS server does not pile up threads.
+    /// The latest lookup, and its start. Callers share it while it is in flight, so a hanging DNS server does not pile up threads.
     look_up: Mutex<Option<(LookUp, Instant)>>,
-    /// The result of the latest successful look-up.
+    /// The result of the latest successful lookup.
     last_found: Arc<Mutex<Vec<SocketAddr>>>,
     /// The address of the latest working connection.
     last_used: Mutex<Option<SocketAddr>>,
@@ -83,7 +83,7 @@ impl Addresses {
     fn resolved_by(resolver: Box<Resolver>, config: &Config) -> Addresses {
         let name = match &config.server {
             // Without the feature `tls`, `pinned` cannot preserve the host name, and fred would verify the certificate
-            // against the IP address. So leave the look-up to fred.
+            // against the IP address. So leave the lookup to fred.
             _ if config.uses_tls() && cfg!(not(any(feature = "tls", feature = "tls-aws-lc"))) => None,
             ServerConfig::Centralized { server } if server.host.parse::<IpAddr>().is_err() => {
                 Some(((*server.host).into(), server.port))
@@ -111,7 +111,7 @@ impl Addresses {
         self.find_within(None).await.map_err(Fault::disconnected)
     }
 
-    /// As `find`, but gives up once the look-up is older than `max_wait`. So a look-up that is known to hang delays nobody.
+    /// As `find`, but gives up once the lookup is older than `max_wait`. So a lookup that is known to hang delays nobody.
     async fn find_within(&self, max_wait: Option<Duration>) -> Result<Vec<SocketAddr>, String> {
         let Some(name) = &self.name else {
             return Ok(Vec::new());
@@ -142,7 +142,7 @@ impl Addresses {
             Ok(found)
         };
         let look_up = look_up.boxed().shared();
-        // The look-up must end even if its callers give up. A much later caller would otherwise take its result for new.
+        // The lookup must end even if its callers give up. A much later caller would otherwise take its result for new.
         runtime::spawn(look_up.clone());
         look_up
     }
@@ -169,7 +169,7 @@ impl Addresses {
         *lock(&self.last_used)
     }
 
-    /// Resolves the host name, and chooses one of its addresses. If the look-up fails or outlasts `max_wait`, falls back on the address
+    /// Resolves the host name, and chooses one of its addresses. If the lookup fails or outlasts `max_wait`, falls back on the address
     /// of the last working connection, unless the name is known to have left that address.
     pub(crate) async fn resolve(&self, max_wait: Duration) -> Result<Choice, Fault> {
         let last_used = self
@@ -201,7 +201,7 @@ impl Addresses {
     }
 
     /// Returns whether the host name still resolves to the connected address, `peer`. Also `true` if there is no host name,
-    /// or if the look-up fails or outlasts `max_wait`.
+    /// or if the lookup fails or outlasts `max_wait`.
     pub(crate) async fn still_leads_to(&self, peer: Option<SocketAddr>, max_wait: Duration) -> bool {
         match (peer, self.find_within(Some(max_wait)).await) {
             (Some(peer), Ok(found)) => found.is_empty() || found.contains(&peer),
@@ -342,8 +342,8 @@ mod tests {
         }
     }
 
-    /// Returns a resolver for the host "name" whose look-ups return `answers` and then hang, and a counter of its
-    /// look-ups.
+    /// Returns a resolver for the host "name" whose lookups return `answers` and then hang, and a counter of its
+    /// lookups.
     fn answered(answers: Vec<LookUpResult>) -> (Addresses, Arc<AtomicUsize>) {
         let answers = Mutex::new(VecDeque::from(answers));
         let asked = Arc::new(AtomicUsize::new(0));

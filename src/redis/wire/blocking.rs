@@ -1,4 +1,4 @@
-//! Runs blocking work, such as DNS look-ups and file reads, on a detached thread.
+//! Runs blocking work, such as DNS lookups and file reads, on a detached thread.
 //!
 //! `spawn_blocking` is not suitable: a DNS server or a file system may hang, and a runtime waits for its blocking tasks
 //! at shutdown.

@@ -21,7 +21,7 @@ pub(crate) const FORMAT_ERROR: &str = "FORMAT";
 // What the user needs if a permission error names no command. The server does not know the key prefix.
 const KEYS: &str = "access to the keys under the key prefix; `quorlock doctor` names the rule";
 const CHANNELS: &str = "access to the channels under the key prefix; `quorlock doctor` names the rule";
-const UNNAMED: &str = "a further right, which `quorlock doctor` names";
+const UNNAMED: &str = "a further permission, which `quorlock doctor` names";
 
 /// Returns the fault of a user that lacks these ACL rules.
 pub(crate) fn lacking(rules: &str) -> Fault {

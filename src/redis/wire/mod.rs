@@ -1,4 +1,4 @@
-//! The transport layer: from a node's URL to bytes on a socket. This folder has no lock logic.
+//! The transport layer: from a node's URL to bytes on a socket. This directory has no lock logic.
 //!
 //! | file | job |
 //! |---|---|
@@ -20,7 +20,7 @@
 //! | `long_values.rs` | skips values that are too long for the decoder |
 //! | `fault.rs` | classifies error replies and I/O errors; its tests use `fault_samples.tsv` |
 //! | `socket_error.rs` | tells what a socket's error says about the server |
-//! | `blocking.rs` | runs DNS look-ups and file reads on their own threads |
+//! | `blocking.rs` | runs DNS lookups and file reads on their own threads |
 
 pub(crate) mod address;
 pub(crate) mod blocking;

@@ -15,7 +15,7 @@ pub(crate) trait DeletionListener: Send + Sync {
 
 /// A countdown latch that calls [`DeletionListener::deletion_sent`] once enough connections have a deletion.
 ///
-/// A deletion may have to wait in a clean-up task. If the next waiter sent its acquire first, the old key would refuse it.
+/// A deletion may have to wait in a cleanup task. If the next waiter sent its acquire first, the old key would refuse it.
 pub(crate) struct SentLatch {
     listener: Arc<dyn DeletionListener>,
     remaining: AtomicUsize,

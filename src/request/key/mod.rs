@@ -1,7 +1,7 @@
 //! Tracks the keys that this client may have set: one [`TrackedKey`] for each lock and owner token, with a [`KeyMachine`] for each node.
 //!
-//! Requests, connections and the clean-up report what happens, and `machine.rs` decides. Each tracked key has its own mutex, under which no
-//! request is made or answered. A key is tracked as long as a claim, a request, a connection or the clean-up refers to it.
+//! Requests, connections and the cleanup report what happens, and `machine.rs` decides. Each tracked key has its own mutex, under which no
+//! request is made or answered. A key is tracked as long as a claim, a request, a connection or the cleanup refers to it.
 #![cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 
 mod machine;
@@ -99,7 +99,7 @@ pub(crate) struct TrackedState {
     pub(crate) expired_at: Instant,
     /// The end of the minimum hold, once the keys are given up (L4).
     keep_until: Option<Instant>,
-    /// The request that the clean-up repeats.
+    /// The request that the cleanup repeats.
     pub(crate) deletion: Option<Arc<Request>>,
 }
 

@@ -50,7 +50,7 @@ pub(crate) trait Voter: Inspect + fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Tells the node how many deletions the clean-up has yet to send. They count towards its load, so that acquires cannot outrun them.
+    /// Tells the node how many deletions the cleanup has yet to send. They count towards its load, so that acquires cannot outrun them.
     fn expect_deletions(&self, _count: usize) {}
 
     fn baseline(&self) -> Baseline {
@@ -93,7 +93,7 @@ pub(crate) trait Inspect {
     }
 }
 
-/// How a node's requests arrive. The clean-up derives from this when a deletion is final (A6).
+/// How a node's requests arrive. The cleanup derives from this when a deletion is final (A6).
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Delivery {
     /// Rises whenever the order of requests is lost. `None` if there is no order.

@@ -103,7 +103,7 @@ fn call(
         Ok(runner) => runner.run(keyspace, keys, args),
         Err(error) => Resp::Error(format!("ERR {error}").into()),
     });
-    // A lease may be dropped while its thread's locals are being destroyed. The client's clean-up task then retries the deletion.
+    // A lease may be dropped while its thread's locals are being destroyed. The client's cleanup task then retries the deletion.
     let answer = answer.unwrap_or(Resp::Error("ERR the thread is ending".into()));
     value(answer).into_result()
 }

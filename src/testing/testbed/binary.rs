@@ -20,7 +20,7 @@ pub(crate) fn find(requested: Option<PathBuf>) -> Result<PathBuf, TestbedError> 
         Some(server) => find_on_path(server),
         None => SERVERS.iter().find_map(|server| find_on_path(Path::new(server))),
     };
-    // Servers start in their own folder, so the path must be absolute.
+    // Servers start in their own directory, so the path must be absolute.
     let found = found.and_then(|server| std::path::absolute(server).ok());
     found.ok_or_else(|| TestbedError::ServerMissing {
         looked_for: match requested {

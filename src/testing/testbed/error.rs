@@ -26,12 +26,12 @@ pub enum TestbedError {
     /// The testbed was configured with no nodes, or with fewer nodes than cluster shards.
     #[error("a testbed needs at least one node")]
     NoNodes,
-    /// A folder or file of the testbed could not be created or removed.
+    /// A directory or file of the testbed could not be created or removed.
     #[error("cannot {doing} {}: {source}", path.display())]
     Folder {
         /// The operation that failed.
         doing: &'static str,
-        /// The folder or file concerned.
+        /// The directory or file concerned.
         path: PathBuf,
         /// Why it failed.
         source: io::Error,

@@ -13,8 +13,8 @@ use super::resp::Value;
 
 /// The name under which the sentinels of a testbed monitor their master.
 pub const SERVICE_NAME: &str = "quorlock";
-/// Sentinel settings, in milliseconds: how long a master may be unresponsive, and how long a fail-over may
-/// take. They are far shorter than the defaults, so that fail-overs in tests are quick.
+/// Sentinel settings, in milliseconds: how long a master may be unresponsive, and how long a failover may
+/// take. They are far shorter than the defaults, so that failovers in tests are quick.
 const FAILOVER_SETTINGS: [(&str, &str); 2] =
     [("down-after-milliseconds", "3000"), ("failover-timeout", "5000")];
 /// How long each step of forming a group or cluster may take. This is generous because sentinels discover
@@ -67,7 +67,7 @@ pub(super) async fn form(
             .await?;
         }
     }
-    // Shorten the timeouts last, so that a slow machine does not trigger a fail-over while the group is being
+    // Shorten the timeouts last, so that a slow machine does not trigger a failover while the group is being
     // formed.
     for sentinel in sentinels {
         for (name, value) in FAILOVER_SETTINGS {

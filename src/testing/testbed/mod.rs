@@ -1,11 +1,11 @@
 //! Real Redis masters on loopback, for tests and demonstrations (feature `testbed`).
 //!
 //! A [`Testbed`] runs independent `redis-server` or `valkey-server` processes on free ports, with their data in a temporary
-//! folder. Their settings are those for locks: every write is on disk before it is acknowledged, and nothing is evicted. Nodes
+//! directory. Their settings are those for locks: every write is on disk before it is acknowledged, and nothing is evicted. Nodes
 //! can be [killed](TestNode::kill), [stopped](TestNode::stop) and [restarted](TestNode::restart), with or without their data. A
 //! [`Proxy`] simulates network failures in front of a node.
 //!
-//! Dropping the testbed ends the servers and removes the folder, also in a panic and outside a runtime. The same happens if this
+//! Dropping the testbed ends the servers and removes the directory, also in a panic and outside a runtime. The same happens if this
 //! process dies in any way, `kill -9` included.
 //!
 //! ```
@@ -33,12 +33,12 @@
 // | file | job |
 // |---|---|
 // | `node.rs` | `TestNode`, the public handle to one node |
-// | `slot.rs` | a node's ports, folder and settings, which outlive restarts of its server |
+// | `slot.rs` | a node's ports, directory and settings, which outlive restarts of its server |
 // | `server.rs` | starts one server process and waits until it is ready |
 // | `binary.rs` | finds the server executable |
 // | `polling.rs` | paces the loops that wait for another process |
 // | `port.rs` | reserves free loopback ports |
-// | `reaper.rs` | shell processes that kill the servers and remove the folder if this process dies |
+// | `reaper.rs` | shell processes that kill the servers and remove the directory if this process dies |
 // | `group.rs`, `cluster.rs` | configure running servers as a Sentinel group, or as a Redis Cluster |
 // | `proxy.rs`, `forward.rs` | the fault-injecting TCP proxy, and one of its connections |
 // | `background.rs` | the thread and runtime on which all of this runs |
@@ -90,7 +90,7 @@ pub struct Testbed {
     /// The single URL of the Sentinel group or cluster. `None` for independent masters.
     discovery_url: Option<String>,
     background: Option<Background>,
-    /// A shell process that removes the folder, even if this process is killed.
+    /// A shell process that removes the directory, even if this process is killed.
     folder_reaper: Option<Reaper>,
     folder: Option<TempDir>,
     path: PathBuf,
@@ -138,7 +138,7 @@ impl Testbed {
         self.nodes.get(index)
     }
 
-    /// Returns the folder with everything that the servers write. It is removed with the testbed.
+    /// Returns the directory with everything that the servers write. It is removed with the testbed.
     pub fn folder(&self) -> &Path {
         &self.path
     }
@@ -187,7 +187,7 @@ impl Testbed {
             && folder.path().exists()
             && let Err(error) = folder.close()
         {
-            tracing::warn!(target: LOG_TARGET, %error, folder = %self.path.display(), "a testbed folder could not be removed");
+            tracing::warn!(target: LOG_TARGET, %error, folder = %self.path.display(), "a testbed directory could not be removed");
         }
     }
 }
@@ -353,10 +353,10 @@ impl TestbedBuilder {
             let folder = tempfile::Builder::new()
                 .prefix("quorlock-testbed-")
                 .tempdir()
-                .map_err(TestbedError::folder("create a folder in", temporary))?;
+                .map_err(TestbedError::folder("create a directory in", temporary))?;
             let path = folder.path().to_owned();
             let folder_reaper = Reaper::folder(&path).map_err(TestbedError::system(
-                "start /bin/sh to clean up the testbed's folder",
+                "start /bin/sh to clean up the testbed's directory",
             ))?;
             let background = Background::start()?;
             let handle = background.handle().clone();
@@ -425,7 +425,7 @@ impl TestbedBuilder {
     }
 }
 
-/// Makes `path` absolute, because each server runs in its own folder. An empty path is returned unchanged, so
+/// Makes `path` absolute, because each server runs in its own directory. An empty path is returned unchanged, so
 /// that the server reports the error.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())

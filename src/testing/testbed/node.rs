@@ -22,7 +22,7 @@ use super::{
 /// How long [`TestNode::command`] waits for a reply, including the time to connect.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One Redis master of a [`Testbed`](super::Testbed). It keeps its address, folder and proxy when its server is restarted.
+/// One Redis master of a [`Testbed`](super::Testbed). It keeps its address, directory and proxy when its server is restarted.
 pub struct TestNode {
     slot: Arc<Slot>,
     background: Handle,
@@ -82,7 +82,7 @@ impl TestNode {
         self.slot.spec.addr
     }
 
-    /// Returns the node's folder, with `data/` and `server.log`. It is removed with the testbed.
+    /// Returns the node's directory, with `data/` and `server.log`. It is removed with the testbed.
     pub fn folder(&self) -> &Path {
         &self.slot.spec.folder
     }

@@ -1,4 +1,4 @@
-//! Reapers: small shell processes that kill a testbed's servers and remove its folder, even if this process
+//! Reapers: small shell processes that kill a testbed's servers and remove its directory, even if this process
 //! crashes.
 //!
 //! A reaper reads a pipe whose only writer is this process. If this process exits for any reason (return,
@@ -52,8 +52,8 @@ wait "$pid"
 kill -s KILL 0
 "#;
 
-/// Removes a folder when stdin is closed. Retries, because servers that are being killed may still write to
-/// the folder.
+/// Removes a directory when stdin is closed. Retries, because servers that are being killed may still write to
+/// the directory.
 const FOLDER_SCRIPT: &str = r#"
 trap '' HUP INT QUIT TERM PIPE
 read -r _
@@ -68,18 +68,18 @@ exit 1
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A shell process that cleans up even if this process crashes. Dropping this value makes that process kill its server or remove
-/// its folder, and blocks until that is done.
+/// its directory, and blocks until that is done.
 #[derive(Debug)]
 pub(crate) struct Reaper {
     child: Child,
-    /// The reaper's stdin. Closing this pipe starts the clean-up.
+    /// The reaper's stdin. Closing this pipe starts the cleanup.
     lifeline: Option<ChildStdin>,
     /// The reaper's stdout. `None` once [`Reaper::finish`] has run.
     replies: Option<BufReader<ChildStdout>>,
 }
 
 impl Reaper {
-    /// Starts `server` with `arguments` in the folder `cwd`, as the child of a reaper. Returns the reaper, the server's pid, and
+    /// Starts `server` with `arguments` in the directory `cwd`, as the child of a reaper. Returns the reaper, the server's pid, and
     /// a pipe with the server's output. That pipe closes when the server and all its forks have exited. Blocks until the reaper
     /// has forked the server.
     pub(crate) fn server(
@@ -141,12 +141,12 @@ impl Reaper {
         }
     }
 
-    /// Closes the reaper's stdin, which makes it kill its server or remove its folder. Returns without waiting.
+    /// Closes the reaper's stdin, which makes it kill its server or remove its directory. Returns without waiting.
     pub(crate) fn release(&mut self) {
         self.lifeline = None;
     }
 
-    /// Kills the server or removes the folder, and waits for the reaper to exit. Usually blocks for milliseconds, and at most for
+    /// Kills the server or removes the directory, and waits for the reaper to exit. Usually blocks for milliseconds, and at most for
     /// about two seconds.
     pub(crate) fn end(mut self) -> io::Result<()> {
         self.finish()

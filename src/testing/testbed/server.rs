@@ -138,7 +138,7 @@ impl Server {
     }
 }
 
-/// Checks that the folder is writable and has free space. A server that cannot write its log exits without
+/// Checks that the directory is writable and has free space. A server that cannot write its log exits without
 /// any message, so this check supplies the real error.
 fn check_writable(folder: PathBuf) -> Result<(), TestbedError> {
     let file = folder.join("room");

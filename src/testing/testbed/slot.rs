@@ -1,4 +1,4 @@
-//! The part of a test node that outlives restarts: its ports, folder and server command line.
+//! The part of a test node that outlives restarts: its ports, directory and server command line.
 //!
 //! A [`Slot`] holds at most one running server process, and serialises kills and restarts. It is unrelated to
 //! the hash slots of Redis Cluster.
@@ -36,12 +36,12 @@ const MAX_PORT_ATTEMPTS: usize = 10;
 /// How long a restart is retried while another process is using the node's port.
 const PORT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The configuration file in a node's folder. Sentinels and the servers that they monitor need such a file to
+/// The configuration file in a node's directory. Sentinels and the servers that they monitor need such a file to
 /// persist their roles.
 const CONFIG_FILE: &str = "server.conf";
 
-/// Redis 8.12 starts a cluster node without TLS only if this setting is off. Older servers reject the setting, so only a server that
-/// asks for it gets it. The testbed's cluster bus listens only on loopback.
+/// Redis 8.12 starts a cluster node without TLS only if this setting is off. Many older servers reject the setting, so only a server
+/// that asks for it gets it. The testbed's cluster bus listens only on loopback.
 const BUS_PROTECTION: &str = "cluster-bus-port-protected-mode";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub(crate) struct TlsFiles {
     pub(crate) ca: PathBuf,
 }
 
-/// A node's ports and folder, and the server process that currently uses them.
+/// A node's ports and directory, and the server process that currently uses them.
 pub(crate) struct Slot {
     pub(crate) spec: Arc<Spec>,
     unix_socket: Option<PathBuf>,

@@ -112,7 +112,7 @@ async fn a_missing_program_or_interpreter_is_named() {
         (script, "/no/such/shell is missing"),
         (windows, "Windows line endings"),
         (indirect, "/script needs a file that is missing"),
-        (testbed.folder().display().to_string(), "it is a folder"),
+        (testbed.folder().display().to_string(), "it is a directory"),
     ];
     if let Some(at) = at {
         let mut other = shell.clone();

@@ -15,7 +15,7 @@ use crate::exit;
 /// clients of the later list get no locks. The list given here is not registered.
 ///
 /// `change` shows a plan, asks, and carries it out. It needs a quorum of the old nodes and of the new ones. Locks keep working if a
-/// change is interrupted: run it again, or `finish`, or `undo`. Listing clients and changing the set need the right +scan.
+/// change is interrupted: run it again, or `finish`, or `undo`. Listing clients and changing the set need the permission +scan.
 ///
 /// Run `copy-marks` after a node has lost its data or has got a new server, so that done jobs stay done. It needs +scan, too.
 #[derive(Debug, Args)]
@@ -78,7 +78,7 @@ pub(crate) enum MembersAction {
 /// A node that was started, emptied or found to evict gives no locks for this time, and up to 5s more. No TTL may be longer. Clients
 /// adopt the stored window within 5s. Without one, each client uses its own --guard-window.
 ///
-/// Storing needs all nodes. A window is not shortened while a client may hold locks for longer. Listing clients needs the right +scan.
+/// Storing needs all nodes. A window is not shortened while a client may hold locks for longer. Listing clients needs the permission +scan.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::WINDOW)]
 pub(crate) struct Window {
@@ -96,7 +96,7 @@ pub(crate) struct Window {
 /// Let new nodes give locks at once, without the restart guard
 ///
 /// Emptied nodes look like new ones, and a lock that they have forgotten would get a second holder. So run this once, by hand, when the
-/// nodes are set up: never in a start-up script. It needs all nodes and the right +scan, and refuses where it sees signs of use.
+/// nodes are set up: never in a start-up script. It needs all nodes and the permission +scan, and refuses where it sees signs of use.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::INIT)]
 pub(crate) struct Init {

@@ -28,7 +28,7 @@ pub(crate) struct Status {
 
 /// Say everything that makes the nodes unfit for locks, and what to do about it
 ///
-/// Checks settings, rights, real writes, memory, disks, speed, clocks, replicas, sentinels, hosts, the lists of nodes in use, and
+/// Checks settings, permissions, real writes, memory, disks, speed, clocks, replicas, sentinels, hosts, the lists of nodes in use, and
 /// locks that never expire. Facts that the user may not see are reported as not checked.
 ///
 /// Takes only a trial lock with a random name, and registers no list of nodes. Writes keys that expire within ten seconds, and deletes
@@ -47,7 +47,7 @@ pub(crate) struct Doctor {
 
 /// List the locks on the nodes: who holds them, since when, for how long, on how many nodes
 ///
-/// Takes no lock, and changes no lock's key. Locks are printed as they are found, in no order. Needs the right +scan.
+/// Takes no lock, and changes no lock's key. Locks are printed as they are found, in no order. Needs the permission +scan.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::LOCKS)]
 pub(crate) struct Locks {
@@ -77,7 +77,7 @@ pub(crate) struct Locks {
 pub(crate) struct Show {
     /// The lock's name
     pub(crate) resource: String,
-    /// Also list the marks of --once-per and --once-for: what is done, and how long the nodes remember that. Needs the right +scan
+    /// Also list the marks of --once-per and --once-for: what is done, and how long the nodes remember that. Needs the permission +scan
     #[arg(long)]
     pub(crate) marks: bool,
     #[command(flatten)]
@@ -108,7 +108,7 @@ pub(crate) struct Break {
     pub(crate) now: bool,
     /// Reset the lock's counters of fencing tokens that are ten years or more ahead of the nodes' clocks. No client takes a token from
     /// such a counter, so it blocks the lock, and all names that share the counter. The lock's keys and other counters stay.
-    /// Does not ask. Resetting a shared counter needs the right +bitfield
+    /// Does not ask. Resetting a shared counter needs the permission +bitfield
     #[arg(long, conflicts_with = "owner")]
     pub(crate) counter: bool,
     /// Delete this mark of --once-per or --once-for, so that its job can run again: its name, period or key, as

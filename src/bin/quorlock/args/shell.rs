@@ -17,13 +17,13 @@ pub(crate) struct Completions {
     pub(crate) shell: Shell,
 }
 
-/// Print the manual page, or write the pages of all commands into a folder
+/// Print the manual page, or write the pages of all commands into a directory
 ///
 /// `quorlock man | man -l -` shows the page. Packages install those of `quorlock man DIR`, for example in /usr/share/man/man1.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::MAN)]
 pub(crate) struct Man {
-    /// The folder, which is created if it is missing
+    /// The directory, which is created if it is missing
     #[arg(value_name = "DIR")]
     pub(crate) folder: Option<PathBuf>,
 }

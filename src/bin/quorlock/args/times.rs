@@ -28,7 +28,7 @@ pub(crate) struct LockTimes {
     pub(crate) accept_eviction: bool,
     /// Count each name's fencing tokens in its own key, and keep that key for this long after the last grant. Give a duration
     /// or "forever"; the minimum is ten TTLs, or 5s if that is more. Without this option, names share a table of counters, which
-    /// is faster and never expires. A user without the right +bitfield always counts in keys, and keeps them for 24h (or ten TTLs
+    /// is faster and never expires. A user without the permission +bitfield always counts in keys, and keeps them for 24h (or ten TTLs
     /// if that is more) unless this option is given
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = parse_retention)]
     pub(crate) counter_retention: Option<Duration>,

@@ -17,7 +17,7 @@ use crate::exit;
 /// over among tasks of this process. Takes about half a minute.
 ///
 /// Acquires real locks, with names of its own (bench:RANDOM:*, behind the prefix), and releases them. Their fencing tokens come
-/// from the nodes' table of counters; without the right +bitfield, each name leaves a counter key for a day. Creates a node's record
+/// from the nodes' table of counters; without the permission +bitfield, each name leaves a counter key for a day. Creates a node's record
 /// if there is none; touches no other key and no setting. The nodes are busy meanwhile: with --tasks 1, as busy as one client makes them.
 ///
 /// Ctrl-C ends the measurement early, and shows the results so far.
@@ -35,10 +35,10 @@ pub(crate) struct Bench {
     /// How many tasks acquire locks at once, each its own lock. Each number (1 to 10000) is a measurement, and 1 is always measured
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,8,64,256", value_parser = number_parser(1, 10_000))]
     pub(crate) tasks: Vec<usize>,
-    /// How many tasks share one lock in the hand-over, from 2 to 10000
+    /// How many tasks share one lock in the handover, from 2 to 10000
     #[arg(long, value_name = "N", default_value = "8", value_parser = number_parser(2, 10_000))]
     pub(crate) waiters: usize,
-    /// How long each hand-over task holds the lock: less than --duration. Timers add about a millisecond
+    /// How long each handover task holds the lock: less than --duration. Timers add about a millisecond
     #[arg(long, value_name = "DURATION", default_value = "1ms", value_parser = duration)]
     pub(crate) hold: Duration,
     /// The TTL of your locks, from 10ms to 365days. A node may take a tenth of it to answer. The benchmark's locks have 10s at most

@@ -69,7 +69,7 @@ async fn break_counter(redlock: &Redlock, resource: &str, report: &Report) -> Re
 /// Deletes a completion mark, so that the job can run again.
 async fn break_mark(redlock: &Redlock, resource: &str, mark: &str, report: &Report) -> Result<u8, Failure> {
     let mut votes = redlock.break_mark(resource, mark).await.map_err(Failure::usage)?;
-    // The name is tried first, because listing the marks needs the right to scan.
+    // The name is tried first, because listing the marks needs the permission to scan.
     if votes.yes() == 0 && have_all_replied(&votes) {
         let mut listed = scanning::show(report, redlock.marks(resource))
             .await

@@ -1,6 +1,6 @@
-//! The implementations of the subcommands. No subcommand imports another: shared code lives outside this folder.
+//! The implementations of the subcommands. No subcommand imports another: shared code lives outside this directory.
 //!
-//! Each file or folder is named after its subcommand, with these exceptions:
+//! Each file or directory is named after its subcommand, with these exceptions:
 //!
 //! * `break_lock.rs`: `break`, which is a Rust keyword.
 //! * `detached.rs`: `acquire`, `extend` and `release`.

@@ -28,7 +28,7 @@ pub(crate) fn warn_if_off(command: &Command, report: &Report) {
     }
     report.event(&Event::Log {
         weight: EventLevel::Warning,
-        text: "the restart guard is off: after a restart, a flush or a fail-over, a lock can have two holders. Keep it on if the lock protects data",
+        text: "the restart guard is off: after a restart, a flush or a failover, a lock can have two holders. Keep it on if the lock protects data",
     });
 }
 

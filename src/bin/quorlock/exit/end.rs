@@ -64,7 +64,7 @@ impl End {
 }
 
 /// Makes each of `signals` end this process with 128+n if it is PID 1, to which the kernel applies no default action. Like that
-/// action, the handler skips all clean-up, so it also works during a blocking call.
+/// action, the handler skips all cleanup, so it also works during a blocking call.
 pub(crate) fn exit_as_pid_1_on(signals: impl Iterator<Item = Signal>) -> Result<(), Failure> {
     if !getpid().is_init() {
         return Ok(());

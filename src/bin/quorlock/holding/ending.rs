@@ -28,7 +28,7 @@ impl Subcommand {
         match self {
             // The code of `timeout` itself, and those that report INT, KILL and TERM.
             Subcommand::Run => &[TIMED_OUT, 130, 137, 143],
-            // A service's wrapper exits with 137 after a crash, and the take-over must not wait then.
+            // A service's wrapper exits with 137 after a crash, and the takeover must not wait then.
             Subcommand::Lead => &[TIMED_OUT],
         }
     }

@@ -120,7 +120,7 @@ fn spawn_failure(program: &OsStr, error: &io::Error) -> Failure {
             Some(interpreter) => format!("its interpreter {interpreter} is missing"),
             None => "its loader or a library is missing".to_owned(),
         },
-        (_, Some(file)) if file.is_dir() => "it is a folder".to_owned(),
+        (_, Some(file)) if file.is_dir() => "it is a directory".to_owned(),
         _ => error.to_string(),
     };
     Failure::new(exit::NOT_EXECUTABLE, format!("{name}: cannot execute: {reason}"))

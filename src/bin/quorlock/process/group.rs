@@ -46,7 +46,7 @@ pub(crate) struct ProcessTree {
     /// The processes found by the last scan, by pid. These processes are still recognised after their parents have exited.
     known: BTreeMap<i32, Process>,
     /// The process groups of orphans that were already sent SIGTERM. Processes that appear later in these
-    /// groups are assumed to be doing clean-up work, and get no further SIGTERM.
+    /// groups are assumed to be doing cleanup work, and get no further SIGTERM.
     terminated_groups: BTreeSet<i32>,
 }
 

@@ -109,7 +109,7 @@ impl Outsiders {
                 is_foreign.then_some((owner, notice.kind))
             }
             LockEvent::ReleaseReported { owner, .. } => Some((owner, ReleaseKind::Free)),
-            // The lock may soon be free, so the waiter asks after its back-off, as it does after an abandoned attempt.
+            // The lock may soon be free, so the waiter asks after its backoff, as it does after an abandoned attempt.
             LockEvent::StopRequested { owner } | LockEvent::StopAcknowledged { owner } => {
                 Some((owner, ReleaseKind::Abandoned))
             }

@@ -10,13 +10,13 @@ const TIME_BETWEEN_SWEEPS: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Sweeps {
-    /// Whether the head has asked before, and has seen no hand-over since.
+    /// Whether the head has asked before, and has seen no handover since.
     is_lock_quiet: bool,
     not_before: Option<Instant>,
 }
 
 impl Sweeps {
-    /// Records a wake-up or a grant. The next attempt is part of a hand-over, which must not pay for a sweep.
+    /// Records a wake-up or a grant. The next attempt is part of a handover, which must not pay for a sweep.
     pub(super) fn saw_handover(&mut self) {
         self.is_lock_quiet = false;
     }

@@ -26,7 +26,7 @@ pub use unfit::Unfit;
 
 /// Advice for a possibly new node in its restart guard. A flushed server looks the same as a new one, so only the user can
 /// decide which advice applies.
-const ADVICE_IF_NEW: &str = "after a restart, a flush or a fail-over, wait; on new servers, run `quorlock init`; if two holders \
+const ADVICE_IF_NEW: &str = "after a restart, a flush or a failover, wait; on new servers, run `quorlock init`; if two holders \
                                  do no harm, add ?restart_guard=off to each URL";
 /// Advice for a previously used node in its restart guard. Skipping the wait with `quorlock init` would be unsafe,
 /// because the locks of its clients may still be held.
@@ -420,7 +420,7 @@ impl Fault {
                 "give a client certificate that the server accepts (--tls-cert, --tls-key), or look for another cause in the log of the server or its proxy"
             }
             Fault::NoPermission { .. } if self.is_database_denied() => Fault::DATABASE_ADVICE,
-            Fault::NoPermission { .. } => "give the user these rights",
+            Fault::NoPermission { .. } => "give the user these permissions",
             Fault::Server { message } if message.starts_with("DENIED ") => {
                 "set a password on the server (requirepass), and give it to the clients; on a trusted network, protected-mode no also works"
             }
@@ -434,7 +434,7 @@ impl Fault {
         })
     }
 
-    /// Returns whether a restart or a fail-over can end the fault, unlike a wrong password or certificate.
+    /// Returns whether a restart or a failover can end the fault, unlike a wrong password or certificate.
     pub(crate) fn may_pass(&self) -> bool {
         match self {
             Fault::Unfit(unfit) => unfit.is_passing(),

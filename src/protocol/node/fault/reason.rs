@@ -156,7 +156,7 @@ impl Fault {
         }
     }
 
-    /// Blames only the present `master` of a Sentinel group or a slot. A fail-over may follow, so the node as a whole has not
+    /// Blames only the present `master` of a Sentinel group or a slot. A failover may follow, so the node as a whole has not
     /// [refused](Cause::Refused).
     pub(crate) fn confined_to_master(self, master: &Master) -> Fault {
         let origin = match &master.announced_by {

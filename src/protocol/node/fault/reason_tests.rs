@@ -1,4 +1,4 @@
-//! Which causes each reason has, plain and under each wrapper. Back-offs and fail-overs depend on this table.
+//! Which causes each reason has, plain and under each wrapper. Backoffs and failovers depend on this table.
 
 use std::time::Duration;
 

@@ -152,7 +152,7 @@ pub enum Unfit {
         /// How many replicas were seen.
         replicas: usize,
     },
-    /// The server's `INFO` has no `run_id`, as on serverless services. Clients could not notice a restart or a fail-over.
+    /// The server's `INFO` has no `run_id`, as on serverless services. Clients could not notice a restart or a failover.
     #[error(
         "it is {}, and cannot be used: run_id is missing from its INFO, so a restart that loses locks would go unnoticed",
         .service.unwrap_or("a service or proxy")

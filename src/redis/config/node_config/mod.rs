@@ -156,7 +156,7 @@ impl NodeConfig {
     }
 
     /// Lets this node's grants and renewals count only once `replicas` replicas have them
-    /// ([`WAIT`](https://redis.io/docs/latest/commands/wait/)). For a single master with a fail-over. Off by default.
+    /// ([`WAIT`](https://redis.io/docs/latest/commands/wait/)). For a single master with a failover. Off by default.
     ///
     /// A vote that is not acknowledged `within` this time (1 ms to an hour) is [`Fault::NotReplicated`]. Keep it below the request
     /// timeout, which covers the whole request and reports only a timeout.

@@ -227,7 +227,7 @@ impl Endpoint {
         self.last_run_id().is_some_and(|last| *last != *run_id)
     }
 
-    /// Returns the master that the latest connection led to. After a fail-over, that is the old master.
+    /// Returns the master that the latest connection led to. After a failover, that is the old master.
     pub(super) fn last_master(&self) -> Option<Master> {
         lock(&self.last_server).master.clone()
     }

@@ -220,11 +220,11 @@ async fn decide_fail_over(
         match succession::seek_proof(connection, endpoint, unproven, age).await? {
             ProofOutcome::Decided => None,
             ProofOutcome::Proven(clock_lead) => {
-                tracing::info!(target: LOG_TARGET, node, "the fail-over has lost nothing: the node needs no restart guard");
+                tracing::info!(target: LOG_TARGET, node, "the failover has lost nothing: the node needs no restart guard");
                 Some(unproven.proven(clock_lead))
             }
             ProofOutcome::Unproven(cause) => {
-                tracing::info!(target: LOG_TARGET, node, %cause, "the fail-over may have lost locks: the node gets a restart guard");
+                tracing::info!(target: LOG_TARGET, node, %cause, "the failover may have lost locks: the node gets a restart guard");
                 let id = unproven.id.successor(random_uuid().as_u128());
                 Some(Record::new(id, since, unproven.process().clone(), durability))
             }
@@ -232,7 +232,7 @@ async fn decide_fail_over(
     )
 }
 
-/// Returns the ID of a new incarnation. After a fail-over or a change of the epoch, it shows which incarnation it replaces (G3).
+/// Returns the ID of a new incarnation. After a failover or a change of the epoch, it shows which incarnation it replaces (G3).
 fn new_id(old: Option<&Record>, endpoint: &Endpoint, process: &Process) -> IncarnationId {
     let random = random_uuid().as_u128();
     let can_fail_over = process.former_master.is_some() || process.epoch.is_some();

@@ -8,7 +8,7 @@
 //! | `identify.rs` | finds out whether the server still has the data that it had before |
 //! | `resume.rs` | checks a silent connection that replies again |
 //! | `run_ids.rs` | detects duplicate servers, and names that were exchanged |
-//! | `succession.rs` | asks the old master of a fail-over whether the new one has all its data |
+//! | `succession.rs` | asks the old master of a failover whether the new one has all its data |
 //! | `window.rs` | the guard window, as stored on the nodes |
 //! | `time.rs` | estimates the server's clock |
 
@@ -211,7 +211,7 @@ impl Link {
         rejected: Option<IncarnationId>,
     ) -> Result<(Link, ClockSample), Fault> {
         let is_slot = endpoint.node.slot().is_some();
-        // Only a Sentinel epoch identifies a fail-over. A cluster's epoch also rises when a master imports an unrelated slot.
+        // Only a Sentinel epoch identifies a failover. A cluster's epoch also rises when a master imports an unrelated slot.
         let epoch = match &route.master {
             Some(master) if !is_slot => Some(master.epoch),
             _ => None,
@@ -357,7 +357,7 @@ async fn check_permissions(
         // `EVAL` is required: the other scripts use it, and so does the lock script after a `SCRIPT FLUSH`.
         empty_script(&target.record_key),
         resp::command(&["BITFIELD", &target.table_key, "GET", CELL_TYPE, "11"]),
-        // Plain commands could take a lock that this user cannot renew. The script refuses that lock, and names the missing right.
+        // Plain commands could take a lock that this user cannot renew. The script refuses that lock, and names the missing permission.
         resp::command(&["PTTL", &target.table_key]),
     ];
     let mut replies = connection.ask_all(commands).await?.into_iter();
@@ -414,7 +414,7 @@ fn empty_call(target: &Target, digest: Option<&str>) -> BytesMut {
 }
 
 /// Adds the master's address to a fault of a Sentinel group or a slot, whose node name does not show that address. These faults
-/// become `Disconnected`, because a fail-over resolves them.
+/// become `Disconnected`, because a failover resolves them.
 fn name_master_in_fault(route: &Route, fault: Fault) -> Fault {
     match (&route.master, &fault) {
         (Some(master), Fault::Disconnected { .. } | Fault::Tls { .. }) => fault.confined_to_master(master),

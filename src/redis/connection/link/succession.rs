@@ -1,4 +1,4 @@
-//! Asks the old and the new master of a fail-over whether the incarnation may continue (G10, G11, G13).
+//! Asks the old and the new master of a failover whether the incarnation may continue (G10, G11, G13).
 //!
 //! `src/protocol/set/succession.rs` judges their replies.
 
@@ -62,7 +62,7 @@ pub(crate) fn cluster_info() -> BytesMut {
     resp::command(&["CLUSTER", "INFO"])
 }
 
-/// Stores the master record right after a proof, because the next fail-over may come before the next heartbeat.
+/// Stores the master record right after a proof, because the next failover may come before the next heartbeat.
 pub(super) async fn record_successor(
     connection: &mut Connection,
     endpoint: &Endpoint,

@@ -26,7 +26,7 @@ pub(super) struct PendingRequest {
     pub(super) rejection: Option<Box<Fault>>,
     pub(super) route: Route,
     pub(super) parking: Parking,
-    /// Whether the call must not declare the table of counters or a queue, because the user may lack the right to them.
+    /// Whether the call must not declare the table of counters or a queue, because the user may lack the permission to them.
     pub(super) omits_optional_keys: bool,
 }
 
@@ -109,7 +109,7 @@ impl PendingRequest {
             && (request.queue_change().is_none() || responder.made.elapsed() > responder.timeout / 2)
     }
 
-    /// Returns whether this is the release of a lease, and not the clean-up of an attempt.
+    /// Returns whether this is the release of a lease, and not the cleanup of an attempt.
     pub(super) fn ends_hold(&self) -> bool {
         let notice = self.request().deletion().and_then(|deletion| deletion.notice);
         notice.is_some_and(|notice| notice.kind != ReleaseKind::Abandoned)

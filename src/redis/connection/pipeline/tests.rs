@@ -19,7 +19,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// do not take that release's "no such key" as proof that no key is left (A6).
 #[tokio::test]
 async fn resent_acquire_changes_the_generation() {
-    // Plain `cargo test` runs this test without a set-up, and the error's message says what to install.
+    // Plain `cargo test` runs this test without a setup, and the error's message says what to install.
     let testbed = Testbed::start(1).await.unwrap_or_else(|error| panic!("{error}"));
     let config = NodeConfig::from_url(&testbed.urls()[0]).unwrap();
     let clock = Clock::new(machine());

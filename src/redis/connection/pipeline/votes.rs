@@ -68,7 +68,7 @@ fn needs_replicas(outcome: Outcome) -> bool {
     match outcome {
         Outcome::Granted { .. } | Outcome::Raised { .. } | Outcome::Extended => true,
         Outcome::Mark(mark) => mark.is_some(),
-        // If a fail-over loses a deletion, the restored key merely delays the next holder.
+        // If a failover loses a deletion, the restored key merely delays the next holder.
         Outcome::Released { .. }
         | Outcome::QueueChanged(_)
         | Outcome::Published

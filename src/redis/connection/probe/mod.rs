@@ -1,7 +1,7 @@
 //! Checks from a server's `INFO` whether it can be a node (R1).
 //!
 //! A node must be a master of a supported version, and no server may be two nodes of one set. Each new connection is
-//! probed before it carries lock requests. This folder does no I/O; the caller sends the commands.
+//! probed before it carries lock requests. This directory does no I/O; the caller sends the commands.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Reads a server's place in replication from its `INFO`, for the proof that a fail-over has lost nothing (G11).
+//! Reads a server's place in replication from its `INFO`, for the proof that a failover has lost nothing (G11).
 
 use super::info::Info;
 use crate::protocol::set::succession::{Replication, Role};

@@ -34,7 +34,7 @@ pub(super) async fn connect(
         version: RespVersion::RESP3,
         username: route.config.username.as_deref().map(inline),
         password: route.config.password.as_deref().map(inline),
-        // Channels belong to no database, and fred would need the right to `SELECT` even for database 0.
+        // Channels belong to no database, and fred would need the permission to `SELECT` even for database 0.
         database: None,
         ..pinned(&route.config, route.peer)
     };

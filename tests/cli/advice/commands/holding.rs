@@ -209,14 +209,20 @@ async fn advised_right_lets_replicas_acknowledge() {
     let (urls, master) = (&testbed.urls()[..1], &testbed.nodes()[0]);
     let run = "run --no-restart-guard --acknowledged-by 1";
     tell(master, &["ACL", "SETUSER", "default", "-wait"]).await;
-    let said = says(urls, &format!("{run} --wait 1s x -- true"), 69, "needs the right").await;
+    let said = says(
+        urls,
+        &format!("{run} --wait 1s x -- true"),
+        69,
+        "needs the permission",
+    )
+    .await;
     tell(
         master,
         &[
             "ACL",
             "SETUSER",
             "default",
-            between(&said, "needs the right ", ","),
+            between(&said, "needs the permission ", ","),
         ],
     )
     .await;

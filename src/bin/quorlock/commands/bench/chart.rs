@@ -87,7 +87,7 @@ fn draw(svg: &mut String, results: &Results) -> Drawn {
     for load in &results.loads {
         let name = load.name();
         if load.is_contended {
-            releases.push(("hand-over: released to next grant".to_owned(), &load.gap));
+            releases.push(("handover: released to next grant".to_owned(), &load.gap));
         } else {
             acquires.push((format!("{name}: acquire"), &load.acquire));
             releases.push((format!("{name}: release"), &load.release));
@@ -100,7 +100,7 @@ fn draw(svg: &mut String, results: &Results) -> Drawn {
     draw_throughput(&panels[0], results)?;
     draw_latencies(&panels[1], "Round trip to each node", round_trips.collect())?;
     draw_latencies(&panels[2], "Acquire", acquires)?;
-    draw_latencies(&panels[3], "Release and hand-over", releases)?;
+    draw_latencies(&panels[3], "Release and handover", releases)?;
     area.present()
 }
 

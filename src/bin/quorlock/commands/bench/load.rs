@@ -1,5 +1,5 @@
 //! Measures acquires and releases on all nodes by concurrent tasks. Either each task has its own lock (uncontended), or
-//! all tasks compete for one lock (contended, the "hand-over").
+//! all tasks compete for one lock (contended, the "handover").
 //!
 //! The load is a closed loop: a task sends its next request only after the previous reply. A stall therefore adds only
 //! one slow sample for each task, however long the stall lasts.
@@ -45,7 +45,7 @@ pub(crate) struct Load {
 
 impl Load {
     /// Returns the load measurements to run, with empty results: an uncontended one for each task count, then the
-    /// contended hand-over.
+    /// contended handover.
     pub(crate) fn planned(plan: &Plan) -> impl Iterator<Item = Load> {
         let uncontended = plan.args.tasks.iter().map(|&tasks| (tasks, false));
         let loads = uncontended.chain([(plan.args.waiters, true)]);
@@ -60,7 +60,7 @@ impl Load {
     pub(crate) fn name(&self) -> String {
         let tasks = self.tasks;
         if self.is_contended {
-            format!("hand-over, {tasks} waiters")
+            format!("handover, {tasks} waiters")
         } else if tasks == 1 {
             "one task".to_owned()
         } else {

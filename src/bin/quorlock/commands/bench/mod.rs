@@ -1,7 +1,7 @@
 //! `quorlock bench`: measures the latency and throughput of locks on the given nodes.
 //!
 //! [`bench`] runs these measurements in order: the round trip to each node, uncontended locks with increasing numbers
-//! of tasks, and the hand-over of one contended lock.
+//! of tasks, and the handover of one contended lock.
 //!
 //! * `plan.rs`: the lock names, TTLs and timeouts of a run.
 //! * `round_trips.rs`: measures the latency of each node.
@@ -57,7 +57,7 @@ pub(crate) struct Results {
     /// The number of partitions. 1 outside a cluster.
     pub(crate) partitions: usize,
     /// The results of the load measurements: uncontended ones by increasing number of tasks, then the contended
-    /// hand-over.
+    /// handover.
     pub(crate) loads: Vec<Load>,
     /// The signal that ended the benchmark early.
     pub(crate) interrupted: Option<Signal>,

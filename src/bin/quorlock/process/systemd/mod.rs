@@ -54,7 +54,7 @@ impl Systemd {
         // The relay cannot pass file descriptors on, so a unit that stores them keeps systemd's socket.
         let bound = (is_managed && env::var_os("FDSTORE").is_none()).then(Socket::bind);
         let bound = bound.transpose().unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot create a socket in the temporary folder, so systemd may ignore the command's notifications: set RuntimeDirectory or NotifyAccess=all");
+            tracing::warn!(%error, "cannot create a socket in the temporary directory, so systemd may ignore the command's notifications: set RuntimeDirectory or NotifyAccess=all");
             None
         });
         let socket = bound.map(Arc::new);

@@ -11,13 +11,13 @@ use tokio::net::UnixDatagram;
 /// The longest notification that systemd accepts.
 const MAX_MESSAGE_BYTES: usize = 4_096;
 
-/// A socket in a folder of its own. Dropping it removes both.
+/// A socket in a directory of its own. Dropping it removes both.
 #[derive(Debug)]
 pub(super) struct Socket {
     datagrams: UnixDatagram,
     path: PathBuf,
     _folder: TempDir,
-    /// `systemd-tmpfiles` does not clean a folder that is locked.
+    /// `systemd-tmpfiles` does not clean a directory that is locked.
     _folder_lock: File,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Notification {
 }
 
 impl Socket {
-    /// Creates the socket in the temporary folder, or else in a folder that `ProtectSystem=strict` leaves writable.
+    /// Creates the socket in the temporary directory, or else in a directory that `ProtectSystem=strict` leaves writable.
     pub(super) fn bind() -> io::Result<Socket> {
         Socket::bind_in(&env::temp_dir()).or_else(|error| {
             let of_unit = env::var_os("RUNTIME_DIRECTORY").unwrap_or_default();
