@@ -75,8 +75,9 @@ impl Scope {
     /// The scope keeps its earlier locks while it waits. Two scopes that each wait for a lock of the other deadlock until a time limit
     /// ends. To avoid that, name all resources in the outermost request.
     ///
-    /// On a cluster with many distant partitions, an attempt takes many round trips. Meanwhile, an outer lease without the watchdog can
-    /// expire, and the scope's other tasks can make the attempt start over. To avoid both, give all names the same hash tag.
+    /// On a cluster with partitions, a single or last attempt takes a round trip for each partition, and an outer lease without the
+    /// watchdog can expire meanwhile. To keep the attempt short, give all names the same hash tag. On any deployment, the attempt starts
+    /// over if another task of the scope acquires one of its resources first.
     #[track_caller]
     pub fn lock_all(&self, resources: impl IntoIterator<Item: AsRef<str>>) -> LockRequest<Several> {
         self.bind(self.redlock.lock_all(resources))

@@ -148,7 +148,7 @@ async fn bench_prints_plan_and_results() {
         "round trip",
         "one task",
         "4 tasks",
-        "handover, 3",
+        "hand-over, 3",
         "\n  3 of 3 nodes",
         "\n  1 % of requests take ",
         "A TTL of 1h is long enough.",
@@ -171,7 +171,7 @@ async fn bench_shows_progress_on_terminal() {
             .env("TERM", "xterm")
             .env("QUORLOCK_NODES", testbed.urls().join(","));
     });
-    for progress in ["1/4", "round trips", "4/4", "handover", "nodes vote"] {
+    for progress in ["1/4", "round trips", "4/4", "hand-over", "nodes vote"] {
         terminal.shows(progress).await;
     }
     assert!(terminal.end().await.0.success());
@@ -319,7 +319,7 @@ async fn interrupted_bench_reports_and_cleans_up() {
     for (during, duration, signal, code) in [
         ("round trips", "1m", Signal::TERM, 143),
         ("one task", "2s", Signal::INT, 130),
-        ("handover, 3 waiters", "2s", Signal::INT, 130),
+        ("hand-over, 3 waiters", "2s", Signal::INT, 130),
     ] {
         let options = lasting(duration, &["--json", "--hold", "20ms"]);
         let mut running = Running::start(with(&testbed.urls(), &options));

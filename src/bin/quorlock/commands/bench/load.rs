@@ -60,7 +60,8 @@ impl Load {
     pub(crate) fn name(&self) -> String {
         let tasks = self.tasks;
         if self.is_contended {
-            format!("handover, {tasks} waiters")
+            // The JSON event `measuring` has this name, so its spelling must stay.
+            format!("hand-over, {tasks} waiters")
         } else if tasks == 1 {
             "one task".to_owned()
         } else {
