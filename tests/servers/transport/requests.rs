@@ -239,11 +239,14 @@ async fn a_second_round_survives_scripts_being_flushed() {
         let is_raised = |vote: &NodeVote| matches!(vote.answer, Some(Ok(Reply::Raised { .. })));
         raised += lease.votes().iter().filter(|vote| is_raised(vote)).count();
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
-        // One node is a minute ahead of the others from here on, and all forget.
-        let ahead = &testbed.nodes()[round % 3];
-        let cell = common::cells::get(ahead, "job").await;
-        common::cells::set(ahead, "job", cell + 60_000_000).await;
+        // All counters differ from here on, so any quorum needs a raise, whichever nodes reply first. And all nodes forget.
+        let mut highest = 0;
         for node in testbed.nodes() {
+            highest = highest.max(common::cells::get(node, "job").await);
+        }
+        for (number, node) in testbed.nodes().iter().enumerate() {
+            let lead = [0, 30_000_000, 60_000_000][(number + round) % 3];
+            common::cells::set(node, "job", highest + lead).await;
             node.command(&["SCRIPT", "FLUSH"]).await.unwrap();
         }
     }
