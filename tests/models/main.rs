@@ -10,6 +10,7 @@ mod node;
 mod parking;
 mod partitions;
 mod reconfiguration;
+mod repairs;
 mod search;
 mod successions;
 

@@ -91,7 +91,7 @@ pub(super) fn check(shares: [&'static str; 3], edit: Edit) -> Result<usize, &'st
             let has_quorum = world.nodes.iter().filter(|(_, votes)| votes[client]).count() >= QUORUM;
             let asks: &[Ask] = match (phase, client) {
                 (Phase::Asking(_), _) => &[Ask::Acquire],
-                (Phase::Holding(last), 0) if last == world.tick => &[Ask::Extend],
+                (Phase::Holding(last), 0) if last == world.tick => &[Ask::Extend, Ask::Repair],
                 (Phase::Holding(_), 0) => &[Ask::Repair],
                 (Phase::Over, 1) => &[Ask::Release],
                 _ => &[],
