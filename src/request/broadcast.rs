@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::key::{KeyMachine, NodeId, PerNode, TrackedKey, answer_after_resend};
-use super::operation::Request;
+use super::operation::{Operation, Request};
 use super::outcome::{Answer, vote};
 use crate::protocol::node::fault::Fault;
 use crate::protocol::quorum::Vote;
@@ -223,6 +223,11 @@ impl Responder {
         }
         if request.is_write() {
             self.update_key(|key| key.write_answered(&answer, self.is_acquire()));
+        }
+        if matches!(request.operation, Operation::Extend { .. })
+            && let (Some(tracked), Ok(outcome)) = (&self.broadcast.tracked, &answer)
+        {
+            tracked.extension_answered(self.node, *outcome);
         }
         if !self.is_abandoned() {
             self.broadcast.deliver(self.number, answer);

@@ -2,7 +2,7 @@
 //! has deleted its keys (H5).
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -12,7 +12,7 @@ use super::shared::SharedLease;
 use crate::lock::inspect::breaking::listen;
 use crate::node::{ControlMessage, EventSink, Listening, LockEvent, OwnerToken};
 use crate::protocol::quorum::quorum;
-use crate::request::key::PerNode;
+use crate::request::key::{PerNode, TrackedKey};
 use crate::request::{Operation, Request, listen_to_all};
 use crate::sys::mutex::lock;
 use crate::sys::timer::sleep_until;
@@ -97,6 +97,7 @@ pub(super) struct DeletionWatch {
 
 struct DeletionSink {
     owner: OwnerToken,
+    tracked: Weak<TrackedKey>,
     deletion: Notify,
     members: Mutex<PerNode<Member>>,
 }
@@ -111,8 +112,13 @@ impl DeletionWatch {
     /// Must be called within the client's runtime.
     pub(super) fn subscribe(lease: &SharedLease) -> DeletionWatch {
         let nodes = lease.nodes();
+        let tracked = lease
+            .lock()
+            .keys()
+            .map(|claim| Arc::downgrade(claim.requester().tracked()));
         let sink = Arc::new(DeletionSink {
             owner: lease.owner,
+            tracked: tracked.unwrap_or_default(),
             deletion: Notify::new(),
             members: Mutex::new(PerNode::from_elem(Member::default(), nodes.members().len())),
         });
@@ -156,6 +162,10 @@ impl EventSink for DeletionSink {
 
     fn announced(&self, node: usize, event: LockEvent) {
         if matches!(event, LockEvent::Released { owner, .. } if owner == self.owner) {
+            // Recorded here, because the watchdog may be in the middle of a renewal.
+            if let Some(tracked) = self.tracked.upgrade() {
+                tracked.lock().may_be_broken = true;
+            }
             lock(&self.members)[node].has_announced_deletion = true;
             self.deletion.notify_one();
         }

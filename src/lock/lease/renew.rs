@@ -1,7 +1,9 @@
 //! One renewal of a lease (E1), and the repair of nodes that lack its key (E4).
 //!
 //! A renewal sends an extension to all nodes. If a quorum confirms it, the deadline moves, and nodes that replied "no such key" get the
-//! key again. The watchdog, [`LeaseHandle::extend`](super::LeaseHandle::extend) and nested leases all call [`renew`].
+//! key again. If a quorum is possible only with those nodes, they get the key first, and the extension is sent once more.
+//!
+//! The watchdog, [`LeaseHandle::extend`](super::LeaseHandle::extend) and nested leases all call [`renew`].
 
 use std::sync::Arc;
 
@@ -46,8 +48,12 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
     let max_retries = round.nodes().len();
     let mut retries = 0;
     let mut has_copied_key = false;
+    let mut has_repaired = false;
     while !has_copied_key {
-        if retries < max_retries && is_worth_retrying(&round, retries) {
+        if !has_repaired && needs_repairs_for_quorum(lease, &mut round).await {
+            Box::pin(repair_undecided(lease, &mut round)).await;
+            has_repaired = true;
+        } else if retries < max_retries && is_worth_retrying(&round, retries) {
             retries += 1;
             let votes = round.votes();
             // Recorded before the wait, in case the lease expires during it.
@@ -103,6 +109,47 @@ fn is_worth_retrying(round: &Round, retries: usize) -> bool {
     retries == 0 || round.votes().any_fault(Fault::is_connection_closed)
 }
 
+/// Returns whether the extension is undecided, and repairs would give the lease a quorum (E4). If that depends on replies that are
+/// still to come, waits for them.
+async fn needs_repairs_for_quorum(lease: &SharedLease, round: &mut Round) -> bool {
+    if round.tally().hold_verdict() != HoldVerdict::Unclear || !may_repair_to_quorum(lease, round) {
+        return false;
+    }
+    // Recorded before the waits, in case the lease expires during them.
+    lease.lock().record_failure(round.votes());
+    round.settle(|_| false).await;
+    may_repair_to_quorum(lease, round)
+}
+
+/// Returns whether E4 allows repairs after this undecided round, unless a reply that is still to come forbids them.
+fn may_repair_to_quorum(lease: &SharedLease, round: &Round) -> bool {
+    let nodes = round.nodes();
+    let has_quorum = nodes.lists().have_quorum(|node| match round.answer(node) {
+        None => true,
+        Some(Ok(Outcome::Extended | Outcome::Missing)) => !round.has_lost_data(node),
+        Some(_) => false,
+    });
+    let mut state = lease.lock_current();
+    let is_view_settled = !nodes.lists().is_joint() && nodes.version() == state.view().version();
+    let is_intact = state
+        .keys_if_held(lease.now())
+        .is_some_and(|claim| !claim.requester().tracked().lock().may_be_broken);
+    has_quorum && is_view_settled && is_intact
+}
+
+/// Repairs the key on the nodes that lack it, and records no confirmation. Stops if the lease ends.
+async fn repair_undecided(lease: &SharedLease, round: &mut Round) {
+    let repair = |round: &Round, node| match round.outcome(node) {
+        Some(Outcome::Missing) => send_repair(lease, round.nodes(), node),
+        _ => None,
+    };
+    tokio::select! {
+        biased;
+        () = lease.ended() => {}
+        () = repair_missing(&lease.resource, round, repair, |_, _| ()) => {}
+    }
+}
+
 /// Moves the deadline for an extension that a quorum has confirmed, and starts the repairs.
 fn confirmed(
     lease: &Arc<SharedLease>,
@@ -125,7 +172,6 @@ fn confirmed(
     }
     lease.changes.add();
     let sent = round.t0;
-    // Repairs are sent only right after a quorum has confirmed, so that they cannot revive a lost lease (E4).
     if !round
         .answers()
         .all(|answer| answer == Some(&Ok(Outcome::Extended)))
@@ -176,15 +222,17 @@ async fn confirm_and_repair(lease: &SharedLease, round: &mut Round, settings: &L
 /// Repairs the key on one of `nodes`. Returns `None` if the lease is not held, or if the node set has changed since `nodes`.
 fn send_repair(lease: &SharedLease, nodes: &Nodes, node: usize) -> Option<Outstanding> {
     let mut state = lease.lock_current();
-    let settings = *state.settings();
-    let claim = state.keys_if_held(lease.now())?;
+    let (now, mut settings) = (lease.now(), *state.settings());
+    // So the node rejects a repair that arrives after the lease's deadline (A9).
+    settings.request_timeout = settings.request_timeout.min(state.remaining(now));
+    let claim = state.keys_if_held(now)?;
     if claim.requester().nodes().version() != nodes.version() {
         return None;
     }
     Some(claim.requester().repair(node, &settings))
 }
 
-/// Goes through all replies to a confirmed extension, including those still to come. Calls `repair` for each node that lacks the key
+/// Goes through all replies to an extension, including those still to come. Calls `repair` for each node that lacks the key
 /// (E4), and `on_confirmed` for each node that extended it. Returns when all requests have been answered or have timed out.
 pub(crate) async fn repair_missing(
     resource: &str,

@@ -90,6 +90,8 @@ impl Claim {
     /// Returns a [`Claim`] on keys that no acquire of this process has set. Any node may have the key.
     pub(crate) fn on_all_nodes(requester: Requester) -> Box<Claim> {
         requester.assume_set();
+        // This process cannot know which nodes have had the key.
+        requester.tracked.lock().may_be_broken = true;
         Claim::new(requester, Claimant::Owner)
     }
 
@@ -313,6 +315,9 @@ impl PendingClaim {
                 // A node that has refused keeps the winner's entry in its queue of waiters. The release removes that entry, so this node
                 // needs the release, too (W5).
                 tracked.on(node).assume_set();
+            } else if round.outcome(number).is_some_and(|outcome| outcome.is_grant()) {
+                // A parked request's grant arrives by pub/sub, so only the round knows of it.
+                tracked.on(node).key_seen();
             }
         }
         drop(tracked);

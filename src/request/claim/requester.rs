@@ -137,8 +137,7 @@ impl Requester {
         round
     }
 
-    /// Repairs the key on one node. Call this only right after a quorum has confirmed an extension, or it could revive a lost
-    /// lease (E4).
+    /// Repairs the key on one node. Call this only while the lease is valid, or it could revive a lost lease (E4).
     pub(crate) fn repair(&self, node: usize, settings: &LockSettings) -> Outstanding {
         let repair = Operation::Repair {
             owner: self.owner(),

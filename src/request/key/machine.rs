@@ -15,6 +15,7 @@
 //! | A10: a key that fails its checks is deleted | `undo_sent`, `undo_answered` |
 //! | A11: an unchecked key has no vote | `checks_lost`, `review` |
 //! | A12: a plain `SET` has no deadline | `set_abandoned`, `poll_deletion_behind_set` |
+//! | E4: a node that had the key denies having it | `key_seen`, `has_had_key` |
 
 use std::time::Duration;
 
@@ -51,6 +52,7 @@ pub struct KeyMachine {
     /// been refused by the old key.
     pub(crate) was_deleted_late: bool,
     has_granted_acquire: bool,
+    has_had_key: bool,
     /// Set if the lock was won before this node answered: how far the node's clock had jumped forward when the acquire was sent.
     slow_acquire: Option<Duration>,
 }
@@ -128,9 +130,19 @@ impl KeyMachine {
         }
         if answer.as_ref().is_ok_and(Outcome::is_grant) {
             self.may_exist = true;
+            self.has_had_key = true;
             self.has_granted_acquire |= is_acquire;
         }
         self.close_write();
+    }
+
+    /// Records that the node has the key, as an extension or a parked request's grant has shown.
+    pub(crate) fn key_seen(&mut self) {
+        self.has_had_key = true;
+    }
+
+    pub(super) fn has_had_key(&self) -> bool {
+        self.has_had_key
     }
 
     /// Records that a write has left its queue without being sent.

@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::operation::Request;
+use super::outcome::Outcome;
 use crate::node::OwnerToken;
 use crate::sys::mutex::lock;
 pub use machine::KeyMachine;
@@ -70,6 +71,7 @@ impl KeyTracker {
                 expired_at: now,
                 keep_until: None,
                 deletion: None,
+                may_be_broken: false,
             }),
         });
         *entry = Arc::downgrade(&tracked);
@@ -101,6 +103,9 @@ pub(crate) struct TrackedState {
     keep_until: Option<Instant>,
     /// The request that the cleanup repeats.
     pub(crate) deletion: Option<Arc<Request>>,
+    /// Whether somebody else may have deleted a key, as `quorlock break` does. Never cleared. Only a renewal that a quorum has confirmed
+    /// may then repair keys (E4).
+    pub(crate) may_be_broken: bool,
 }
 
 impl TrackedState {
@@ -147,6 +152,16 @@ impl TrackedKey {
         }
         self.delete_behind_sets(&mut state);
         result
+    }
+
+    /// Records what a node's reply to an extension says about the key.
+    pub(crate) fn extension_answered(&self, node: NodeId, outcome: Outcome) {
+        let mut state = self.lock();
+        match outcome {
+            Outcome::Extended | Outcome::Unchecked => state.on(node).key_seen(),
+            Outcome::Missing | Outcome::Foreign if state.on(node).has_had_key() => state.may_be_broken = true,
+            _ => {}
+        }
     }
 
     pub(crate) fn needs_review(&self, node: NodeId) -> bool {

@@ -329,8 +329,12 @@ impl Round {
 
     /// Returns whether a node replied "yes", and has been flushed or replaced since it was asked.
     pub(crate) fn is_stale(&self, node: usize) -> bool {
-        self.answer(node).map(vote) == Some(Vote::Yes)
-            && self.nodes[node].baseline().epoch != self.baselines[node].epoch
+        self.answer(node).map(vote) == Some(Vote::Yes) && self.has_lost_data(node)
+    }
+
+    /// Returns whether a node has been flushed or replaced since it was asked.
+    pub(crate) fn has_lost_data(&self, node: usize) -> bool {
+        self.nodes[node].baseline().epoch != self.baselines[node].epoch
     }
 
     fn recount(&mut self) {

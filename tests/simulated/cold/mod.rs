@@ -21,6 +21,7 @@
 //! | `storms.rs` | connections and subscriptions outlast a stall |
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `admission.rs` | directed runs with calls that wait for admission |
+//! | `bare_majority.rs` | directed runs with a lease that has only three of five keys |
 //! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
 //! | `queue/` | many waiters for one lock: their cost, their order, and idle time under faults |
@@ -31,6 +32,7 @@
 //! | `replay.rs` | checks that runs repeat |
 
 mod admission;
+mod bare_majority;
 mod bursts;
 mod busy;
 mod changes;

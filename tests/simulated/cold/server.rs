@@ -63,6 +63,8 @@ pub(super) struct Server {
     pub(super) subscriptions: BTreeMap<ConnectionId, BTreeSet<String>>,
     /// The encoded messages for subscribers, until the network takes them.
     pub(super) messages: Vec<(ConnectionId, Vec<u8>)>,
+    /// If false, no published message reaches a subscriber.
+    pub(super) has_channels: bool,
     /// The name of a lock, and the number of script calls and plain acquires that had one of its keys.
     pub(super) counted_lock: Option<&'static str>,
     pub(super) counted_calls: u64,
@@ -85,6 +87,7 @@ impl Server {
             observer: Observer::default(),
             subscriptions: BTreeMap::new(),
             messages: Vec::new(),
+            has_channels: true,
             counted_lock: None,
             counted_calls: 0,
             infos: 0,
@@ -197,7 +200,7 @@ impl Server {
             let parts = vec![bulk("message"), bulk(channel), Resp::Bulk(text)];
             encode(&Resp::Array(parts), &mut message);
             for (connection, channels) in &self.subscriptions {
-                if channels.contains(channel) {
+                if self.has_channels && channels.contains(channel) {
                     self.messages.push((*connection, message.clone()));
                 }
             }

@@ -95,6 +95,11 @@ impl Outcome {
             Outcome::Nothing => {
                 "there was nothing to break: no node that answered has this owner's key".to_owned()
             }
+            // The holder may have keys on those nodes, and repairs the others if it cannot learn of the deletion (H5).
+            Outcome::Broken if count_replies(votes, |_| true) < nodes => format!(
+                "broken: deleted on {deleted} of {nodes} nodes, but not every node has answered, so a running holder may restore its \
+                 keys: check again with `quorlock show`"
+            ),
             Outcome::Broken => format!("broken: deleted on {deleted} of {nodes} nodes"),
             Outcome::Ended => {
                 "broken: the lock ended after the request to stop; check that the holder's job has ended"

@@ -55,6 +55,16 @@ async fn show_names_what_break_needs() {
 }
 
 #[tokio::test]
+async fn break_advises_a_check_if_a_node_has_not_answered() {
+    let testbed = behind_proxies(3).await;
+    let urls = &testbed.urls();
+    testbed.nodes()[2].proxy().unwrap().cut();
+    let handle = acquire(urls, "x").await;
+    let command = format!("break x --now --owner {}", &handle[..36]);
+    says(urls, &command, 0, "check again with `quorlock show`").await;
+}
+
+#[tokio::test]
 async fn readers_enter_once_the_waiting_writer_has_ended() {
     let testbed = one_node().await;
     let (urls, node) = (&testbed.urls(), &testbed.nodes()[0]);

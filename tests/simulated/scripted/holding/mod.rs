@@ -1,6 +1,7 @@
 //! Tests of a lease while it is held.
 
 mod attaching;
+mod bare_majority;
 pub(crate) mod breaking;
 mod failed_reads;
 pub(crate) mod jumps;

@@ -76,7 +76,7 @@ async fn manual_extension_repairs_a_node() {
     assert_eq!(keys(&servers), [1; 5]);
 }
 
-/// Two nodes have the key, two fail, and one has lost it. The lease may be lost, so no key is set again.
+/// Two nodes have the key, two fail, and one has lost it. An operator may have broken the lock, so no key is set again.
 #[tokio::test(start_paused = true)]
 async fn no_repair_without_a_quorum() {
     let nodes = scripted_nodes(5, |node, action| match (action, node) {
