@@ -287,3 +287,16 @@ async fn processes_that_outlast_a_timeouts_code_or_a_leader_are_named_once() {
         }
     }
 }
+
+/// A service manager kills the survivors when `lead` exits, so they would run beside the next leader during a wait after the release.
+#[tokio::test]
+async fn a_leaders_survivors_are_named_before_the_release() {
+    let testbed = one_node().await;
+    let mut job = Job::start(&testbed, "lead", &[WORKER]).await;
+    job.cause(Ending::Code(1)).await;
+    let (exit_code, stderr) = job.tool.end().await;
+    assert_eq!(exit_code, Some(1));
+    let (before_release, _) = stderr.split_once(r#""event":"released""#).unwrap();
+    assert!(before_release.contains("without the lock"), "{stderr}");
+    assert!(alive(job.pids[0]));
+}

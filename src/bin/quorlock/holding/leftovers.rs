@@ -14,6 +14,7 @@ use crate::process::systemd::{Phase, Systemd};
 /// How long `lead` lets its command's other processes exit by themselves before it names them. A `tee` that logs the command's
 /// output, for example, exits just after the command.
 const EXIT_DELAY: Duration = Duration::from_millis(200);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The wait for the processes that a command has left behind.
 pub(super) struct LeftoverWait {
@@ -90,12 +91,17 @@ pub(super) fn name_survivors_of_run(job: &mut Job, ended: Ended, resource: &str,
     name_survivors(job, &timed_out(code), resource, advice, report);
 }
 
-/// Names all processes that outlast a leader's command. This takes a moment, so call it after the release.
+/// Names all processes that outlast a leader's command. Call it before the release: a service manager kills those processes only
+/// when `lead` exits, so they would run beside the next leader during the wait.
 pub(crate) async fn name_survivors_of_lead(job: &mut Job, resource: &str, report: &Report) {
-    if survivors(job).is_empty() {
-        return;
+    let deadline = Instant::now() + EXIT_DELAY;
+    // `Job::change` waits too, but may signal the daemons that the ending has spared.
+    while Instant::now() < deadline {
+        if survivors(job).is_empty() {
+            return;
+        }
+        sleep(EXIT_POLL_INTERVAL).await;
     }
-    sleep(EXIT_DELAY).await;
     let finding = match job.reaped_status() {
         Some(Ended::Code(TIMED_OUT)) => timed_out(TIMED_OUT),
         _ => "the command has ended, but its other processes".to_owned(),

@@ -191,9 +191,11 @@ impl Candidate<'_> {
                     return Ok(End::Code(exit::LOST));
                 }
                 Outcome::Ended(end) => {
-                    let released = releaser.release(lease, leadership.resign(), false, signals).await;
                     name_survivors_of_lead(&mut job, self.name, self.report).await;
-                    return released.map(|_| end);
+                    releaser
+                        .release(lease, leadership.resign(), false, signals)
+                        .await?;
+                    return Ok(end);
                 }
             }
         }
