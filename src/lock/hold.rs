@@ -3,6 +3,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::node::ReleaseNotice;
 use crate::request::claim::{Claim, ReleaseEffects, ReleaseResult};
@@ -40,6 +41,12 @@ impl Hold {
     pub(crate) fn detach(mut self) {
         self.claim.detach();
         self.let_next_waiter_ask();
+    }
+
+    /// Sets the minimum hold (L4), and records it for the client's shutdown (M4).
+    pub(crate) fn keep_for(&mut self, min_hold: Duration) {
+        self.claim.keep_for(min_hold);
+        self.requester().context().clock.lease_kept_for(min_hold);
     }
 
     fn effects(&self) -> ReleaseEffects {

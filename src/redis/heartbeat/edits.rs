@@ -30,12 +30,17 @@ impl Heartbeat {
             // Sharing only saves space for a minute, which is not worth waiting for a slow node.
             self.depart(nodes, Departure::Share, quorum(nodes.len())).await;
         } else {
+            let withdrawal = if self.uptime.clock.has_min_hold_left() {
+                Departure::WithdrawInMinHold
+            } else {
+                Departure::Withdraw
+            };
             // A running heartbeat may register once more, but may also wait for a hung node until after the process has ended.
             if self.in_progress.try_lock().is_err() {
-                self.depart(nodes, Departure::Withdraw, quorum(nodes.len())).await;
+                self.depart(nodes, withdrawal, quorum(nodes.len())).await;
             }
             let _in_progress = self.in_progress.lock().await;
-            self.depart(nodes, Departure::Withdraw, nodes.len()).await;
+            self.depart(nodes, withdrawal, nodes.len()).await;
         }
     }
 

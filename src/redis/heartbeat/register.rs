@@ -70,6 +70,8 @@ pub(super) enum Mode {
 #[derive(Clone, Copy)]
 pub(super) enum Departure {
     Withdraw,
+    /// A released lock stays for its minimum hold, so a merged owner keeps the description that names the lock's holder.
+    WithdrawInMinHold,
     /// A lease may outlive the client, so each registration is merged into the shared one of its list.
     Share,
 }
@@ -303,6 +305,7 @@ pub(super) async fn leave(node: &NodeHandle, client: ClientId, departure: Depart
     let keys = [format!("{prefix}{VIEWS_SUFFIX}"), client_key(prefix, client)];
     let act = match departure {
         Departure::Withdraw => "withdraw",
+        Departure::WithdrawInMinHold => "withdraw-in-min-hold",
         Departure::Share => "share",
     };
     let arguments = [client.to_string(), act.to_owned()];

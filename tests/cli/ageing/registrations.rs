@@ -103,3 +103,42 @@ async fn a_forced_window_forgets_ended_clients() {
     let said = ends(&urls, "members", 0).await;
     assert!(!said.contains("step on ci"), "{said}");
 }
+
+/// Registers so many running owners with a window of a day that the node merges any owner with a shorter window.
+async fn add_large_fleet(node: &TestNode) {
+    let script = r"local list = redis.call('GET', 'quorlock:#views'):match('%d+ %d+ %d+ %d+ %S+ ([^\n]+)')
+        local lines, now = {}, redis.call('TIME')[1] * 1000
+        for i = 1, 200 do
+          lines[i] = ('%.0f %.0f 60000 %.0f -&own=a7%08x %s'):format(now, now, now + 86400000, i, list)
+        end
+        redis.call('SET', 'quorlock:#views', table.concat(lines, '\n'))";
+    remains::eval(node, script, &[]).await;
+}
+
+#[tokio::test]
+async fn a_merged_owner_stays_listed_only_if_its_lock_remains() {
+    let testbed = one_node().await;
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    ends(&urls, "run --ttl=5m first -- true", 0).await;
+    for (name, subcommand, rest, is_listed) in [
+        ("job-a", "run", "a -- true", false),
+        ("job-b", "run", "--min-hold=1ms b -- sleep 0.01", false),
+        ("job-c", "run", "--min-hold=30m c -- true", true),
+        ("job-d", "acquire", "d", true),
+    ] {
+        add_large_fleet(node).await;
+        ends(&urls, &format!("{subcommand} --ttl=1h --name={name} {rest}"), 0).await;
+        let output = json(&urls, &["members"]).await.to_string();
+        assert_eq!(output.contains(name), is_listed, "{name}: {output}");
+    }
+}
+
+#[tokio::test]
+async fn a_minimum_hold_leaves_no_long_registration() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    ends(&urls, "run --ttl=1h --min-hold=1m --name=job-a a -- true", 0).await;
+    assert!(integer(&testbed.nodes()[0], "PTTL").await <= 60_000);
+    let output = json(&urls, &["members"]).await.to_string();
+    assert!(!output.contains("job-a"), "{output}");
+}

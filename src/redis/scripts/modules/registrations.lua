@@ -7,7 +7,9 @@
 -- An owner that has sent no heartbeat for this long counts as ended.
 local SILENCE_MS = 60000
 -- Each heartbeat rewrites all lines, so only this many running owners keep lines of their own.
-local MOST_OWNERS = 32
+local MOST_OWNERS = 128
+-- A larger fleet leaves a long shared line in any case, so it keeps fewer lines, which makes its many heartbeats cheaper.
+local MOST_OWNERS_OF_LARGE_FLEET = 32
 -- A key with this many needless lines counts as bloated.
 local NEEDLESS_LINES = 100
 
@@ -78,23 +80,39 @@ local function merged(registrations, by_owner)
   return result
 end
 
+-- Returns whether merged owners with at least this lifetime still confirm a shared line. Clients with short windows confirm the same
+-- line, but do not move its end.
+local function has_merged_owners(registrations, lifetime, now)
+  for _, line in ipairs(registrations) do
+    if not line.owner and line.fresh_until > now then
+      local period = line.fresh_until - line.confirmed
+      if line.ends + period > now + lifetime then return true end
+    end
+  end
+  return false
+end
+
 -- Returns the set of the owners that keep lines of their own. An ended client withdraws nothing, and so needs none.
 local function owners_to_keep(registrations, now)
-  local running, is_listed = {}, {}
+  local running, is_listed, shortest_lifetime = {}, {}, math.huge
   for place, registration in ipairs(registrations) do
     local owner = registration.owner
     if owner and not is_listed[owner] and now - registration.confirmed < SILENCE_MS then
-      running[#running + 1] = { owner = owner, lifetime = registration.ends - registration.confirmed, place = place }
+      local lifetime = registration.ends - registration.confirmed
+      running[#running + 1] = { owner = owner, lifetime = lifetime, place = place }
+      if lifetime < shortest_lifetime then shortest_lifetime = lifetime end
       is_listed[owner] = true
     end
   end
-  if #running <= MOST_OWNERS then return is_listed end
+  if #running <= MOST_OWNERS_OF_LARGE_FLEET then return is_listed end
+  local is_large_fleet = #running > MOST_OWNERS or has_merged_owners(registrations, shortest_lifetime, now)
+  if not is_large_fleet then return is_listed end
   -- A merged line cannot be withdrawn, so the shortest lifetimes are merged. New lines come last, and so displace no equal owner.
   table.sort(running, function(one, other)
     if one.lifetime ~= other.lifetime then return one.lifetime > other.lifetime end
     return one.place < other.place
   end)
-  for rank = MOST_OWNERS + 1, #running do is_listed[running[rank].owner] = nil end
+  for rank = MOST_OWNERS_OF_LARGE_FLEET + 1, #running do is_listed[running[rank].owner] = nil end
   return is_listed
 end
 

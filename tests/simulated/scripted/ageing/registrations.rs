@@ -10,7 +10,8 @@ use crate::node_model::{Keyspace, Resp};
 const STAMP: &str = "1 00000000000000000000000000000001";
 const FRESH: i64 = 5_000;
 const HOUR: i64 = 3_600_000;
-const MOST_OWNERS: u8 = 32;
+const MOST_OWNERS: u8 = 128;
+const MOST_OWNERS_OF_LARGE_FLEET: u8 = 32;
 
 /// For how long each list is in use, and for how long locks may be taken under it.
 type Lists = BTreeMap<String, (i64, i64)>;
@@ -117,6 +118,9 @@ fn no_registration_ends_early() {
         // A large fleet has more owners than a node keeps lines for, so its withdrawals are not complete.
         let is_large = seed >= 40;
         let (clients, steps) = if is_large { (80, 200) } else { (6, 100) };
+        if is_large {
+            node.add_lines(100..=100 + MOST_OWNERS, "d", 100_000);
+        }
         for _ in 0..steps {
             let now = advance(
                 &mut node.keyspace,
@@ -188,12 +192,15 @@ fn a_running_owner_withdraws_its_earlier_lists() {
 #[test]
 fn further_owners_share_one_line() {
     let mut node = Node::new();
-    for owner in (0..100).chain((0..100).rev()) {
+    node.add_lines(0..MOST_OWNERS, "a", HOUR);
+    for owner in (MOST_OWNERS..200).chain((0..200).rev()) {
+        advance(&mut node.keyspace, 20);
         node.heartbeat("keep", Some(owner), "a", HOUR);
-        assert!(node.lines() <= usize::from(MOST_OWNERS) + 1);
+        assert_eq!(node.lines(), usize::from(MOST_OWNERS_OF_LARGE_FLEET) + 1);
     }
+    node.heartbeat("keep", Some(199), "a", HOUR);
     advance(&mut node.keyspace, 1_000);
-    for owner in 0..100 {
+    for owner in 0..200 {
         node.leave(owner, "withdraw");
     }
     assert_eq!(node.lines(), 1);
@@ -203,11 +210,11 @@ fn further_owners_share_one_line() {
 #[test]
 fn owner_with_a_longer_window_withdraws_beside_a_large_fleet() {
     let mut node = Node::new();
-    for owner in 0..50 {
+    for owner in 0..150 {
         node.heartbeat("keep", Some(owner), "a", HOUR);
     }
     node.heartbeat("keep", Some(200), "a", 24 * HOUR);
-    for owner in 0..50 {
+    for owner in 0..150 {
         node.heartbeat("keep", Some(owner), "a", HOUR);
     }
     node.leave(200, "withdraw");
@@ -218,7 +225,7 @@ fn owner_with_a_longer_window_withdraws_beside_a_large_fleet() {
 fn the_most_owners_withdraw_all_their_lists() {
     let mut node = Node::new();
     // Owners that have ended take up no room.
-    node.add_lines(100..200, "a", 90_000);
+    node.add_lines(150..250, "a", 90_000);
     advance(&mut node.keyspace, 60_000);
     for list in ["b", "c"] {
         for owner in 0..MOST_OWNERS {
@@ -232,13 +239,75 @@ fn the_most_owners_withdraw_all_their_lists() {
 }
 
 #[test]
+fn jobs_do_not_lengthen_a_registration_that_short_windows_confirm() {
+    // The lifetime and the age of a registration that a detached lease has left.
+    for (lifetime, age) in [(35_000, 0), (600_000, 0), (HOUR, FRESH)] {
+        let mut node = Node::new();
+        node.heartbeat("keep", Some(200), "a", lifetime);
+        node.leave(200, "share");
+        advance(&mut node.keyspace, age);
+        node.heartbeat("keep", None, "a", 35_000);
+        for owner in 0..40 {
+            node.heartbeat("keep", Some(owner), "a", HOUR);
+        }
+        for owner in 0..40 {
+            node.leave(owner, "withdraw");
+        }
+        assert_eq!(node.lists()["a"].0, lifetime - age);
+    }
+}
+
+#[test]
+fn owners_keep_their_lines_once_a_large_fleet_has_ended() {
+    let mut node = Node::new();
+    node.add_lines(0..200, "a", 2 * HOUR);
+    for owner in 0..200 {
+        node.leave(owner, "withdraw");
+    }
+    advance(&mut node.keyspace, FRESH);
+    for owner in 0..40 {
+        node.heartbeat("keep", Some(owner), "a", HOUR);
+    }
+    assert_eq!(node.lines(), 41);
+    assert_eq!(node.lists()["a"].0, 2 * HOUR - FRESH);
+}
+
+#[test]
+fn a_large_fleet_with_several_windows_has_few_lines() {
+    let mut node = Node::new();
+    for (beats, owner) in (0..200).cycle().take(600).enumerate() {
+        advance(&mut node.keyspace, 20);
+        node.heartbeat("keep", Some(owner), "a", HOUR * i64::from(1 + owner % 4));
+        if beats >= 200 {
+            assert_eq!(node.lines(), usize::from(MOST_OWNERS_OF_LARGE_FLEET) + 1);
+        }
+    }
+}
+
+#[test]
+fn a_merged_owners_description_stays_only_with_a_lease() {
+    for (act, stays) in [
+        ("withdraw", false),
+        ("withdraw-in-min-hold", true),
+        ("share", true),
+    ] {
+        let mut node = Node::new();
+        node.add_lines(0..MOST_OWNERS, "a", HOUR);
+        node.heartbeat("keep", Some(200), "b", HOUR);
+        node.leave(200, act);
+        assert_eq!(node.keyspace.string("a#client").is_some(), stays, "{act}");
+        assert_eq!(node.lists()["b"], (HOUR, FRESH), "{act}");
+    }
+}
+
+#[test]
 fn the_rest_of_a_large_fleet_withdraws_once_the_merged_part_has_expired() {
     let (mut node, lifetime) = (Node::new(), 600_000);
-    for owner in 0..100 {
+    for owner in 0..200 {
         node.heartbeat("keep", Some(owner), "a", lifetime);
     }
     // None of the remaining owners has had a line of its own.
-    let rest = 100 - MOST_OWNERS..100;
+    let rest = 200 - MOST_OWNERS_OF_LARGE_FLEET..200;
     for owner in 0..rest.start {
         node.leave(owner, "withdraw");
     }
@@ -258,9 +327,9 @@ fn the_rest_of_a_large_fleet_withdraws_once_the_merged_part_has_expired() {
 fn lines_of_an_earlier_release_take_no_owners_place() {
     let mut node = Node::new();
     node.heartbeat("keep", Some(0), "b", HOUR);
-    node.add_lines(1..=100, "a", HOUR);
+    node.add_lines(1..=200, "a", HOUR);
     node.heartbeat("keep", Some(0), "b", HOUR);
-    assert_eq!(node.lines(), usize::from(MOST_OWNERS) + 1);
+    assert_eq!(node.lines(), usize::from(MOST_OWNERS_OF_LARGE_FLEET) + 1);
     node.leave(0, "withdraw");
     assert_eq!(node.lists(), Lists::from([("a".into(), (HOUR, FRESH))]));
 }
