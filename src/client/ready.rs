@@ -10,8 +10,9 @@ use tokio::time::Instant;
 
 use super::{NodeStatus, Redlock};
 use crate::node::votes::{causes, short};
-use crate::node::{Fault, NodeState, guard_advice, with_key_prefix};
+use crate::node::{Fault, NodeState, with_key_prefix};
 use crate::options::{ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL};
+use crate::protocol::node::fault::guard_advice_with_cause;
 use crate::protocol::quorum::quorum;
 use crate::protocol::timeouts::{
     FAIL_OVER_TIMEOUT, FIRST_USE_DELAY, READY_TIMEOUT, RECONNECT_GRACE, REGISTRATION_TIMEOUT,
@@ -176,8 +177,7 @@ impl Redlock {
                 }
                 if let Some(remaining) = ready_in
                     && expected_total > limit
-                    && let Some(advice) =
-                        guard_advice(faults.iter().map(|(_, fault)| fault), self.were_nodes_used())
+                    && let Some(advice) = self.guard_advice(&faults)
                 {
                     return Err(NotReady::Guard {
                         remaining,
@@ -206,6 +206,13 @@ impl Redlock {
                 context.closed.run_until_cancelled(outdated).await;
             }
         })
+    }
+
+    fn guard_advice(&self, faults: &[(Arc<str>, Fault)]) -> Option<&'static str> {
+        let stored_window = self.inner.context.set.connector.window();
+        let follows_ttl = self.inner.defaults().under(stored_window).guard_follows_ttl();
+        let faults = faults.iter().map(|(_, fault)| fault);
+        guard_advice_with_cause(faults, self.were_nodes_used(), follows_ttl)
     }
 
     /// Waits, for `limit` at most, while some nodes are under the restart guard and others are still connecting. The latter might

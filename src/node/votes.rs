@@ -4,8 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::{Fault, ListConflict, OwnerToken, Reply, guard_advice, with_key_prefix};
+use crate::node::{Fault, ListConflict, OwnerToken, Reply, with_key_prefix};
 use crate::protocol::group::RefusalReason;
+use crate::protocol::node::fault::guard_advice_with_cause;
 use crate::protocol::quorum::{Lists, Tallies, Vote, quorum};
 use crate::protocol::tie_break;
 use crate::sys::millis;
@@ -28,6 +29,8 @@ struct Details {
     lists: Lists,
     refusal_reason: Option<RefusalReason>,
     guard: Option<GuardCase>,
+    /// Whether the client's default TTL sets the length of the restart guard.
+    guard_follows_ttl: bool,
 }
 
 /// Decides what an error advises about nodes in their restart guard.
@@ -75,6 +78,7 @@ impl Votes {
                 lists,
                 refusal_reason: None,
                 guard: None,
+                guard_follows_ttl: false,
             }),
         }
     }
@@ -83,10 +87,15 @@ impl Votes {
         self.details.guard = Some(case);
     }
 
+    pub(crate) fn set_guard_follows_ttl(&mut self, follows_ttl: bool) {
+        self.details.guard_follows_ttl = follows_ttl;
+    }
+
     /// Returns what to do about the nodes in their restart guard. `None` if there are no such nodes.
     pub(crate) fn guard_advice(&self) -> Option<String> {
         let faults = self.iter().filter_map(NodeVote::fault);
-        let advice = guard_advice(faults, self.details.guard == Some(GuardCase::WasUsed))?;
+        let was_used = self.details.guard == Some(GuardCase::WasUsed);
+        let advice = guard_advice_with_cause(faults, was_used, self.details.guard_follows_ttl)?;
         match &self.details.guard {
             Some(GuardCase::MayBeNew { key_prefix }) => Some(with_key_prefix(advice, key_prefix)),
             _ => Some(advice.to_owned()),

@@ -147,6 +147,11 @@ impl LockOptions {
         self.restart_guard.then_some(window)
     }
 
+    /// Returns whether the client's default TTL, and not a guard window, sets the length of the restart guard.
+    pub(crate) fn guard_follows_ttl(&self) -> bool {
+        !self.is_window_stored && self.longest_ttl > self.own_window()
+    }
+
     /// Returns the TTL before validation. A TTL derived from hold times is clamped to what the other options allow.
     fn ttl(&self) -> Duration {
         if let Some(advised) = self.expected_hold.map(ttl_for_hold).max(self.learned_ttl) {
@@ -237,6 +242,7 @@ impl LockOptions {
             counts_in_table: self.retention.is_none(),
             held_from: Some(Duration::ZERO),
             guard: self.guard(),
+            guard_follows_ttl: self.guard_follows_ttl(),
             label: self.label,
             location: self.location,
         };

@@ -24,6 +24,7 @@ struct FailedCall {
     last_sent: Option<FailureKind>,
     holders_seen: HoldersSeen,
     guard_case: GuardCase,
+    guard_follows_ttl: bool,
 }
 
 impl AcquireCall {
@@ -40,6 +41,7 @@ impl AcquireCall {
                 _ => HoldersSeen::default(),
             },
             guard_case: self.guard_case(),
+            guard_follows_ttl: self.settings.guard_follows_ttl,
         };
         choose_error(call, failure, |token| self.holder(token))
     }
@@ -107,6 +109,7 @@ fn choose_error(
         }
     };
     votes.set_guard_case(call.guard_case);
+    votes.set_guard_follows_ttl(call.guard_follows_ttl);
     match kind {
         FailureKind::Shed if !is_behind_holder => AcquireError::Overloaded {
             resource,
@@ -188,6 +191,7 @@ mod tests {
             waited: Duration::ZERO,
             last_sent: None,
             holders_seen: HoldersSeen::default(),
+            guard_follows_ttl: false,
             guard_case: GuardCase::MayBeNew {
                 key_prefix: "app:".into(),
             },

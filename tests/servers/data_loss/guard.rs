@@ -292,6 +292,23 @@ async fn temporarily_disabled_aof_revokes_durability() {
     .await;
 }
 
+#[tokio::test]
+async fn errors_name_the_ttl_only_if_it_lengthens_the_guard() {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let guarded = Testbed::builder().nodes(1).arg("appendfsync", "no");
+    let testbed = guarded.start().await.unwrap();
+    let builder = || Redlock::builder().urls(testbed.urls()).ttl(HOUR);
+    for (builder, is_named) in [(builder(), true), (builder().guard_window(HOUR), false)] {
+        let redlock = builder.connect_timeout(PATIENCE).connect().await.unwrap();
+        let not_ready = redlock.ready_within(LONG).await.unwrap_err();
+        let not_locked = redlock.lock("job").try_acquire().await.unwrap_err();
+        for error in [not_locked.to_string(), not_ready.to_string()] {
+            assert!(error.contains("(restart guard)"), "{error}");
+            assert_eq!(error.contains("this client's long TTL"), is_named, "{error}");
+        }
+    }
+}
+
 /// Returns the URL of a relay to `server`. Until `is_clear` is cancelled, requests take 100 ms, and replies no time.
 async fn congested(server: SocketAddr, is_clear: CancellationToken) -> String {
     let requests = move |arrived: &mut Vec<u8>| {

@@ -7,9 +7,10 @@ use futures_util::future::join_all;
 use quorlock::testbed::Testbed;
 use quorlock::{Lease, Redlock, ReleaseOutcome};
 use tokio::net::TcpListener;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::transport::{eventually, grants, keys, testbed};
+use crate::transport::{eventually, grants, keys, only_fault, testbed};
 use common::{PATIENCE, all_up, connect, unguarded};
 
 /// How long before a renewal the connections die.
@@ -105,6 +106,19 @@ async fn acquire_survives_connection_loss_in_flight() {
     release(&testbed, leases).await;
 }
 
+/// The request timeout is so long that the client gives up the connection first.
+#[tokio::test]
+async fn silent_node_is_not_blamed_for_closing_the_connection() {
+    let testbed = testbed(1, true).await;
+    let redlock = connect(&testbed).await;
+    testbed.nodes()[0].proxy().unwrap().blackhole();
+    let error = redlock.lock("x").ttl(HOUR).try_acquire().await.unwrap_err();
+    assert_eq!(
+        only_fault(&error).to_string(),
+        "connection lost: given up by this client: no answer for too long"
+    );
+}
+
 /// A connection is accepted, and dies before the server's first answers arrive. A node that has answered at once before is not
 /// waited for until the connect timeout is over.
 #[tokio::test]
@@ -163,13 +177,21 @@ async fn both_kinds_of_connections_are_kept_alive() {
     let testbed = testbed(1, false).await;
     let [node] = testbed.nodes() else { unreachable!() };
     let (holder, waiter) = (connect(&testbed).await, connect(&testbed).await);
-    let _held = holder.lock("x").watchdog(false).acquire().await.unwrap();
+    let held = holder.lock("x").ttl(HOUR).watchdog(false);
+    let _held = held.acquire().await.unwrap();
     let _waiting = tokio::spawn(waiter.lock("x").forever().acquire());
+    eventually("the waiter has subscribed", async || {
+        let list = node.command(&["CLIENT", "LIST", "TYPE", "pubsub"]).await.unwrap();
+        !list.as_str().unwrap().is_empty()
+    })
+    .await;
     let server = format!(":{:04X}", node.addr().port());
     eventually(
         "two connections for locks and one for announcements",
         async || {
-            let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+            // The file lists every socket of the machine. A slow read on this thread would make the clients' requests time out.
+            let sockets = spawn_blocking(|| std::fs::read_to_string("/proc/net/tcp"));
+            let sockets = sockets.await.unwrap().unwrap();
             let fields = sockets
                 .lines()
                 .map(|line| Vec::from_iter(line.split_whitespace()));

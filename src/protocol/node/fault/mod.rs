@@ -15,7 +15,7 @@ mod reason_tests;
 mod tests;
 mod unfit;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use crate::protocol::set::agreed_view::AgreedView;
@@ -31,6 +31,9 @@ const ADVICE_IF_NEW: &str = "after a restart, a flush or a failover, wait; on ne
 /// Advice for a previously used node in its restart guard. Skipping the wait with `quorlock init` would be unsafe,
 /// because the locks of its clients may still be held.
 const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held";
+/// A shorter TTL also shortens a running guard, so the advice has a condition.
+const ADVICE_IF_LONG_TTL: &str = "this client's long TTL lengthens the guard (leases are renewed, so the default TTL suits work of \
+                                  any length; shorten the TTL only while no lock has the long TTL)";
 
 /// Why a node gave no vote on a request. A held lock or a missing key is a regular "no" vote, and not a fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -494,6 +497,22 @@ pub fn guard_advice<'a>(faults: impl IntoIterator<Item = &'a Fault>, was_used: b
         ADVICE_IF_USED
     } else {
         ADVICE_IF_NEW
+    })
+}
+
+/// As [`guard_advice`], but first names this client's TTL as the cause if the guard `follows_ttl`.
+pub(crate) fn guard_advice_with_cause<'a>(
+    faults: impl IntoIterator<Item = &'a Fault>,
+    was_used: bool,
+    follows_ttl: bool,
+) -> Option<&'static str> {
+    // `NotReady::Guard` needs a static text.
+    static IF_NEW: LazyLock<String> = LazyLock::new(|| format!("{ADVICE_IF_LONG_TTL}; {ADVICE_IF_NEW}"));
+    static IF_USED: LazyLock<String> = LazyLock::new(|| format!("{ADVICE_IF_LONG_TTL}; {ADVICE_IF_USED}"));
+    Some(match guard_advice(faults, was_used)? {
+        advice if !follows_ttl => advice,
+        ADVICE_IF_NEW => IF_NEW.as_str(),
+        _ => IF_USED.as_str(),
     })
 }
 

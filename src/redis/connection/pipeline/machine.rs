@@ -38,6 +38,7 @@ impl Pipeline {
         let mut state = self.state();
         let now = Instant::now();
         let has_stopped = matches!(event, Event::Stopped(_));
+        let is_broken = matches!(event, Event::ConnectionBroken(_));
         let is_heartbeat = matches!(event, Event::HeartbeatSucceeded(..));
         if matches!(event, Event::Timeout)
             && state.node.is_suspect()
@@ -66,7 +67,7 @@ impl Pipeline {
                     if let (Some((_, writer)), Fault::Protocol { .. }) = (&abandoned, fault) {
                         writer.close_for_all(fault);
                     }
-                    (fault_of_lost_request(fault), Some(fault.clone()))
+                    (fault_of_lost_request(fault, is_broken), Some(fault.clone()))
                 }
                 _ => continue,
             };
@@ -260,9 +261,14 @@ impl Pipeline {
 }
 
 /// Returns the error for a request that was in flight when its connection was closed. The server may have executed that request.
-fn fault_of_lost_request(cause: &Fault) -> Fault {
+///
+/// Unless the connection `is_broken`, this client has ended it. The error says why, or the user would look for a fault in the network.
+fn fault_of_lost_request(cause: &Fault, is_broken: bool) -> Fault {
     match cause {
         Fault::Protocol { .. } | Fault::NoMember => cause.clone(),
+        Fault::Disconnected { reason } if !is_broken => {
+            Fault::connection_lost(&format!("given up by this client: {reason}"))
+        }
         _ => Fault::connection_lost("closed before the answer"),
     }
 }
