@@ -118,8 +118,9 @@ impl Worker {
         let (store, span) = (self.store.clone(), Span::current());
         let thread = tokio::task::spawn_blocking(move || {
             let _span = span.enter();
+            let steps = store.read(&job)?;
             info!(job, permit = permit.permit(), "started");
-            let outcome = work(&store, &job, &tokens);
+            let outcome = work(&store, &job, &steps, &tokens);
             info!(job, is_done = outcome.is_ok(), "ended");
             // The thread owns both leases, so they last as long as the work does.
             drop((permit, lease));
@@ -149,8 +150,8 @@ impl Worker {
 }
 
 /// Stands for blocking work, which can stop only between its steps.
-fn work(store: &Store, job: &str, tokens: &[CancellationToken]) -> Result<()> {
-    for step in store.read(job)?.lines() {
+fn work(store: &Store, job: &str, steps: &str, tokens: &[CancellationToken]) -> Result<()> {
+    for step in steps.lines() {
         ensure!(!tokens.iter().any(CancellationToken::is_cancelled), "cancelled");
         std::thread::sleep(Duration::from_millis(step.parse()?));
     }

@@ -213,10 +213,10 @@ async fn stopped_workers_never_overlap_and_do_each_job_once() {
         match kind {
             "break of the leader" => fleet.break_lock("scheduler").await,
             "break of a job" => {
-                let start = fleet.start_job(&"100\n".repeat(100)).await;
+                // So long that only the break ends it.
+                let start = fleet.start_job(&"100\n".repeat(10_000)).await;
                 let job = start.get("job");
-                // Shortens the job for its next holder, once this holder has had time to read it.
-                sleep(Duration::from_millis(200)).await;
+                // Shortens the job for its next holder. A worker has read the steps when it logs the start.
                 fs::write(fleet.path("todo").join(job), "100\n").unwrap();
                 fleet.break_lock(&format!("job:{job}")).await;
                 let end = fleet.next(from, "ended", |event| event.get("job") == job).await;

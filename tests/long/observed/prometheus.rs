@@ -59,7 +59,7 @@ impl Prometheus {
         ]);
         command.arg(format!("--web.listen-address={address}"));
         let process = command.kill_on_drop(true).spawn();
-        let process = process.expect("no `prometheus` on the PATH: `scripts/setup postgresql` installs it");
+        let process = process.expect("no `prometheus` on the PATH: `scripts/setup prometheus` installs it");
         eventually("Prometheus is ready", async || {
             let answer = http::ask(&address, "GET", "/-/ready").await;
             answer.is_ok_and(|(status, _)| status == 200)
@@ -163,7 +163,7 @@ pub(crate) fn promtool_on(arguments: &[&str], input: &str) {
         .stderr(Stdio::piped());
     let mut process = command
         .spawn()
-        .expect("no `promtool` on the PATH: `scripts/setup postgresql` installs it");
+        .expect("no `promtool` on the PATH: `scripts/setup prometheus` installs it");
     process.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let output = process.wait_with_output().unwrap();
     let said =

@@ -98,10 +98,8 @@ async fn waiters_move_with_their_node() {
     let [at_a, at_b] = one_port(["127.0.0.2", "127.0.0.3"]).await;
     let (at_a, at_b) = (open(at_a, a), open(at_b, b));
     let builder = || builder(format!("redis://waits.test:{}", at_a.port()));
-    // This client's heartbeats are too rare to follow the name.
     lead("waits.test", &[at_b]);
     let on_b = builder().guard_window(HOUR).connect().await.unwrap();
-    // A watchdog would subscribe, too.
     let held = on_b
         .lock("job")
         .ttl(HOUR)
@@ -109,7 +107,12 @@ async fn waiters_move_with_their_node() {
         .acquire()
         .await
         .unwrap();
+    // A holder that stayed would follow the name, too. It would also reconnect when the waiter gives its server a new incarnation.
+    let held = held.detach().unwrap();
+    drop(on_b);
+    eventually("the holder has left", async || connections(b).await.is_empty()).await;
     let on_a = unguarded([a.url()]).connect().await.unwrap();
+    // A watchdog would subscribe, too.
     let _held = on_a
         .lock("job")
         .ttl(HOUR)
@@ -130,7 +133,9 @@ async fn waiters_move_with_their_node() {
         listeners(a).await == 0 && listeners(b).await == 1
     })
     .await;
-    assert_eq!(held.release().await, ReleaseOutcome::Released);
+    let releaser = builder().guard_window(HOUR).connect().await.unwrap();
+    let outcome = releaser.release_detached(&held).await.unwrap();
+    assert_eq!(outcome, ReleaseOutcome::Released);
     let lease = waiting.await.unwrap().unwrap();
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }

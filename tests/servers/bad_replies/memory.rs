@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
 
+use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::Testbed;
 
 use crate::bad_replies::targets::forgery::ForgedReply;
 use crate::bad_replies::targets::lying_proxy::{Forge, LyingProxy};
-use common::unguarded;
+use common::{eventually, unguarded};
 
 const CHILD: &str = "QUORLOCK_HOSTILE_CHILD";
 /// Far less than the announced lengths, and more than a test needs anyway.
 const MOST: u64 = 64 << 20;
+/// The peaks of resident and of virtual memory. Only the latter shows an allocation that is never written to.
+const PEAKS: [&str; 2] = ["VmHWM:", "VmPeak:"];
 const DEEP: usize = 100_000;
 
 /// Runs the current test again for each kind of lie, in a process that is then told that lie.
@@ -22,7 +25,10 @@ async fn in_children(kinds: &[&str]) {
         return hear(&kind).await;
     }
     for kind in kinds {
-        crate::own_process::rerun(Command::new(env::current_exe().unwrap()).env(CHILD, kind));
+        let mut child = Command::new(env::current_exe().unwrap());
+        // glibc would reserve 64 MiB of virtual memory for each new thread's arena.
+        child.env("MALLOC_ARENA_MAX", "1");
+        crate::own_process::rerun(child.env(CHILD, kind));
     }
 }
 
@@ -56,24 +62,29 @@ async fn hear(kind: &str) {
     });
     let lying_proxy = LyingProxy::start(testbed.nodes()[0].direct_addr(), forge_reply).await;
     urls[0] = lying_proxy.url();
+    // The first lie may arrive while the client connects.
+    let before = PEAKS.map(peak);
     let redlock = unguarded(urls).connect().await.unwrap();
-    let before = peak();
     for round in 0..10 {
         let lock = redlock.lock(format!("r{round}")).ttl(Duration::from_secs(120));
         let lease = lock.acquire().await.unwrap();
         lease.extend().await.unwrap();
         let _ = lease.release().await;
     }
-    let grown = peak() - before;
-    assert!(grown < MOST, "grown by {grown} bytes after {kind:?}");
+    // The other two nodes are a quorum, so no call has waited for the liar.
+    eventually("the client has rejected the lie", async || {
+        matches!(redlock.nodes()[0].state, NodeState::Down(Fault::Protocol { .. }))
+    })
+    .await;
+    for (field, before) in PEAKS.into_iter().zip(before) {
+        let grown = peak(field).saturating_sub(before);
+        assert!(grown < MOST, "{field} grown by {grown} bytes after {kind:?}");
+    }
 }
 
-/// Returns the largest memory use of this process so far, in bytes.
-fn peak() -> u64 {
+/// Returns one of this process's [`PEAKS`], in bytes.
+fn peak(field: &str) -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmHWM:"))
-        .unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
 }
