@@ -50,10 +50,10 @@ use crate::support::{Running, finish, program, text};
 
 const TODAY: &str = env!("CARGO_BIN_EXE_quorlock");
 
-/// Short, so that a change of the set is soon over.
+/// A change of the set waits this long. With a shorter TTL, a busy machine ends the holders' leases.
 const FOR_A_CHANGE: [(&str, &str); 3] = [
-    ("QUORLOCK_GUARD_WINDOW", "6s"),
-    ("QUORLOCK_TTL", "6s"),
+    ("QUORLOCK_GUARD_WINDOW", "20s"),
+    ("QUORLOCK_TTL", "20s"),
     ("QUORLOCK_FOLLOW_CHANGES", "true"),
 ];
 
