@@ -105,13 +105,16 @@ local function owners_to_keep(registrations, now)
     end
   end
   if #running <= MOST_OWNERS_OF_LARGE_FLEET then return is_listed end
-  local is_large_fleet = #running > MOST_OWNERS or has_merged_owners(registrations, shortest_lifetime, now)
-  if not is_large_fleet then return is_listed end
+  local has_room = #running <= MOST_OWNERS
+  -- This only saves the sort. The check below decides.
+  if has_room and not has_merged_owners(registrations, shortest_lifetime, now) then return is_listed end
   -- A merged line cannot be withdrawn, so the shortest lifetimes are merged. New lines come last, and so displace no equal owner.
   table.sort(running, function(one, other)
     if one.lifetime ~= other.lifetime then return one.lifetime > other.lifetime end
     return one.place < other.place
   end)
+  local longest_to_merge = running[MOST_OWNERS_OF_LARGE_FLEET + 1].lifetime
+  if has_room and not has_merged_owners(registrations, longest_to_merge, now) then return is_listed end
   for rank = MOST_OWNERS_OF_LARGE_FLEET + 1, #running do is_listed[running[rank].owner] = nil end
   return is_listed
 end

@@ -258,6 +258,18 @@ fn jobs_do_not_lengthen_a_registration_that_short_windows_confirm() {
 }
 
 #[test]
+fn a_short_job_beside_a_detached_lease_merges_no_long_jobs() {
+    let mut node = Node::new();
+    node.add_lines(0..40, "a", HOUR);
+    node.add_lines(40..42, "a", 600_000);
+    node.leave(41, "share");
+    for owner in 0..=40 {
+        node.leave(owner, "withdraw");
+    }
+    assert_eq!(node.lists()["a"].0, 600_000);
+}
+
+#[test]
 fn owners_keep_their_lines_once_a_large_fleet_has_ended() {
     let mut node = Node::new();
     node.add_lines(0..200, "a", 2 * HOUR);
@@ -278,7 +290,9 @@ fn a_large_fleet_with_several_windows_has_few_lines() {
     for (beats, owner) in (0..200).cycle().take(600).enumerate() {
         advance(&mut node.keyspace, 20);
         node.heartbeat("keep", Some(owner), "a", HOUR * i64::from(1 + owner % 4));
-        if beats >= 200 {
+        // Owners with a longer window than the first merge had keep their lines until the key is full again.
+        assert!(node.lines() <= usize::from(MOST_OWNERS) + 1);
+        if beats >= 400 {
             assert_eq!(node.lines(), usize::from(MOST_OWNERS_OF_LARGE_FLEET) + 1);
         }
     }
