@@ -50,7 +50,7 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
     let mut has_copied_key = false;
     let mut has_repaired = false;
     while !has_copied_key {
-        if !has_repaired && needs_repairs_for_quorum(lease, &mut round).await {
+        if !has_repaired && needs_repairs_for_quorum(lease, &mut round, &settings).await {
             Box::pin(repair_undecided(lease, &mut round)).await;
             has_repaired = true;
         } else if retries < max_retries && is_worth_retrying(&round, retries) {
@@ -109,23 +109,42 @@ fn is_worth_retrying(round: &Round, retries: usize) -> bool {
     retries == 0 || round.votes().any_fault(Fault::is_connection_closed)
 }
 
-/// Returns whether the extension is undecided, and repairs would give the lease a quorum (E4). If that depends on replies that are
-/// still to come, waits for them.
-async fn needs_repairs_for_quorum(lease: &SharedLease, round: &mut Round) -> bool {
-    if round.tally().hold_verdict() != HoldVerdict::Unclear || !may_repair_to_quorum(lease, round) {
+/// Returns whether the extension is undecided, and repairs would give the lease a quorum (E4).
+///
+/// An operator may have broken the lock while `round` waited for a silent node. So this replaces a round that calls for repairs with a
+/// new one, which waits only for the nodes that have not failed.
+async fn needs_repairs_for_quorum(lease: &SharedLease, round: &mut Round, settings: &LockSettings) -> bool {
+    if !may_repair_to_quorum(lease, round) {
         return false;
     }
     // Recorded before the waits, in case the lease expires during them.
     lease.lock().record_failure(round.votes());
-    round.settle(|_| false).await;
+    let Some(mut fresh) = send_extension(lease, settings) else {
+        return false;
+    };
+    while fresh
+        .silent()
+        .any(|node| !matches!(round.answer(node), Some(Err(_))))
+    {
+        fresh.await_answer().await;
+    }
+    fresh.abandon();
+    fresh.void_stale_votes();
+    *round = fresh;
     may_repair_to_quorum(lease, round)
 }
 
-/// Returns whether E4 allows repairs after this undecided round, unless a reply that is still to come forbids them.
+/// Returns whether the round is undecided and E4 allows repairs, unless a reply that is still to come forbids them.
 fn may_repair_to_quorum(lease: &SharedLease, round: &Round) -> bool {
+    if matches!(
+        round.tally().hold_verdict(),
+        HoldVerdict::Confirmed | HoldVerdict::Refused
+    ) {
+        return false;
+    }
     let nodes = round.nodes();
     let has_quorum = nodes.lists().have_quorum(|node| match round.answer(node) {
-        None => true,
+        None => !round.is_over(),
         Some(Ok(Outcome::Extended | Outcome::Missing)) => !round.has_lost_data(node),
         Some(_) => false,
     });

@@ -127,7 +127,8 @@ async fn reply_of_a_flushed_node_does_not_count() {
         let (five, lease) = Five::with_lease().await;
         five.set([HasKey, Dead, Dead, Empty, Empty]);
         let flush = async {
-            sleep(ms(17)).await;
+            // During the extension that precedes the repairs.
+            sleep(ms(25)).await;
             five.nodes[flushed].begin_anew();
         };
         assert!(tokio::join!(lease.extend(), flush).0.is_err());
@@ -170,5 +171,17 @@ async fn attached_lease_repairs_only_after_a_quorum() {
     five.set([HasKey, HasKey, HasKey, Dead, Dead]);
     let lease = five.client.attach(&lease.detach().unwrap()).await.unwrap();
     five.set([HasKey, HasKey, Dead, Empty, Empty]);
+    five.assert_lost_without_repair(&lease).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn break_during_the_wait_for_a_hung_node_lasts() {
+    let (five, lease) = Five::with_lease().await;
+    five.set([HasKey, HasKey, Hung, Empty, Empty]);
+    let operator = async {
+        sleep(ms(100)).await;
+        five.set([Empty, Empty, Hung, Empty, Empty]);
+    };
+    assert!(tokio::join!(lease.extend(), operator).0.is_err());
     five.assert_lost_without_repair(&lease).await;
 }
