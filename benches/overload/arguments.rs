@@ -13,6 +13,7 @@ pub(crate) enum Part {
     Bursts,
     Leases,
     Curve,
+    Cancelled,
 }
 
 #[derive(Default)]
@@ -48,7 +49,13 @@ impl Arguments {
         arguments.quick |= !benched;
         arguments.rounds = rounds.unwrap_or(if arguments.quick { 1 } else { 3 });
         if arguments.parts.is_empty() {
-            arguments.parts = vec![Part::Spike, Part::Bursts, Part::Leases, Part::Curve];
+            arguments.parts = vec![
+                Part::Spike,
+                Part::Bursts,
+                Part::Leases,
+                Part::Curve,
+                Part::Cancelled,
+            ];
         }
         if arguments.nodes.is_empty() {
             arguments.nodes = vec![5, 1];
@@ -63,7 +70,10 @@ fn part(word: &str) -> Outcome<Part> {
         "bursts" => Ok(Part::Bursts),
         "leases" => Ok(Part::Leases),
         "curve" => Ok(Part::Curve),
-        _ => Err(format!("no part is called `{word}`; known: spike; bursts; leases; curve").into()),
+        "cancelled" => Ok(Part::Cancelled),
+        _ => {
+            Err(format!("no part is called `{word}`; known: spike; bursts; leases; curve; cancelled").into())
+        }
     }
 }
 

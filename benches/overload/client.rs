@@ -16,9 +16,9 @@ use crate::common::Outcome;
 use crate::common::rslock::Pool;
 use crate::measurement::{Library, Setting};
 
-const TTL: Duration = Duration::from_secs(30);
+pub(crate) const TTL: Duration = Duration::from_secs(30);
 /// Tokens of a new key prefix's first second are ahead of the clock, which leaves counter keys and rules out plain commands.
-const SETTLING: Duration = Duration::from_millis(1_100);
+pub(crate) const SETTLING: Duration = Duration::from_millis(1_100);
 /// rslock sends each call at once, so without this limit its requests would time out in the connections' queues.
 const RSLOCK_CALLS: usize = 64;
 

@@ -1,4 +1,4 @@
-//! One client that is asked for more locks than it can serve.
+//! More calls than one client, or one lock, can serve.
 //!
 //! `cargo bench -p quorlock-benches --bench overload -- [--only PART]... [--nodes N]...`
 //!
@@ -6,20 +6,22 @@
 //!
 //! | argument | meaning |
 //! |---|---|
-//! | `--only PART` | `spike`, `bursts`, `leases` or `curve`; may be repeated |
-//! | `--nodes N` | the number of nodes, instead of 5 and 1; may be repeated; the curve takes the first |
-//! | `--rounds N` | the rounds of each burst |
+//! | `--only PART` | `spike`, `bursts`, `leases`, `curve` or `cancelled`; may be repeated |
+//! | `--nodes N` | the number of nodes, instead of 5 and 1; may be repeated; the curve takes the first, and `cancelled` always has 5 |
+//! | `--rounds N` | the rounds of each burst, and of `cancelled` |
 //! | `--json FILE`, `--charts FOLDER` | where to write all figures, and the chart |
 //! | `--quick` | shows that the benchmark runs; the figures mean nothing |
 
 mod arguments;
 mod arrivals;
 mod bursts;
+mod cancelled;
 mod child;
 mod client;
 #[path = "../common/mod.rs"]
 mod common;
 mod curve;
+mod hot_lock;
 mod leases;
 mod measurement;
 mod spike;
@@ -66,6 +68,7 @@ async fn main() -> Outcome {
             Part::Bursts => bursts::add_table(&settings, arguments.rounds, &mut report).await,
             Part::Leases => leases::add_table(&settings, &mut report).await,
             Part::Curve => curve::add_table(&settings[0], arguments.charts.as_deref(), &mut report).await?,
+            Part::Cancelled => cancelled::add_table(&arguments, &mut report).await?,
         }
     }
     for testbed in testbeds {
@@ -75,7 +78,11 @@ async fn main() -> Outcome {
     println!();
     report.note_load("load at the end");
     report.note("took", &format!("{:.0} s", started.elapsed().as_secs_f64()));
+    let is_violated = report.is_violated();
     let figures = report.finish();
+    if is_violated {
+        return Err("a lock had two holders".into());
+    }
     if let Some(file) = arguments.json {
         fs::write(file, format!("{figures:#}\n"))?;
     }
