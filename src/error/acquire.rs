@@ -117,7 +117,8 @@ pub enum AcquireError {
         /// Whether the current holders use the name as a semaphore.
         is_semaphore: bool,
     },
-    /// The shared lock has [`MAX_READERS`] readers already.
+    /// The shared lock has [`MAX_READERS`] readers already. A reader that has waited behind a writer, or behind such readers, gets this
+    /// error only at its time limit. Any other reader gets it at once.
     #[error(
         "{resource:?} has {MAX_READERS} readers, which is the limit: try again after a reader has released it"
     )]

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use crate::error::ExtendError;
 use crate::node::QueuePlace;
 use crate::node::votes::Votes;
+use crate::protocol::group::RefusalReason;
 use crate::request::round::Round;
 
 /// The latest failure in a queue of waiters. The other waiters report it if they time out without an attempt of their own.
@@ -144,6 +145,14 @@ impl AttemptFailure {
                 .iter()
                 .flatten()
                 .any(|place| place.is_free || place.nonce.is_some())
+    }
+
+    /// Returns whether a reader was refused for a writer that holds the lock, has reserved it, or is ahead in the nodes' queues.
+    pub(crate) fn is_behind_writer(&self) -> bool {
+        match self.votes.refusal_reason() {
+            None => self.kind == FailureKind::Held || self.places.iter().flatten().any(|place| place.is_free),
+            Some(reason) => reason == RefusalReason::Reservation,
+        }
     }
 
     /// Returns `false` if the failure is an outage: so many nodes have failed that no quorum is left.

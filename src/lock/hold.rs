@@ -5,6 +5,8 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::node::ReleaseNotice;
 use crate::request::claim::{Claim, ReleaseEffects, ReleaseResult};
 use crate::request::cleanup::DeletionListener;
@@ -16,6 +18,9 @@ pub(crate) trait LocalWaiters: DeletionListener {
 
     /// Called when the lease is lost. Its remaining keys stay until its owner releases or drops it (E6).
     fn lost(&self) {}
+
+    /// Called when the holder's caller drops its work. The call began at `since` (O7).
+    fn cancelled(&self, _since: Instant) {}
 }
 
 /// A held lock's keys, and its local waiters. Dropping a hold releases the lock in the background.

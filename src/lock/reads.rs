@@ -298,6 +298,7 @@ async fn admit_within(context: &Context, limit: Option<Duration>) -> Result<(), 
         requests: 2,
         started,
         until: limit.map(|limit| started + limit),
+        keeps_place: false,
         request_timeout: context.read_timeout,
     };
     match context.admission.admit(demand).await {

@@ -119,7 +119,7 @@ pub enum RefusalReason {
 }
 
 impl RefusalReason {
-    /// Returns whether the acquire must fail at once with a specific error, instead of waiting for the lock.
+    /// Returns whether the acquire must fail at once with a specific error, instead of waiting for the lock. B12 has an exception.
     pub(crate) fn is_final(self) -> bool {
         matches!(
             self,

@@ -13,6 +13,7 @@
 //! | `node/` | whether a node is connected, and whether its votes count |
 //! | `set/` | which nodes form the set, and when a restarted node may vote again |
 //! | `load_limit.rs` | how many requests may wait at a node |
+//! | `patience.rs` | which waiting calls are about to be cancelled |
 //! | `node_clock.rs` | what a server's clock shows |
 //! | `ttl.rs`, `backoff.rs`, `timeouts.rs` | recommended TTLs, retry delays, and the fixed timeouts of connections |
 //! | `format.rs` | the version of the stored data |
@@ -25,6 +26,7 @@ pub(crate) mod group;
 pub(crate) mod load_limit;
 pub(crate) mod node;
 pub(crate) mod node_clock;
+pub(crate) mod patience;
 pub(crate) mod quorum;
 pub(crate) mod set;
 pub(crate) mod split_vote;

@@ -56,6 +56,8 @@ impl AcquireCall {
             requests,
             started,
             until: self.retry.deadline.limit_of_admission(),
+            // The lock may be kept free for a waiter.
+            keeps_place: lane == Lane::Waiters || !self.retry.head_start.is_zero(),
             request_timeout: self.settings.request_timeout,
         }
     }

@@ -30,7 +30,7 @@ impl AcquireCall {
                     next = Box::pin(self.wait_in_queue(&mut waiter)).await;
                     continue;
                 }
-                Next::GiveUp(failure) => return Err(self.error(*failure, waiter.ticket())),
+                Next::GiveUp(failure) => return Err(self.give_up(waiter, *failure)),
             };
             let outcome = match self.admit(admission.take(), 1).await {
                 Ok(admission) => self.attempt(admission, plan).await,

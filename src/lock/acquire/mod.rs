@@ -92,15 +92,21 @@ impl AcquireCall {
         let retry_at = self
             .retry
             .next_attempt(failure.quorum_reachable(), fastrand::u32(..));
-        if failure
-            .votes
-            .refusal_reason()
-            .is_some_and(RefusalReason::is_final)
-        {
+        self.retry.has_met_writer |= failure.is_behind_writer();
+        match failure.votes.refusal_reason() {
+            Some(RefusalReason::TooManyReaders) if self.is_in_reader_backlog() => retry_at,
             // Waiting cannot help, for example because the name belongs to a semaphore.
-            return None;
+            Some(reason) if reason.is_final() => None,
+            _ => retry_at,
         }
-        retry_at
+    }
+
+    /// Returns whether this reader has waited behind a writer, or behind readers that have (B12).
+    fn is_in_reader_backlog(&self) -> bool {
+        self.retry.has_met_writer
+            || self
+                .queues
+                .is_in_reader_backlog(&self.queue_id, self.retry.deadline.started())
     }
 
     /// Counts this acquire as contended, at most once.

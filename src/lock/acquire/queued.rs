@@ -5,11 +5,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::AcquireCall;
+use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::lock::waiting::{AttemptPlan, RefusedAttempt, Ticket};
 use crate::node::{QueueChange, Reply};
-use crate::protocol::group::Kind;
+use crate::protocol::group::{Kind, RefusalReason};
 use crate::protocol::quorum::Vote;
 use crate::request::reservation::Reservation;
 use crate::sys::metrics::GaugeGuard;
@@ -27,18 +28,12 @@ pub(super) enum Next {
 #[derive(Default)]
 pub(super) struct WaitState {
     gauge: Option<GaugeGuard>,
-    reservation: Option<Box<Reservation>>,
     ticket: Option<Ticket>,
 }
 
 impl WaitState {
-    pub(super) fn ticket(&self) -> Option<&Ticket> {
-        self.ticket.as_ref()
-    }
-
     /// Leaves the queue with the lock.
     pub(super) fn leave_with(self, lease: &Lease, was_last_attempt: bool) {
-        drop(self.reservation);
         if let Some(ticket) = self.ticket {
             if was_last_attempt {
                 ticket.share_win(held_by(lease));
@@ -141,13 +136,12 @@ impl AcquireCall {
         ticket.share(&failure, &self.retry);
         // If the time is up and the lock may be free, a last attempt follows.
         if gives_up && !(self.retry.deadline.has_reached_limit() && failure.is_inconclusive()) {
+            self.reserve_for_other_writers(ticket, &failure);
             return Next::GiveUp(Box::new(failure));
         }
         let refusal = RefusedAttempt::of(&failure, |holder| self.clients.uses_queue(holder));
         if refusal.must_reserve {
-            // Keep new readers out, so that they cannot starve this writer (B7).
-            let new = || Reservation::new(&self.context, &self.cleanup, self.key.clone(), &self.settings);
-            waiter.reservation.get_or_insert_with(|| Box::new(new())).renew();
+            self.reserve(ticket);
         }
         ticket.refused(&failure, &refusal, &self.retry);
         Next::Wait
@@ -159,11 +153,35 @@ impl AcquireCall {
             self.retry.next_attempt(failure.quorum_reachable(), 0);
         }
         match &waiter.ticket {
-            Some(ticket) => ticket.share(&failure, &self.retry),
+            Some(ticket) => {
+                ticket.share(&failure, &self.retry);
+                self.reserve_for_other_writers(ticket, &failure);
+            }
             None if failure.is_held() => self.contended(),
             None => {}
         }
         Next::GiveUp(Box::new(failure))
+    }
+
+    /// Leaves the queue without the lock, and returns the caller's error.
+    pub(super) fn give_up(&self, waiter: WaitState, failure: AttemptFailure) -> AcquireError {
+        let error = self.error(failure, waiter.ticket.as_ref());
+        if let Some(ticket) = waiter.ticket {
+            ticket.give_up();
+        }
+        error
+    }
+
+    /// Keeps new readers out, so that they cannot starve the writers (B7).
+    fn reserve(&self, ticket: &Ticket) {
+        ticket.reserve(|| Reservation::new(&self.context, &self.cleanup, self.key.clone(), &self.settings));
+    }
+
+    /// Under overload, each writer may reach its limit before it can reserve the lock for itself.
+    fn reserve_for_other_writers(&self, ticket: &Ticket, failure: &AttemptFailure) {
+        if failure.votes.refusal_reason() == Some(RefusalReason::Readers) && ticket.has_other_waiters() {
+            self.reserve(ticket);
+        }
     }
 }
 

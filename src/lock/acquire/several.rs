@@ -330,6 +330,7 @@ impl AcquireAll {
         let part = &mut self.parts[number];
         part.retry = self.retry.clone();
         part.retry.reset_backoff();
+        part.retry.holds_other_locks = !self.held.is_empty();
         let mut renewals: FuturesUnordered<_> = self.held.values().map(keep_renewed).collect();
         let acquired = tokio::select! {
             biased;

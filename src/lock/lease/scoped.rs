@@ -58,20 +58,26 @@ pub(crate) async fn run_under<W: Future>(
     leases: &[LeaseHandle],
     work: impl FnOnce() -> W,
 ) -> Result<W::Output, Lost> {
-    let (lost, index) = match leases.iter().position(|lease| {
+    let mut unfinished = UnfinishedWork(leases);
+    let outcome = match leases.iter().position(|lease| {
         lease.remaining() <= cancel_lead(&lease.shared) || lease.shared.expected_loss.initialized()
     }) {
         // Do not even start the work: it may have side effects before its first await.
-        Some(index) => (leases[index].shared.loss(), index),
+        Some(index) => Err((leases[index].shared.loss(), index)),
         None => tokio::select! {
             biased;
-            (lost, index, _) = select_all(leases.iter().map(|lease| work_must_end(&lease.shared))) => (lost, index),
+            (lost, index, _) = select_all(leases.iter().map(|lease| work_must_end(&lease.shared))) => Err((lost, index)),
             output = work() => match expected_loss(leases) {
                 // Work that was told to stop may have returned before it was complete.
-                Some(loss) => loss,
-                None => return Ok(output),
+                Some(loss) => Err(loss),
+                None => Ok(output),
             },
         },
+    };
+    unfinished.disarm();
+    let (lost, index) = match outcome {
+        Ok(output) => return Ok(output),
+        Err(loss) => loss,
     };
     // Mark the lease as lost, with the reason that stopped the work, so that it does not end as released. If it has other owners, they
     // may use the time that is left.
@@ -80,6 +86,26 @@ pub(crate) async fn run_under<W: Future>(
         lease.lose(lost.reason.clone());
     }
     Err(lost)
+}
+
+/// Tells the locks' queues if the caller drops the work.
+struct UnfinishedWork<'a>(&'a [LeaseHandle]);
+
+impl UnfinishedWork<'_> {
+    fn disarm(&mut self) {
+        self.0 = &[];
+    }
+}
+
+impl Drop for UnfinishedWork<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            return;
+        }
+        for lease in self.0 {
+            lease.shared.work_cancelled();
+        }
+    }
 }
 
 fn expected_loss(leases: &[LeaseHandle]) -> Option<(Lost, usize)> {

@@ -342,6 +342,17 @@ impl SharedLease {
         }
     }
 
+    /// Tells the lock's queue that the caller has dropped its work, unless a shorter wait would hardly have helped (O7).
+    pub(super) fn work_cancelled(&self) {
+        let age = self.waited + self.now().since(self.held_since);
+        let waiters = self.lock().keys().and_then(|hold| hold.waiters.clone());
+        if self.waited >= age / 4
+            && let (Some(waiters), Some(since)) = (waiters, Instant::now().checked_sub(age))
+        {
+            waiters.cancelled(since);
+        }
+    }
+
     /// Ends the lease on behalf of its owner, and returns its [`Hold`].
     pub(super) fn give_up(&self) -> GivenUp<Hold> {
         self.expire_if_due();

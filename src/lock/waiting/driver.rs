@@ -19,6 +19,7 @@ use crate::protocol::quorum::quorum;
 use crate::request::claim::Claim;
 use crate::request::cleanup::{Cleanup, can_enter_runtime};
 use crate::request::context::Context;
+use crate::request::reservation::Reservation;
 use crate::request::round::Round;
 use crate::request::{Operation, Outcome, Request, WaitersLeft};
 use crate::sys::mutex::lock;
@@ -81,6 +82,9 @@ pub(super) struct State {
     pub(super) last_served: Option<Instant>,
     /// The claim of the oldest task's attempt, while nodes may have parked that attempt for the holder's release to execute (P10).
     pub(super) parked: Option<Box<Claim>>,
+    /// Keeps new readers out until a writer gets the lock, or the last writer leaves (B7). It has a mutex of its own, because no request
+    /// may be sent under the queue's mutex.
+    pub(super) reservation: Option<Arc<Mutex<Reservation>>>,
     /// When the driver wakes. `None` while no driver runs.
     timer: Option<Instant>,
     /// The subscription to the lock's pub/sub channel, which announces the releases of clients that do not use the nodes' queue (W8).
@@ -103,6 +107,7 @@ impl SharedQueue {
                 failure_for_timed_out: None,
                 last_served: None,
                 parked: None,
+                reservation: None,
                 timer: None,
                 subscription: None,
             }),
@@ -155,8 +160,14 @@ impl SharedQueue {
         }
         let is_parked = state.queue.parking.has_claim;
         let revoked_claim = state.parked.take_if(|_| !is_parked);
+        let State {
+            queue, reservation, ..
+        } = &mut *state;
+        let ended_reservation = reservation.take_if(|_| queue.is_unused() || queue.is_held_here(now));
         drop(state);
 
+        // The messages may wake readers, whom the reservation would refuse.
+        drop(ended_reservation);
         // Dropping the claim deletes its keys, and restores its entry in the nodes' queues. The messages may change or remove that entry,
         // so they must be sent afterwards.
         drop(revoked_claim);

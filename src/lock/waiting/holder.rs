@@ -1,14 +1,18 @@
-//! A holder's access to the queue of its lock, and that of a search for a permit.
+//! How a holder, a cancelled attempt and a search for a permit report to the queue of their lock.
 
 use std::panic::Location;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::driver::SharedQueue;
 use super::registry::{LocalQueues, QueueId};
 use crate::lock::hold::LocalWaiters;
 use crate::node::{Entry, OwnerToken, ReleaseNotice};
 use crate::protocol::group::Kind;
+use crate::protocol::quorum::quorum;
 use crate::request::claim::ReleaseEffects;
 use crate::request::cleanup::DeletionListener;
 use crate::request::{Outcome, WaitersLeft};
@@ -37,6 +41,15 @@ impl LocalQueues {
         Arc::new(LocalHolder { shared, number })
     }
 
+    /// Returns the listener for the deletion that follows if a waiter's attempt on this many nodes is dropped.
+    pub(crate) fn dropped_attempt(&self, id: &QueueId, nodes: usize) -> Arc<dyn DeletionListener> {
+        Arc::new(DroppedAttempt {
+            shared: Arc::downgrade(&self.get_or_create(id)),
+            quorum: quorum(nodes),
+            deleted_keys: AtomicUsize::new(0),
+        })
+    }
+
     /// Records that a search asks for the `wanted` permit, or else for one that is probably free (B9).
     pub(crate) fn search(&self, id: &QueueId, wanted: Option<u16>) -> Search {
         let shared = self.get_or_create(id);
@@ -59,6 +72,11 @@ impl LocalWaiters for LocalHolder {
                 lock(&shared.client.contention).count_release(&shared.key, state.queue.has_seen_others());
             state.queue.releasing(self.number, expects_contention, now)
         })
+    }
+
+    fn cancelled(&self, since: Instant) {
+        self.shared
+            .update(|state, now| state.queue.patience.cancelled(since, now));
     }
 
     fn lost(&self) {
@@ -122,6 +140,27 @@ impl DeletionListener for Reader {
             queues
                 .get_or_create(id)
                 .update(|state, now| state.queue.found_waiters(check_after, now));
+        }
+    }
+}
+
+/// Under overload, every attempt may be cancelled before its replies arrive. Only the deletion of its keys then shows that the lock was
+/// granted, and is not held by somebody else (O7).
+struct DroppedAttempt {
+    shared: Weak<SharedQueue>,
+    quorum: usize,
+    deleted_keys: AtomicUsize,
+}
+
+impl DeletionListener for DroppedAttempt {
+    fn deletion_sent(&self) {}
+
+    fn answered(&self, outcome: &Outcome) {
+        if matches!(outcome, Outcome::Released { .. })
+            && self.deleted_keys.fetch_add(1, Relaxed) + 1 == self.quorum
+            && let Some(shared) = self.shared.upgrade()
+        {
+            shared.update(|state, now| state.queue.patience.queue_moved(now));
         }
     }
 }

@@ -120,6 +120,12 @@ impl LocalQueues {
         shared.is_some_and(|shared| shared.read(|state| state.queue.is_busy(Instant::now())))
     }
 
+    /// Returns whether a reader that has waited `since` then is behind a writer, or behind readers that were (B12).
+    pub(crate) fn is_in_reader_backlog(&self, id: &QueueId, since: Instant) -> bool {
+        self.get_or_create(id)
+            .read(|state| state.queue.is_in_reader_backlog(since))
+    }
+
     /// Returns where the holder in this process has requested the lock. Searches all queues, so it is for debug builds.
     pub(crate) fn holder_location(&self, key: &str) -> Option<&'static Location<'static>> {
         let queues: Vec<_> = lock(&self.0.index)

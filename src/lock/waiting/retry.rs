@@ -42,7 +42,9 @@ pub(crate) struct Delays {
 pub(crate) struct Retry {
     pub(crate) deadline: Deadline,
     backoff: Backoff,
-    pub(super) head_start: Duration,
+    pub(crate) head_start: Duration,
+    /// Set while a multi-lock waits with some of its resources, which a longer wait would keep unused (W1).
+    pub(crate) holds_other_locks: bool,
     attempts: u32,
     /// Failed attempts since the last reset of the backoff.
     failures: u32,
@@ -51,6 +53,8 @@ pub(crate) struct Retry {
     outage_limit: Duration,
     out_of_reach_since: Option<Instant>,
     is_contended: bool,
+    /// Whether any attempt was refused for a writer (B12).
+    pub(crate) has_met_writer: bool,
     /// How the latest attempt that was sent has failed.
     pub(crate) last_failure: Option<FailureKind>,
 }
@@ -67,11 +71,13 @@ impl Retry {
             backoff,
             rivals: Rivals::default(),
             head_start,
+            holds_other_locks: false,
             attempts: 0,
             failures: 0,
             outage_limit,
             out_of_reach_since: None,
             is_contended: false,
+            has_met_writer: false,
             last_failure: None,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use super::retry::Retry;
 use crate::lock::failure::{AttemptFailure, FailureKind, SharedFailure};
 use crate::node::Entry;
 use crate::node::votes::Votes;
+use crate::request::reservation::Reservation;
+use crate::sys::mutex::lock;
 use crate::sys::timer::{sleep_until, timeout};
 
 /// How often a task outside the client's runtime looks at the queue without being woken.
@@ -27,7 +29,15 @@ const FAILURE_LIFE: Duration = Duration::from_millis(100);
 pub(crate) struct Ticket {
     shared: Arc<SharedQueue>,
     position: Position,
-    is_served: bool,
+    departure: Departure,
+}
+
+/// Why a task leaves its queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Departure {
+    Served,
+    GaveUp,
+    Cancelled,
 }
 
 /// The signs that a task has waited behind a holder.
@@ -53,7 +63,7 @@ impl LocalQueues {
         let ticket = Ticket {
             shared,
             position,
-            is_served: false,
+            departure: Departure::Cancelled,
         };
         (ticket, plan)
     }
@@ -127,7 +137,26 @@ impl Ticket {
 
     /// Leaves the queue with the lock.
     pub(crate) fn served(mut self) {
-        self.is_served = true;
+        self.departure = Departure::Served;
+    }
+
+    /// Leaves the queue with an error.
+    pub(crate) fn give_up(mut self) {
+        self.departure = Departure::GaveUp;
+    }
+
+    pub(crate) fn has_other_waiters(&self) -> bool {
+        self.shared.read(|state| state.queue.has_several_waiters())
+    }
+
+    /// Sets or extends the reservation that this queue's writers share (B7).
+    pub(crate) fn reserve(&self, new: impl FnOnce() -> Reservation) {
+        let known = self.shared.read(|state| state.reservation.clone());
+        let candidate = known.unwrap_or_else(|| Arc::new(Mutex::new(new())));
+        let reservation = self
+            .shared
+            .update(|state, _| state.reservation.get_or_insert(candidate.clone()).clone());
+        lock(&reservation).renew();
     }
 
     /// Makes a failure available to the other waiters.
@@ -214,12 +243,14 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
+        let is_served = self.departure == Departure::Served;
         self.shared.update(|state, now| {
-            if self.is_served {
-                state.failure = None;
-                state.last_served = Some(now);
+            match self.departure {
+                Departure::Served => (state.failure, state.last_served) = (None, Some(now)),
+                Departure::Cancelled => state.queue.patience.cancelled(self.position.since, now),
+                Departure::GaveUp => {}
             }
-            state.queue.leave(self.position, self.is_served, now);
+            state.queue.leave(self.position, is_served, now);
         });
     }
 }

@@ -5,6 +5,8 @@ use std::task::Waker;
 
 use tokio::time::Instant;
 
+use crate::protocol::patience::{PassedOver, Patience};
+
 /// The lanes take turns, so that no kind of call keeps another kind out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
@@ -23,9 +25,42 @@ pub(super) struct Place {
     number: u64,
 }
 
-struct Sleeper {
-    requests: isize,
-    waker: Waker,
+pub(super) struct Sleeper {
+    pub(super) requests: isize,
+    /// When the call gives up by itself.
+    pub(super) limit: Option<Instant>,
+    pub(super) keeps_place: bool,
+    pub(super) waker: Waker,
+}
+
+/// The calls of one lane.
+#[derive(Default)]
+struct LaneQueue {
+    line: BTreeMap<Place, Sleeper>,
+    passed_over: PassedOver<Instant, Place, Sleeper>,
+    patience: Patience<Instant>,
+}
+
+impl LaneQueue {
+    fn is_empty(&self) -> bool {
+        self.line.is_empty() && self.passed_over.len() == 0
+    }
+
+    /// Takes the oldest call that is not about to be cancelled, or else the youngest call (O7).
+    fn pop(&mut self, now: Instant) -> Option<(Place, Sleeper)> {
+        self.patience.queue_moved(now);
+        while let Some(place) = self.passed_over.due(self.patience.estimate(now), now) {
+            self.line.insert(place, self.passed_over.remove(place)?);
+        }
+        while let Some((place, call)) = self.line.pop_first() {
+            match self.patience.pass_over_until(place.started, call.limit, now) {
+                Some(until) if !call.keeps_place => self.passed_over.insert(place, call, until),
+                _ => return Some((place, call)),
+            }
+        }
+        let youngest = self.passed_over.youngest()?;
+        Some((youngest, self.passed_over.remove(youngest)?))
+    }
 }
 
 /// Room that is kept for a call that was woken.
@@ -39,12 +74,12 @@ pub(super) enum AdmissionState {
     Asleep,
     Admitted,
     /// The call was woken, but was not polled in time.
-    PassedOver,
+    MissedOffer,
 }
 
 #[derive(Default)]
 pub(super) struct Backlog {
-    lanes: [BTreeMap<Place, Sleeper>; LANES],
+    lanes: [LaneQueue; LANES],
     next_lane: usize,
     offers: BTreeMap<Place, Offer>,
     /// The sum of the offers' requests.
@@ -54,7 +89,7 @@ pub(super) struct Backlog {
 
 impl Backlog {
     pub(super) fn is_empty(&self) -> bool {
-        !self.has_offers() && self.lanes.iter().all(BTreeMap::is_empty)
+        !self.has_offers() && self.lanes.iter().all(LaneQueue::is_empty)
     }
 
     pub(super) fn has_offers(&self) -> bool {
@@ -69,9 +104,8 @@ impl Backlog {
         }
     }
 
-    pub(super) fn insert(&mut self, lane: Lane, place: Place, requests: isize, waker: &Waker) {
-        let waker = waker.clone();
-        self.lanes[lane as usize].insert(place, Sleeper { requests, waker });
+    pub(super) fn insert(&mut self, lane: Lane, place: Place, call: Sleeper) {
+        self.lanes[lane as usize].line.insert(place, call);
     }
 
     /// Takes the call's offer, if it has one. `waker` is woken for a later offer.
@@ -79,16 +113,21 @@ impl Backlog {
         if self.take_offer(place) {
             return AdmissionState::Admitted;
         }
-        let Some(sleeper) = self.lanes[lane as usize].get_mut(&place) else {
-            return AdmissionState::PassedOver;
+        let lane = &mut self.lanes[lane as usize];
+        let Some(sleeper) = lane.line.get_mut(&place).or(lane.passed_over.get_mut(place)) else {
+            return AdmissionState::MissedOffer;
         };
         sleeper.waker.clone_from(waker);
         AdmissionState::Asleep
     }
 
-    pub(super) fn remove(&mut self, lane: Lane, place: Place) {
-        if !self.take_offer(place) {
-            self.lanes[lane as usize].remove(&place);
+    pub(super) fn remove(&mut self, lane: Lane, place: Place, is_outage: bool, now: Instant) {
+        self.take_offer(place);
+        let lane = &mut self.lanes[lane as usize];
+        let call = lane.line.remove(&place).or(lane.passed_over.remove(place));
+        // Before its limit, a call leaves its lane only if the caller drops it.
+        if !is_outage && call.is_some_and(|call| call.limit.is_none_or(|limit| now < limit)) {
+            lane.patience.cancelled(place.started, now);
         }
     }
 
@@ -96,7 +135,7 @@ impl Backlog {
     pub(super) fn offer(&mut self, room: isize, now: Instant) -> Vec<Waker> {
         let mut wakers = Vec::new();
         while self.offered < room
-            && let Some((place, Sleeper { requests, waker })) = self.pop()
+            && let Some((place, Sleeper { requests, waker, .. })) = self.pop(now)
         {
             self.offered += requests;
             self.offers.insert(place, Offer { requests, made: now });
@@ -118,10 +157,10 @@ impl Backlog {
         true
     }
 
-    fn pop(&mut self) -> Option<(Place, Sleeper)> {
+    fn pop(&mut self, now: Instant) -> Option<(Place, Sleeper)> {
         (0..LANES).find_map(|_| {
             self.next_lane = (self.next_lane + 1) % LANES;
-            self.lanes[self.next_lane].pop_first()
+            self.lanes[self.next_lane].pop(now)
         })
     }
 }

@@ -27,7 +27,7 @@ use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 pub(crate) use backlog::Lane;
-use backlog::{AdmissionState, Backlog, Place};
+use backlog::{AdmissionState, Backlog, Place, Sleeper};
 use room::Room;
 
 /// How many requests are admitted after one look at the nodes, and so by how many the nodes' limits may be exceeded.
@@ -54,6 +54,8 @@ pub(crate) struct Demand {
     pub(crate) started: Instant,
     /// `None` for a call that is never shed.
     pub(crate) until: Option<Instant>,
+    /// Whether the call is never passed over (O7).
+    pub(crate) keeps_place: bool,
     pub(crate) request_timeout: Duration,
 }
 
@@ -186,7 +188,7 @@ impl AdmissionControl {
         lock(&self.state).room.quorum_replied >= Some(time)
     }
 
-    fn join(self: &Arc<Self>, mut demand: Demand) -> Option<WaitingCall<'_>> {
+    fn join(self: &Arc<Self>, demand: Demand) -> Option<WaitingCall<'_>> {
         let mut state = lock(&self.state);
         if demand.counts_towards_bound() {
             // An outage is no overload, however many calls wait.
@@ -197,14 +199,16 @@ impl AdmissionControl {
         }
         let end_of_burst = state.start_of_backlog() + LONGEST_BURST.min(demand.request_timeout);
         // Nodes that grant no locks serve no burst either.
-        if demand.shed_by(state.room) == Shed::Overload {
-            demand.until = demand.until.map(|until| until.max(end_of_burst));
-        }
+        let shed_at = match demand.shed_by(state.room) {
+            Shed::Overload => demand.until.map(|until| until.max(end_of_burst)),
+            Shed::Outage => demand.until,
+        };
         let place = state.backlog.new_place(demand.started);
         self.enqueue(state, &demand, place, Waker::noop());
         Some(WaitingCall {
             control: self,
             demand,
+            shed_at,
             place,
             _gauge: GaugeGuard::awaiting_admission(),
         })
@@ -217,9 +221,13 @@ impl AdmissionControl {
         place: Place,
         waker: &Waker,
     ) {
-        state
-            .backlog
-            .insert(demand.lane, place, demand.requests as isize, waker);
+        let call = Sleeper {
+            requests: demand.requests as isize,
+            limit: demand.until,
+            keeps_place: demand.keeps_place,
+            waker: waker.clone(),
+        };
+        state.backlog.insert(demand.lane, place, call);
         if state.driver.is_some() {
             return;
         }
@@ -254,13 +262,15 @@ impl AdmissionControl {
 struct WaitingCall<'a> {
     control: &'a Arc<AdmissionControl>,
     demand: Demand,
+    /// The call's limit, or the end of a burst if that is later (O4).
+    shed_at: Option<Instant>,
     place: Place,
     _gauge: GaugeGuard,
 }
 
 impl WaitingCall<'_> {
     async fn wait(&self) -> Result<(), Shed> {
-        if self.is_admitted_by(self.demand.until).await {
+        if self.is_admitted_by(self.shed_at).await {
             return Ok(());
         }
         // Only a further reply tells busy nodes from nodes that hang (O4).
@@ -302,8 +312,8 @@ impl WaitingCall<'_> {
             AdmissionState::Admitted => Poll::Ready(()),
             AdmissionState::Asleep => Poll::Pending,
             // Without the tolerance, a task on a slow executor would miss every offer.
-            AdmissionState::PassedOver if self.control.room(None).requests > -TOLERANCE => Poll::Ready(()),
-            AdmissionState::PassedOver => {
+            AdmissionState::MissedOffer if self.control.room(None).requests > -TOLERANCE => Poll::Ready(()),
+            AdmissionState::MissedOffer => {
                 self.control.enqueue(state, &self.demand, self.place, waker);
                 Poll::Pending
             }
@@ -314,7 +324,10 @@ impl WaitingCall<'_> {
 impl Drop for WaitingCall<'_> {
     fn drop(&mut self) {
         let mut state = lock(&self.control.state);
-        state.backlog.remove(self.demand.lane, self.place);
+        let is_outage = state.room.is_stalled || self.demand.shed_by(state.room) == Shed::Outage;
+        state
+            .backlog
+            .remove(self.demand.lane, self.place, is_outage, Instant::now());
         state.counted -= usize::from(self.demand.counts_towards_bound());
         // The admitted calls may have sent nothing, so that no reply wakes the driver.
         let driver = state

@@ -61,6 +61,8 @@ enum Claimant {
 pub(crate) struct Claim {
     requester: Requester,
     claimant: Claimant,
+    /// Learns the outcomes of the deletion, if the attempt does not become a lease.
+    pub(crate) attempt_listener: Option<Arc<dyn DeletionListener>>,
     /// Whether nodes may have parked the acquire: stored it for the holder's release to execute (P1).
     may_be_parked: bool,
     /// Polls the acquires of custom nodes (the user's own `Node` implementations) that had not answered when the lock was won.
@@ -79,6 +81,7 @@ impl Claim {
         Box::new(Claim {
             requester,
             claimant,
+            attempt_listener: None,
             may_be_parked: false,
             slow_acquires: None,
             keep_until: None,
@@ -204,7 +207,7 @@ impl Claim {
             notice,
             queue,
             hands_over: false,
-            listener: None,
+            listener: self.attempt_listener.clone(),
         }
     }
 }
@@ -323,6 +326,7 @@ impl PendingClaim {
         drop(tracked);
         claim.requester.set_fencing_token(token);
         claim.claimant = Claimant::Owner;
+        claim.attempt_listener = None;
         claim.slow_acquires = round.outstanding.detach(&claim.requester.context.runtime);
         claim
     }

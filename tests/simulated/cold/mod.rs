@@ -22,6 +22,7 @@
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `admission.rs` | directed runs with calls that wait for admission |
 //! | `bare_majority.rs` | directed runs with a lease that has only three of five keys |
+//! | `cancelled/` | directed runs with overloaded callers that are cancelled or give up |
 //! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
 //! | `queue/` | many waiters for one lock: their cost, their order, and idle time under faults |
@@ -35,6 +36,7 @@ mod admission;
 mod bare_majority;
 mod bursts;
 mod busy;
+mod cancelled;
 mod changes;
 mod clock;
 mod cluster;

@@ -13,6 +13,7 @@
 //! | `parking.rs` | what the nodes tell a parked attempt |
 //! | `sweeps.rs` | which attempts drop the entries of dead clients |
 //! | `contenders.rs` | how many clients wait, if the nodes keep no queue |
+//! | `readers.rs` | the readers that have piled up behind a writer |
 //! | `refusal.rs` | what a failed attempt shows |
 //! | `waiters.rs`, `grants.rs` | the tasks that wait, and those that hold |
 
@@ -20,6 +21,7 @@ mod contenders;
 mod grants;
 mod outsiders;
 mod parking;
+mod readers;
 mod refusal;
 mod schedule;
 mod sweeps;
@@ -38,6 +40,7 @@ use crate::node::{
     SHORTEST_TURN, WaitNotice, WakeUp,
 };
 use crate::protocol::group::Kind;
+use crate::protocol::patience::Patience;
 use crate::protocol::validity::default_request_timeout;
 use crate::request::claim::ReleaseEffects;
 use contenders::Contenders;
@@ -45,6 +48,7 @@ use grants::{Grant, Grants};
 use outsiders::Outsiders;
 pub(crate) use parking::NodeMessage;
 use parking::{PARKED_BEYOND_TURN, Parking};
+use readers::ReaderBacklog;
 use refusal::Cause;
 pub(crate) use refusal::RefusedAttempt;
 pub(crate) use schedule::TICK;
@@ -92,6 +96,8 @@ pub(super) struct LocalQueue {
     /// The latest round-trip time to the nodes.
     round_trip: Duration,
     waiters: Waiters,
+    pub(super) patience: Patience<Instant>,
+    readers: ReaderBacklog,
     grants: Grants,
     schedule: Schedule,
     outsiders: Outsiders,
@@ -134,6 +140,8 @@ impl LocalQueue {
             inbox,
             round_trip: Duration::ZERO,
             waiters: Waiters::default(),
+            patience: Patience::default(),
+            readers: ReaderBacklog::default(),
             grants: Grants::default(),
             schedule: Schedule::default(),
             outsiders: Outsiders::default(),
@@ -153,9 +161,7 @@ impl LocalQueue {
 
     pub(super) fn join(&mut self, retry: &Retry, arrival: u64, now: Instant) -> Position {
         let is_first = self.waiters.head().is_none();
-        let position = self
-            .waiters
-            .join(retry.deadline.started(), retry.head_start, arrival);
+        let position = self.waiters.join(retry, arrival);
         let overtakes = !retry.head_start.is_zero() && self.waiters.head() == Some(position);
         if is_first || overtakes {
             self.schedule.ask_by(now);
@@ -269,6 +275,12 @@ impl LocalQueue {
         delays: Delays,
         now: Instant,
     ) {
+        if self.id.kind == Kind::Reader {
+            self.readers.refused(refusal);
+        }
+        if matches!(refusal.cause, Cause::Turn(_)) {
+            self.patience.queue_moved(now);
+        }
         if !self.end_attempt(position) {
             self.correct_entry_if_overdue(position);
             self.waiters.set_role(position, Role::InLine);
@@ -319,6 +331,13 @@ impl LocalQueue {
     pub(super) fn leave(&mut self, position: Position, is_served: bool, now: Instant) {
         self.correct_entry_if_overdue(position);
         self.waiters.leave(position);
+        if is_served {
+            self.patience.queue_moved(now);
+            self.readers.served(now);
+        }
+        if self.is_unused() {
+            self.readers.last_reader_left();
+        }
         if is_served
             || self
                 .stored
@@ -332,7 +351,7 @@ impl LocalQueue {
             self.outsiders.stop_waiting(now);
             if is_served && self.id.kind == Kind::Reader {
                 self.waiters
-                    .wake_all(Role::InLine, Role::Admitted(position.arrival));
+                    .wake_line(self.readers.followers(), Role::Admitted(position.arrival));
             }
         }
         // Not left to the timer, because the process may be about to exit.
@@ -408,6 +427,7 @@ impl LocalQueue {
         if has_many_contenders {
             gap_end += self.draw_contention_delay(now);
         }
+        self.choose_head(now);
         let change = match self.waiters.head() {
             _ if leaves_gap || has_many_contenders => {
                 self.schedule.pause_until(gap_end);
@@ -470,6 +490,9 @@ impl LocalQueue {
             WakeUp::Backup { after } if after.is_zero() => self.schedule.ask_by(now),
             WakeUp::Backup { after } => self.schedule.ask_by(now + after + TICK),
         }
+        if self.schedule.has_turn() {
+            self.patience.queue_moved(now);
+        }
         self.sweeps.saw_handover();
         if self.parking.woken(node, wake_up, now)
             && let HeadState::Asking(head, _) = self.head
@@ -513,6 +536,7 @@ impl LocalQueue {
 
     /// Returns the tasks to wake, and the messages to send. Call it after each event.
     pub(super) fn take_output(&mut self, now: Instant) -> (Vec<Waker>, Vec<Message>) {
+        self.choose_head(now);
         self.wake_head_if_due(now);
         (self.waiters.take_woken(), take(&mut self.messages))
     }
@@ -526,6 +550,8 @@ impl LocalQueue {
         };
         [
             head_timeout,
+            self.waiters.next_return().filter(|_| self.may_change_head()),
+            self.readers.needed_until(now),
             self.check_at,
             self.lingers_until,
             self.grants.next_leave(),
@@ -554,6 +580,7 @@ impl LocalQueue {
             }
             self.pass_over_head(now);
         }
+        self.choose_head(now);
         self.wake_head_if_due(now);
         if matches!(self.head, HeadState::Asleep) && self.is_entry_outdated() {
             self.store(self.waiters.head().map(|head| self.entry(head.arrival)));
@@ -584,6 +611,15 @@ impl LocalQueue {
         self.schedule.last_release >= Some(time)
     }
 
+    pub(super) fn has_several_waiters(&self) -> bool {
+        self.waiters.len() > 1
+    }
+
+    /// Returns whether a reader that has waited `since` then is behind a writer, or behind readers that were (B12).
+    pub(super) fn is_in_reader_backlog(&self, since: Instant) -> bool {
+        self.readers.includes(since)
+    }
+
     pub(super) fn is_listening(&self) -> bool {
         self.outsiders.is_listening()
     }
@@ -604,6 +640,17 @@ impl LocalQueue {
             Signal::Inbox => self.inbox != InboxState::Closed && self.stored.is_some(),
             Signal::Channel => self.outsiders.hears_releases(),
         })
+    }
+
+    /// A turn belongs to the task whose entry the nodes have woken (W1).
+    fn may_change_head(&self) -> bool {
+        matches!(self.head, HeadState::Asleep) && !self.schedule.is_woken()
+    }
+
+    fn choose_head(&mut self, now: Instant) {
+        if self.may_change_head() {
+            self.waiters.reorder(&self.patience, now);
+        }
     }
 
     fn wake_head_if_due(&mut self, now: Instant) {
@@ -646,7 +693,7 @@ impl LocalQueue {
             self.waiters.set_role(position, Role::Overdue);
         }
         self.head = HeadState::Asleep;
-        self.waiters.wake_all(Role::InLine, Role::Absent);
+        self.waiters.wake_line(usize::MAX, Role::Absent);
         self.schedule.ask_by(now);
         self.schedule.pause_until(now + TIME_TO_BE_POLLED);
     }

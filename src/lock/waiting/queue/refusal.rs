@@ -22,6 +22,8 @@ pub(crate) struct RefusedAttempt {
     pub(super) round_trip: Duration,
     /// Whether the waiter is a writer that must keep new readers out (B7).
     pub(crate) must_reserve: bool,
+    pub(super) is_behind_writer: bool,
+    pub(super) has_too_many_readers: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +89,8 @@ impl RefusedAttempt {
             round_trip: failure.round_trip,
             must_reserve: refusal_reason == Some(RefusalReason::Readers)
                 && (ahead.unwrap_or(0) == 0 || stands_in),
+            is_behind_writer: failure.is_behind_writer(),
+            has_too_many_readers: refusal_reason == Some(RefusalReason::TooManyReaders),
         }
     }
 

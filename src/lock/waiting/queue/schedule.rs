@@ -115,6 +115,10 @@ impl Schedule {
         self.ask_by(if self.has_turn() { now } else { now + WAKE_UP_DELAY });
     }
 
+    pub(super) fn is_woken(&self) -> bool {
+        !self.woken_by.is_empty()
+    }
+
     pub(super) fn has_turn(&self) -> bool {
         self.quorum > 0 && self.woken_by.len() >= self.quorum
     }
@@ -192,6 +196,10 @@ impl Schedule {
         if refusal.must_reserve {
             self.ask_by(now + RENEWED_WITHIN);
         }
+        // The nodes start a reader's turn even if the group is full, and drop the entry when that turn is over (B12).
+        if refusal.has_too_many_readers {
+            self.ask_after_backoff(now);
+        }
         // A backup also asks in case the waiters before it have died (W5).
         match refusal.cause {
             _ if !refusal.is_backup() => {}
@@ -225,6 +233,8 @@ mod tests {
             quorum: 2,
             round_trip: Duration::from_millis(1),
             must_reserve: false,
+            is_behind_writer: false,
+            has_too_many_readers: false,
         }
     }
 

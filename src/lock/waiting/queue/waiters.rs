@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::lock::waiting::retry::Retry;
 use crate::options::MAX_HEAD_START;
+use crate::protocol::patience::{PassedOver, Patience};
 
 /// Identifies a waiter, and orders waiters by their arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,9 +16,15 @@ pub(crate) struct Position {
     /// `since`, less the head start. All ranks are later by the longest head start, because an `Instant` may not reach back that far.
     rank: Instant,
     number: u64,
-    pub(super) since: Instant,
+    pub(crate) since: Instant,
     /// `since`, less the head start, in microseconds of the nodes' time.
     pub(super) arrival: u64,
+}
+
+impl Position {
+    fn head_start(self) -> Duration {
+        MAX_HEAD_START - (self.rank - self.since)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +44,9 @@ pub(super) enum Role {
 
 struct WaitingTask {
     position: Position,
+    /// When the task gives up by itself.
+    limit: Option<Instant>,
+    holds_other_locks: bool,
     role: Role,
     waker: Option<Waker>,
 }
@@ -43,6 +54,8 @@ struct WaitingTask {
 #[derive(Default)]
 pub(super) struct Waiters {
     line: VecDeque<WaitingTask>,
+    /// The tasks that have left the line for a while, because they are about to be cancelled (O7). All have the same head start.
+    passed_over: PassedOver<Instant, Position, WaitingTask>,
     joined: u64,
     /// The late waiter that asks the nodes for all late waiters.
     final_attempt: Option<Position>,
@@ -52,24 +65,26 @@ pub(super) struct Waiters {
 
 impl Waiters {
     pub(super) fn len(&self) -> usize {
-        self.line.len()
+        self.line.len() + self.passed_over.len()
     }
 
-    pub(super) fn join(&mut self, since: Instant, head_start: Duration, arrival: u64) -> Position {
+    pub(super) fn join(&mut self, retry: &Retry, arrival: u64) -> Position {
+        let since = retry.deadline.started();
         self.joined += 1;
         let position = Position {
-            rank: since + MAX_HEAD_START.saturating_sub(head_start),
+            rank: since + MAX_HEAD_START.saturating_sub(retry.head_start),
             since,
             number: self.joined,
             arrival,
         };
-        let index = self.line.partition_point(|waiter| waiter.position < position);
-        let waiter = WaitingTask {
+        self.insert(WaitingTask {
             position,
+            limit: retry.deadline.limit(),
+            holds_other_locks: retry.holds_other_locks,
             role: Role::InLine,
             waker: None,
-        };
-        self.line.insert(index, waiter);
+        });
+        self.keep_a_head();
         position
     }
 
@@ -77,19 +92,75 @@ impl Waiters {
         if let Some(index) = self.index(position) {
             self.line.remove(index);
         }
+        self.passed_over.remove(position);
+        self.keep_a_head();
         // An uncontended lock's queue lives as long as the lease, and needs no room for waiters.
         if self.joined == 1 {
             self.line.shrink_to_fit();
         }
         if self.final_attempt == Some(position) {
             self.final_attempt = None;
-            self.wake_all(Role::Late, Role::Late);
+            self.wake_first(usize::MAX, Role::Late, Role::Late);
         }
     }
 
     pub(super) fn head(&self) -> Option<Position> {
         let head = self.line.iter().find(|waiter| waiter.role == Role::InLine)?;
         Some(head.position)
+    }
+
+    /// Gives their places back to the tasks that have outlived the callers' patience, and passes over those that are about to be cancelled.
+    pub(super) fn reorder(&mut self, patience: &Patience<Instant>, now: Instant) {
+        let estimate = patience.estimate(now);
+        while let Some(position) = self.passed_over.due(estimate, now) {
+            self.restore(position);
+        }
+        let (Some(estimate), Some(old_head)) = (estimate, self.head()) else {
+            return;
+        };
+        let head_start = self.passed_over.youngest().unwrap_or(old_head).head_start();
+        // With a short head start, a younger head would fall behind other clients' tasks that have none.
+        let is_protected = !head_start.is_zero() && head_start < 2 * estimate;
+        // Each new head costs a request, so several tasks are passed over together.
+        if is_protected || now < old_head.since + estimate / 2 {
+            return;
+        }
+        while let Some(head) = self.head().filter(|head| head.head_start() == head_start)
+            && let Some(index) = self.index(head)
+            && !self.line[index].holds_other_locks
+            && let Some(until) = patience.pass_over_until(head.since, self.line[index].limit, now)
+            && let Some(task) = self.line.remove(index)
+        {
+            self.passed_over.insert(head, task, until);
+        }
+        self.keep_a_head();
+    }
+
+    /// Returns when the next task that is passed over gets its place back.
+    pub(super) fn next_return(&self) -> Option<Instant> {
+        self.passed_over.next_return()
+    }
+
+    /// Restores a task if the lock would otherwise idle, or go to a task with a smaller head start.
+    fn keep_a_head(&mut self) {
+        if let Some(youngest) = self.passed_over.youngest()
+            && self
+                .head()
+                .is_none_or(|head| head > youngest && head.head_start() < youngest.head_start())
+        {
+            self.restore(youngest);
+        }
+    }
+
+    fn restore(&mut self, position: Position) {
+        if let Some(task) = self.passed_over.remove(position) {
+            self.insert(task);
+        }
+    }
+
+    fn insert(&mut self, task: WaitingTask) {
+        let index = self.line.partition_point(|other| other.position < task.position);
+        self.line.insert(index, task);
     }
 
     /// Returns whether this waiter may make the final attempt. If not, the waiter is woken when the one in flight has ended.
@@ -102,14 +173,18 @@ impl Waiters {
     }
 
     pub(super) fn set_role(&mut self, position: Position, role: Role) {
+        self.restore(position);
         if let Some(index) = self.index(position) {
             self.line[index].role = role;
         }
+        self.keep_a_head();
     }
 
     pub(super) fn set_waker(&mut self, position: Position, waker: &Waker) {
         if let Some(index) = self.index(position) {
             self.line[index].waker = Some(waker.clone());
+        } else if let Some(task) = self.passed_over.get_mut(position) {
+            task.waker = Some(waker.clone());
         }
     }
 
@@ -119,9 +194,26 @@ impl Waiters {
         }
     }
 
-    /// Wakes all waiters with the role `old`, and gives them the role `new`.
-    pub(super) fn wake_all(&mut self, old: Role, new: Role) {
-        for waiter in self.line.iter_mut().filter(|waiter| waiter.role == old) {
+    /// Wakes the first `count` tasks that wait for their turn, including those that are passed over, and gives them this role.
+    pub(super) fn wake_line(&mut self, count: usize, role: Role) {
+        for _ in 0..count {
+            let Some(position) = self.passed_over.youngest() else {
+                break;
+            };
+            self.restore(position);
+        }
+        self.wake_first(count, Role::InLine, role);
+        self.keep_a_head();
+    }
+
+    /// Wakes the first `count` waiters with the role `old`, and gives them the role `new`.
+    fn wake_first(&mut self, count: usize, old: Role, new: Role) {
+        for waiter in self
+            .line
+            .iter_mut()
+            .filter(|waiter| waiter.role == old)
+            .take(count)
+        {
             waiter.role = new;
             self.woken.extend(waiter.waker.take());
         }
@@ -135,5 +227,48 @@ impl Waiters {
         self.line
             .binary_search_by_key(&position, |waiter| waiter.position)
             .ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lock::deadline::Deadline;
+    use crate::options::Wait;
+
+    /// Returns a line with a task from each millisecond of the last second, whose callers cancel after a second.
+    fn reordered(holds_other_locks: bool) -> Waiters {
+        let (start, second) = (Instant::now(), Duration::from_secs(1));
+        let (mut waiters, mut patience) = (Waiters::default(), Patience::default());
+        for number in 1..=1_000 {
+            let deadline = Deadline::new(
+                start + Duration::from_millis(number),
+                Wait::Forever,
+                second,
+                second,
+            );
+            let mut retry = Retry::new(deadline, Default::default(), second, Duration::ZERO);
+            retry.holds_other_locks = holds_other_locks;
+            waiters.join(&retry, number);
+            patience.queue_moved(start + second);
+            patience.cancelled(start, start + second);
+        }
+        waiters.reorder(&patience, start + second);
+        waiters
+    }
+
+    #[test]
+    fn finding_the_head_visits_no_task_that_is_passed_over() {
+        let waiters = reordered(false);
+        let head = waiters.head().unwrap();
+        assert_eq!(
+            (head.arrival, waiters.index(head), waiters.len()),
+            (751, Some(0), 1_000)
+        );
+    }
+
+    #[test]
+    fn task_that_holds_other_locks_keeps_its_place() {
+        assert_eq!(reordered(true).head().unwrap().arrival, 1);
     }
 }
