@@ -36,13 +36,13 @@ demo-fencing: ## a paused holder overwrites newer work; with fencing tokens, the
 	@"$${CARGO_TARGET_DIR:-target}"/debug/examples/stale_writer
 
 quick: ## the unit tests, the simulator, the guide and the source checks; a few start a server, which scripts/setup installs
-	scripts/progress scripts/test $(QUICK_SUITES) -- --skip thorough::
+	scripts/progress scripts/test $(QUICK_SUITES) -- --skip thorough:: --skip on_postgresql
 
 # One run shows all failures, so a part that fails does not stop the others.
 test: ## those, and every behaviour on real servers
 	@scripts/setup tests
 	@trap 'exit 130' INT; failed=; \
-	scripts/progress scripts/test $(QUICK_SUITES) --test servers --test cli -- --skip thorough:: $(addprefix --skip ,$(SHARING)) \
+	scripts/progress scripts/test $(QUICK_SUITES) --test five_steps --test servers --test cli -- --skip thorough:: $(addprefix --skip ,$(SHARING)) \
 		|| failed="$$failed, the main suites"; \
 	$(ONE_PROCESS) --test servers -- --skip thorough:: $(SHARING) || failed="$$failed, the tests that share servers"; \
 	$(ONE_PROCESS) --doc || failed="$$failed, the documentation tests"; \

@@ -53,8 +53,8 @@ fn main() {
         &[(
             "readme",
             &[(
-                r#"std::fs::write("invoice-42.txt", "paid")"#,
-                "super::work().await",
+                r#"println!("paid, with the fencing token {token:?}")"#,
+                "assert!(token.is_some()); super::work().await?",
             )],
         )],
     );

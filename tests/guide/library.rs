@@ -6,7 +6,9 @@ include!(concat!(env!("OUT_DIR"), "/library.rs"));
 use std::cell::Cell;
 use std::os::fd::OwnedFd;
 
+use common::postgres::Database;
 use quorlock::mock::Mock;
+use quorlock::testbed::Testbed;
 use quorlock::{LockStatus, ReleaseOutcome};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
@@ -287,4 +289,56 @@ async fn a_service_that_loses_its_lock_fails() {
     };
     let (outcome, ()) = tokio::join!(serve(&redlock), lose);
     assert_eq!(outcome.unwrap_err().to_string(), "the lock was lost or broken");
+}
+
+#[tokio::test]
+async fn the_classic_calls_extend_and_release_as_the_example_does() {
+    let testbed = Testbed::start(5).await.unwrap();
+    let urls = testbed.urls();
+    classic(std::array::from_fn(|node| urls[node].as_str()))
+        .await
+        .unwrap();
+    let next = Redlock::connect(urls).await.unwrap();
+    assert!(next.lock("job").try_acquire().await.is_ok());
+
+    let (_, function) = include_str!("../../examples/classic.rs")
+        .split_once("async fn classic")
+        .unwrap();
+    assert!(include_str!("../../docs/library.md").contains(function));
+}
+
+#[tokio::test]
+async fn deposits_on_postgresql_lose_no_update_and_refuse_a_stale_holder() {
+    let ((mock, redlock), database) = (connect().await, Database::create().await);
+    let mut db = database.connect().await;
+    let schema = "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT, fencing_token BIGINT NOT NULL DEFAULT 0);
+                  INSERT INTO accounts VALUES (7, 0)";
+    db.batch_execute(schema).await.unwrap();
+
+    // The stale holder's statements queue up behind one that waits for an advisory lock. Without a watchdog, it notices no loss.
+    let (mut stalled, stale_client) = (
+        database.connect().await,
+        mock.builder().watchdog(false).connect().await.unwrap(),
+    );
+    db.batch_execute("SELECT pg_advisory_lock(7)").await.unwrap();
+    assert!(
+        futures_util::FutureExt::now_or_never(stalled.batch_execute("SELECT pg_advisory_lock(7)")).is_none()
+    );
+    let newer_holders = async {
+        common::eventually("the stale holder has the lock", async || {
+            mock.is_held("account:7")
+        })
+        .await;
+        mock.lose("account:7");
+        for _ in 0..3 {
+            deposit(&redlock, &mut db, 7, 1).await.unwrap();
+        }
+        db.batch_execute("SELECT pg_advisory_unlock(7)").await.unwrap();
+    };
+    let (stale, ()) = tokio::join!(deposit(&stale_client, &mut stalled, 7, 100), newer_holders);
+
+    let error = stale.unwrap_err().to_string();
+    assert!(error.contains("a newer holder"), "{error}");
+    let row = db.query_one("SELECT balance FROM accounts", &[]).await.unwrap();
+    assert_eq!(row.get::<_, i64>(0), 3);
 }

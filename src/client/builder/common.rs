@@ -39,6 +39,7 @@ impl RedlockBuilder {
 impl RedlockBuilder {
     /// Sets the default [`ttl`](crate::LockRequest::ttl), instead of 30 s (or the [`guard_window`](Self::guard_window), if that is
     /// shorter).
+    #[doc(alias("expiry", "lease_time"))]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.defaults.ttl = Some(ttl);
         self

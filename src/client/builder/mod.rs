@@ -102,6 +102,7 @@ impl Redlock {
     ///
     /// # Cancel safety
     /// Dropping the future closes the connections.
+    #[doc(alias("new", "LockManager"))]
     pub async fn connect<U>(urls: impl IntoIterator<Item = U>) -> Result<Redlock, ConnectError>
     where
         U: AsRef<str>,
@@ -176,6 +177,7 @@ impl RedlockBuilder {
 /// # More defaults for locks
 impl RedlockBuilder {
     /// Sets the default [`watchdog`](crate::LockRequest::watchdog), instead of on.
+    #[doc(alias("auto_renew", "auto_extend"))]
     pub fn watchdog(mut self, on: bool) -> Self {
         self.defaults.watchdog = on;
         self
@@ -201,6 +203,7 @@ impl RedlockBuilder {
     }
 
     /// Sets the default [request timeout](crate::LockRequest::node_budget), instead of a tenth of the TTL.
+    #[doc(alias("request_timeout", "node_timeout"))]
     pub fn node_budget(mut self, budget: Duration) -> Self {
         self.defaults.request_timeout = Some(budget);
         self
@@ -258,13 +261,15 @@ impl RedlockBuilder {
 
     /// Sets whether nodes may grant locks although they evict keys. Off by default, because a lock whose keys were evicted can get
     /// a second holder. While off, a node grants no locks for a while after each eviction, as after a restart
-    /// ([`Fault::Evicted`](crate::node::Fault::Evicted)). Fencing tokens keep increasing either way.
+    /// ([`Fault::Evicted`](crate::node::Fault::Evicted)). Either way, the order of fencing tokens
+    /// [depends on the clocks](crate::docs::guarantees#tokens-after-data-loss) if a counter is evicted.
     pub fn accept_eviction(mut self, on: bool) -> Self {
         self.accepts_eviction = on;
         self
     }
 
     /// Sets how far clocks may drift apart. Default 1 % of the TTL and 2 ms.
+    #[doc(alias("drift_factor", "clock_drift"))]
     pub fn drift(mut self, drift: Drift) -> Self {
         self.defaults.drift = drift;
         self

@@ -19,6 +19,7 @@ impl<R> LockRequest<R> {
     /// window, and [`detach`](crate::Lease::detach).
     ///
     /// Renewals stop while the runtime is blocked: see [blocking work](crate::docs::library#blocking-work).
+    #[doc(alias("expiry", "lease_time"))]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);
         self.options.may_shorten_ttl = true;
@@ -77,6 +78,7 @@ impl<R> LockRequest<R> {
 /// # How long the lock is held
 impl<R> LockRequest<R> {
     /// Sets whether a background task renews the lease every third of its TTL. On by default.
+    #[doc(alias("auto_renew", "auto_extend"))]
     pub fn watchdog(mut self, on: bool) -> Self {
         self.options.watchdog = on;
         self
@@ -149,9 +151,11 @@ impl<R> LockRequest<R> {
     }
 
     /// Sets the *request timeout*: how long each node may take to answer a request. Default: a tenth of the TTL.
+    /// A node that sends no reply at all [counts as down](crate::docs::reference::nodes#slow-nodes) after 5 s at most.
     ///
     /// While nodes are [joining](crate::change), an attempt makes two round trips, each with this timeout. A wait may
     /// then overrun its limit by up to three such timeouts.
+    #[doc(alias("request_timeout", "node_timeout"))]
     pub fn node_budget(mut self, budget: Duration) -> Self {
         self.options.request_timeout = Some(budget);
         self

@@ -221,8 +221,8 @@ impl LeaseHandle {
     }
 
     /// Returns the fencing token. It is larger than the token of every lease on this resource that was acquired before this
-    /// attempt began. Extensions do not change it. `None` with [`fencing(false)`](crate::LockRequest::fencing), and
-    /// for a [reader](Self::read_token).
+    /// attempt began, [while no node loses its counters](crate::docs::guarantees#the-promises). Extensions do not change it.
+    /// `None` with [`fencing(false)`](crate::LockRequest::fencing), and for a [reader](Self::read_token).
     ///
     /// Send it with every write, and have the store refuse a token that is smaller than the largest it has seen. No lock can keep a
     /// holder that was paused for longer than its lease from writing; the store can. `docs/reference/stores.md` has patterns for
@@ -266,6 +266,7 @@ impl LeaseHandle {
     }
 
     /// Returns the time until the deadline; zero once the lease has ended.
+    #[doc(alias("validity", "validity_time"))]
     pub fn remaining(&self) -> Duration {
         self.shared.remaining()
     }

@@ -114,6 +114,7 @@ impl MultiLeaseHandle {
     }
 
     /// Returns the time until the earliest deadline; zero once a lease has ended.
+    #[doc(alias("validity", "validity_time"))]
     pub fn remaining(&self) -> Duration {
         self.0
             .iter()

@@ -1,5 +1,6 @@
 -- The lock script. It executes a batch of requests atomically, in their order. One script serves all operations: under load, acquires
 -- and releases go out together, and two scripts would mean smaller batches.
+-- An uncontended acquire normally bypasses this script: it is a plain SET NX PX (A10, src/redis/plain/).
 --
 --   KEYS   each request's lock; the incarnation record; the other keys that the requests use, because clusters refuse undeclared keys
 --   ARGV   each request, as request.lua describes it; the stamp, as guards.lua describes it
