@@ -9,6 +9,8 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      # Kubernetes retries a failed job this often. `--max-hold` limits each attempt, so a job that always hangs takes over seven hours.
+      backoffLimit: 6
       template:
         spec:
           restartPolicy: Never

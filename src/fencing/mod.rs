@@ -1,6 +1,6 @@
 //! Helpers for the stores that check fencing tokens.
 //!
-//! A fencing token is a number that increases with each lease on a resource. A store that rejects a write with a lower
+//! A fencing token is a number that increases with each exclusive lease on a resource. A store that rejects a write with a lower
 //! token than it has already seen is safe from a holder that was paused past the end of its lease.
 //!
 //! * `gate.rs`: the check itself, for data that a process keeps in memory or in a file.

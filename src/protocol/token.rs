@@ -6,7 +6,8 @@ use std::num::NonZeroU64;
 use std::str::FromStr;
 
 /// Distinguishes a newer lease on a resource from an older one. It is larger than the token of every lease that was acquired before its
-/// attempt began.
+/// attempt began, [while no node loses its counters](crate::docs::guarantees#the-promises). After a loss, the order
+/// [depends on the clocks](crate::docs::guarantees#tokens-after-data-loss).
 ///
 /// An integer from 1 to 2^53 - 1: it fits a signed 64-bit column (`BIGINT`), a double, and JSON. Send it to the store that the
 /// lock protects, and have the store refuse smaller tokens than the largest it has seen, as [`FenceGate`](crate::FenceGate)

@@ -87,7 +87,7 @@ async fn a_pinned_set_is_upgraded_by_a_rolling_restart() {
     let (rolling_restart, _) = rest.split_once("```").unwrap();
     let script = [restart, &recipe("Pin", &urls), rolling_restart].join("\n");
     let mut command = sh(&urls, &folder, &script);
-    command.envs(SETTINGS);
+    command.envs(SETTINGS).env("RENEWAL_SECONDS", "0");
     let mut running = Running::start(command);
     for (n, node) in testbed.nodes().iter().enumerate() {
         while running.line().await != format!("restart {}", node.url()) {}

@@ -73,3 +73,10 @@ fn the_job_has_a_time_limit() {
     let command = &containers(&job)[0]["command"];
     assert!(items(command).any(|word| word.as_str() == Some("--max-hold")));
 }
+
+/// `--max-hold` limits only one attempt.
+#[test]
+fn the_job_states_how_often_it_is_retried() {
+    let job = &resource("cronjob.yaml", "CronJob")["spec"]["jobTemplate"];
+    assert_eq!(job["spec"]["backoffLimit"].as_i64(), Some(6));
+}

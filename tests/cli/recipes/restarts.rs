@@ -18,7 +18,7 @@ async fn nodes_are_restarted_one_at_a_time() {
     let times = [("QUORLOCK_TTL", "7s"), ("QUORLOCK_GUARD_WINDOW", "7s")];
     let start = |script: &str| {
         let mut command = sh(&urls, &folder, script);
-        command.envs(times);
+        command.envs(times).env("RENEWAL_SECONDS", "3");
         Running::start(command)
     };
     let mut holder = start("exec quorlock run job -- sh -c 'echo held; cat'");
@@ -65,13 +65,27 @@ async fn roll(testbed: &Testbed, functions: &str) -> (Option<i32>, String) {
 async fn no_node_is_restarted_while_a_minority_is_down() {
     let testbed = Testbed::start(5).await.unwrap();
     fail_minority(&testbed).await;
-    let functions = "restart() { echo restarting; }; sleep() { echo waiting; exit; }";
-    assert_eq!(roll(&testbed, functions).await.1, "waiting\n");
+    let functions = "restart() { echo restarting; }; sleep() { echo waiting $1; exit; }";
+    assert_eq!(roll(&testbed, functions).await.1, "waiting 1\n");
+}
+
+/// A lease that was taken during a guard lacks that node's key for a third of its TTL. Another node may fail meanwhile.
+#[tokio::test]
+async fn each_restart_waits_for_renewals_and_checks_the_nodes_again() {
+    let testbed = Testbed::start(3).await.unwrap();
+    let functions =
+        "exec 3>&1; quorlock() { echo $1 >&3; }; restart() { echo restart; }; sleep() { echo sleep $1; }";
+    let steps = "status\nsleep 15\nstatus\nrestart\n".repeat(3) + "status\n";
+    assert_eq!(roll(&testbed, functions).await, (Some(0), steps));
 }
 
 #[tokio::test]
 async fn a_failed_restart_spares_the_other_nodes() {
     let testbed = Testbed::start(3).await.unwrap();
-    let ended = roll(&testbed, "restart() { echo restarting; return 4; }").await;
+    let ended = roll(
+        &testbed,
+        "RENEWAL_SECONDS=0; restart() { echo restarting; return 4; }",
+    )
+    .await;
     assert_eq!(ended, (Some(4), "restarting\n".to_owned()));
 }

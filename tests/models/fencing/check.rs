@@ -78,10 +78,14 @@ fn any<const N: usize, const A: usize>(state: &State<N, A>, is: impl Fn(&Stage) 
 
 /// Checks every state. There must be `at_least` so many: a smaller model would prove less.
 pub(crate) fn exhaust<const N: usize, const A: usize>(world: World<N, A>, at_least: usize) {
+    assert!(
+        [0, N].contains(&world.lossy_nodes),
+        "the search is complete only if the nodes are alike"
+    );
     let started = Instant::now();
     println!(
-        "\n{N} nodes, {A} attempts, counters from 0..={}, times {:?}, losses: {}, releases: {}",
-        world.spread, world.times, world.loses, world.releases
+        "\n{N} nodes, {A} attempts, counters from 0..={}, times {:?}, lossy nodes: {}, releases: {}",
+        world.spread, world.times, world.lossy_nodes, world.releases
     );
     let checker = world.checker().threads(2).spawn_bfs().join();
     println!(
@@ -110,7 +114,7 @@ pub(crate) fn exhaust<const N: usize, const A: usize>(world: World<N, A>, at_lea
     assert!(checker.is_done());
     for property in checker.model().properties() {
         // A loss between two attempts that overlap can give them one token.
-        let is_conceded = checker.model().loses && property.name == DIFFER;
+        let is_conceded = checker.model().lossy_nodes > 0 && property.name == DIFFER;
         let is_expected = !property.expectation.discovery_is_failure();
         assert!(
             is_conceded || found.contains_key(property.name) == is_expected,

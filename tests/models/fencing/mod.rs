@@ -19,7 +19,7 @@ fn complete<const N: usize, const A: usize>(spread: u8, releases: bool) -> World
         rules: Rules::Complete,
         spread,
         times: std::array::from_fn(|_| 0..=0),
-        loses: false,
+        lossy_nodes: 0,
         releases,
     }
 }
@@ -34,7 +34,7 @@ fn two_attempts_with_counter_raising_releases() {
     exhaust(complete::<3, 2>(2, true), 50_000);
 }
 
-/// While nodes keep their counters, the order of tokens does not depend on clocks.
+/// While no node loses its counters, the order of tokens does not depend on clocks.
 #[test]
 fn proposed_times_may_be_anything() {
     let world = World {
@@ -44,11 +44,22 @@ fn proposed_times_may_be_anything() {
     exhaust(world, 20_000);
 }
 
+/// One node misses a grant, the clocks go back, and another node loses its counter. Those two are the next quorum.
+#[test]
+fn a_quorum_that_keeps_its_counters_is_not_enough() {
+    let world = World {
+        times: [4..=4, 1..=1],
+        lossy_nodes: 1,
+        ..complete::<3, 2>(0, false)
+    };
+    refute(&world, ORDERED);
+}
+
 /// Returns a world whose nodes lose data unseen. Counters begin at up to 2, and the attempts propose these times.
 fn losing(rules: Rules, first: u8, second: u8) -> World<3, 2> {
     World {
         times: [first..=first, second..=second],
-        loses: true,
+        lossy_nodes: 3,
         ..weaker(rules)
     }
 }

@@ -22,8 +22,8 @@ pub(crate) struct World<const N: usize, const A: usize> {
     pub(crate) spread: u8,
     /// The times that the grants of each attempt may follow (F1). With 0, a grant only counts, as those of version 0.2.0 do.
     pub(crate) times: [RangeInclusive<u8>; A],
-    /// Whether a node may go back to an earlier state without any client seeing it.
-    pub(crate) loses: bool,
+    /// How many of the nodes may go back to an earlier state without any client seeing it.
+    pub(crate) lossy_nodes: usize,
     /// Whether winners release as version 0.2.0 does: it raises counters, even where another attempt holds the key.
     pub(crate) releases: bool,
 }
@@ -167,7 +167,7 @@ impl<const N: usize, const A: usize> World<N, A> {
             let reaches =
                 |node: &usize| idle || attempt.acquires.contains(*node) && attempt.listens_to(*node);
             for node in (0..N).filter(|node| reaches(node) && !state.is_like_one_before(*node)) {
-                let lost = (0..state.nodes[node].counter).filter(|_| self.loses);
+                let lost = (0..state.nodes[node].counter).filter(|_| node < self.lossy_nodes);
                 for from in lost.chain(self.counters(state, node)) {
                     for late in 0..=state.late(node).count() {
                         // Times that the counter has reached are all alike.

@@ -25,7 +25,7 @@ use crate::exit::{self, Failure};
 /// second process (the reaper) sends them. On Linux, they also reach descendants that have left the group (timeout, setsid).
 ///
 /// A command that was paused can still write after another client has acquired the lock. No lock can prevent this.
-/// QUORLOCK_FENCING_TOKEN contains a number that is larger for every later run. Send it with every write, and let the store
+/// QUORLOCK_FENCING_TOKEN contains a number that is larger for every later exclusive run. Send it with every write, and let the store
 /// refuse numbers smaller than the largest it has seen.
 ///
 /// The lock is released when the command ends by itself. Processes that it left in the background go on without the lock. If a signal
