@@ -12,7 +12,7 @@ use quorlock::Redlock;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let nodes = std::env::var("QUORLOCK_NODES").unwrap_or_default();
-    let urls = Vec::from_iter(nodes.split(',')).try_into().ok();
+    let urls = Vec::from_iter(nodes.split_terminator(',')).try_into().ok();
     classic(urls.context("set QUORLOCK_NODES to five URLs, separated by commas")?).await
 }
 
