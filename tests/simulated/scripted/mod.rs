@@ -3,6 +3,7 @@
 
 pub(crate) mod acquiring;
 mod ageing;
+mod change_script;
 mod changing;
 mod cleaning;
 mod deprecated_node;
@@ -11,5 +12,6 @@ mod lock_script;
 mod nodes;
 mod note_script;
 pub(crate) mod observing;
+mod record_scripts;
 pub(crate) mod runs;
 pub(crate) mod waiting;

@@ -29,10 +29,11 @@ const MODULES: [(&str, &str); 4] = [
     ),
 ];
 
-struct Script(Runner);
+/// A script that may require the [`MODULES`].
+pub(super) struct Script(Runner);
 
 impl Script {
-    fn new(body: &str) -> Script {
+    pub(super) fn new(body: &str) -> Script {
         let mut text = "local modules, loaded = {}, {}
             local function require(name) loaded[name] = loaded[name] or modules[name]() return loaded[name] end\n"
             .to_owned();
@@ -42,13 +43,16 @@ impl Script {
         Script(Runner::new(&with_values(&(text + body))).unwrap())
     }
 
-    fn run(&self, node: &mut Keyspace, keys: &[&str], arguments: &[&str]) -> Resp {
-        let keys = keys.iter().map(|key| key.as_bytes());
-        let reply = self
-            .0
-            .run(node, keys, arguments.iter().map(|word| word.as_bytes()));
+    pub(super) fn run(&self, node: &mut Keyspace, keys: &[&str], arguments: &[&str]) -> Resp {
+        let reply = self.try_run(node, keys, arguments);
         assert!(!matches!(reply, Resp::Error(_)), "{reply:?}");
         reply
+    }
+
+    pub(super) fn try_run(&self, node: &mut Keyspace, keys: &[&str], arguments: &[&str]) -> Resp {
+        let keys = keys.iter().map(|key| key.as_bytes());
+        self.0
+            .run(node, keys, arguments.iter().map(|word| word.as_bytes()))
     }
 }
 

@@ -3,6 +3,7 @@
 mod announcements;
 mod batches;
 mod counters;
+mod groups;
 mod incarnations;
 mod keys;
 mod parked;
