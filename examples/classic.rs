@@ -21,7 +21,7 @@ async fn classic(urls: [&str; 5]) -> anyhow::Result<()> {
     redlock.ready().await?; // waits if the masters are new or restarted
 
     // A fixed TTL, no automatic renewal, and one attempt.
-    let request = redlock.lock("job").ttl(Duration::from_secs(10)).watchdog(false);
+    let request = redlock.lock("job").ttl(Duration::from_secs(30)).watchdog(false);
     let lease = request.try_acquire().await?;
     println!("valid for {:?}", lease.remaining()); // the TTL, less the elapsed time and the drift
     println!("fencing token {:?}", lease.fencing_token());

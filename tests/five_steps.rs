@@ -66,7 +66,7 @@ async fn step_3_validity_is_the_ttl_less_elapsed_time_and_drift() {
 }
 
 #[tokio::test]
-async fn step_4_without_a_majority_only_the_own_keys_are_deleted() {
+async fn step_4_without_a_majority_the_partial_grants_are_released() {
     let (testbed, client) = five_masters().await;
     let (taken, free) = testbed.nodes().split_at(3);
     for node in taken {
