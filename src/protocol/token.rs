@@ -33,8 +33,9 @@ pub struct FencingToken(NonZeroU64);
 
 /// The token of a reader of a [shared](crate::LockRequest::shared) lock. It has a type of its own, so that no write accepts it.
 ///
-/// It is larger than the [`FencingToken`] of every earlier writer, and smaller than that of every later one. Readers that hold the lock
-/// together have tokens in any order. [`docs::stores`](crate::docs::stores#readers) shows how a store checks them.
+/// It is larger than the [`FencingToken`] of every earlier writer, and smaller than that of every later one, under the conditions
+/// of those tokens. Readers that hold the lock together have tokens in any order.
+/// [`docs::stores`](crate::docs::stores#readers) shows how a store checks them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(transparent))]

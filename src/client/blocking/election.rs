@@ -82,7 +82,8 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Returns the term, which is larger than that of every earlier leader. Send it with each write.
+    /// Returns the term, which is larger than that of every earlier leader under [a token's conditions](FencingToken). Send it with
+    /// each write.
     pub fn term(&self) -> FencingToken {
         self.term
     }

@@ -219,7 +219,7 @@ fn counter_ahead(server: &ServerFacts) -> Option<Finding> {
         let lead = humantime::format_duration(Duration::from_secs(server.counter_lead.as_secs()));
         let seen = format!(
             "a shared fencing counter is {lead} ahead of the clock: for that long, its names each keep a key, and their \
-             tokens fall if a quorum loses its data"
+             tokens can fall if a node loses its data"
         );
         Finding {
             is_optional: true,

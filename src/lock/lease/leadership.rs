@@ -54,8 +54,8 @@ impl Leadership {
         }
     }
 
-    /// Returns the term: the lease's [fencing token](LeaseHandle::fencing_token), larger than that of every earlier leader. Send it
-    /// with each write, because a paused leader does not know that its term is over.
+    /// Returns the term: the lease's [fencing token](LeaseHandle::fencing_token), larger than that of every earlier leader
+    /// under [a token's conditions](FencingToken). Send it with each write, because a paused leader does not know that its term is over.
     pub fn term(&self) -> FencingToken {
         self.term
     }
