@@ -97,7 +97,7 @@ plain-cargo: ## what people and editors run without our scripts
 options: ## rewrites docs/reference/tool/options.md from the tool's definitions
 	QUORLOCK_WRITE_OPTIONS=1 scripts/test --bins -- the_page_of_options
 
-compat: ## the tool of each release beside today's, on the same nodes
+compat: ## the tools of the last release and of those with new formats, beside today's on the same nodes
 	@scripts/setup
 	scripts/compat
 
