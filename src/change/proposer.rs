@@ -24,6 +24,7 @@ use super::survey::{Survey, quorum_of};
 use super::{ballot, prefixes, transfer};
 use crate::options::check_addresses;
 use crate::protocol::set::agreed_view::{AgreedView, List};
+use crate::sys::coop::cooperative;
 use crate::sys::host;
 
 /// Waits for leases to expire, and for restart guards to end, are stretched by this factor, because the clocks of the nodes may
@@ -102,7 +103,7 @@ impl Proposer {
     /// Reads the latest node list, and the state of its nodes. On a node that has none yet, stores an
     /// [incarnation](crate::docs::glossary).
     pub async fn survey(&mut self) -> Survey {
-        self.acceptors.survey(&[]).boxed().await
+        cooperative(self.acceptors.survey(&[])).boxed().await
     }
 
     /// Checks a change to the nodes with these [addresses](crate::NodeConfig::name). Changes nothing, but starts the
@@ -115,7 +116,7 @@ impl Proposer {
         target: impl IntoIterator<Item: Into<Arc<str>>>,
     ) -> Result<Plan, ChangeError> {
         let target: Vec<Arc<str>> = target.into_iter().map(Into::into).collect();
-        self.plan_for(target).boxed().await
+        cooperative(self.plan_for(target)).boxed().await
     }
 
     async fn plan_for(&mut self, target: Vec<Arc<str>>) -> Result<Plan, ChangeError> {
@@ -146,7 +147,7 @@ impl Proposer {
     /// # Errors
     /// Those of [`plan`](Self::plan). [`ChangeError::OtherChange`] if another change was decided since the plan was made.
     pub async fn begin(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
-        self.begin_change(plan).boxed().await
+        cooperative(self.begin_change(plan)).boxed().await
     }
 
     async fn begin_change(&mut self, plan: &Plan) -> Result<Arc<AgreedView>, ChangeError> {
@@ -176,7 +177,7 @@ impl Proposer {
     /// # Errors
     /// [`ChangeError::NoQuorum`], [`ChangeError::ClocksBehind`]; [`ChangeError::OtherChange`] if the change is undone meanwhile.
     pub async fn finish(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
-        let view = self.view_to_end().boxed().await?;
+        let view = cooperative(self.view_to_end()).boxed().await?;
         self.finish_from(view).boxed().await
     }
 
@@ -189,7 +190,7 @@ impl Proposer {
     /// # Errors
     /// [`ChangeError::NoQuorum`]; [`ChangeError::OtherChange`] if the finish was proposed before.
     pub async fn undo(&mut self) -> Result<Arc<AgreedView>, ChangeError> {
-        self.undo_change().boxed().await
+        cooperative(self.undo_change()).boxed().await
     }
 
     async fn undo_change(&mut self) -> Result<Arc<AgreedView>, ChangeError> {

@@ -18,6 +18,7 @@ use crate::lock::lease::leadership::Leadership;
 use crate::lock::lease::scoped::run_under;
 use crate::options::{self, ConfigError};
 use crate::protocol::token::FencingToken;
+use crate::sys::coop::cooperative;
 use crate::sys::timer::sleep_until;
 
 /// How long a leader that an operator has stopped lets the other candidates go first.
@@ -275,7 +276,7 @@ impl Election {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn state(&self) -> Result<ElectionState, ConfigError> {
-        self.read_state().boxed().await
+        cooperative(self.read_state()).boxed().await
     }
 
     async fn read_state(&self) -> Result<ElectionState, ConfigError> {

@@ -16,6 +16,7 @@ use crate::options::{
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::MAX_HEARTBEAT_PERIOD;
 use crate::request::Voter;
+use crate::sys::coop::cooperative;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::{sleep_until, timeout};
 
@@ -72,7 +73,7 @@ impl Redlock {
     /// Some nodes may keep their guard.
     // Never shorten the wait for registrations (M8): a server without connections may have a holder that is about to reconnect.
     pub async fn declare_new(&self) -> Result<(), InitError> {
-        self.check_and_declare().boxed().await
+        cooperative(self.check_and_declare()).boxed().await
     }
 
     async fn check_and_declare(&self) -> Result<(), InitError> {
@@ -91,7 +92,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn check_new(&self) -> Result<(), InitError> {
-        self.check_unused().boxed().await
+        cooperative(self.check_unused()).boxed().await
     }
 
     async fn check_unused(&self) -> Result<(), InitError> {

@@ -20,6 +20,7 @@ use crate::options::{self, ConfigError, LockOptions};
 use crate::protocol::group::Kind;
 use crate::request::Voter;
 use crate::schedule::occurrence::Occurrence;
+use crate::sys::coop::{cooperative, cooperative_if};
 use crate::sys::join::join_all;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
@@ -76,14 +77,18 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self, resource: impl AsRef<str>) -> Result<Inspection, ConfigError> {
-        let resource: Arc<str> = resource.as_ref().into();
-        let key = options::key(&self.inner.prefix, &resource)?;
-        Ok(self
-            .inner
-            .inspector_of(&resource)
-            .await
-            .admit_and_inspect(resource, key)
-            .await)
+        let resource = resource.as_ref();
+        let call = async move {
+            let resource: Arc<str> = resource.into();
+            let key = options::key(&self.inner.prefix, &resource)?;
+            Ok(self
+                .inner
+                .inspector_of(&resource)
+                .await
+                .admit_and_inspect(resource, key)
+                .await)
+        };
+        cooperative(call).boxed().await
     }
 
     /// For the tool. Counts the waiters ahead of this client, with one request to each node. `None` if no quorum answers.
@@ -143,11 +148,15 @@ impl Redlock {
         owner: OwnerToken,
         patience: std::time::Duration,
     ) -> Result<bool, ConfigError> {
-        let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        let resource: Arc<str> = resource.as_ref().into();
-        let inspector = self.inner.inspector_of(&resource).await;
-        let asking = inspector.ask_to_stop(resource, key, owner, patience);
-        Ok(asking.boxed().await)
+        let resource = resource.as_ref();
+        let call = async move {
+            let key = options::key(&self.inner.prefix, resource)?;
+            let resource: Arc<str> = resource.into();
+            let inspector = self.inner.inspector_of(&resource).await;
+            let asking = inspector.ask_to_stop(resource, key, owner, patience);
+            Ok(asking.await)
+        };
+        cooperative(call).boxed().await
     }
 
     /// Takes a lock away from its holder: deletes the key on each node where it holds the token `owner`, as returned by
@@ -175,9 +184,13 @@ impl Redlock {
         resource: impl AsRef<str>,
         owner: OwnerToken,
     ) -> Result<Votes, ConfigError> {
-        let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        let inspector = self.inner.inspector_of(resource.as_ref()).await;
-        Ok(inspector.break_lock(key, owner).await)
+        let resource = resource.as_ref();
+        let call = async move {
+            let key = options::key(&self.inner.prefix, resource)?;
+            let inspector = self.inner.inspector_of(resource).await;
+            Ok(inspector.break_lock(key, owner).await)
+        };
+        cooperative(call).boxed().await
     }
 
     /// Deletes a lock's fencing counter on each node where it is ten years or more ahead of the nodes' clocks. Clients
@@ -194,9 +207,13 @@ impl Redlock {
     /// # Cancel safety
     /// Dropping the future does not undo the deletions.
     pub async fn break_counter(&self, resource: impl AsRef<str>) -> Result<Votes, ConfigError> {
-        let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        let inspector = self.inner.inspector_of(resource.as_ref()).await;
-        Ok(inspector.break_counter(key).await)
+        let resource = resource.as_ref();
+        let call = async move {
+            let key = options::key(&self.inner.prefix, resource)?;
+            let inspector = self.inner.inspector_of(resource).await;
+            Ok(inspector.break_counter(key).await)
+        };
+        cooperative(call).boxed().await
     }
 
     /// Lists each node's [completion marks](crate::docs::glossary) for a lock's [scheduled work](crate::LockRequest::run_once):
@@ -209,9 +226,13 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn marks(&self, resource: impl AsRef<str>) -> Result<Vec<NodeMarks>, ConfigError> {
-        let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        let inspector = self.inner.inspector_of(resource.as_ref()).await;
-        Ok(inspector.marks(&key).boxed().await)
+        let resource = resource.as_ref();
+        let call = async move {
+            let key = options::key(&self.inner.prefix, resource)?;
+            let inspector = self.inner.inspector_of(resource).await;
+            Ok(inspector.marks(&key).await)
+        };
+        cooperative(call).boxed().await
     }
 
     /// Returns for each of these calendar periods or named occurrences whether the lock's work is done; `None` if that is unknown.
@@ -239,9 +260,13 @@ impl Redlock {
     /// # Cancel safety
     /// Dropping the future does not undo the deletions.
     pub async fn break_mark(&self, resource: impl AsRef<str>, mark: &str) -> Result<Votes, ConfigError> {
-        let key = options::key(&self.inner.prefix, resource.as_ref())?;
-        let inspector = self.inner.inspector_of(resource.as_ref()).await;
-        Ok(inspector.break_mark(key, mark.into()).await)
+        let resource = resource.as_ref();
+        let call = async move {
+            let key = options::key(&self.inner.prefix, resource)?;
+            let inspector = self.inner.inspector_of(resource).await;
+            Ok(inspector.break_mark(key, mark.into()).await)
+        };
+        cooperative(call).boxed().await
     }
 
     /// Copies the [completion marks](crate::docs::glossary) under the key prefix to each node that lacks them. Call it after a node has
@@ -256,7 +281,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe: the next call copies the rest.
     pub async fn copy_marks(&self) -> Vec<CopiedMarks> {
-        self.copy_marks_in_partitions().boxed().await
+        cooperative(self.copy_marks_in_partitions()).boxed().await
     }
 
     async fn copy_marks_in_partitions(&self) -> Vec<CopiedMarks> {
@@ -306,7 +331,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn identify(&self, holder: Holder) -> Holder {
-        self.look_up_client(holder).boxed().await
+        cooperative(self.look_up_client(holder)).boxed().await
     }
 
     async fn look_up_client(&self, holder: Holder) -> Holder {
@@ -339,7 +364,9 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe, but the nodes may already have extended the lock.
     pub async fn attach(&self, detached: &DetachedLease) -> Result<Lease, AttachError> {
-        self.attach_either_name(detached).boxed().await
+        cooperative_if(Result::is_err, self.attach_either_name(detached))
+            .boxed()
+            .await
     }
 
     /// Tries the name as it is written, and then without its line end.
@@ -388,7 +415,7 @@ impl Redlock {
     /// If the future is dropped, the release goes on in the background.
     /// The second try of a handle with a line end needs the future to be polled.
     pub async fn release_detached(&self, detached: &DetachedLease) -> Result<ReleaseOutcome, ConfigError> {
-        Ok(self.release_and_name(detached).await?.0)
+        Ok(cooperative(self.release_and_name(detached)).boxed().await?.0)
     }
 
     /// Releases a detached lease. Also returns the name that was tried last, which the tool prints.

@@ -18,6 +18,7 @@ use crate::protocol::timeouts::{
     FAIL_OVER_TIMEOUT, FIRST_USE_DELAY, READY_TIMEOUT, RECONNECT_GRACE, REGISTRATION_TIMEOUT,
 };
 use crate::request::health::{self, Health};
+use crate::sys::coop::cooperative;
 
 /// Why the nodes grant no locks. Returned by [`Redlock::ready`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -144,7 +145,7 @@ impl Redlock {
 
     #[inline(never)]
     fn ready_within_boxed(&self, limit: Duration) -> BoxFuture<'_, Result<(), NotReady>> {
-        Box::pin(async move {
+        Box::pin(cooperative(async move {
             let context = &self.inner.context;
             let started = Instant::now();
             // A longer timeout, set once it is known when the excluded nodes will grant locks again. Counts from `started`, as `limit`
@@ -205,7 +206,7 @@ impl Redlock {
                 let outdated = health::outdated(&context.runtime, health.snapshots, timeout - waited);
                 context.closed.run_until_cancelled(outdated).await;
             }
-        })
+        }))
     }
 
     fn guard_advice(&self, faults: &[(Arc<str>, Fault)]) -> Option<&'static str> {

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::Redlock;
 use super::partitions::Partition;
 use crate::options::MAX_TTL;
+use crate::sys::coop::cooperative;
 use crate::sys::join::join_all;
 use crate::sys::mutex::lock;
 use crate::sys::running_calls::End;
@@ -88,7 +89,7 @@ impl Redlock {
 
     #[inline(never)]
     fn drain_boxed(&self, limit: Duration) -> BoxFuture<'_, Result<(), NotDrained>> {
-        Box::pin(async move {
+        Box::pin(cooperative(async move {
             let context = &self.inner.context;
             self.refuse_acquires();
             context.leases.stop.cancel();
@@ -110,7 +111,7 @@ impl Redlock {
             let rest = join_all(self.inner.partitions.started().map(Partition::finish_drain));
             timeout(&context.runtime, time_left.min(TIME_FOR_MINORITY), rest).await;
             Ok(())
-        })
+        }))
     }
 
     fn is_drained(&self) -> bool {
@@ -153,7 +154,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe; the deletions go on.
     pub async fn shutdown(&self) {
-        self.shut_down(ABORT_DELAY).await;
+        cooperative(self.shut_down(ABORT_DELAY)).boxed().await;
     }
 
     /// Shuts down as [`shutdown`](Self::shutdown) does, but waits for `limit` at most. Returns whether all leftover keys are gone.
@@ -163,9 +164,8 @@ impl Redlock {
     /// Cancel safe; the deletions go on.
     pub async fn shutdown_within(&self, limit: Duration) -> bool {
         let shutdown = self.shut_down(ABORT_DELAY.min(limit / 2));
-        timeout(&self.inner.context.runtime, limit.min(LONGEST_LIMIT), shutdown)
-            .await
-            .is_some()
+        let in_time = timeout(&self.inner.context.runtime, limit.min(LONGEST_LIMIT), shutdown);
+        cooperative(in_time).boxed().await.is_some()
     }
 
     #[inline(never)]

@@ -11,6 +11,7 @@ use crate::node::{Agreement, Fault};
 use crate::options::{DEFAULT_GUARD_WINDOW, MAX_TTL, MIN_TTL};
 use crate::protocol::set::restart_guard::{Window, heartbeat_period};
 use crate::request::Voter;
+use crate::sys::coop::cooperative;
 
 /// Why the [guard window](crate::docs::glossary) was not stored on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +75,7 @@ impl Redlock {
     /// # Cancel safety
     /// Cancel safe: clients may then use the shorter window for TTLs and the longer one for the guard.
     pub async fn set_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        self.store_window(window, false).boxed().await
+        cooperative(self.store_window(window, false)).boxed().await
     }
 
     /// As `set_guard_window`, but also shortens the [registrations](crate::docs::glossary) of clients with a longer window.
@@ -87,7 +88,7 @@ impl Redlock {
     /// # Cancel safety
     /// As for [`set_guard_window`](Self::set_guard_window).
     pub async fn force_guard_window(&self, window: Duration) -> Result<(), WindowError> {
-        self.store_window(window, true).boxed().await
+        cooperative(self.store_window(window, true)).boxed().await
     }
 
     /// Starts over once if a connection closes. That happens on healthy nodes, too: storing the window starts a heartbeat, and

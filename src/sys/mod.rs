@@ -3,6 +3,7 @@
 //! * `alarm.rs`: timers on a thread, which need no runtime.
 //! * `changes.rs`: a counter that tasks can wait on.
 //! * `clock.rs`: the clock for lease deadlines, which keeps running while the machine is suspended.
+//! * `coop.rs`: lets other tasks run beside a loop of calls that never wait.
 //! * `deferred.rs`: starts tasks later, because most are cancelled before they have work.
 //! * `host.rs`: random IDs, the wall clock and the process ID, which a simulation can replace.
 //! * `join.rs`: awaits a list of futures.
@@ -19,6 +20,7 @@
 mod alarm;
 pub(crate) mod changes;
 pub(crate) mod clock;
+pub(crate) mod coop;
 pub(crate) mod deferred;
 pub(crate) mod host;
 pub(crate) mod join;

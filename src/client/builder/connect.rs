@@ -33,6 +33,7 @@ use crate::redis::{
 use crate::request::context::{Connecting, Context, Limits};
 use crate::request::{self, NodeSet, Nodes};
 use crate::sys::clock::Clock;
+use crate::sys::coop::cooperative;
 use crate::sys::join::join_all;
 use crate::sys::metrics;
 use crate::sys::mutex::lock;
@@ -67,7 +68,7 @@ impl RedlockBuilder {
 
     #[inline(never)]
     fn connect_boxed(self) -> BoxFuture<'static, Result<Redlock, ConnectError>> {
-        Box::pin(async move {
+        Box::pin(cooperative(async move {
             let check_password_files = self.password_file_check();
             match self.connect_without_quorum().await? {
                 (redlock, None) => Ok(redlock),
@@ -78,7 +79,7 @@ impl RedlockBuilder {
                 }
                 (_, Some(error)) => Err(error),
             }
-        })
+        }))
     }
 
     /// Connects as [`connect`](Self::connect) does, but keeps the nodes that are up if there is no quorum, or if a node may not vote.
@@ -293,7 +294,7 @@ impl RedlockBuilder {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn registrations(self) -> Result<Registrations, ConfigError> {
-        self.read_registrations().boxed().await
+        cooperative(self.read_registrations()).boxed().await
     }
 
     async fn read_registrations(self) -> Result<Registrations, ConfigError> {

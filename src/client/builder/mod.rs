@@ -28,6 +28,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::FutureExt;
+
 use super::Redlock;
 use crate::compat::node::Node;
 use crate::error::ConnectError;
@@ -35,6 +37,7 @@ use crate::node::LocalClient;
 use crate::options::{self, Backoff, ConfigError, Drift, LockOptions};
 use crate::redis::{NodeConfig, Participation};
 use crate::sys::clock::{self, Slept};
+use crate::sys::coop::cooperative;
 
 /// Builds a [`Redlock`]. The defaults are safe.
 ///
@@ -125,7 +128,8 @@ impl Redlock {
     /// # Cancel safety
     /// Dropping the future closes the connections.
     pub async fn connect_url(url: &str) -> Result<Redlock, ConnectError> {
-        Redlock::connect(url_list::split_urls(url)?).await
+        let call = async { Redlock::connect(url_list::split_urls(url)?).await };
+        cooperative(call).boxed().await
     }
 
     /// Connects to the nodes in `QUORLOCK_NODES`. [`RedlockBuilder::from_env`] lists the other variables that are read.

@@ -1,14 +1,15 @@
 //! The ways to execute a request for a single lock: acquire it, run work under it or once per period, or wait for its release.
 
+use std::future::ready;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::{LockRequest, One};
 use crate::client::partitions::Partition;
-use crate::error::{AcquireError, LossReason, Lost, RunError, WaitError};
+use crate::error::{AcquireError, LossReason, Lost, ReleaseOutcome, RunError, WaitError};
 use crate::lock::acquire::AcquireCall;
 use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::inspect::WaitOutcome;
@@ -20,6 +21,7 @@ use crate::options::{self, ConfigError};
 use crate::protocol::group::Kind;
 use crate::schedule::occurrence::{Doubt, Occurrence, Standing};
 use crate::schedule::period::Period;
+use crate::sys::coop::{cooperative, cooperative_if};
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::manager::request::one";
@@ -49,13 +51,13 @@ impl LockRequest<One> {
 
     #[inline(never)]
     fn acquire_boxed(self) -> BoxFuture<'static, Result<Lease, AcquireError>> {
-        Box::pin(async move {
+        Box::pin(cooperative_if(Result::is_err, async move {
             let started = Instant::now();
             match self.scope() {
                 Some(scope) => self.acquire_in(scope, started).await,
                 None => self.acquire_new_lease(started).await,
             }
-        })
+        }))
     }
 
     async fn acquire_in(&self, scope: ScopeLeases, started: Instant) -> Result<Lease, AcquireError> {
@@ -73,7 +75,7 @@ impl LockRequest<One> {
     /// Acquires the lock, ignoring any re-entrant scope: a lease that the caller already holds is never reused.
     #[inline(never)]
     pub(crate) fn acquire_unscoped(&self, started: Instant) -> BoxFuture<'_, Result<Lease, AcquireError>> {
-        Box::pin(self.acquire_new_lease(started))
+        Box::pin(cooperative_if(Result::is_err, self.acquire_new_lease(started)))
     }
 
     async fn acquire_new_lease(&self, started: Instant) -> Result<Lease, AcquireError> {
@@ -140,7 +142,7 @@ impl LockRequest<One> {
     {
         let lease = self.acquire().await?;
         let leases = [lease.handle()];
-        Ok(run_and_release(&leases, || work(leases[0].clone()), lease.release()).await?)
+        Ok(run_and_release(&leases, || work(leases[0].clone()), release_after_work(lease)).await?)
     }
 
     /// Does the same as `run`, for a function that passes on its own `impl AsyncFnOnce`, which is no `FnOnce` to the compiler.
@@ -300,9 +302,10 @@ impl LockRequest<One> {
     {
         let work = Box::new(work);
         async move {
-            let period = Period::containing(self.redlock.context.clock.wall_time(), length)
-                .ok_or(AcquireError::Config(ConfigError::Period { length }))
-                .map_err(RunError::Acquire)?;
+            let Some(period) = Period::containing(self.redlock.context.clock.wall_time(), length) else {
+                let error = RunError::Acquire(ConfigError::Period { length }.into());
+                return Err(cooperative(ready(error)).boxed().await.into());
+            };
             self.run_work_once(period.into(), work).await
         }
     }
@@ -357,7 +360,8 @@ impl LockRequest<One> {
     /// Returns the lease if the work for `occurrence` is still to be done. Otherwise releases the lock again.
     #[inline(never)]
     fn acquire_if_due(mut self, occurrence: &Occurrence) -> BoxFuture<'_, Result<Option<Lease>, RunError>> {
-        Box::pin(async move {
+        let has_no_lease = |outcome: &_| !matches!(outcome, Ok(Some(_)));
+        Box::pin(cooperative_if(has_no_lease, async move {
             let started = Instant::now();
             // If the occurrence is the current period, a wrong clock may have chosen it, and that is checked below. A
             // caller that names any other period does so on purpose.
@@ -416,7 +420,7 @@ impl LockRequest<One> {
             }
             let _ = lease.release().await;
             is_due.map(|_| None)
-        })
+        }))
     }
 
     /// For the CLI, when it has found the lock held. Reads the completion mark without the lock, as `run_once` does. If the work is done,
@@ -465,6 +469,12 @@ impl LockRequest<One> {
             );
         }
     }
+}
+
+/// Ends a `run`. In a scope, neither its acquire nor its release may have waited.
+#[inline(never)]
+fn release_after_work(lease: Lease) -> BoxFuture<'static, ReleaseOutcome> {
+    Box::pin(cooperative(lease.release()))
 }
 
 /// Records that the work for `occurrence` is done, unless an operator has stopped it, and releases the lock.
@@ -553,7 +563,7 @@ impl LockRequest<One> {
     fn wait_for_release_boxed(
         self,
     ) -> Pin<Box<dyn Future<Output = Result<WaitOutcome, WaitError>> + Send + Sync>> {
-        Box::pin(async move {
+        Box::pin(cooperative(async move {
             let started = Instant::now();
             let resource = self.resources.0.clone();
             let key = options::key(&self.redlock.prefix, &resource)?;
@@ -565,7 +575,7 @@ impl LockRequest<One> {
             watch
                 .wait(resource, &inspector, started, self.options.wait, limit)
                 .await
-        })
+        }))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The ways to execute a request for a multi-lock.
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::{LockRequest, Several};
@@ -9,6 +9,7 @@ use crate::lock::acquire::several::AcquireAll;
 use crate::lock::lease::multi::{MultiLease, MultiLeaseHandle};
 use crate::lock::lease::scoped::run_and_release;
 use crate::options::{ConfigError, MAX_RESOURCES};
+use crate::sys::coop::{cooperative, cooperative_if};
 
 /// # Taking several locks
 impl LockRequest<Several> {
@@ -34,7 +35,7 @@ impl LockRequest<Several> {
 
     #[inline(never)]
     fn acquire_boxed(self) -> BoxFuture<'static, Result<MultiLease, AcquireError>> {
-        Box::pin(async move {
+        Box::pin(cooperative_if(Result::is_err, async move {
             let started = Instant::now();
             let Several(names) = &self.resources;
             if !(1..=MAX_RESOURCES).contains(&names.len()) {
@@ -70,7 +71,7 @@ impl LockRequest<Several> {
             let leases = self.redlock.acquires.of_several.run(acquiring).await??;
             self.store_note(&leases).await;
             Ok(MultiLease::new(leases))
-        })
+        }))
     }
 
     /// Acquires all locks in a single attempt, or none.
@@ -115,7 +116,9 @@ impl LockRequest<Several> {
     {
         let lease = self.acquire().await?;
         let handle = lease.handle();
-        Ok(run_and_release(handle.leases(), || work(handle.clone()), lease.release()).await?)
+        // In a scope, neither the acquire nor the release may have waited.
+        let release = cooperative(lease.release()).boxed();
+        Ok(run_and_release(handle.leases(), || work(handle.clone()), release).await?)
     }
 
     /// Does the same as `run`, for a function that passes on its own `impl AsyncFnOnce`, which is no `FnOnce` to the compiler.

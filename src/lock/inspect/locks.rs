@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use futures_util::future::FutureExt;
 use futures_util::stream::{self, Stream};
 
 use super::inspection::Inspection;
 use super::inspector::Inspector;
 use super::listing::Listing;
 use crate::node::Fault;
+use crate::sys::coop::cooperative_if;
 
 /// The locks of all nodes under a prefix. Returned by [`Redlock::locks`](crate::Redlock::locks).
 ///
@@ -46,12 +48,16 @@ impl Locks {
     /// # Cancel safety
     /// Cancel safe. If a call is dropped, the next one returns the same lock.
     pub async fn next(&mut self) -> Option<Inspection> {
-        loop {
-            match self.partitions.get_mut(self.current)?.next().await {
-                Some(lock) => return Some(lock),
-                None => self.current += 1,
+        let call = async move {
+            loop {
+                match self.partitions.get_mut(self.current)?.next().await {
+                    Some(lock) => return Some(lock),
+                    None => self.current += 1,
+                }
             }
-        }
+        };
+        // A lock that waits for a yield would be lost if the call is dropped.
+        cooperative_if(Option::is_none, call).boxed().await
     }
 
     /// Returns the nodes whose scan failed, each with its fault. Locks that exist only on these nodes may be missing.

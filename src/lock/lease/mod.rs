@@ -43,6 +43,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
+use futures_util::future::FutureExt;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{ExtendError, LossReason, Lost, ReleaseOutcome};
@@ -52,6 +53,7 @@ use crate::options::{ConfigError, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
 use crate::request::context::owned::Ownership;
+use crate::sys::coop::cooperative;
 pub use detached::{DetachedLease, NotAHandle};
 use renew::renew;
 use shared::SharedLease;
@@ -400,7 +402,7 @@ impl LeaseHandle {
     /// Cancel safe: nodes may extend, but the deadline stays where it was.
     #[doc(alias = "renew")]
     pub async fn extend(&self) -> Result<Duration, ExtendError> {
-        renew(&self.shared).await?;
+        cooperative(renew(&self.shared)).boxed().await?;
         Ok(self.remaining())
     }
 

@@ -12,6 +12,7 @@ use crate::error::{ExtendError, Lost, ReleaseOutcome};
 use crate::protocol::token::FencingToken;
 use crate::request::Nodes;
 use crate::request::context::Context;
+use crate::sys::coop::cooperative;
 use crate::sys::join::join_all;
 
 /// The locks of several resources, from [`lock_all`](crate::Redlock::lock_all).
@@ -169,7 +170,7 @@ impl MultiLeaseHandle {
 
     #[inline(never)]
     fn extend_boxed(&self) -> BoxFuture<'_, Result<Duration, ExtendError>> {
-        Box::pin(async move {
+        Box::pin(cooperative(async move {
             let extensions = join_all(self.0.iter().map(LeaseHandle::extend));
             let outcomes = self
                 .context()
@@ -179,7 +180,7 @@ impl MultiLeaseHandle {
             let errors = outcomes.into_iter().filter_map(Result::err);
             let worst = errors.min_by_key(|error| matches!(error, ExtendError::NoQuorum { .. }));
             worst.map_or_else(|| Ok(self.remaining()), Err)
-        })
+        }))
     }
 
     fn context(&self) -> &Context {

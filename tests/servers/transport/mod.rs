@@ -16,6 +16,7 @@ mod rights;
 mod silent;
 mod slow_peers;
 mod stopped;
+mod yielding;
 
 use std::time::Duration;
 

@@ -4,6 +4,8 @@
 
 use std::time::SystemTime;
 
+use futures_util::future::FutureExt;
+
 use super::marks::{self, marks_of};
 use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
@@ -11,6 +13,7 @@ use crate::request::{Nodes, SetMark};
 use crate::schedule::notes::Note;
 use crate::schedule::occurrence::{Doubt, Occurrence, Standing};
 use crate::schedule::period::{self, DoneMark};
+use crate::sys::coop::cooperative;
 
 const LOG_TARGET: &str = "quorlock::lease::once::doubts";
 
@@ -25,6 +28,17 @@ impl LeaseHandle {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn doubts(
+        &self,
+        occurrence: &Occurrence,
+        started: SystemTime,
+        standing: Standing,
+    ) -> Vec<Doubt> {
+        cooperative(self.find_doubts(occurrence, started, standing))
+            .boxed()
+            .await
+    }
+
+    async fn find_doubts(
         &self,
         occurrence: &Occurrence,
         started: SystemTime,

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 
 use super::marks::{read_marks, set_mark};
 use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
 use crate::request::SetMark;
 use crate::schedule::occurrence::{Occurrence, Progress, Standing};
+use crate::sys::coop::cooperative;
 
 const LOG_TARGET: &str = "quorlock::lease::once::occurrence";
 
@@ -37,10 +38,10 @@ impl LeaseHandle {
 
     #[inline(never)]
     fn begin_boxed<'a>(&'a self, occurrence: &'a Occurrence) -> BoxFuture<'a, Result<Standing, PeriodError>> {
-        Box::pin(async move {
+        Box::pin(cooperative(async move {
             let finding = self.read_progress(occurrence).await?;
             self.count_attempt(occurrence, finding).await
-        })
+        }))
     }
 
     /// The first step of [`begin`](Self::begin). Safe to repeat.
@@ -48,7 +49,7 @@ impl LeaseHandle {
         const UNLIMITED: Finding = Finding::Final(Standing::Open { attempts_left: None });
         self.check_clock(occurrence)?;
         if let Some(period) = occurrence.period {
-            if self.is_done(period).await? {
+            if self.read_is_done(period).await? {
                 return Ok(Finding::Final(Standing::Done));
             } else if occurrence.attempts.is_none() {
                 return Ok(UNLIMITED);
@@ -118,7 +119,11 @@ impl LeaseHandle {
     pub async fn finish(&self, occurrence: &Occurrence) -> Result<(), PeriodError> {
         match occurrence.period {
             Some(period) => self.mark_done(period).await,
-            None => self.record(occurrence, Progress::Done, occurrence.life).await,
+            None => {
+                cooperative(self.record(occurrence, Progress::Done, occurrence.life))
+                    .boxed()
+                    .await
+            }
         }
     }
 

@@ -3,12 +3,15 @@
 
 use std::sync::Arc;
 
+use futures_util::future::FutureExt;
+
 use super::marks::{read_marks, set_mark};
 use crate::error::PeriodError;
 use crate::lock::lease::LeaseHandle;
 use crate::lock::lease::shared::SharedLease;
 use crate::request::SetMark;
 use crate::schedule::period::{DoneMark, Period};
+use crate::sys::coop::cooperative;
 
 const LOG_TARGET: &str = "quorlock::lease::once::period";
 
@@ -28,6 +31,10 @@ impl LeaseHandle {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn is_done(&self, period: Period) -> Result<bool, PeriodError> {
+        cooperative(self.read_is_done(period)).boxed().await
+    }
+
+    pub(super) async fn read_is_done(&self, period: Period) -> Result<bool, PeriodError> {
         self.check_clock(&period.into())?;
         let now = self.shared.wall_time();
         let (mut marks, completeness) = read_marks(&self.shared, None).await;
@@ -55,7 +62,9 @@ impl LeaseHandle {
     /// # Cancel safety
     /// If the future is dropped, some nodes may have the mark. A later holder that reads one of them treats the work as done.
     pub async fn mark_done(&self, period: Period) -> Result<(), PeriodError> {
-        mark_all(&self.shared, period, period.mark()).await
+        cooperative(mark_all(&self.shared, period, period.mark()))
+            .boxed()
+            .await
     }
 }
 
