@@ -114,7 +114,7 @@ impl AcquireCall {
         // A writer in the nodes' queue may be waiting for the reader in which this one is nested.
         plan.queue.take_if(|_| self.settings.overtakes);
         if let Some(QueueChange::Wait { parks_for, .. }) = &mut plan.queue {
-            parks_for.take_if(|_| !self.settings.may_park() || self.context.nodes().lists().is_joint());
+            parks_for.take_if(|_| !self.settings.may_park());
         }
         Next::Attempt(plan)
     }

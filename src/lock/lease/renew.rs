@@ -16,7 +16,7 @@ use crate::error::{ExtendError, LossReason};
 use crate::node::Fault;
 use crate::node::votes::Votes;
 use crate::options::LockSettings;
-use crate::protocol::quorum::HoldVerdict;
+use crate::protocol::quorum::{HoldVerdict, Tallies};
 use crate::request::round::{Round, may_retry};
 use crate::request::{Answer, Nodes, Outcome, Outstanding};
 use crate::sys::clock::Moment;
@@ -50,7 +50,12 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
     let mut has_copied_key = false;
     let mut has_repaired = false;
     while !has_copied_key {
-        if !has_repaired && needs_repairs_for_quorum(lease, &mut round, &settings).await {
+        let mut needs_repairs = !has_repaired && may_repair_to_quorum(lease, &round);
+        if needs_repairs {
+            round = extend_before_repair(lease, round, &settings).await?;
+            needs_repairs = may_repair_to_quorum(lease, &round);
+        }
+        if needs_repairs {
             Box::pin(repair_undecided(lease, &mut round)).await;
             has_repaired = true;
         } else if retries < max_retries && is_worth_retrying(&round, retries) {
@@ -85,11 +90,13 @@ async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, Extend
 /// Sends one extension, and waits until the replies decide it or the request times out.
 async fn extend(lease: &SharedLease, settings: &LockSettings) -> Result<Round, ExtendError> {
     let mut round = send_extension(lease, settings).ok_or_else(|| lease.ended_error())?;
-    round
-        .settle(|tally| tally.hold_verdict() != HoldVerdict::Pending)
-        .await;
+    round.settle(is_decided).await;
     round.void_stale_votes();
     Ok(round)
+}
+
+fn is_decided(tally: &Tallies) -> bool {
+    tally.hold_verdict() != HoldVerdict::Pending
 }
 
 /// Returns `None` if the lease is not held. The state stays locked while sending, so that a release is sent after the extension (E2).
@@ -109,29 +116,32 @@ fn is_worth_retrying(round: &Round, retries: usize) -> bool {
     retries == 0 || round.votes().any_fault(Fault::is_connection_closed)
 }
 
-/// Returns whether the extension is undecided, and repairs would give the lease a quorum (E4).
+/// Sends another extension before the repairs that `earlier` calls for (E4).
 ///
-/// An operator may have broken the lock while `round` waited for a silent node. So this replaces a round that calls for repairs with a
-/// new one, which waits only for the nodes that have not failed.
-async fn needs_repairs_for_quorum(lease: &SharedLease, round: &mut Round, settings: &LockSettings) -> bool {
-    if !may_repair_to_quorum(lease, round) {
-        return false;
-    }
+/// An operator may have broken the lock while `earlier` waited for a silent node. So the new round waits only for the nodes that have
+/// not failed. If the node set has changed meanwhile, no repair can follow, and the new round is an ordinary extension.
+async fn extend_before_repair(
+    lease: &SharedLease,
+    earlier: Round,
+    settings: &LockSettings,
+) -> Result<Round, ExtendError> {
     // Recorded before the waits, in case the lease expires during them.
-    lease.lock().record_failure(round.votes());
-    let Some(mut fresh) = send_extension(lease, settings) else {
-        return false;
-    };
-    while fresh
-        .silent()
-        .any(|node| !matches!(round.answer(node), Some(Err(_))))
-    {
-        fresh.await_answer().await;
+    lease.lock().record_failure(earlier.votes());
+    let mut round = send_extension(lease, settings).ok_or_else(|| lease.ended_error())?;
+    // In another view, the same number may mean another node.
+    if round.nodes().version() == earlier.nodes().version() {
+        while round
+            .silent()
+            .any(|node| !matches!(earlier.answer(node), Some(Err(_))))
+        {
+            round.await_answer().await;
+        }
+        round.abandon();
+    } else {
+        round.settle(is_decided).await;
     }
-    fresh.abandon();
-    fresh.void_stale_votes();
-    *round = fresh;
-    may_repair_to_quorum(lease, round)
+    round.void_stale_votes();
+    Ok(round)
 }
 
 /// Returns whether the round is undecided and E4 allows repairs, unless a reply that is still to come forbids them.

@@ -235,10 +235,15 @@ impl PendingClaim {
         cleanup: &Cleanup,
         key: Arc<str>,
         owner: OwnerToken,
-        queue: Option<QueueChange>,
+        mut queue: Option<QueueChange>,
         settings: &LockSettings,
     ) -> PendingClaim {
         let mut requester = Requester::new(context, cleanup, key, owner, settings, Instant::now());
+        // After a grant by a release, nobody would ask the joining nodes (N9). This is decided here, with the round's own view, because
+        // the attempt may have been planned under an earlier view.
+        if let Some(QueueChange::Wait { parks_for, .. }) = &mut queue {
+            parks_for.take_if(|_| requester.nodes.lists().is_joint());
+        }
         let request = requester.request(Operation::Acquire(Acquire {
             owner,
             ttl: settings.ttl,

@@ -14,6 +14,7 @@
 //! | `scenes.rs`, `changes.rs`, `plan.rs`, `faults.rs`, `jobs.rs` | the scenario that gives `cold` its name: most clients live for one lock, so often no client is running when a server loses data |
 //! | `busy/` | a scenario with long-running clients under network and clock faults, with and without membership changes |
 //! | `distant/` | a scenario with unequal distances, slow nodes and a minority that is down, which also checks the clients' answers |
+//! | `bare_changes/` | a scenario in which leases have a bare majority, one of their nodes fails, and the node set changes |
 //! | `overload.rs` | a scenario with more calls than the nodes can serve |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
@@ -30,9 +31,11 @@
 //! | `ledger.rs` | the log of a run, and the invariants on its leases |
 //! | `observer.rs` | names the events on a server |
 //! | `seeds.rs` | selects seeds, and runs them in parallel |
+//! | `panics.rs` | makes a panic in a background task fail the test |
 //! | `replay.rs` | checks that runs repeat |
 
 mod admission;
+mod bare_changes;
 mod bare_majority;
 mod bursts;
 mod busy;
@@ -53,6 +56,7 @@ mod multi_locks;
 mod network;
 mod observer;
 mod overload;
+mod panics;
 mod plan;
 mod process;
 mod queue;
@@ -206,7 +210,7 @@ impl Simulation {
 }
 
 /// Runs a directed scenario. Panics on a violation, or if one of these events is missing.
-fn run_once(seed: u64, events: &[&str], scenario: Scenario) -> Ledger {
+fn run_once(seed: u64, events: &[&str], scenario: impl FnOnce(u64, SharedLedger)) -> Ledger {
     let ledger = simulate(seed, scenario, env::var_os("QUORLOCK_SIM_TRAFFIC").is_some());
     assert_eq!(ledger.violations, [""; 0], "{}", ledger.text());
     for event in events {
@@ -216,10 +220,10 @@ fn run_once(seed: u64, events: &[&str], scenario: Scenario) -> Ledger {
 }
 
 /// Runs one seed. Panics, including those of the library's tasks, count as violations.
-fn simulate(seed: u64, scenario: Scenario, logs_traffic: bool) -> Ledger {
+fn simulate(seed: u64, scenario: impl FnOnce(u64, SharedLedger), logs_traffic: bool) -> Ledger {
     let ledger = SharedLedger::default();
     ledger.borrow_mut().logs_traffic = logs_traffic;
-    let (_, panics) = seeds::with_panics(|| scenario(seed, ledger.clone()));
+    let (_, panics) = panics::with_panics(|| scenario(seed, ledger.clone()));
     let mut ledger = ledger.take();
     ledger.violations.extend(panics);
     ledger

@@ -6,7 +6,7 @@ use quorlock::AcquireError;
 use tokio::time::sleep;
 
 use super::latency::Latency;
-use super::process::{address, ms};
+use super::process::{Host, address, ms};
 use super::run_once;
 use super::world::World;
 
@@ -66,6 +66,65 @@ fn each_round_trip_under_a_joint_view_has_its_own_timeout() {
         });
         client.routes.latencies = vec![Latency::Constant(REQUEST_TIMEOUT / 3); 6];
         world.pass(5_000);
+    });
+}
+
+/// The waiter plans a parked attempt, learns of the change from the replies, and repeats the attempt. That attempt must not be parked,
+/// because a release that executes it cannot ask the joining nodes (N9).
+#[test]
+fn attempt_that_is_repeated_under_a_joint_view_is_not_parked() {
+    const CHANGE: u64 = 1_100;
+    const RELEASE: u64 = CHANGE + 200;
+    run_once(0, &["done"], |seed, ledger| {
+        let mut world = World::with_three_nodes(seed, ledger);
+        let target = [3, 4, 5].map(address);
+        let planned = target.clone();
+        // Planning starts the restart guard of the new nodes.
+        world.start(&NODES, async |_, builder| {
+            builder.proposer().unwrap().plan(planned).await.unwrap();
+        });
+        world.pass(2 * world.plan.window);
+        world.subscriber_step = 1;
+        let start = world.now;
+        let until = move |host: &Host, time: u64| sleep(ms(start + time - host.now()));
+        // Two holders follow each other, as on a busy lock. The second holds the lock across the change.
+        for (from, to) in [(200, 400), (300, RELEASE)] {
+            world.start(&NODES, async move |host, builder| {
+                let redlock = builder.connect().await.unwrap();
+                until(&host, from).await;
+                let lease = redlock.lock("job").forever().acquire().await.unwrap();
+                until(&host, to - 50).await;
+                lease.extend().await.unwrap();
+                until(&host, to).await;
+                let _ = lease.release().await;
+                pending().await
+            });
+        }
+        world.start(&NODES, async move |host, builder| {
+            let mut proposer = builder.proposer().unwrap();
+            let plan = proposer.plan(target).await.unwrap();
+            until(&host, CHANGE).await;
+            proposer.begin(&plan).await.unwrap();
+        });
+        world.start(&NODES, async move |host, builder| {
+            let redlock = builder.connect().await.unwrap();
+            until(&host, 600).await;
+            // Only a client with an open inbox parks, and the first wait opens the inbox.
+            assert!(redlock.lock("job").within(ms(100)).acquire().await.is_err());
+            until(&host, CHANGE + 80).await;
+            let version = redlock.watch_nodes().borrow().version();
+            assert_eq!(version, 0, "a heartbeat has revealed the change too early");
+            let _lease = redlock.lock("job").forever().acquire().await.unwrap();
+            host.note("done", "");
+        });
+        world.pass(CHANGE);
+        let earlier = world.ledger.borrow().log.len();
+        world.pass(RELEASE - CHANGE - 1);
+        let is_parked = world.ledger.borrow().log[earlier..]
+            .iter()
+            .any(|(_, event, _)| *event == "request parked");
+        assert!(!is_parked, "a request is parked under the joint view");
+        world.pass(500);
     });
 }
 
@@ -154,6 +213,7 @@ fn shutdown_deletes_a_plain_set_that_arrives_after_its_deletion() {
 
 mod thorough {
     use crate::cold::SHORT_LIVED;
+    use crate::cold::bare_changes::BARE_CHANGES;
     use crate::cold::busy::{BUSY, CHANGING};
     use crate::cold::distant::{DISTANT, LIMITS, PARTITIONED};
     use crate::cold::overload::OVERLOAD;
@@ -168,6 +228,7 @@ mod thorough {
                 ["short-lived", seed, _] => (SHORT_LIVED, seed),
                 ["busy", seed, _] => (BUSY, seed),
                 ["changing", seed, _] => (CHANGING, seed),
+                ["bare-changes", seed, _] => (BARE_CHANGES, seed),
                 ["distant", seed, _] => (DISTANT, seed),
                 ["limits", seed, _] => (LIMITS, seed),
                 ["partitioned", seed, _] => (PARTITIONED, seed),

@@ -5,22 +5,15 @@
 //! | `QUORLOCK_SIM_SECONDS` | run seeds for this many seconds |
 //! | `QUORLOCK_SIM_FIRST`, `QUORLOCK_SIM_SEEDS` | the first seed, and the seed at which to stop |
 
-use std::cell::RefCell;
 use std::ops::Range;
-use std::panic::{self, AssertUnwindSafe};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Mutex, Once};
 use std::time::{Duration, Instant};
 use std::{env, iter, thread};
 
 const MAX_THREADS: usize = 2;
 const MAX_FAILURES: usize = 10;
-
-thread_local! {
-    /// The panic messages of the run on this thread. `None` outside of runs.
-    static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
-}
 
 /// Returns the value of a numeric environment variable, if it is set.
 pub(crate) fn number(name: &str) -> Option<u64> {
@@ -29,24 +22,6 @@ pub(crate) fn number(name: &str) -> Option<u64> {
         text.parse()
             .unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")),
     )
-}
-
-/// Returns the result of `run`, or `None` if it panics, and the messages of all panics on this thread. tokio catches the panics of
-/// spawned tasks, so they would otherwise go unnoticed.
-pub(crate) fn with_panics<T>(run: impl FnOnce() -> T) -> (Option<T>, Vec<String>) {
-    static HOOKED: Once = Once::new();
-    HOOKED.call_once(|| {
-        let before = panic::take_hook();
-        panic::set_hook(Box::new(move |panic| {
-            PANICS.with_borrow_mut(|panics| match panics {
-                Some(panics) => panics.push(panic.to_string()),
-                None => before(panic),
-            });
-        }));
-    });
-    PANICS.set(Some(Vec::new()));
-    let result = panic::catch_unwind(AssertUnwindSafe(run));
-    (result.ok(), PANICS.take().unwrap_or_default())
 }
 
 /// Returns the first `few` seeds, or in a thorough pass the rest of `all`. The environment may ask for others.

@@ -13,6 +13,7 @@ use super::SharedLedger;
 use super::clock::Clock;
 use super::cluster;
 use super::network::Network;
+use super::panics::PanicGuard;
 use super::plan::Plan;
 use super::process::{Host, Process, ms};
 use super::server::Server;
@@ -55,6 +56,8 @@ pub(super) struct World {
     /// The number of processes started so far.
     started: usize,
     pub(super) ledger: SharedLedger,
+    /// Declared last, so that it also sees the panics while the processes are dropped.
+    _panic_guard: PanicGuard,
 }
 
 impl World {
@@ -87,6 +90,7 @@ impl World {
             network: Network::default(),
             started: 0,
             ledger,
+            _panic_guard: PanicGuard::new(),
         }
     }
 
