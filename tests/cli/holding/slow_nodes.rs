@@ -8,7 +8,7 @@ use quorlock::simulation::OwnerToken;
 use quorlock::testbed::Testbed;
 
 use crate::support::ports::reserve;
-use crate::support::{ends, holder};
+use crate::support::{AWAIT_ALL_NODES, ends, holder, spread};
 
 #[tokio::test]
 async fn a_lasting_split_vote_is_an_error_even_if_conflicts_are_not() {
@@ -64,4 +64,33 @@ async fn a_longer_connect_timeout_lets_status_wait_for_a_slow_write() {
     ends(&urls, "status", 0).await;
     slow_disk(&testbed.nodes()[0], Duration::from_millis(2_200));
     ends(&urls, "status --connect-timeout 1m", 0).await;
+}
+
+#[tokio::test]
+async fn acquire_sets_its_key_on_distant_nodes() {
+    let testbed = crate::behind_proxies(5).await;
+    let urls = testbed.urls();
+    ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
+    for node in &testbed.nodes()[3..] {
+        node.proxy().unwrap().delay(Duration::from_millis(40));
+    }
+    let output = ends(&urls, "acquire -vv --ttl 5m job", 0).await;
+    // On a busy machine, the nodes can miss the tool's limit. The tool must then report that it has waited in vain.
+    if !output.contains("locking without the nodes that are still connecting") {
+        spread(&testbed, "job").await;
+    }
+}
+
+#[tokio::test]
+async fn acquire_locks_without_a_hung_node() {
+    let testbed = crate::testbed().await;
+    let urls = testbed.urls();
+    ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
+    testbed.nodes()[2].stop().unwrap();
+    // The connect timeout outlasts the test's patience, so only the tool's own limit can end the wait.
+    let output = ends(&urls, "acquire -vv --no-wait --connect-timeout 5m job", 0).await;
+    assert!(
+        output.contains("locking without the nodes that are still connecting"),
+        "{output}"
+    );
 }

@@ -6,15 +6,15 @@
 use std::future::pending;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorlock::node::KeyValue;
+use quorlock::node::{Fault, KeyValue, NodeState};
 use quorlock::{
-    AttachError, DetachedLease, FencingToken, Lease, LockStatus, ReadToken, Redlock, RedlockBuilder,
-    ReleaseOutcome,
+    AttachError, DetachedLease, FencingToken, Lease, LockStatus, NodeStatus, ReadToken, Redlock,
+    RedlockBuilder, ReleaseOutcome,
 };
 use serde_json::{Value, json};
 
 use crate::args::variables::{FENCING_TOKEN, HANDLE, PERMIT, READ_TOKEN, RESOURCE};
-use crate::args::{Acquire, Extend, Handle};
+use crate::args::{Acquire, Extend, Handle, Wait};
 use crate::connect::locking;
 use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
 use crate::exit::end::End;
@@ -28,6 +28,8 @@ use crate::process::signals::Signals;
 
 /// How far this machine's clock may lag behind the clock of the machine that acquired the lock.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
+/// Long enough to connect to a node in another region. A hung node delays each `acquire` by this time.
+const MAX_WAIT_FOR_CONNECTING_NODES: Duration = Duration::from_secs(1);
 
 pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, Failure> {
     locking::check(&arguments.resource, &arguments.lock)?;
@@ -54,7 +56,11 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     if let Some(max_hold) = arguments.max_hold {
         request = request.max_hold(max_hold);
     }
-    let acquiring = acquire::acquire(&redlock, &arguments.resource, request, &arguments.lock, report);
+    let acquiring = async {
+        let wait = locking::wait(&arguments.lock).wait;
+        wait_for_connecting_nodes(&redlock, connecting_limit(wait, arguments.nodes.connect_timeout)).await;
+        acquire::acquire(&redlock, &arguments.resource, request, &arguments.lock, report).await
+    };
     let end = match signals.or(acquiring).await {
         Ok(Ok(lease)) => detach_and_print(&redlock, lease, arguments.export, report).await,
         Ok(Err(failure)) => Err(locking::not_acquired(failure, &arguments.lock)),
@@ -62,6 +68,32 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     };
     clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
     end
+}
+
+/// Returns how long `acquire` waits for nodes that are still connecting. That time counts against `--wait`, so half of the
+/// remaining wait is kept for the attempts.
+fn connecting_limit(wait: Option<Wait>, connect_timeout: Duration) -> Duration {
+    let limit = MAX_WAIT_FOR_CONNECTING_NODES.min(connect_timeout);
+    wait.map_or(limit, |wait| limit.min(wait.limit() / 2))
+}
+
+/// Waits until no node is connecting, for `limit` at most. This process exits after the grant, so it cannot set the key on a late
+/// node afterwards. A lease with keys on a bare majority would then end with the failure of one node.
+async fn wait_for_connecting_nodes(redlock: &Redlock, limit: Duration) {
+    let have_all_connected = |nodes: &[NodeStatus]| !nodes.iter().any(is_connecting);
+    redlock.wait_for_nodes(limit, have_all_connected).await;
+    if !have_all_connected(&redlock.nodes()) {
+        tracing::debug!("locking without the nodes that are still connecting after {limit:?}");
+    }
+}
+
+/// A node that has just connected gets no key until a heartbeat has registered this client there.
+fn is_connecting(node: &NodeStatus) -> bool {
+    match node.state {
+        NodeState::Connecting => true,
+        NodeState::Up { .. } => node.left_out == Some(Fault::Unregistered),
+        _ => false,
+    }
 }
 
 /// Detaches the lease, and prints its handle. Releases the lock if the handle cannot be printed.
@@ -312,7 +344,40 @@ async fn connect(builder: RedlockBuilder) -> Result<Redlock, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use quorlock::mock::Mock;
+
     use super::*;
+
+    #[test]
+    fn wait_for_connecting_nodes_stays_within_the_users_limits() {
+        let ms = Duration::from_millis;
+        for (wait, connect_timeout, expected) in [
+            (None, 5_000, 1_000),
+            (Some(Wait::Forever), 5_000, 1_000),
+            (Some(Wait::Within(ms(30_000))), 5_000, 1_000),
+            (Some(Wait::Within(ms(600))), 5_000, 300),
+            (Some(Wait::Within(ms(0))), 5_000, 0),
+            (None, 200, 200),
+        ] {
+            assert_eq!(
+                connecting_limit(wait, ms(connect_timeout)),
+                ms(expected),
+                "{wait:?}"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nodes_that_are_ready_or_down_cause_no_delay() {
+        let mock = Mock::new();
+        for stopped in [0, 1] {
+            mock.nodes()[..stopped].iter().for_each(|node| node.stop());
+            let redlock = mock.connect().await.unwrap();
+            let started = tokio::time::Instant::now();
+            wait_for_connecting_nodes(&redlock, MAX_WAIT_FOR_CONNECTING_NODES).await;
+            assert_eq!(started.elapsed(), Duration::ZERO, "{stopped} stopped");
+        }
+    }
 
     #[test]
     fn export_line_quotes_for_shell() {
