@@ -20,7 +20,10 @@ pub enum AcquireError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The lock is held: a quorum of nodes has the same holder's key.
-    #[error("{resource:?} is already held{} ({}): {votes}", by_holder(.holder), describe_attempts(*.attempts, *.waited))]
+    #[error(
+        "{}{resource:?} is already held{} ({}): {votes}",
+        queue_timeout(.votes), by_holder(.holder), describe_attempts(*.attempts, *.waited)
+    )]
     Held {
         /// The requested resource.
         resource: Arc<str>,
@@ -240,6 +243,15 @@ impl AcquireError {
             | AcquireError::ShutDown
             | AcquireError::RuntimeEnded => None,
         }
+    }
+}
+
+/// Without this cause, a lock that is "held by this process" reads like a deadlock, although the client's tasks only take turns.
+fn queue_timeout(votes: &Votes) -> &'static str {
+    if votes.timed_out_in_queue() {
+        "the call has waited in this client's queue for its whole `within`, and "
+    } else {
+        ""
     }
 }
 

@@ -31,6 +31,8 @@ struct Details {
     guard: Option<GuardCase>,
     /// Whether the client's default TTL sets the length of the restart guard.
     guard_follows_ttl: bool,
+    /// Whether the call's time ended while it was queued behind its own client. `AcquireError::Held` cannot get a field for this.
+    timed_out_in_queue: bool,
 }
 
 /// Decides what an error advises about nodes in their restart guard.
@@ -79,6 +81,7 @@ impl Votes {
                 refusal_reason: None,
                 guard: None,
                 guard_follows_ttl: false,
+                timed_out_in_queue: false,
             }),
         }
     }
@@ -89,6 +92,14 @@ impl Votes {
 
     pub(crate) fn set_guard_follows_ttl(&mut self, follows_ttl: bool) {
         self.details.guard_follows_ttl = follows_ttl;
+    }
+
+    pub(crate) fn set_timed_out_in_queue(&mut self, timed_out: bool) {
+        self.details.timed_out_in_queue = timed_out;
+    }
+
+    pub(crate) fn timed_out_in_queue(&self) -> bool {
+        self.details.timed_out_in_queue
     }
 
     /// Returns what to do about the nodes in their restart guard. `None` if there are no such nodes.

@@ -20,10 +20,13 @@ const COOL_DOWN_ADVICE: &str = "for a cool-down, use run_once with Occurrence::n
 const BLOCKING_ADVICE: &str =
     "in a Rust program, blocking work then needs spawn_blocking or own_thread(true)";
 
-/// Describes the downside of a guard window of this length, for the messages that advise raising it.
+/// Describes the downside of a guard window of this length, for the messages that advise raising it. The errors do not know
+/// whether their client has the restart guard on, so the text must be true in both cases.
 fn cost_of_window(window: Duration) -> String {
     let guard = window.saturating_add(heartbeat_period(window));
-    format!("With that window, a node grants no locks for {guard:?} after each restart")
+    format!(
+        "With that window, clients with the restart guard would wait {guard:?} for a node after each restart"
+    )
 }
 
 /// An invalid setting. The message names the value and its bounds.

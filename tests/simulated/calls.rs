@@ -43,7 +43,7 @@ async fn options_needing_uncapped_ttl_are_rejected() {
     refusals.push(lease.try_detach().unwrap_err().to_string());
     for refusal in refusals {
         assert!(
-            refusal.contains("no locks for 65s after each restart"),
+            refusal.contains("clients with the restart guard would wait 65s for a node after each restart"),
             "{refusal}"
         );
     }
@@ -63,6 +63,40 @@ async fn options_needing_uncapped_ttl_are_rejected() {
         inner.try_detach(),
         Err(ConfigError::ShortenedTtl { .. })
     ));
+}
+
+const QUEUE_TIMEOUT: &str = "waited in this client's queue for its whole `within`";
+
+#[tokio::test(start_paused = true)]
+async fn timeout_behind_own_tasks_names_the_queue() {
+    let redlock = seeded_mock().connect().await.unwrap();
+    let calls = (0..20).map(|_| {
+        let request = redlock.lock("a").within(Duration::from_secs(10));
+        request.run(async |_| sleep(Duration::from_secs(3)).await)
+    });
+    let outcomes = futures_util::future::join_all(calls).await;
+    let errors = Vec::from_iter(outcomes.into_iter().filter_map(Result::err));
+    assert_eq!(errors.len(), 16);
+    for text in errors.iter().map(ToString::to_string) {
+        assert!(
+            text.contains(QUEUE_TIMEOUT) && text.contains("is already held"),
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_attempt_and_wait_for_a_rival_do_not_blame_the_queue() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    let (_own, _rival) = (redlock.lock("a").await.unwrap(), mock.hold("b"));
+    let single = redlock.lock("a").try_acquire().await.unwrap_err().to_string();
+    assert!(
+        single.starts_with(r#""a" is already held by this process"#),
+        "{single}"
+    );
+    let waited = redlock.lock("b").await.unwrap_err().to_string();
+    assert!(waited.starts_with(r#""b" is already held"#), "{waited}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -25,6 +25,8 @@ struct FailedCall {
     holders_seen: HoldersSeen,
     guard_case: GuardCase,
     guard_follows_ttl: bool,
+    /// Whether the call has reached its time limit in the local queue.
+    has_timed_out: bool,
 }
 
 impl AcquireCall {
@@ -42,6 +44,7 @@ impl AcquireCall {
             },
             guard_case: self.guard_case(),
             guard_follows_ttl: self.settings.guard_follows_ttl,
+            has_timed_out: ticket.is_some() && retry.deadline.has_reached_limit(),
         };
         choose_error(call, failure, |token| self.holder(token))
     }
@@ -116,13 +119,20 @@ fn choose_error(
             attempts,
             waited,
         },
-        FailureKind::Held | FailureKind::BlockedByOwnReader | FailureKind::Shed => AcquireError::Held {
-            resource,
-            attempts,
-            waited,
-            holder: holder.and_then(describe),
-            votes,
-        },
+        FailureKind::Held | FailureKind::BlockedByOwnReader | FailureKind::Shed => {
+            let holder = holder.and_then(describe);
+            // A call without an attempt of its own never had its turn, whoever holds the lock.
+            let is_behind_own_client =
+                attempts == 0 || holder.as_ref().is_some_and(|holder| holder.is_this_client);
+            votes.set_timed_out_in_queue(call.has_timed_out && is_behind_own_client);
+            AcquireError::Held {
+                resource,
+                attempts,
+                waited,
+                holder,
+                votes,
+            }
+        }
         FailureKind::Split | FailureKind::Undecided | FailureKind::BlockedByOwnKeys => {
             AcquireError::Undecided {
                 resource,
@@ -192,6 +202,7 @@ mod tests {
             last_sent: None,
             holders_seen: HoldersSeen::default(),
             guard_follows_ttl: false,
+            has_timed_out: false,
             guard_case: GuardCase::MayBeNew {
                 key_prefix: "app:".into(),
             },

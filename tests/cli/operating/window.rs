@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use common::{eventually, tell};
 use futures_util::future::join_all;
-use quorlock::testbed::Data;
+use quorlock::testbed::{Data, TestNode};
 use quorlock::{AcquireError, ConfigError, Redlock};
 use serde_json::json;
 
-use crate::support::{PATIENCE, finish, json, outcome, text, with};
+use crate::support::{PATIENCE, ends, finish, json, outcome, text, with};
 use crate::testbed;
 
 const MINUTES: Duration = Duration::from_secs(300);
@@ -102,15 +102,55 @@ async fn window_needs_all_nodes_and_respects_live_clients() {
     assert_eq!(json(&urls, &["window", "--json"]).await["window_ms"], 60_000);
 }
 
+async fn emptied_a_minute_ago(nodes: &[TestNode]) {
+    let since = "local time = redis.call('TIME'); local record = redis.call('GET', KEYS[1])
+        return redis.call('SET', KEYS[1], record:sub(1, 35) .. (time[1] - 60) .. '000000' .. record:sub(52))";
+    for node in nodes {
+        tell(node, &["EVAL", since, "1", "quorlock:#node"]).await;
+    }
+}
+
+#[tokio::test]
+async fn window_that_stops_all_locks_says_how_long_and_how_to_undo_it() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    emptied_a_minute_ago(testbed.nodes()).await;
+    let builder = Redlock::builder().urls(&urls).connect_timeout(PATIENCE);
+    let running = builder.connect().await.unwrap();
+    let output = ends(&urls, "window 10m", 0).await;
+    let between = |start: &str, end: &str| {
+        let (_, rest) = output.split_once(start).expect(&output);
+        rest.split_once(end).expect(&output).0
+    };
+    let pause = humantime::parse_duration(between("no quorum grants locks for another ", ".")).unwrap();
+    // The window and a heartbeat period, less the minute that has passed.
+    assert!(pause > MINUTES && pause <= Duration::from_secs(546), "{output}");
+    eventually("the client pauses", async || running.ready_in() > Some(MINUTES)).await;
+
+    assert!(output.contains("no lock has a TTL above 30s"), "{output}");
+    ends(&urls, between("run `quorlock ", "`"), 0).await;
+    eventually("the pause ends", async || {
+        running.ready_in() == Some(Duration::ZERO)
+    })
+    .await;
+    ends(&urls, "run job -- true", 0).await;
+}
+
+#[tokio::test]
+async fn window_that_leaves_a_quorum_advises_no_force() {
+    let testbed = testbed().await;
+    emptied_a_minute_ago(&testbed.nodes()[..1]).await;
+    let output = ends(&testbed.urls(), "window 10m", 0).await;
+    assert!(
+        output.contains("past restarts") && !output.contains("no quorum") && !output.contains("--force"),
+        "{output}"
+    );
+}
+
 #[tokio::test]
 async fn no_lock_is_shown_free_within_clients_window() {
     let testbed = testbed().await;
-    // The nodes were emptied a minute ago.
-    let since = "local time = redis.call('TIME'); local record = redis.call('GET', KEYS[1])
-        return redis.call('SET', KEYS[1], record:sub(1, 35) .. (time[1] - 60) .. '000000' .. record:sub(52))";
-    for node in testbed.nodes() {
-        tell(node, &["EVAL", since, "1", "quorlock:#node"]).await;
-    }
+    emptied_a_minute_ago(testbed.nodes()).await;
     for (command, usual) in [
         (&["show", "job"][..], 0),
         (&["locks"], 0),

@@ -12,10 +12,11 @@ use humantime::format_duration;
 use quorlock::WindowError;
 use serde_json::{Value, json};
 
-use crate::args::Window;
+use crate::args::{Existing, Window};
 use crate::connect::locking::LIBRARY_DEFAULT_GUARD_WINDOW;
 use crate::connect::nodes;
 use crate::exit::{self, Failure};
+use crate::holding::ready;
 use crate::output::event::{Event, EventLevel};
 use crate::output::format::millis;
 use crate::output::report::{Report, escape_control_characters};
@@ -37,7 +38,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         && !arguments.force
     {
         return Err(Failure::usage(format!(
-            "with this guard window, a node would grant no locks for {} after each restart (M means months, m minutes). If that is meant, add --force",
+            "with this guard window, clients with the restart guard would wait {} for a node after each restart (M means months, m minutes). If that is meant, add --force",
             format_duration(window)
         )));
     }
@@ -73,6 +74,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         );
     }
     let previous = stored_before.unwrap_or_else(|| shortest_window(&clients));
+    let window_to_restore = stored_before.unwrap_or_else(|| longest_window_below(window, &clients));
     // List only the clients whose guard window differs from the one stored on the nodes. If none is stored, list all clients
     // unless they all use the same value.
     let agreed = window.or(clients.values().next().copied().flatten());
@@ -84,7 +86,8 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
         && window > previous
         && !report.is_json()
     {
-        announce_pause(window, report);
+        let pause = current_pause(existing).await;
+        announce_pause(window, pause, window_to_restore, report);
     }
     out::print(report, || document(window, &clients), || text(window, &clients))?;
     Ok(exit::OK)
@@ -96,15 +99,46 @@ fn shortest_window(clients: &ClientWindows) -> Duration {
     windows.fold(LIBRARY_DEFAULT_GUARD_WINDOW, Duration::min)
 }
 
+/// Returns the window that undoes the first stored `window`. A stored window cannot be removed, and it limits the TTLs of all
+/// clients, so it should suit the client with the longest window.
+fn longest_window_below(window: Option<Duration>, clients: &ClientWindows) -> Duration {
+    let windows = clients
+        .values()
+        .flatten()
+        .copied()
+        .chain([LIBRARY_DEFAULT_GUARD_WINDOW]);
+    let shorter = windows.filter(|other| Some(*other) < window);
+    shorter.max().unwrap_or(LIBRARY_DEFAULT_GUARD_WINDOW)
+}
+
+/// Returns how long the restart guard prevents a quorum. `None` if it does not, or if the nodes cannot be read.
+///
+/// Connects again, because the client that has stored the window only adopts it with a later heartbeat.
+async fn current_pause(existing: &Existing) -> Option<Duration> {
+    let redlock = nodes::connect_to_all(existing, None, nodes::REPORT_CONNECT_GRACE).await;
+    ready::remaining(&redlock.ok()?)
+}
+
 /// A longer window also applies to past restarts, so it can stop a node that already grants locks.
-fn announce_pause(window: Duration, report: &Report) {
+fn announce_pause(window: Duration, pause: Option<Duration>, window_to_restore: Duration, report: &Report) {
     let window = format_duration(window);
+    let mut text = format!(
+        "this window also applies to past restarts: with the restart guard on, a node that was found new or restarted within \
+         about the last {window} may grant no locks for the rest of that time. `quorlock status` shows any pause"
+    );
+    if let Some(pause) = pause {
+        let pause = format_duration(ready::seconds(pause));
+        let old = format_duration(window_to_restore).to_string().replace(' ', "");
+        let _ = write!(
+            text,
+            ". At present, no quorum grants locks for another {pause}. To undo the change, make sure that no lock has a TTL above \
+             {old}, because such a lock could get a second holder. Then run `quorlock window --force {old}` for this key prefix, and \
+             store the longer window once the nodes have been up for that long"
+        );
+    }
     report.event(&Event::Log {
         weight: EventLevel::Warning,
-        text: &format!(
-            "this window also applies to past restarts: with the restart guard on, a node that was found new or restarted within \
-             about the last {window} may grant no locks for the rest of that time. `quorlock status` shows any pause"
-        ),
+        text: &text,
     });
 }
 
@@ -160,4 +194,19 @@ fn client_list(clients: &ClientWindows, separator: &str) -> String {
         let _ = write!(list, "{separator}and {} more", clients.len() - MAX_CLIENTS_SHOWN);
     }
     list
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undoing_the_first_window_suits_the_client_with_the_longest_one() {
+        let seconds = Duration::from_secs;
+        for (stored, windows, expected) in [(600, [6, 120], 120), (600, [6, 600], 30), (30, [6, 10], 10)] {
+            let clients = windows.map(|window| (window.to_string().into(), Some(seconds(window))));
+            let restored = longest_window_below(Some(seconds(stored)), &clients.into());
+            assert_eq!(restored, seconds(expected), "{windows:?}");
+        }
+    }
 }

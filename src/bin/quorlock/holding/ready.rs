@@ -121,6 +121,6 @@ fn cause(redlock: &Redlock, remaining: Duration) -> String {
 }
 
 /// Rounds up to whole seconds.
-fn seconds(time: Duration) -> Duration {
+pub(crate) fn seconds(time: Duration) -> Duration {
     Duration::from_secs(time.as_secs() + u64::from(time.subsec_nanos() > 0))
 }

@@ -7,6 +7,10 @@ use std::time::Duration;
 use super::duration::seconds;
 use crate::protocol::set::agreed_view::AgreedView;
 
+/// Clients recognise a server under another address only by its incarnation, which changes when the server loses its data (M1).
+const SPELLING_ADVICE: &str = ". If both lists name the same servers by different addresses, a server that has restarted without its \
+    data can cause this conflict: give all clients the same addresses";
+
 /// Two clients use overlapping but different lists of nodes. Each could reach a quorum of its own list for the same
 /// lock, so the client that came later acquires no locks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +49,11 @@ impl ListConflict {
     pub(crate) fn ends_with_change(&self) -> bool {
         let target = self.agreed.as_ref().and_then(|view| view.target());
         target.is_some_and(|target| target.iter().all(|address| self.ours.contains(address)))
+    }
+
+    /// Returns whether the two lists may name the same servers by different addresses.
+    fn may_differ_in_spelling(&self) -> bool {
+        self.ours.len() == self.theirs.len() && self.ours.iter().any(|address| !self.theirs.contains(address))
     }
 
     /// Says how the lists differ: by their lengths, by their addresses, or else by the servers behind them.
@@ -105,11 +114,16 @@ impl fmt::Display for ListConflict {
                 f,
                 "another list of nodes is in use: [{}], last by {}. The difference: {}. With two different lists, two clients could hold the same \
              lock. Stop all clients of one of the lists, and try again in {}; `quorlock members` shows which client uses \
-             which list",
+             which list{}",
                 self.theirs.join(", "),
                 self.user,
                 self.difference(),
-                seconds(self.remaining)
+                seconds(self.remaining),
+                if self.may_differ_in_spelling() {
+                    SPELLING_ADVICE
+                } else {
+                    ""
+                }
             ),
         }
     }

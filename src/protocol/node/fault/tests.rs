@@ -91,3 +91,23 @@ fn replica_may_become_usable_but_sentinel_may_not() {
     assert!(Unfit::Replica.is_passing());
     assert!(!Unfit::Sentinel.is_passing());
 }
+
+#[test]
+fn only_lists_of_one_length_with_other_addresses_may_be_spellings() {
+    let advises_same_addresses = |theirs: &[&str]| {
+        let conflict = ListConflict {
+            ours: vec!["a".into(), "b".into()],
+            theirs: theirs.iter().map(|&address| address.into()).collect(),
+            user: "somebody".into(),
+            remaining: WAIT,
+            agreed: None,
+            unshared: Default::default(),
+        };
+        let text = conflict.to_string();
+        assert!(text.contains("Stop all clients of one of the lists"), "{text}");
+        text.contains("give all clients the same addresses")
+    };
+    assert!(advises_same_addresses(&["a.example", "b.example"]));
+    assert!(!advises_same_addresses(&["a.example"]));
+    assert!(!advises_same_addresses(&["b", "a"]));
+}
