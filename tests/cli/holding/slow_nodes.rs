@@ -68,17 +68,18 @@ async fn a_longer_connect_timeout_lets_status_wait_for_a_slow_write() {
 
 #[tokio::test]
 async fn acquire_sets_its_key_on_distant_nodes() {
-    let testbed = crate::behind_proxies(5).await;
-    let urls = testbed.urls();
-    ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
-    for node in &testbed.nodes()[3..] {
-        node.proxy().unwrap().delay(Duration::from_millis(40));
-    }
-    let output = ends(&urls, "acquire -vv --ttl 5m job", 0).await;
-    // On a busy machine, the nodes can miss the tool's limit. The tool must then report that it has waited in vain.
-    if !output.contains("locking without the nodes that are still connecting") {
-        spread(&testbed, "job").await;
-    }
+    let testbed = common::set_up("the nodes connect within the tool's second", async || {
+        let testbed = crate::behind_proxies(5).await;
+        let urls = testbed.urls();
+        ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
+        for node in &testbed.nodes()[3..] {
+            node.proxy().unwrap().delay(Duration::from_millis(40));
+        }
+        let output = ends(&urls, "acquire -vv --ttl 5m job", 0).await;
+        (!output.contains("locking without the nodes that are still connecting")).then_some(testbed)
+    })
+    .await;
+    spread(&testbed, "job").await;
 }
 
 #[tokio::test]

@@ -83,12 +83,13 @@ fn ask_with_retry<'a>(
     set: Option<SetMark>,
 ) -> BoxFuture<'a, Round> {
     Box::pin(async move {
+        // Read first, because another task may renew the lease in a later view during the round.
+        let renewed_version = lease.lock().view().version();
         let round = ask(lease, key, set).await;
         if round.tally().verdict() == Verdict::Won {
             return round;
         }
         // If the node set has changed, the new nodes refuse the request until a renewal has copied the lock's key to them.
-        let renewed_version = lease.lock().view().version();
         if lease.context.set.version() > renewed_version && renew(lease).await.is_ok() {
             return ask(lease, key, set).await;
         }

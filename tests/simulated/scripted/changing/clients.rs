@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use quorlock::simulation::{Action, Node, Request};
 use quorlock::{AcquireError, ExtendError, Period, ReleaseOutcome};
 use tokio::time::{Instant, sleep};
@@ -65,6 +65,18 @@ async fn the_first_call_under_a_joint_view_succeeds() {
         sleep(ms(10)).await;
         assert!(target.iter().all(|server| network.servers[*server].keys() == 4));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mark_is_repeated_if_a_renewal_adopts_the_new_view_meanwhile() {
+    let network = Network::new();
+    let lease = network.follower().lock("r").watchdog(false).await.unwrap();
+    network.begin(&NEW).await.unwrap();
+    let period = Period::containing(SystemTime::now(), Duration::from_secs(3_600)).unwrap();
+    let mut marking = Box::pin(lease.mark_done(period));
+    assert!(marking.as_mut().now_or_never().is_none());
+    lease.extend().await.unwrap();
+    marking.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
