@@ -97,6 +97,12 @@ async fn single_attempt_and_wait_for_a_rival_do_not_blame_the_queue() {
     );
     let waited = redlock.lock("b").await.unwrap_err().to_string();
     assert!(waited.starts_with(r#""b" is already held"#), "{waited}");
+    let _detached = redlock.lock("c").await.unwrap().detach();
+    sleep(Duration::from_millis(1)).await;
+    for request in [redlock.lock("a").within(Duration::ZERO), redlock.lock("c")] {
+        let text = request.await.unwrap_err().to_string();
+        assert!(!text.contains(QUEUE_TIMEOUT), "{text}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{LockRequest, One};
 use crate::client::partitions::Partition;
-use crate::error::{AcquireError, LossReason, Lost, ReleaseOutcome, RunError, WaitError};
+use crate::error::{AcquireError, LossReason, Lost, RunError, WaitError};
 use crate::lock::acquire::AcquireCall;
 use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::inspect::WaitOutcome;
@@ -46,12 +46,15 @@ impl LockRequest<One> {
     /// attempt that it has already sent may still be granted. That grant blocks the lock until the future is polled or dropped, for a
     /// TTL at most.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {
-        self.acquire_boxed().await
+        self.acquire_boxed(Result::is_err).await
     }
 
     #[inline(never)]
-    fn acquire_boxed(self) -> BoxFuture<'static, Result<Lease, AcquireError>> {
-        Box::pin(cooperative_if(Result::is_err, async move {
+    fn acquire_boxed(
+        self,
+        may_yield: fn(&Result<Lease, AcquireError>) -> bool,
+    ) -> BoxFuture<'static, Result<Lease, AcquireError>> {
+        Box::pin(cooperative_if(may_yield, async move {
             let started = Instant::now();
             match self.scope() {
                 Some(scope) => self.acquire_in(scope, started).await,
@@ -140,9 +143,10 @@ impl LockRequest<One> {
         F: FnOnce(LeaseHandle) -> W,
         W: Future,
     {
-        let lease = self.acquire().await?;
+        // A `run` in a scope may never wait. It yields before its work, because a cancellation there loses no output (T14).
+        let lease = self.acquire_boxed(|_| true).await?;
         let leases = [lease.handle()];
-        Ok(run_and_release(&leases, || work(leases[0].clone()), release_after_work(lease)).await?)
+        Ok(run_and_release(&leases, || work(leases[0].clone()), lease.release()).await?)
     }
 
     /// Does the same as `run`, for a function that passes on its own `impl AsyncFnOnce`, which is no `FnOnce` to the compiler.
@@ -471,12 +475,6 @@ impl LockRequest<One> {
     }
 }
 
-/// Ends a `run`. In a scope, neither its acquire nor its release may have waited.
-#[inline(never)]
-fn release_after_work(lease: Lease) -> BoxFuture<'static, ReleaseOutcome> {
-    Box::pin(cooperative(lease.release()))
-}
-
 /// Records that the work for `occurrence` is done, unless an operator has stopped it, and releases the lock.
 #[inline(never)]
 fn mark_and_release(lease: Lease, occurrence: &Occurrence) -> BoxFuture<'_, Result<(), RunError>> {
@@ -584,6 +582,6 @@ impl IntoFuture for LockRequest<One> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.acquire_boxed()
+        self.acquire_boxed(Result::is_err)
     }
 }

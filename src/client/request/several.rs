@@ -1,6 +1,6 @@
 //! The ways to execute a request for a multi-lock.
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{LockRequest, Several};
@@ -9,7 +9,7 @@ use crate::lock::acquire::several::AcquireAll;
 use crate::lock::lease::multi::{MultiLease, MultiLeaseHandle};
 use crate::lock::lease::scoped::run_and_release;
 use crate::options::{ConfigError, MAX_RESOURCES};
-use crate::sys::coop::{cooperative, cooperative_if};
+use crate::sys::coop::cooperative_if;
 
 /// # Taking several locks
 impl LockRequest<Several> {
@@ -30,12 +30,15 @@ impl LockRequest<Several> {
     /// Cancel safe at any point: the locks acquired so far are released in the background. A future that is kept but
     /// not polled keeps those locks for a TTL.
     pub async fn acquire(self) -> Result<MultiLease, AcquireError> {
-        self.acquire_boxed().await
+        self.acquire_boxed(Result::is_err).await
     }
 
     #[inline(never)]
-    fn acquire_boxed(self) -> BoxFuture<'static, Result<MultiLease, AcquireError>> {
-        Box::pin(cooperative_if(Result::is_err, async move {
+    fn acquire_boxed(
+        self,
+        may_yield: fn(&Result<MultiLease, AcquireError>) -> bool,
+    ) -> BoxFuture<'static, Result<MultiLease, AcquireError>> {
+        Box::pin(cooperative_if(may_yield, async move {
             let started = Instant::now();
             let Several(names) = &self.resources;
             if !(1..=MAX_RESOURCES).contains(&names.len()) {
@@ -114,11 +117,10 @@ impl LockRequest<Several> {
         F: FnOnce(MultiLeaseHandle) -> W,
         W: Future,
     {
-        let lease = self.acquire().await?;
+        // A `run` in a scope may never wait. It yields before its work, because a cancellation there loses no output (T14).
+        let lease = self.acquire_boxed(|_| true).await?;
         let handle = lease.handle();
-        // In a scope, neither the acquire nor the release may have waited.
-        let release = cooperative(lease.release()).boxed();
-        Ok(run_and_release(handle.leases(), || work(handle.clone()), release).await?)
+        Ok(run_and_release(handle.leases(), || work(handle.clone()), lease.release()).await?)
     }
 
     /// Does the same as `run`, for a function that passes on its own `impl AsyncFnOnce`, which is no `FnOnce` to the compiler.
@@ -196,6 +198,6 @@ impl IntoFuture for LockRequest<Several> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.acquire_boxed()
+        self.acquire_boxed(Result::is_err)
     }
 }

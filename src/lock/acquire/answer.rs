@@ -25,7 +25,7 @@ struct FailedCall {
     holders_seen: HoldersSeen,
     guard_case: GuardCase,
     guard_follows_ttl: bool,
-    /// Whether the call has reached its time limit in the local queue.
+    /// Whether the call has waited in the local queue until its time limit.
     has_timed_out: bool,
 }
 
@@ -44,7 +44,9 @@ impl AcquireCall {
             },
             guard_case: self.guard_case(),
             guard_follows_ttl: self.settings.guard_follows_ttl,
-            has_timed_out: ticket.is_some() && retry.deadline.has_reached_limit(),
+            has_timed_out: ticket.is_some()
+                && retry.deadline.has_reached_limit()
+                && retry.deadline.limit() > Some(retry.deadline.started()),
         };
         choose_error(call, failure, |token| self.holder(token))
     }
@@ -122,9 +124,9 @@ fn choose_error(
         FailureKind::Held | FailureKind::BlockedByOwnReader | FailureKind::Shed => {
             let holder = holder.and_then(describe);
             // A call without an attempt of its own never had its turn, whoever holds the lock.
-            let is_behind_own_client =
-                attempts == 0 || holder.as_ref().is_some_and(|holder| holder.is_this_client);
-            votes.set_timed_out_in_queue(call.has_timed_out && is_behind_own_client);
+            let is_own_holder = holder.as_ref().is_some_and(|holder| holder.is_this_client);
+            let is_behind_own_tasks = attempts == 0 || is_own_holder && holders_seen.was_held_here;
+            votes.set_timed_out_in_queue(call.has_timed_out && is_behind_own_tasks);
             AcquireError::Held {
                 resource,
                 attempts,

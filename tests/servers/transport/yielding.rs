@@ -196,6 +196,22 @@ async fn leases_releases_and_losses_spend_no_budget() {
     assert!(has_budget_remaining());
 }
 
+/// A `select!` would drop the output of the work during a yield.
+#[tokio::test(start_paused = true)]
+async fn a_nested_run_returns_in_the_poll_that_finishes_its_work() {
+    let scope = Mock::new().connect().await.unwrap().scope();
+    let _outer = scope.lock("outer").await.unwrap();
+    let (finished, mut returned) = (Cell::new(0), 0);
+    let work = async || finished.set(finished.get() + 1);
+    for _ in 0..REPEATS {
+        let one = scope.lock("outer").run(|_| work()).now_or_never();
+        let several = scope.lock_all(["outer"]).run(|_| work()).now_or_never();
+        returned += one.into_iter().chain(several).count();
+    }
+    assert!(returned > 0);
+    assert_eq!(finished.get(), returned);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_call_that_fails_at_once_needs_no_timer_and_no_task() {
     let redlock = Mock::new().connect().await.unwrap();

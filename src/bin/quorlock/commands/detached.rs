@@ -356,7 +356,6 @@ mod tests {
             (Some(Wait::Forever), 5_000, 1_000),
             (Some(Wait::Within(ms(30_000))), 5_000, 1_000),
             (Some(Wait::Within(ms(600))), 5_000, 300),
-            (Some(Wait::Within(ms(0))), 5_000, 0),
             (None, 200, 200),
         ] {
             assert_eq!(

@@ -132,8 +132,8 @@ fn announce_pause(window: Duration, pause: Option<Duration>, window_to_restore: 
         let _ = write!(
             text,
             ". At present, no quorum grants locks for another {pause}. To undo the change, make sure that no lock has a TTL above \
-             {old}, because such a lock could get a second holder. Then run `quorlock window --force {old}` for this key prefix, and \
-             store the longer window once the nodes have been up for that long"
+             {old}, because the undo could give such a lock a second holder. Then run `quorlock window --force {old}` for this key \
+             prefix, and store the longer window once the nodes have been up for {window}"
         );
     }
     report.event(&Event::Log {
