@@ -25,6 +25,8 @@ mod readers;
 mod refusal;
 mod schedule;
 mod sweeps;
+#[cfg(test)]
+mod tests;
 mod waiters;
 
 use std::mem::take;
