@@ -121,7 +121,8 @@ pub enum AcquireError {
         is_semaphore: bool,
     },
     /// The shared lock has [`MAX_READERS`] readers already. A reader that has waited behind a writer, or behind such readers, gets this
-    /// error only at its time limit. Any other reader gets it at once.
+    /// error only at its time limit. So does a reader that arrives within a second after its client's waiting readers have begun to enter.
+    /// Any other reader gets it at once.
     #[error(
         "{resource:?} has {MAX_READERS} readers, which is the limit: try again after a reader has released it"
     )]

@@ -51,7 +51,7 @@ impl Hold {
     /// Sets the minimum hold (L4), and records it for the client's shutdown (M4).
     pub(crate) fn keep_for(&mut self, min_hold: Duration) {
         self.claim.keep_for(min_hold);
-        self.requester().context().clock.lease_kept_for(min_hold);
+        self.requester().context().set.connector.record_min_hold(min_hold);
     }
 
     fn effects(&self) -> ReleaseEffects {

@@ -15,7 +15,7 @@ pub(crate) const LONGEST_TURN: Duration = Duration::from_millis(990);
 /// Even with a very long backoff, a waiter asks this often, which keeps its entry and its inbox alive.
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(16);
 
-/// A client's oldest waiting task, as the nodes store it.
+/// The first in line of a client's waiting tasks, as the nodes store it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) client: ClientId,

@@ -66,7 +66,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Patienc
     /// Returns the age at which callers cancel, or `None` if calls must keep their order.
     ///
     /// Clients that hang up do so before the timeout, so a high age is closest to that timeout. The highest may be an outlier.
-    pub(crate) fn estimate(&self, now: T) -> Option<Duration> {
+    pub(crate) fn estimate(&self, now: T) -> Option<Estimate> {
         if !self.remembers_series(now) || self.moves < MIN_MOVES || self.ages.len() < MIN_CANCELLATIONS {
             return None;
         }
@@ -75,20 +75,34 @@ impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Patienc
             second_highest = second_highest.max(age.min(highest));
             highest = highest.max(age);
         }
-        Some(second_highest)
-    }
-
-    /// Returns until when to pass over a call that began at `since`, and gives up by itself at `limit`. `None` if the call keeps its place.
-    pub(crate) fn pass_over_until(&self, since: T, limit: Option<T>, now: T) -> Option<T> {
-        let patience = self.estimate(now)?;
-        let (from, until) = (since + patience / 4, since + patience * 5 / 4);
-        // The call needs some time at the front after its return.
-        let has_time = limit.is_none_or(|limit| limit > since + patience * 3 / 2);
-        (has_time && (from..until).contains(&now)).then_some(until)
+        Some(Estimate {
+            patience: second_highest,
+        })
     }
 
     fn remembers_series(&self, now: T) -> bool {
         self.last_cancellation.is_some_and(|last| now < last + MEMORY)
+    }
+}
+
+/// What a series of cancellations shows about the callers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Estimate {
+    /// The age at which callers cancel.
+    pub(crate) patience: Duration,
+}
+
+impl Estimate {
+    /// Returns until when to pass over a call that began at `since`, and gives up by itself at `limit`. `None` if the call keeps its place.
+    pub(crate) fn pass_over_until<T>(&self, since: T, limit: Option<T>, now: T) -> Option<T>
+    where
+        T: Copy + Ord + Add<Duration, Output = T>,
+    {
+        let patience = self.patience;
+        let (from, until) = (since + patience / 4, since + patience * 5 / 4);
+        // The call needs some time at the front after its return.
+        let has_time = limit.is_none_or(|limit| limit > since + patience * 3 / 2);
+        (has_time && (from..until).contains(&now)).then_some(until)
     }
 }
 
@@ -137,7 +151,7 @@ impl<T: Copy + Ord, P: Copy + Ord, C> PassedOver<T, P, C> {
     }
 
     /// Returns a call that must get its place back by now. Without an `estimate` of the patience, every call must.
-    pub(crate) fn due(&self, estimate: Option<Duration>, now: T) -> Option<P> {
+    pub(crate) fn due(&self, estimate: Option<Estimate>, now: T) -> Option<P> {
         if estimate.is_none() {
             return self.youngest();
         }
@@ -156,6 +170,12 @@ mod tests {
         Duration::from_millis(millis)
     }
 
+    impl Patience<Duration> {
+        fn patience_at(&self, now: Duration) -> Option<Duration> {
+            Some(self.estimate(now)?.patience)
+        }
+    }
+
     /// The queue moves before each of the first `moves` cancellations.
     fn after(ages: &[u64], moves: u64) -> Patience<Duration> {
         let mut patience = Patience::default();
@@ -171,21 +191,21 @@ mod tests {
 
     #[test]
     fn only_a_recent_series_in_a_moving_queue_counts() {
-        assert_eq!(after(&[1_000; 6], 3).estimate(NOW), Some(ms(1_000)));
-        assert_eq!(after(&[1_000; 6], 3).estimate(NOW + MEMORY), None);
-        assert_eq!(after(&[1_000; 5], 5).estimate(NOW), None);
-        assert_eq!(after(&[1_000; 50], 2).estimate(NOW), None);
+        assert_eq!(after(&[1_000; 6], 3).patience_at(NOW), Some(ms(1_000)));
+        assert_eq!(after(&[1_000; 6], 3).patience_at(NOW + MEMORY), None);
+        assert_eq!(after(&[1_000; 5], 5).patience_at(NOW), None);
+        assert_eq!(after(&[1_000; 50], 2).patience_at(NOW), None);
     }
 
     #[test]
     fn hang_ups_and_an_outlier_do_not_move_the_estimate() {
         let patience = after(&[1_000, 300, 1_000, 60_000, 700, 20, 5], 7);
-        assert_eq!(patience.estimate(NOW), Some(ms(1_000)));
+        assert_eq!(patience.patience_at(NOW), Some(ms(1_000)));
     }
 
     #[test]
     fn young_calls_old_calls_and_calls_near_their_limit_keep_their_places() {
-        let patience = after(&[1_000; 6], 6);
+        let estimate = after(&[1_000; 6], 6).estimate(NOW).unwrap();
         for (age, limit, is_passed_over) in [
             (249, None, false),
             (250, None, true),
@@ -195,7 +215,7 @@ mod tests {
             (500, Some(1_501), true),
         ] {
             let since = NOW - ms(age);
-            let until = patience.pass_over_until(since, limit.map(|limit| since + ms(limit)), NOW);
+            let until = estimate.pass_over_until(since, limit.map(|limit| since + ms(limit)), NOW);
             assert_eq!(
                 until,
                 is_passed_over.then_some(since + ms(1_250)),

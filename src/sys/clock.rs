@@ -6,15 +6,14 @@
 
 use std::fmt;
 use std::ops::Add;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::changes::ChangeCount;
-use super::mutex::lock;
 use super::{host, millis};
 
 /// How often to check whether the machine was suspended. After a suspension, timers may fire up to this late, whereas
@@ -76,8 +75,6 @@ pub(crate) struct Clock {
 #[derive(Default)]
 struct Leases {
     held: AtomicUsize,
-    /// A time by which all minimum holds have ended.
-    kept_until: Mutex<Option<Instant>>,
     /// Wakes the task that polls for suspensions: when `held` rises from zero, and when this value is dropped.
     wake: Arc<Notify>,
 }
@@ -182,16 +179,6 @@ impl Clock {
     /// Returns whether a lease of this client may still be valid, in this process or detached to another process.
     pub(crate) fn may_have_leases(&self) -> bool {
         self.has_leases() || self.has_detached.load(Relaxed)
-    }
-
-    /// Records that a lease's keys may stay for `min_hold` from now, even if the lease is released earlier.
-    pub(crate) fn lease_kept_for(&self, min_hold: Duration) {
-        let mut kept_until = lock(&self.leases.kept_until);
-        *kept_until = (*kept_until).max(Some(Instant::now() + min_hold));
-    }
-
-    pub(crate) fn has_min_hold_left(&self) -> bool {
-        lock(&self.leases.kept_until).is_some_and(|end| end > Instant::now())
     }
 
     /// Returns a task that polls for suspensions while leases are held. The task ends when the client and all its leases are dropped.

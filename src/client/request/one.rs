@@ -30,7 +30,7 @@ const LOG_TARGET: &str = "quorlock::manager::request::one";
 impl LockRequest<One> {
     /// Acquires the lock. Keeps trying as set by [`within`](Self::within) or [`forever`](Self::forever).
     ///
-    /// Waiters get the lock in the order of their arrival, also across processes. Of one client's waiters, only the oldest asks the
+    /// Waiters get the lock in the order of their arrival, also across processes. Of one client's waiters, only the first in line asks the
     /// nodes, so `attempts` in an error counts only that acquire's attempts. The nodes notify waiters of releases, so waiters do not
     /// poll. While an outer timeout keeps cancelling the waiters of an overloaded lock, younger waiters go first.
     ///
@@ -42,7 +42,7 @@ impl LockRequest<One> {
     /// # Cancel safety
     /// Cancel safe at any point: keys that were set on nodes are deleted in the background.
     ///
-    /// A future that is kept but not polled, as after `select!` on `&mut future`, is passed over until it is polled again. But an
+    /// A future that is kept but not polled, as after `select!` on `&mut future`, is skipped until it is polled again. But an
     /// attempt that it has already sent may still be granted. That grant blocks the lock until the future is polled or dropped, for a
     /// TTL at most.
     pub async fn acquire(self) -> Result<Lease, AcquireError> {

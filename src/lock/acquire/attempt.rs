@@ -152,7 +152,7 @@ impl AcquireCall {
             );
             if self.retry.is_contended() {
                 let nodes = claim.round.nodes().members().len();
-                claim.claim.attempt_listener = Some(self.queues.dropped_attempt(&self.queue_id, nodes));
+                claim.set_deletion_listener(self.queues.dropped_attempt(&self.queue_id, nodes));
             }
             // A waiter for a busy lock may ask the nodes to park its request: to keep it if it is refused, for the holder's release to
             // execute. The nodes do so only for the next waiter in the queue (P1).

@@ -95,7 +95,7 @@ impl fmt::Display for LockStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiter {
-    /// The client, described like a holder. [`since`](Holder::since) is when its oldest task began to wait, by the nodes' clocks.
+    /// The client, described like a holder. [`since`](Holder::since) is when its first task in line began to wait, by the nodes' clocks.
     pub client: Holder,
     /// What the client waits for.
     pub kind: WaiterKind,

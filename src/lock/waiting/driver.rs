@@ -80,7 +80,7 @@ pub(super) struct State {
     pub(super) failure_for_timed_out: Option<Arc<SharedFailure>>,
     /// When a waiter last got the lock.
     pub(super) last_served: Option<Instant>,
-    /// The claim of the oldest task's attempt, while nodes may have parked that attempt for the holder's release to execute (P10).
+    /// The claim of the head's attempt, while nodes may have parked that attempt for the holder's release to execute (P10).
     pub(super) parked: Option<Box<Claim>>,
     /// Keeps new readers out until a writer gets the lock, or the last writer leaves (B7). It has a mutex of its own, because no request
     /// may be sent under the queue's mutex.

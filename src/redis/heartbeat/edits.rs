@@ -23,14 +23,14 @@ impl Heartbeat {
     }
 
     /// Removes this client's own registrations from all nodes. Where that fails, a later heartbeat of any client makes them shared.
-    pub(crate) async fn leave(self: Arc<Self>) {
+    pub(crate) async fn leave(self: Arc<Self>, has_min_hold_left: bool) {
         let targets = self.targets();
         let nodes = &targets.nodes;
         if self.uptime.clock.may_have_leases() {
             // Sharing only saves space for a minute, which is not worth waiting for a slow node.
             self.depart(nodes, Departure::Share, quorum(nodes.len())).await;
         } else {
-            let withdrawal = if self.uptime.clock.has_min_hold_left() {
+            let withdrawal = if has_min_hold_left {
                 Departure::WithdrawInMinHold
             } else {
                 Departure::Withdraw

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use tokio::time::Instant;
@@ -41,6 +42,8 @@ pub(crate) struct SharedBySlots {
     /// The common start of the heartbeat schedules of all node sets on the cluster, so that their heartbeats coincide.
     schedule_origin: Option<Instant>,
     warned_of_settings: Arc<Mutex<HashSet<String>>>,
+    /// A time by which all minimum holds have ended.
+    min_holds_end: Arc<Mutex<Option<Instant>>>,
 }
 
 impl SharedBySlots {
@@ -56,6 +59,7 @@ impl SharedBySlots {
             subscribers: Subscribers::default(),
             schedule_origin: (slot.partitions() > 1).then(Instant::now),
             warned_of_settings: Arc::default(),
+            min_holds_end: Arc::default(),
         }
     }
 }
@@ -230,13 +234,19 @@ impl Connector for RedisConnector {
         self.heartbeat.was_used.load(Relaxed)
     }
 
+    fn record_min_hold(&self, min_hold: Duration) {
+        let mut end = lock(&self.shared.min_holds_end);
+        *end = (*end).max(Some(Instant::now() + min_hold));
+    }
+
     fn leave(&self) -> BoxFuture<'static, ()> {
         if !self.heartbeat.has_to_leave() {
             return ready(()).boxed();
         }
+        let has_min_hold_left = *lock(&self.shared.min_holds_end) > Some(Instant::now());
         // Spawned, because the caller may run on a runtime without timers.
         self.runtime
-            .spawn(self.heartbeat.clone().leave())
+            .spawn(self.heartbeat.clone().leave(has_min_hold_left))
             .map(drop)
             .boxed()
     }

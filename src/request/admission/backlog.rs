@@ -49,11 +49,12 @@ impl LaneQueue {
     /// Takes the oldest call that is not about to be cancelled, or else the youngest call (O7).
     fn pop(&mut self, now: Instant) -> Option<(Place, Sleeper)> {
         self.patience.queue_moved(now);
-        while let Some(place) = self.passed_over.due(self.patience.estimate(now), now) {
+        let estimate = self.patience.estimate(now);
+        while let Some(place) = self.passed_over.due(estimate, now) {
             self.line.insert(place, self.passed_over.remove(place)?);
         }
         while let Some((place, call)) = self.line.pop_first() {
-            match self.patience.pass_over_until(place.started, call.limit, now) {
+            match estimate.and_then(|estimate| estimate.pass_over_until(place.started, call.limit, now)) {
                 Some(until) if !call.keeps_place => self.passed_over.insert(place, call, until),
                 _ => return Some((place, call)),
             }

@@ -51,8 +51,13 @@ impl ReleaseEffects {
 
 /// Who has set the claim's keys. That decides what their deletion tells the waiters.
 enum Claimant {
-    /// An attempt that has not won yet. If a node refuses the attempt, the node adds this entry to its queue.
-    Attempt(Option<Entry>),
+    /// An attempt that has not won yet.
+    Attempt {
+        /// If a node refuses the attempt, the node adds this entry to its queue.
+        entry: Option<Entry>,
+        /// Learns the outcomes of the deletion.
+        listener: Option<Arc<dyn DeletionListener>>,
+    },
     /// A lease, or a reservation: a waiting writer's entry that keeps new readers out (B7).
     Owner,
 }
@@ -61,8 +66,6 @@ enum Claimant {
 pub(crate) struct Claim {
     requester: Requester,
     claimant: Claimant,
-    /// Learns the outcomes of the deletion, if the attempt does not become a lease.
-    pub(crate) attempt_listener: Option<Arc<dyn DeletionListener>>,
     /// Whether nodes may have parked the acquire: stored it for the holder's release to execute (P1).
     may_be_parked: bool,
     /// Polls the acquires of custom nodes (the user's own `Node` implementations) that had not answered when the lock was won.
@@ -81,7 +84,6 @@ impl Claim {
         Box::new(Claim {
             requester,
             claimant,
-            attempt_listener: None,
             may_be_parked: false,
             slow_acquires: None,
             keep_until: None,
@@ -191,23 +193,16 @@ impl Claim {
 
     /// Returns what to tell the waiters if this claim is dropped, or its attempt has failed. A lease's release passes its own effects.
     fn own_effects(&self) -> ReleaseEffects {
-        let (notice, queue) = match self.claimant {
-            Claimant::Owner => (Some(ReleaseNotice::FREE), None),
-            Claimant::Attempt(entry) => {
-                // Without a quorum of keys, the attempt cannot have blocked anybody. An announcement would wake waiters for nothing.
-                let may_have_held =
-                    self.requester.to_delete().len() >= quorum(self.requester.nodes.members().len());
-                (
-                    may_have_held.then_some(ReleaseNotice::ABANDONED),
-                    entry.map(QueueChange::GiveBack),
-                )
-            }
+        let Claimant::Attempt { entry, listener } = &self.claimant else {
+            return ReleaseEffects::announcing(ReleaseNotice::FREE);
         };
+        // Without a quorum of keys, the attempt cannot have blocked anybody. An announcement would wake waiters for nothing.
+        let may_have_held = self.requester.to_delete().len() >= quorum(self.requester.nodes.members().len());
         ReleaseEffects {
-            notice,
-            queue,
+            notice: may_have_held.then_some(ReleaseNotice::ABANDONED),
+            queue: entry.map(QueueChange::GiveBack),
             hands_over: false,
-            listener: self.attempt_listener.clone(),
+            listener: listener.clone(),
         }
     }
 }
@@ -259,11 +254,22 @@ impl PendingClaim {
         let round = requester.round(request, acquire_timeout(&requester.nodes, settings));
         requester.started = round.started;
         // The claim exists before anything is sent, so that it cleans up if a user's `Node::call` panics.
-        let mut claim = Claim::new(requester, Claimant::Attempt(entry_of(queue)));
+        let claimant = Claimant::Attempt {
+            entry: entry_of(queue),
+            listener: None,
+        };
+        let mut claim = Claim::new(requester, claimant);
         claim.may_be_parked = round.outstanding.request().parking_limit().is_some();
         let mut pending = PendingClaim { round, claim };
         pending.round.send_to_members_first();
         pending
+    }
+
+    /// Tells `new` the outcomes of the deletion, if the attempt does not become a lease.
+    pub(crate) fn set_deletion_listener(&mut self, new: Arc<dyn DeletionListener>) {
+        if let Claimant::Attempt { listener, .. } = &mut self.claim.claimant {
+            *listener = Some(new);
+        }
     }
 
     pub(crate) fn owner(&self) -> OwnerToken {
@@ -331,7 +337,6 @@ impl PendingClaim {
         drop(tracked);
         claim.requester.set_fencing_token(token);
         claim.claimant = Claimant::Owner;
-        claim.attempt_listener = None;
         claim.slow_acquires = round.outstanding.detach(&claim.requester.context.runtime);
         claim
     }

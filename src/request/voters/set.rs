@@ -39,6 +39,9 @@ pub(crate) trait Connector: Send + Sync + 'static {
     /// Returns whether the nodes are known to have been in use, as opposed to new.
     fn was_used(&self) -> bool;
 
+    /// Records that a lease's keys may stay for `min_hold` from now, even if the lease is released earlier. `leave` allows for that (M4).
+    fn record_min_hold(&self, _min_hold: Duration) {}
+
     /// Called at shutdown. Withdraws the client's registration, if it would block clients with a different list for long (M4).
     fn leave(&self) -> BoxFuture<'static, ()>;
 }

@@ -1,13 +1,15 @@
 //! One client's waiters for one lock, as a state machine without I/O and without a clock.
 //!
-//! Only the oldest task, the *head*, sends requests, and this queue decides when. Each node has a queue of its own, with one *entry* for
-//! each waiting client. This queue keeps the client's entry in step with the head.
+//! Only the first task in line, the *head*, sends requests, and this queue decides when. The head is the oldest task, unless that task is
+//! *skipped* because its future is not polled (W1), or *passed over* because it is about to be cancelled (O7). Each node has a queue of its
+//! own, with one *entry* for each waiting client. This queue keeps the client's entry in step with the head.
 //!
 //! A release wakes the oldest entry's client through that client's pub/sub channel, its *inbox*. The nodes then keep the lock free for that
 //! client for a short time, its *turn* (W5). A node may also *park* a refused acquire, for the release to execute (P1).
 //!
 //! | file | job |
 //! |---|---|
+//! | `entry.rs` | the client's entry on the nodes |
 //! | `outsiders.rs` | shares the lock with clients that do not use the nodes' queue |
 //! | `schedule.rs` | when the head asks next |
 //! | `parking.rs` | what the nodes tell a parked attempt |
@@ -18,6 +20,7 @@
 //! | `waiters.rs`, `grants.rs` | the tasks that wait, and those that hold |
 
 mod contenders;
+mod entry;
 mod grants;
 mod outsiders;
 mod parking;
@@ -46,6 +49,7 @@ use crate::protocol::patience::Patience;
 use crate::protocol::validity::default_request_timeout;
 use crate::request::claim::ReleaseEffects;
 use contenders::Contenders;
+use entry::ClientEntry;
 use grants::{Grant, Grants};
 use outsiders::Outsiders;
 pub(crate) use parking::NodeMessage;
@@ -107,8 +111,7 @@ pub(super) struct LocalQueue {
     sweeps: Sweeps,
     pub(super) parking: Parking,
     head: HeadState,
-    /// This client's entry, if the nodes may have one.
-    stored: Option<Entry>,
+    entry: ClientEntry,
     others: OtherWaiters,
     /// When to ask the nodes whether the waiter that this client has woken has missed its turn (W6).
     check_at: Option<Instant>,
@@ -151,7 +154,7 @@ impl LocalQueue {
             sweeps: Sweeps::default(),
             parking: Parking::default(),
             head: HeadState::Asleep,
-            stored: None,
+            entry: ClientEntry::default(),
             others: OtherWaiters::Unlikely,
             check_at: None,
             lingers_until: None,
@@ -202,15 +205,15 @@ impl LocalQueue {
             return None;
         }
         self.head = HeadState::Asking(position, now);
-        let entry = self.entry(position.arrival);
+        let entry = self.entry_for(position.arrival);
         let is_starving = self.has_seen_others() && now >= position.since + POLLING_TIME_WITHOUT_ENTRY;
-        let enqueues = self.inbox != InboxState::Closed || self.stored.is_some() || is_starving;
+        let enqueues = self.inbox != InboxState::Closed || self.entry.is_stored() || is_starving;
         if self.is_entry_outdated() {
             // Replace the previous head's entry with a separate request. This attempt may be cancelled before it is sent, and the old entry
             // would then stay, because a node removes an entry only if its arrival time matches.
             self.store(Some(entry));
         }
-        self.stored = enqueues.then_some(entry);
+        self.entry.attempt_began(entry, enqueues);
         // A release that is announced on the lock's channel wakes more than one waiter, so a listening client cannot rely on its turn.
         let has_turn = self.schedule.has_turn() && !self.is_listening();
         let may_bypass = has_turn || (self.others == OtherWaiters::Unlikely && !expects_contention);
@@ -258,7 +261,7 @@ impl LocalQueue {
     /// Returns an attempt that yields to older entries but stores none, and so may run at the same time as the head's attempt.
     pub(super) fn attempt_without_entry(&self, arrival: u64) -> AttemptPlan {
         let change = QueueChange::Wait {
-            entry: self.entry(arrival),
+            entry: self.entry_for(arrival),
             enqueues: false,
             sweeps: false,
             may_bypass: false,
@@ -293,7 +296,7 @@ impl LocalQueue {
             self.others = OtherWaiters::Seen;
         }
         // A poller's first attempts store no entry, so they do not show whether the nodes would keep one (W7).
-        if refusal.is_stored || refusal.ahead.is_some() && self.stored.is_none() {
+        if refusal.is_stored || refusal.ahead.is_some() && !self.entry.is_stored() {
             self.contenders = Contenders::default();
         } else {
             self.contenders.refused_by(refusal.holder, now);
@@ -310,7 +313,7 @@ impl LocalQueue {
         match refusal.cause {
             Cause::Fault => self.store(None),
             Cause::Turn(Duration::ZERO) => self.messages.push(Message::ChangeQueue(QueueChange::Resume)),
-            _ if refusal.ahead.is_none() => self.stored = None,
+            _ if refusal.ahead.is_none() => self.entry.was_not_stored(),
             _ => {}
         }
     }
@@ -340,11 +343,7 @@ impl LocalQueue {
         if self.is_unused() {
             self.readers.last_reader_left();
         }
-        if is_served
-            || self
-                .stored
-                .is_some_and(|stored| stored.arrival == position.arrival)
-        {
+        if is_served || self.entry.has_arrival(position.arrival) {
             // The next task does not inherit the turn, because another client's task may have waited longer.
             self.schedule.end_turn();
         }
@@ -387,7 +386,7 @@ impl LocalQueue {
     ) -> u64 {
         self.set_round_trip(round_trip);
         self.sweeps.saw_handover();
-        self.stored.take_if(|stored| Some(*stored) == entry);
+        self.entry.granted(entry);
         if self.schedule.has_many_contenders() {
             // The other contenders count this client as waiting until it announces a release with its ID, which needs the subscription
             // (W9).
@@ -414,7 +413,7 @@ impl LocalQueue {
             .grants
             .get_mut(holder)
             .map_or((now, None), |holder| (holder.since, holder.entry.take()));
-        let entry = entry.filter(|entry| !self.is_entry_of_head(entry));
+        let entry = entry.filter(|entry| !self.entry.is_shared_with(entry));
         self.others = if self.has_seen_others() || now >= since + LONG_HOLD {
             OtherWaiters::Possible
         } else {
@@ -437,8 +436,8 @@ impl LocalQueue {
                 Some(QueueChange::Gap(entry))
             }
             Some(head) if !matches!(self.head, HeadState::Asking(..)) => {
-                self.stored = Some(self.entry(head.arrival));
-                self.stored.map(QueueChange::StoreNextHead)
+                let next = self.entry_for(head.arrival);
+                Some(self.entry.store_with_release(next))
             }
             _ => entry.map(QueueChange::Leave),
         };
@@ -485,7 +484,7 @@ impl LocalQueue {
 
     pub(super) fn woken(&mut self, node: usize, wake_up: WakeUp, now: Instant) {
         match wake_up {
-            _ if self.stored.is_none() => return,
+            _ if !self.entry.is_stored() => return,
             WakeUp::Turn { permit } => self.schedule.woken(node, permit, now),
             // If the parked attempt has already ended, its claim has deleted the granted key, and the lock is free.
             WakeUp::Grant(_) => self.schedule.woken(node, 0, now),
@@ -580,12 +579,12 @@ impl LocalQueue {
             if take(&mut self.parking.has_claim) {
                 self.store(None);
             }
-            self.pass_over_head(now);
+            self.skip_head(now);
         }
         self.choose_head(now);
         self.wake_head_if_due(now);
         if matches!(self.head, HeadState::Asleep) && self.is_entry_outdated() {
-            self.store(self.waiters.head().map(|head| self.entry(head.arrival)));
+            self.store(self.waiters.head().map(|head| self.entry_for(head.arrival)));
         }
     }
 
@@ -639,7 +638,7 @@ impl LocalQueue {
             return self.grants.first_expiry(now);
         }
         self.schedule.next(|signal| match signal {
-            Signal::Inbox => self.inbox != InboxState::Closed && self.stored.is_some(),
+            Signal::Inbox => self.inbox != InboxState::Closed && self.entry.is_stored(),
             Signal::Channel => self.outsiders.hears_releases(),
         })
     }
@@ -677,7 +676,7 @@ impl LocalQueue {
             HeadState::Asking(_, at) if self.parking.has_claim => {
                 Some(self.parking.unseen_since.unwrap_or(at + self.id.request_timeout) + 2 * self.turn())
             }
-            HeadState::Asking(_, at) if self.waiters.len() > 1 || self.is_listening() => {
+            HeadState::Asking(_, at) if self.has_several_waiters() || self.is_listening() => {
                 Some(at + self.id.request_timeout + 2 * self.turn())
             }
             _ => None,
@@ -686,7 +685,7 @@ impl LocalQueue {
 
     /// Skips a head whose future is not polled. Wakes all tasks, and keeps only those in line that are then polled, because many futures
     /// may be stalled together, for example in a paused stream.
-    fn pass_over_head(&mut self, now: Instant) {
+    fn skip_head(&mut self, now: Instant) {
         if let HeadState::Asking(position, _) = self.head {
             if self.waiters.len() == 1 {
                 // The attempt may only be slow, and delays no other task.
@@ -717,15 +716,9 @@ impl LocalQueue {
         was_awaited
     }
 
-    /// Returns whether a holder's entry has become the head's entry, and so must not be removed. That can happen because tasks with a head
-    /// start can have equal arrival times (W11).
-    fn is_entry_of_head(&self, entry: &Entry) -> bool {
-        Entry::has_head_start(entry.arrival) && self.stored.is_some_and(|own| own.arrival == entry.arrival)
-    }
-
     fn remove_entries_of_holders(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
-            if !self.is_entry_of_head(&entry) {
+            if !self.entry.is_shared_with(&entry) {
                 self.messages
                     .push(Message::ChangeQueue(QueueChange::Leave(entry)));
             }
@@ -733,33 +726,24 @@ impl LocalQueue {
     }
 
     fn is_entry_outdated(&self) -> bool {
-        self.stored.is_some_and(|stored| {
-            self.waiters
-                .head()
-                .is_none_or(|head| head.arrival != stored.arrival)
-        })
+        self.entry.is_outdated(self.waiters.head())
     }
 
-    /// Corrects the client's entry on the nodes after a skipped head's attempt. When that attempt deletes its partial grants, it restores
-    /// its own entry (W3), which may replace the `stored` entry.
+    /// Corrects the client's entry on the nodes after a skipped head's attempt.
     fn correct_entry_if_overdue(&mut self, position: Position) {
         if self.waiters.role(position) == Some(Role::Overdue) {
-            let leave = QueueChange::Leave(self.entry(position.arrival));
-            let change = self.stored.map_or(leave, QueueChange::Update);
+            let change = self.entry.correction(self.entry_for(position.arrival));
             self.messages.push(Message::ChangeQueue(change));
         }
     }
 
     /// Replaces or removes this client's entry on the nodes.
     fn store(&mut self, entry: Option<Entry>) {
-        let change = entry
-            .map(QueueChange::Update)
-            .or(self.stored.map(QueueChange::Leave));
+        let change = self.entry.replace(entry);
         self.messages.extend(change.map(Message::ChangeQueue));
-        self.stored = entry;
     }
 
-    fn entry(&self, arrival: u64) -> Entry {
+    fn entry_for(&self, arrival: u64) -> Entry {
         let until_next_poll = match self.inbox {
             InboxState::Closed => self.schedule.next_backoff(),
             InboxState::Untested | InboxState::Counted => Duration::ZERO,
@@ -767,7 +751,8 @@ impl LocalQueue {
         let needed = self.turn() + until_next_poll;
         // Keep the stored length of the turn if it is nearly enough, because a changed entry makes each node rewrite its queue.
         let unchanged = self
-            .stored
+            .entry
+            .stored()
             .filter(|stored| stored.inbox != InboxState::Closed && self.inbox != InboxState::Closed)
             .map(|stored| stored.turn)
             .filter(|turn| *turn >= needed * 2 / 3);

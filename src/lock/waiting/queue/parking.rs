@@ -1,4 +1,4 @@
-//! Collects the nodes' messages to the head (the oldest local task) while its attempt is in flight or parked (P8 to P11).
+//! Collects the nodes' messages to the head (the first local task in line) while its attempt is in flight or parked (P8 to P11).
 //!
 //! A node *parks* a refused acquire: it stores the request, and the holder's release executes it. The grant then arrives as a pub/sub
 //! message in the client's own channel, the *inbox*.

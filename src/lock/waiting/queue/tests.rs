@@ -147,7 +147,7 @@ impl Driver {
     }
 
     fn entry(&self, task: &Task) -> Entry {
-        self.queue.entry(task.position.arrival)
+        self.queue.entry_for(task.position.arrival)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The tasks of this client that wait in one queue, oldest first.
+//! The tasks of this client that wait in one queue, in the order in which they ask.
 
 use std::collections::VecDeque;
 use std::task::Waker;
@@ -30,13 +30,13 @@ impl Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     InLine,
-    /// The task is passed over until it is polled again.
+    /// The task is skipped until it is polled again.
     Absent,
     /// A reader that may follow the admitted reader with this arrival (B8).
     Admitted(u64),
     /// The task's attempt is in flight, and the others do not wait for it.
     Asking,
-    /// As `Asking`, for a head that was passed over. Its attempt has an entry.
+    /// As `Asking`, for a head that was skipped. Its attempt has an entry.
     Overdue,
     /// The task's time is up, and it waits only for a result to report.
     Late,
@@ -115,20 +115,19 @@ impl Waiters {
         while let Some(position) = self.passed_over.due(estimate, now) {
             self.restore(position);
         }
-        let (Some(estimate), Some(old_head)) = (estimate, self.head()) else {
-            return;
-        };
+        let Some(estimate) = estimate else { return };
+        let Some(old_head) = self.head() else { return };
         let head_start = self.passed_over.youngest().unwrap_or(old_head).head_start();
         // With a short head start, a younger head would fall behind other clients' tasks that have none.
-        let is_protected = !head_start.is_zero() && head_start < 2 * estimate;
+        let is_protected = !head_start.is_zero() && head_start < 2 * estimate.patience;
         // Each new head costs a request, so several tasks are passed over together.
-        if is_protected || now < old_head.since + estimate / 2 {
+        if is_protected || now < old_head.since + estimate.patience / 2 {
             return;
         }
         while let Some(head) = self.head().filter(|head| head.head_start() == head_start)
             && let Some(index) = self.index(head)
             && !self.line[index].holds_other_locks
-            && let Some(until) = patience.pass_over_until(head.since, self.line[index].limit, now)
+            && let Some(until) = estimate.pass_over_until(head.since, self.line[index].limit, now)
             && let Some(task) = self.line.remove(index)
         {
             self.passed_over.insert(head, task, until);

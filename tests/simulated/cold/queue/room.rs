@@ -219,7 +219,7 @@ impl Room {
                 sleep(ms(rng.u64(1..4))).await;
             }
             while !tasks.is_empty() {
-                // After the longest pause, the head is passed over.
+                // After the longest pause, the head is skipped.
                 if let Some(pause) = rng.choice([0, 0, 0, 0, 1, 3, 20, 500]).filter(|pause| *pause > 0) {
                     sleep(ms(pause)).await;
                 }
