@@ -71,6 +71,11 @@ impl Deadline {
         }
     }
 
+    /// Returns how long the call waits for the lock; `Duration::MAX` if it has no limit.
+    pub(crate) fn within(&self) -> Duration {
+        self.limit().map_or(Duration::MAX, |limit| limit - self.started)
+    }
+
     /// Returns when the wait for admission ends. A single attempt may wait for a request timeout (O4).
     pub(crate) fn limit_of_admission(&self) -> Option<Instant> {
         match self.wait {

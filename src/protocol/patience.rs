@@ -1,20 +1,29 @@
 //! Learns at which age callers cancel their waiting calls, and says which calls a queue should pass over (O7).
 //!
 //! An overloaded FIFO queue serves only calls that are about to be cancelled. Adaptive LIFO (Ben Maurer, "Fail at Scale") serves young
-//! calls instead. Here a call is passed over only for a limited time, so that patient callers are still served.
+//! calls instead. Here only calls that resemble the cancelled ones are passed over, as late as possible and for a limited time, so that
+//! patient callers are still served.
 //!
-//! `T` is a point in time.
+//! `T` is a point in time. A call's `within` is how long it waits before it gives up by itself: `Duration::MAX` if it has no limit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A series of cancellations ends after a pause of this length.
-const MEMORY: Duration = Duration::from_secs(2);
+/// A series of cancellations ends after a pause of this length, or of the patience if that is longer.
+const MIN_MEMORY: Duration = Duration::from_secs(2);
 const MIN_CANCELLATIONS: usize = 6;
 /// How often the queue must move between a series' cancellations. Calls that are cancelled behind one holder show no overload.
 const MIN_MOVES: u8 = 2;
-const KEPT_AGES: usize = 16;
+const KEPT_CANCELLATIONS: usize = 16;
+const KEPT_HOLDS: usize = 8;
+/// The next holder is chosen a hold ahead, needs a hold of its own, and holds vary.
+const HOLDS_IN_MARGIN: u32 = 3;
+
+struct Cancellation {
+    age: Duration,
+    within: Duration,
+}
 
 /// Estimates how long the callers of one queue wait before they cancel.
 pub(crate) struct Patience<T> {
@@ -22,8 +31,10 @@ pub(crate) struct Patience<T> {
     last_cancellation: Option<T>,
     has_moved_since_cancellation: bool,
     moves: u8,
-    /// The ages of the series' latest cancelled calls.
-    ages: VecDeque<Duration>,
+    /// The series' latest cancelled calls.
+    cancellations: VecDeque<Cancellation>,
+    /// The lengths of the latest holds.
+    holds: VecDeque<Duration>,
 }
 
 impl<T> Default for Patience<T> {
@@ -33,7 +44,8 @@ impl<T> Default for Patience<T> {
             last_cancellation: None,
             has_moved_since_cancellation: false,
             moves: 0,
-            ages: VecDeque::new(),
+            cancellations: VecDeque::new(),
+            holds: VecDeque::new(),
         }
     }
 }
@@ -45,43 +57,69 @@ impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Patienc
         self.has_moved_since_cancellation = true;
     }
 
+    /// Records how long a call has kept the others waiting.
+    pub(crate) fn hold_ended(&mut self, length: Duration) {
+        self.holds.truncate(KEPT_HOLDS - 1);
+        self.holds.push_front(length);
+    }
+
     /// Records that a caller has dropped a call that began at `since`.
-    pub(crate) fn cancelled(&mut self, since: T, now: T) {
+    pub(crate) fn cancelled(&mut self, since: T, within: Duration, now: T) {
         if self.last_move < Some(since) {
             // No order would have served this call.
             return;
         }
         if !self.remembers_series(now) {
-            self.ages.clear();
+            self.cancellations.clear();
             self.moves = 0;
         } else if self.has_moved_since_cancellation {
             self.moves = self.moves.saturating_add(1);
         }
         self.last_cancellation = Some(now);
         self.has_moved_since_cancellation = false;
-        self.ages.truncate(KEPT_AGES - 1);
-        self.ages.push_front(now - since);
+        self.cancellations.truncate(KEPT_CANCELLATIONS - 1);
+        let age = now - since;
+        self.cancellations.push_front(Cancellation { age, within });
     }
 
-    /// Returns the age at which callers cancel, or `None` if calls must keep their order.
-    ///
-    /// Clients that hang up do so before the timeout, so a high age is closest to that timeout. The highest may be an outlier.
+    /// Returns `None` if calls must keep their order.
     pub(crate) fn estimate(&self, now: T) -> Option<Estimate> {
-        if !self.remembers_series(now) || self.moves < MIN_MOVES || self.ages.len() < MIN_CANCELLATIONS {
+        if self.moves < MIN_MOVES
+            || self.cancellations.len() < MIN_CANCELLATIONS
+            || !self.remembers_series(now)
+        {
             return None;
         }
-        let (mut highest, mut second_highest) = (Duration::ZERO, Duration::ZERO);
-        for &age in &self.ages {
-            second_highest = second_highest.max(age.min(highest));
-            highest = highest.max(age);
-        }
+        let patience = self.second_highest_age();
+        let margin = self
+            .holds
+            .iter()
+            .max()
+            .map_or(patience, |hold| HOLDS_IN_MARGIN * *hold);
+        let limits = self.cancellations.iter().map(|call| call.within);
+        // A call with a lower limit is never cancelled at the patience. Hang-ups may have brought its limit into the range.
+        let shortest_within = limits.clone().min()?.max(patience * 9 / 10);
         Some(Estimate {
-            patience: second_highest,
+            patience,
+            margin: margin.clamp(patience / 8, patience / 2),
+            shortest_within,
+            longest_within: limits.max()?,
         })
     }
 
+    /// Clients that hang up do so before the timeout, so a high age is closest to that timeout. The highest may be an outlier.
+    fn second_highest_age(&self) -> Duration {
+        let (mut highest, mut second_highest) = (Duration::ZERO, Duration::ZERO);
+        for &Cancellation { age, .. } in &self.cancellations {
+            second_highest = second_highest.max(age.min(highest));
+            highest = highest.max(age);
+        }
+        second_highest
+    }
+
     fn remembers_series(&self, now: T) -> bool {
-        self.last_cancellation.is_some_and(|last| now < last + MEMORY)
+        self.last_cancellation
+            .is_some_and(|last| now < last + MIN_MEMORY.max(self.second_highest_age()))
     }
 }
 
@@ -90,19 +128,30 @@ impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Patienc
 pub(crate) struct Estimate {
     /// The age at which callers cancel.
     pub(crate) patience: Duration,
+    /// How much of the patience a call needs to finish.
+    margin: Duration,
+    /// A call whose `within` is outside these bounds probably has another kind of caller.
+    shortest_within: Duration,
+    longest_within: Duration,
 }
 
 impl Estimate {
-    /// Returns until when to pass over a call that began at `since`, and gives up by itself at `limit`. `None` if the call keeps its place.
-    pub(crate) fn pass_over_until<T>(&self, since: T, limit: Option<T>, now: T) -> Option<T>
+    /// Returns the age from which a call is unlikely to finish.
+    pub(crate) fn last_chance(&self) -> Duration {
+        self.patience - self.margin
+    }
+
+    /// Returns until when to pass over a call that began at `since`. `None` if the call keeps its place.
+    pub(crate) fn pass_over_until<T>(&self, since: T, within: Duration, now: T) -> Option<T>
     where
         T: Copy + Ord + Add<Duration, Output = T>,
     {
-        let patience = self.patience;
-        let (from, until) = (since + patience / 4, since + patience * 5 / 4);
-        // The call needs some time at the front after its return.
-        let has_time = limit.is_none_or(|limit| limit > since + patience * 3 / 2);
-        (has_time && (from..until).contains(&now)).then_some(until)
+        let resembles_cancelled = (self.shortest_within..=self.longest_within).contains(&within);
+        let from = since + (self.last_chance() - self.margin / 2);
+        // A patient call needs some time at the front after its return.
+        let delay = (within.saturating_sub(self.patience) / 2).min(self.patience / 4);
+        let until = since + self.patience + delay;
+        (resembles_cancelled && (from..until).contains(&now)).then_some(until)
     }
 }
 
@@ -165,6 +214,7 @@ mod tests {
     use super::*;
 
     const NOW: Duration = Duration::from_secs(100);
+    const NO_LIMIT: u64 = 1_000_000;
 
     fn ms(millis: u64) -> Duration {
         Duration::from_millis(millis)
@@ -174,27 +224,49 @@ mod tests {
         fn patience_at(&self, now: Duration) -> Option<Duration> {
             Some(self.estimate(now)?.patience)
         }
+
+        /// Returns the age at which a call of this age gets its place back, if the call is passed over.
+        fn return_age(&self, age: u64, within: u64) -> Option<u128> {
+            let since = NOW - ms(age);
+            let until = self
+                .estimate(NOW)
+                .unwrap()
+                .pass_over_until(since, ms(within), NOW)?;
+            Some((until - since).as_millis())
+        }
     }
 
-    /// The queue moves before each of the first `moves` cancellations.
-    fn after(ages: &[u64], moves: u64) -> Patience<Duration> {
+    /// The queue moves before each of the first `moves` cancellations. The calls take turns in having these `limits`.
+    fn after_calls(ages: &[u64], moves: u64, limits: &[u64]) -> Patience<Duration> {
         let mut patience = Patience::default();
-        for (age, number) in ages.iter().zip(0..) {
+        for ((age, within), number) in ages.iter().zip(limits.iter().cycle()).zip(0..) {
             let now = NOW - ms(ages.len() as u64 - number);
             if number < moves {
                 patience.queue_moved(now);
             }
-            patience.cancelled(now - ms(*age), now);
+            patience.cancelled(now - ms(*age), ms(*within), now);
         }
         patience
+    }
+
+    fn after(ages: &[u64], moves: u64) -> Patience<Duration> {
+        after_calls(ages, moves, &[NO_LIMIT])
     }
 
     #[test]
     fn only_a_recent_series_in_a_moving_queue_counts() {
         assert_eq!(after(&[1_000; 6], 3).patience_at(NOW), Some(ms(1_000)));
-        assert_eq!(after(&[1_000; 6], 3).patience_at(NOW + MEMORY), None);
         assert_eq!(after(&[1_000; 5], 5).patience_at(NOW), None);
         assert_eq!(after(&[1_000; 50], 2).patience_at(NOW), None);
+    }
+
+    #[test]
+    fn a_series_lasts_for_two_seconds_or_the_patience() {
+        for (age, memory) in [(1_000, 2_000), (8_000, 8_000)] {
+            let patience = after(&[age; 6], 3);
+            assert_eq!(patience.patience_at(NOW + ms(memory - 2)), Some(ms(age)));
+            assert_eq!(patience.patience_at(NOW + ms(memory)), None);
+        }
     }
 
     #[test]
@@ -204,22 +276,39 @@ mod tests {
     }
 
     #[test]
-    fn young_calls_old_calls_and_calls_near_their_limit_keep_their_places() {
-        let estimate = after(&[1_000; 6], 6).estimate(NOW).unwrap();
-        for (age, limit, is_passed_over) in [
-            (249, None, false),
-            (250, None, true),
-            (1_249, None, true),
-            (1_250, None, false),
-            (500, Some(1_500), false),
-            (500, Some(1_501), true),
+    fn the_longest_recent_hold_sets_the_margin() {
+        let forgotten = [100, 1, 1, 1, 1, 1, 1, 1, 1];
+        for (holds, last_chance, youngest_passed_over) in [
+            (&[][..], 500, 250),
+            (&[400], 500, 250),
+            (&forgotten[..8], 700, 550),
+            (&forgotten, 875, 813),
         ] {
-            let since = NOW - ms(age);
-            let until = estimate.pass_over_until(since, limit.map(|limit| since + ms(limit)), NOW);
+            let mut patience = after(&[1_000; 6], 6);
+            holds.iter().for_each(|hold| patience.hold_ended(ms(*hold)));
+            assert_eq!(patience.estimate(NOW).unwrap().last_chance(), ms(last_chance));
+            let ages = [youngest_passed_over - 1, youngest_passed_over, 1_249, 1_250];
+            let returns = ages.map(|age| patience.return_age(age, NO_LIMIT));
+            assert_eq!(returns, [None, Some(1_250), Some(1_250), None], "{holds:?}");
+        }
+    }
+
+    #[test]
+    fn only_calls_with_a_limit_like_the_cancelled_ones_are_passed_over() {
+        for (limits, within, return_age) in [
+            ([1_200, 3_000], 1_199, None),
+            ([1_200, 3_000], 1_200, Some(1_100)),
+            ([1_200, 3_000], 3_000, Some(1_250)),
+            ([1_200, 3_000], 3_001, None),
+            ([1_000, 1_000], 1_000, Some(1_000)),
+            ([500, 3_000], 899, None),
+            ([500, 3_000], 900, Some(1_000)),
+        ] {
+            let patience = after_calls(&[1_000; 6], 6, &limits);
             assert_eq!(
-                until,
-                is_passed_over.then_some(since + ms(1_250)),
-                "{age}, {limit:?}"
+                patience.return_age(600, within),
+                return_age,
+                "{limits:?}, {within}"
             );
         }
     }

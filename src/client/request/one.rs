@@ -32,7 +32,7 @@ impl LockRequest<One> {
     ///
     /// Waiters get the lock in the order of their arrival, also across processes. Of one client's waiters, only the first in line asks the
     /// nodes, so `attempts` in an error counts only that acquire's attempts. The nodes notify waiters of releases, so waiters do not
-    /// poll. While an outer timeout keeps cancelling the waiters of an overloaded lock, younger waiters go first.
+    /// poll. While an outer timeout keeps cancelling the waiters of an overloaded lock, those that cannot finish are passed over.
     ///
     /// # Errors
     /// [`AcquireError::Held`] if the lock is held, [`AcquireError::NoQuorum`] if too few nodes vote: both have every node's

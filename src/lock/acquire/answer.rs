@@ -46,7 +46,7 @@ impl AcquireCall {
             guard_follows_ttl: self.settings.guard_follows_ttl,
             has_timed_out: ticket.is_some()
                 && retry.deadline.has_reached_limit()
-                && retry.deadline.limit() > Some(retry.deadline.started()),
+                && !retry.deadline.within().is_zero(),
         };
         choose_error(call, failure, |token| self.holder(token))
     }

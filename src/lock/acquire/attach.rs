@@ -178,6 +178,7 @@ impl Attach<'_> {
             None,
             settings.location,
             round.round_trip(),
+            Duration::ZERO,
         );
         let (resource, token) = (self.detached.resource.clone(), self.detached.token);
         let mut claim = Hold {

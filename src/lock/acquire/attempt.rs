@@ -236,6 +236,7 @@ impl AcquireCall {
             claim.entry(),
             settings.location,
             round_trip,
+            self.retry.deadline.within(),
         );
         let mut hold = Hold {
             claim: claim.win(token),

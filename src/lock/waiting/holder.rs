@@ -19,7 +19,8 @@ use crate::request::{Outcome, WaitersLeft};
 use crate::sys::mutex::lock;
 
 impl LocalQueues {
-    /// Records that a task of this process has acquired the lock, a share of it or a permit, by an attempt with this `entry`.
+    /// Records that a task of this process has acquired the lock, a share of it or a permit, by an attempt with this `entry`. The
+    /// task would have waited for `within`.
     pub(crate) fn granted(
         &self,
         id: &QueueId,
@@ -27,6 +28,7 @@ impl LocalQueues {
         entry: Option<Entry>,
         location: Option<&'static Location<'static>>,
         round_trip: Duration,
+        within: Duration,
     ) -> Arc<dyn LocalWaiters> {
         if matches!(id.kind, Kind::Reader | Kind::Reservation) {
             return Arc::new(Reader(self.clone(), id.clone()));
@@ -38,7 +40,11 @@ impl LocalQueues {
             state.failure = None;
             state.queue.granted(owner, entry, location, round_trip, now)
         });
-        Arc::new(LocalHolder { shared, number })
+        Arc::new(LocalHolder {
+            shared,
+            number,
+            within,
+        })
     }
 
     /// Returns the listener for the deletion that follows if a waiter's attempt on this many nodes is dropped.
@@ -62,6 +68,7 @@ impl LocalQueues {
 struct LocalHolder {
     shared: Arc<SharedQueue>,
     number: u64,
+    within: Duration,
 }
 
 impl LocalWaiters for LocalHolder {
@@ -76,7 +83,7 @@ impl LocalWaiters for LocalHolder {
 
     fn cancelled(&self, since: Instant) {
         self.shared
-            .update(|state, now| state.queue.patience.cancelled(since, now));
+            .update(|state, now| state.queue.patience.cancelled(since, self.within, now));
     }
 
     fn lost(&self) {

@@ -29,6 +29,7 @@ const FAILURE_LIFE: Duration = Duration::from_millis(100);
 pub(crate) struct Ticket {
     shared: Arc<SharedQueue>,
     position: Position,
+    within: Duration,
     departure: Departure,
 }
 
@@ -63,6 +64,7 @@ impl LocalQueues {
         let ticket = Ticket {
             shared,
             position,
+            within: retry.deadline.within(),
             departure: Departure::Cancelled,
         };
         (ticket, plan)
@@ -247,7 +249,10 @@ impl Drop for Ticket {
         self.shared.update(|state, now| {
             match self.departure {
                 Departure::Served => (state.failure, state.last_served) = (None, Some(now)),
-                Departure::Cancelled => state.queue.patience.cancelled(self.position.since, now),
+                Departure::Cancelled => state
+                    .queue
+                    .patience
+                    .cancelled(self.position.since, self.within, now),
                 Departure::GaveUp => {}
             }
             state.queue.leave(self.position, is_served, now);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::task::Waker;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -27,8 +28,8 @@ pub(super) struct Place {
 
 pub(super) struct Sleeper {
     pub(super) requests: isize,
-    /// When the call gives up by itself.
-    pub(super) limit: Option<Instant>,
+    /// How long the call waits before it gives up by itself; `Duration::MAX` if it has no limit.
+    pub(super) within: Duration,
     pub(super) keeps_place: bool,
     pub(super) waker: Waker,
 }
@@ -54,7 +55,7 @@ impl LaneQueue {
             self.line.insert(place, self.passed_over.remove(place)?);
         }
         while let Some((place, call)) = self.line.pop_first() {
-            match estimate.and_then(|estimate| estimate.pass_over_until(place.started, call.limit, now)) {
+            match estimate.and_then(|estimate| estimate.pass_over_until(place.started, call.within, now)) {
                 Some(until) if !call.keeps_place => self.passed_over.insert(place, call, until),
                 _ => return Some((place, call)),
             }
@@ -127,8 +128,11 @@ impl Backlog {
         let lane = &mut self.lanes[lane as usize];
         let call = lane.line.remove(&place).or(lane.passed_over.remove(place));
         // Before its limit, a call leaves its lane only if the caller drops it.
-        if !is_outage && call.is_some_and(|call| call.limit.is_none_or(|limit| now < limit)) {
-            lane.patience.cancelled(place.started, now);
+        if let Some(call) = call
+            && !is_outage
+            && now - place.started < call.within
+        {
+            lane.patience.cancelled(place.started, call.within, now);
         }
     }
 

@@ -223,7 +223,7 @@ impl AdmissionControl {
     ) {
         let call = Sleeper {
             requests: demand.requests as isize,
-            limit: demand.until,
+            within: demand.until.map_or(Duration::MAX, |until| until - demand.started),
             keeps_place: demand.keeps_place,
             waker: waker.clone(),
         };

@@ -414,13 +414,18 @@ impl LocalQueue {
             .get_mut(holder)
             .map_or((now, None), |holder| (holder.since, holder.entry.take()));
         let entry = entry.filter(|entry| !self.entry.is_shared_with(entry));
+        let hold_and_handover = now - since + self.round_trip;
+        // An uncontended lock must allocate nothing for this.
+        if !self.is_unused() || self.has_seen_others() {
+            self.patience.hold_ended(hold_and_handover);
+        }
         self.others = if self.has_seen_others() || now >= since + LONG_HOLD {
             OtherWaiters::Possible
         } else {
             OtherWaiters::Unlikely
         };
         let (notice, mut leaves_gap) = self.outsiders.releasing(now);
-        leaves_gap |= self.parking.draws_gap(now - since + self.round_trip);
+        leaves_gap |= self.parking.draws_gap(hold_and_handover);
         let mut gap_end = now + self.turn();
         // With many contenders, the lock is left free for longer. A client that asked again at once would always beat the contenders that
         // poll.

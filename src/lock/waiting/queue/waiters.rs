@@ -44,8 +44,8 @@ pub(super) enum Role {
 
 struct WaitingTask {
     position: Position,
-    /// When the task gives up by itself.
-    limit: Option<Instant>,
+    /// How long the task waits before it gives up by itself.
+    within: Duration,
     holds_other_locks: bool,
     role: Role,
     waker: Option<Waker>,
@@ -79,7 +79,7 @@ impl Waiters {
         };
         self.insert(WaitingTask {
             position,
-            limit: retry.deadline.limit(),
+            within: retry.deadline.within(),
             holds_other_locks: retry.holds_other_locks,
             role: Role::InLine,
             waker: None,
@@ -121,13 +121,13 @@ impl Waiters {
         // With a short head start, a younger head would fall behind other clients' tasks that have none.
         let is_protected = !head_start.is_zero() && head_start < 2 * estimate.patience;
         // Each new head costs a request, so several tasks are passed over together.
-        if is_protected || now < old_head.since + estimate.patience / 2 {
+        if is_protected || now < old_head.since + estimate.last_chance() {
             return;
         }
         while let Some(head) = self.head().filter(|head| head.head_start() == head_start)
             && let Some(index) = self.index(head)
             && !self.line[index].holds_other_locks
-            && let Some(until) = estimate.pass_over_until(head.since, self.line[index].limit, now)
+            && let Some(until) = estimate.pass_over_until(head.since, self.line[index].within, now)
             && let Some(task) = self.line.remove(index)
         {
             self.passed_over.insert(head, task, until);
@@ -250,7 +250,7 @@ mod tests {
             retry.holds_other_locks = holds_other_locks;
             waiters.join(&retry, number);
             patience.queue_moved(start + second);
-            patience.cancelled(start, start + second);
+            patience.cancelled(start, Duration::MAX, start + second);
         }
         waiters.reorder(&patience, start + second);
         waiters

@@ -175,10 +175,14 @@ fn calls_get_their_places_back_when_cancellations_stop() {
         timeout: 10_000,
         ..slow
     };
-    let [_, earlier, later] = simulate([
+    // The series ends about 21 s after the start. By their age alone, the earlier calls would return only after 24 s.
+    let [_, _, earlier, later] = simulate([
         impatient.every(20, 0..1_500),
-        slow.every(100, 4_000..4_500),
-        slow.every(250, 10_000..16_000),
+        // The first two calls keep the queue alive, and the others delay the next group.
+        [slow.at(11_300).repeat(2), slow.at(11_900).repeat(28)].concat(),
+        slow.every(100, 12_000..12_300),
+        slow.every(250, 15_000..18_000),
     ]);
-    assert_not_overtaken(&earlier, &later[16..]);
+    assert!(later[0].began < earlier[2].began, "not passed over: {earlier:?}");
+    assert_not_overtaken(&earlier, &later[4..]);
 }

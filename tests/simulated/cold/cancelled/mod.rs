@@ -1,6 +1,7 @@
 //! Calls arrive faster than they can be served, and their callers cancel them or give up (O7, B7, B12). Times are in milliseconds.
 
 mod admission;
+mod families;
 mod lock;
 mod readers;
 
@@ -35,6 +36,8 @@ struct Call {
     within: u64,
     head_start: u64,
     work: u64,
+    /// A worker makes its call again and again, until this time.
+    repeats_until: u64,
     began: Option<u64>,
     finished: Option<u64>,
     /// The error's kind and time.
@@ -49,6 +52,7 @@ const PATIENT: Call = Call {
     within: NEVER,
     head_start: 0,
     work: 30,
+    repeats_until: 0,
     began: None,
     finished: None,
     failed: None,
@@ -87,18 +91,22 @@ impl Call {
 
     async fn make(mut self, client: &Redlock, now: impl Fn() -> u64) -> Call {
         sleep(ms(self.arrival)).await;
-        let request = (self.request)(client)
-            .within(ms(self.within))
-            .head_start(ms(self.head_start));
-        let run = request.run(|_| async {
-            self.began = Some(now());
-            sleep(ms(self.work)).await;
-            self.finished = Some(now());
-        });
-        if let Ok(Err(RunError::Acquire(error))) = timeout(ms(self.timeout), run).await {
-            self.failed = Some((error.kind(), now()));
+        loop {
+            let request = (self.request)(client)
+                .within(ms(self.within))
+                .head_start(ms(self.head_start));
+            let run = request.run(|_| async {
+                self.began = Some(now());
+                sleep(ms(self.work)).await;
+                self.finished = Some(now());
+            });
+            if let Ok(Err(RunError::Acquire(error))) = timeout(ms(self.timeout), run).await {
+                self.failed = Some((error.kind(), now()));
+            }
+            if now() >= self.repeats_until {
+                return self;
+            }
         }
-        self
     }
 }
 
@@ -140,7 +148,8 @@ fn simulate_with<const N: usize>(
     }
     world.pass(TIME_TO_CONNECT);
     script(&mut world);
-    world.pass_until(30_000, |_| ended.borrow().len() == calls.len());
+    let last_arrival = calls.iter().map(|call| call.arrival).max().unwrap();
+    world.pass_until(last_arrival + 30_000, |_| ended.borrow().len() == calls.len());
     let mut ended = ended.take();
     assert_eq!(ended.len(), calls.len(), "a call hangs");
     ended.sort_by_key(|(index, _)| *index);

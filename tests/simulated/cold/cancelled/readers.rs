@@ -30,6 +30,35 @@ fn readers_and_writers_that_are_cancelled_are_both_served() {
     assert_both_are_served(IMPATIENT);
 }
 
+/// The guarantees advise this head start.
+#[test]
+fn a_head_start_gives_impatient_writers_their_turns_beside_patient_readers() {
+    let on_eight_clients = |mut calls: Vec<Call>| {
+        for (number, call) in calls.iter_mut().enumerate() {
+            call.client = number % 8;
+        }
+        calls
+    };
+    let read = Call {
+        work: 300,
+        ..reader(PATIENT)
+    };
+    let giving_up = Call {
+        within: TIMEOUT,
+        ..PATIENT
+    };
+    for writer in [giving_up, IMPATIENT] {
+        let write = Call {
+            work: 14,
+            head_start: 2_000,
+            ..writer
+        };
+        let calls = [read.at_random(400, 10_000), write.at_random(100, 10_000)].map(on_eight_clients);
+        let [reads, writes] = simulate_with(1, calls, |_| ()).map(|calls| finished(&calls, 0..u64::MAX));
+        assert!(reads == 400 && writes >= 90, "{reads} reads, {writes} writes");
+    }
+}
+
 #[test]
 fn reservation_lasts_until_the_last_writer_leaves() {
     for writer in [
