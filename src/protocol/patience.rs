@@ -97,13 +97,15 @@ impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Patienc
             .max()
             .map_or(patience, |hold| HOLDS_IN_MARGIN * *hold);
         let limits = self.cancellations.iter().map(|call| call.within);
-        // A call with a lower limit is never cancelled at the patience. Hang-ups may have brought its limit into the range.
-        let shortest_within = limits.clone().min()?.max(patience * 9 / 10);
+        let (shortest, longest) = (limits.clone().min()?, limits.max()?);
+        // If the limits vary, as those that are computed from deadlines do, a few samples show only a part of their range.
+        let tolerance = (longest - shortest).min(patience / 8);
         Some(Estimate {
             patience,
             margin: margin.clamp(patience / 8, patience / 2),
-            shortest_within,
-            longest_within: limits.max()?,
+            // A call with a lower limit is never cancelled at the patience. Hang-ups may have brought its limit into the range.
+            shortest_within: shortest.saturating_sub(tolerance).max(patience * 9 / 10),
+            longest_within: longest.saturating_add(tolerance),
         })
     }
 
@@ -296,10 +298,14 @@ mod tests {
     #[test]
     fn only_calls_with_a_limit_like_the_cancelled_ones_are_passed_over() {
         for (limits, within, return_age) in [
-            ([1_200, 3_000], 1_199, None),
+            ([1_200, 1_200], 1_199, None),
+            ([1_200, 1_200], 1_201, None),
+            ([1_200, 1_210], 1_190, Some(1_095)),
+            ([1_200, 1_210], 1_221, None),
+            ([1_200, 3_000], 1_074, None),
             ([1_200, 3_000], 1_200, Some(1_100)),
-            ([1_200, 3_000], 3_000, Some(1_250)),
-            ([1_200, 3_000], 3_001, None),
+            ([1_200, 3_000], 3_125, Some(1_250)),
+            ([1_200, 3_000], 3_126, None),
             ([1_000, 1_000], 1_000, Some(1_000)),
             ([500, 3_000], 899, None),
             ([500, 3_000], 900, Some(1_000)),

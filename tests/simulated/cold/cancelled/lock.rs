@@ -60,6 +60,22 @@ fn timeouts_may_differ_and_clients_may_hang_up() {
     assert_near_capacity(calls, 1);
 }
 
+/// A caller may compute each `within` from a request's deadline.
+#[test]
+fn limits_may_differ_by_some_milliseconds() {
+    let slow = Call {
+        work: 200,
+        ..IMPATIENT
+    };
+    let (mut calls, mut rng) = (slow.every(10, 0..13_000), Rng::with_seed(0));
+    for call in &mut calls {
+        call.within = 10_000 - rng.u64(..50);
+    }
+    let [calls] = simulate_with(1, [calls], |_| ());
+    let served = finished(&calls, 3_000..13_000);
+    assert!(served >= 44, "{served} of 47");
+}
+
 /// In the order of arrival, these calls would get the lock, and be cancelled afterwards.
 #[test]
 fn cancelled_work_counts() {
