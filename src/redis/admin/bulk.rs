@@ -17,7 +17,8 @@ use crate::redis::wire::resp::{self, Value};
 /// How many locks one call of a script reads in full. Their groups or queues fit into one reply.
 pub(super) const CHUNK: usize = 16;
 
-/// Returns one byte more of each key than an owner token has, and its remaining milliseconds.
+/// Returns the first 37 bytes of each key's value, and the key's remaining TTL in milliseconds. An owner token has 36 bytes, so the extra
+/// byte shows whether the value is longer than a token.
 const OWNERS: &str = "\
     local answer = {} \
     for i, key in ipairs(KEYS) do answer[2 * i - 1], answer[2 * i] = redis.pcall('GETRANGE', key, '0', '36'), redis.call('PTTL', key) end \
@@ -32,7 +33,8 @@ pub(crate) async fn inspect(
     pipeline.check_readable()?;
     let mut plain = Vec::new();
     if keys.len() > CHUNK {
-        // The user may lack the permissions for this. The script meets any other error again.
+        // Errors are ignored, because the Redis user may lack the ACL permissions for this faster read. The inspection script below then
+        // reads the same keys, and reports any error that has another cause.
         plain = read_plain(pipeline, prefix, keys).await.unwrap_or_default();
     }
     plain.resize(keys.len().div_ceil(CHUNK), None);

@@ -50,7 +50,8 @@ pub(crate) struct PartitionCount {
     was_confirmed: AtomicBool,
     /// The check for each `Purpose`.
     checks: [SharedQuery<()>; 3],
-    /// When a check was last requested. A check dates from then, so that it can share the queries of its callers' own polls.
+    /// When a caller last requested a check. A check that starts later accepts the answer to any query that was sent after this time,
+    /// so the check can reuse the queries that its callers have sent meanwhile for their own polls.
     last_request: Mutex<LogicalTime>,
 }
 

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 use crate::protocol::timeouts::MIN_HEARTBEAT_TIMEOUT;
 
-/// The time that every node gets with the longest heartbeat period. An idle client can spare no more.
+/// How long a heartbeat waits at least for each node, if the heartbeat period has its maximum length. An idle client sends heartbeats so
+/// rarely that a longer wait for a slow node would let the other nodes' votes expire.
 const USUAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// In percent of the period: the longest heartbeat after which the next one still has time.
 const LONGEST_HEARTBEAT: u32 = 40;

@@ -26,7 +26,8 @@ pub(super) fn write(change: QueueChange, may_park: bool, to: &mut BytesMut) {
                 names::QUEUE_PARK
             });
             write_entry(entry, to);
-            // Drawn here, so that each copy of the request has its own (P8).
+            // The node repeats this random number in its grant, which tells the client whose vote the grant is. The number is generated
+            // during encoding, so that each node's copy of the request has a different number (P8).
             let (high, low) = host::random_uuid().as_u64_pair();
             let _ = write!(to, "{:016x}{}", high ^ low, limit.as_millis().max(1));
             return;

@@ -55,8 +55,9 @@ pub(super) struct CleanupWorker {
     outage: Option<Outage>,
     /// Mirrors `outage.is_some()` for `Cleanup::delete`.
     pub(super) is_failing: Arc<AtomicBool>,
-    /// Keeps the latest keys tracked that a delayed or retried deletion has removed. An acquire that such a key has refused may read its
-    /// reply only afterwards, and must still recognise the key as this client's leftover.
+    /// The keys that delayed or retried deletions have removed most recently. These references keep the keys tracked: the node may have
+    /// refused an acquire because of such a key, and the acquire may read that refusal only after the deletion. The acquire must then
+    /// still recognise the key as this client's leftover.
     recent_keys: VecDeque<Arc<TrackedKey>>,
 }
 

@@ -100,7 +100,7 @@ fn too_long(redlock: &Redlock, resource: &str, remaining: Duration) -> Failure {
         "wait longer (--guard-wait): {resource:?} was not locked, because {}",
         cause(redlock, remaining)
     );
-    // With these nodes, the guard might not matter.
+    // Name the disconnected nodes, too: if they were connected, a quorum might not need the nodes that are in their restart guard.
     for node in redlock.nodes() {
         if !matches!(node.state, NodeState::Up { .. }) {
             message += &format!("; {} is not connected", node.name);

@@ -22,7 +22,8 @@ use crate::exit::Failure;
 /// its own once per process instead of once per client.
 const GUARD_OFF_TARGET: &str = "quorlock::guard_off";
 
-/// Its warnings, such as a rollback, are news for each node.
+/// The log target of the heartbeat's warnings, such as a rollback of a node's data. Each of these warnings reports a separate incident,
+/// so it is printed even if the same warning was just printed for another node.
 const INCIDENT_TARGET: &str = "quorlock::redis::heartbeat::beat";
 
 /// Hides the warnings about nodes that grant no locks, which the commands report themselves.

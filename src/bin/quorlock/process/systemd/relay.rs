@@ -11,7 +11,8 @@ use tokio::time::Instant;
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often a waiting `run` extends the unit's start timeout.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(1);
-/// More than systemd's advice of two, so that a command that starts has most of a period left.
+/// How many times this process feeds systemd's watchdog in each watchdog period. systemd advises twice, but with more frequent feeds a
+/// command that has just started has most of a period left for its own first feed.
 const FEEDS_PER_PERIOD: u32 = 4;
 
 const READY: &str = "READY=1";
