@@ -1,4 +1,5 @@
-//! The five steps of the README's "How it works", each on five real masters: `cargo test --test five_steps`.
+//! The five steps of the README's "How it works", each on five real masters:
+//! `cargo test --features testbed --test five_steps`.
 #![cfg(test)]
 
 use std::time::{Duration, Instant};

@@ -77,6 +77,9 @@ impl Redlock {
     /// A quorum is enough: once it has confirmed each release, the other nodes get at most one more second, within `limit`. Their
     /// deletions go on in the background.
     ///
+    /// If an attempt got no reply, as during a stall, the deletion of its keys is final only after a request timeout. So let `limit`
+    /// allow for a tenth of the longest TTL, or for the [`node_budget`](crate::RedlockBuilder::node_budget) that you have chosen.
+    ///
     /// # Errors
     /// [`NotDrained`] names the leases that remain at the limit. It names none if all holders have stopped, but no quorum has confirmed
     /// their releases, as in an outage.

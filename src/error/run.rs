@@ -83,8 +83,8 @@ impl RunError {
         matches!(self, RunError::Acquire(error) if error.is_held())
     }
 
-    /// Returns whether the same call may succeed later. After [`Lost`](Self::Lost), the work may be half done. `false` for
-    /// [`NotMarked`](Self::NotMarked), because a retry would repeat work that is done.
+    /// Returns whether the same call may succeed later. After [`Lost`](Self::Lost), the work may be partly or wholly done, so
+    /// retry only work that can be repeated. `false` for [`NotMarked`](Self::NotMarked), because a retry would repeat work that is done.
     pub fn is_retryable(&self) -> bool {
         match self {
             RunError::Acquire(error) => error.is_retryable(),

@@ -173,7 +173,7 @@ pub(crate) struct Handle {
     handle: Option<String>,
     #[command(flatten)]
     pub(crate) existing: Existing,
-    /// How long a node gives no locks after its start, as for acquire [default: 30s]
+    /// How long a node that was started or emptied gives no locks, as for acquire [default: 30s]
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_GUARD_WINDOW", value_parser = duration)]
     pub(crate) guard_window: Option<Duration>,
     /// As [`Locking::is_connect_timeout_given`].

@@ -112,8 +112,8 @@ fn bad_urls_fail_without_secrets() {
         ("app:SECRET@a;redis://b;redis://c", "more than one URL"),
         ("redis://u:SECRET@a;redis://b", "separate URLs"),
         ("http://h:1", "unknown scheme \"http\""),
-        ("redis-cluster://h/1", "only the database 0"),
-        ("redis-cluster://h?db=1", "only the database 0"),
+        ("redis-cluster://h/1", "only database 0 of a cluster"),
+        ("redis-cluster://h?db=1", "only database 0 of a cluster"),
         ("redis-cluster://:SECRET@h:1&node=b:2", "write ?node="),
         (
             "redis-cluster://h?password=SECRET",

@@ -39,7 +39,7 @@ pub(super) fn parse_cluster_url(text: &str, url: &Url, uses_tls: bool) -> Result
                 partitions = Some(number.ok_or(wrong)?);
             }
             "db" if value == "0" => {}
-            "db" => return Err("a cluster has only the database 0".into()),
+            "db" => return Err("quorlock uses only database 0 of a cluster".into()),
             _ => {
                 return Err(format!(
                     "{}; a cluster has only the parameters node and partitions, and restart_guard",
@@ -52,7 +52,7 @@ pub(super) fn parse_cluster_url(text: &str, url: &Url, uses_tls: bool) -> Result
     rest.set_query(None);
     let mut config = tcp_config(text, &rest, uses_tls)?;
     if config.database.is_some_and(|number| number != 0) {
-        return Err("a cluster has only the database 0".into());
+        return Err("quorlock uses only database 0 of a cluster".into());
     }
     config.server = ServerConfig::new_clustered(hosts);
     Ok(NodeUrl {
