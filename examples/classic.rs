@@ -21,13 +21,15 @@ async fn classic(urls: [&str; 5]) -> anyhow::Result<()> {
     redlock.ready().await?; // waits if the masters are new or restarted
 
     // A fixed TTL, no automatic renewal, and one attempt.
-    let request = redlock.lock("job").ttl(Duration::from_secs(30)).watchdog(false);
+    let request = redlock.lock("job").ttl(Duration::from_secs(10)).watchdog(false);
     let lease = request.try_acquire().await?;
     println!("valid for {:?}", lease.remaining()); // the TTL, less the elapsed time and the drift
     println!("fencing token {:?}", lease.fencing_token());
 
     let validity = lease.extend().await?; // starts the TTL again
     println!("extended, and valid for {validity:?}");
+    let validity = lease.extend_with_ttl(Duration::from_secs(30)).await?; // counts from now
+    println!("extended by a longer TTL, and valid for {validity:?}");
 
     println!("{:?}", lease.release().await);
     redlock.drain(Duration::from_secs(5)).await?;

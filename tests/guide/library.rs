@@ -16,6 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::mishaps::{HAS_FINISHED, MISHAP, Mishap, assert_survives, endless_task, running_tasks, work};
 
 const SECOND: Duration = Duration::from_secs(1);
+const ACCOUNTS: &str =
+    "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT, fencing_token BIGINT NOT NULL DEFAULT 0);
+                        INSERT INTO accounts VALUES (7, 0)";
 
 async fn connect() -> (Mock, Redlock) {
     let mock = Mock::new();
@@ -311,9 +314,7 @@ async fn the_classic_calls_extend_and_release_as_the_example_does() {
 async fn deposits_on_postgresql_lose_no_update_and_refuse_a_stale_holder() {
     let ((mock, redlock), database) = (connect().await, Database::create().await);
     let mut db = database.connect().await;
-    let schema = "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT, fencing_token BIGINT NOT NULL DEFAULT 0);
-                  INSERT INTO accounts VALUES (7, 0)";
-    db.batch_execute(schema).await.unwrap();
+    db.batch_execute(ACCOUNTS).await.unwrap();
 
     // The stale holder's statements queue up behind one that waits for an advisory lock. Without a watchdog, it notices no loss.
     let (mut stalled, stale_client) = (
@@ -341,4 +342,35 @@ async fn deposits_on_postgresql_lose_no_update_and_refuse_a_stale_holder() {
     assert!(error.contains("a newer holder"), "{error}");
     let row = db.query_one("SELECT balance FROM accounts", &[]).await.unwrap();
     assert_eq!(row.get::<_, i64>(0), 3);
+}
+
+#[tokio::test]
+async fn a_holder_that_is_paused_inside_its_deposit_does_not_block_the_next_holder() {
+    let ((mock, redlock), database) = (connect().await, Database::create().await);
+    let (mut db, mut stalled) = (database.connect().await, database.connect().await);
+    db.batch_execute(ACCOUNTS).await.unwrap();
+
+    // Without a watchdog, the paused holder notices no loss, so only the database can stop its deposit.
+    let paused_client = mock.builder().watchdog(false).connect().await.unwrap();
+    let mut paused = Box::pin(deposit(&paused_client, &mut stalled, 7, 100));
+    // Each poll sends at most one request, so the polls end before the commit.
+    let free_rows = "SELECT id FROM accounts FOR UPDATE SKIP LOCKED";
+    let until_locked = async {
+        while !db.query(free_rows, &[]).await.unwrap().is_empty() {
+            assert!(futures_util::FutureExt::now_or_never(&mut paused).is_none());
+        }
+    };
+    timeout(common::PATIENCE, until_locked).await.unwrap();
+    mock.lose("account:7");
+
+    timeout(common::PATIENCE, deposit(&redlock, &mut db, 7, 1))
+        .await
+        .expect("the paused holder still locks the row")
+        .unwrap();
+
+    let error = paused.await.unwrap_err();
+    assert!(error.is::<tokio_postgres::Error>(), "{error}");
+    common::eventually("the stalled connection is closed", async || stalled.is_closed()).await;
+    let row = db.query_one("SELECT balance FROM accounts", &[]).await.unwrap();
+    assert_eq!(row.get::<_, i64>(0), 1);
 }
