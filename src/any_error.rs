@@ -133,7 +133,7 @@ impl Error {
     }
 
     /// Returns whether a retry may succeed: the lock was held or lost, or too few nodes voted. After a lost run, the work may
-    /// be half done.
+    /// be partly or wholly done, so retry only work that can be repeated.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Acquire(error) => error.is_retryable(),
@@ -179,6 +179,7 @@ impl From<AcquireError> for Error {
 impl From<ExtendError> for Error {
     fn from(error: ExtendError) -> Error {
         match error {
+            ExtendError::Config(error) => Error::Config(error),
             ExtendError::Lost(lost) => Error::Lost(lost),
             error => Error::Extend(error),
         }

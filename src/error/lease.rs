@@ -32,6 +32,9 @@ pub enum ExtendError {
     /// A lease of the blocking client was extended from within a tokio task, where blocking is not allowed.
     #[error("{}", ConfigError::InAsyncCode)]
     InAsyncCode,
+    /// The TTL of [`extend_with_ttl`](crate::LeaseHandle::extend_with_ttl) is not allowed. Nothing was sent, and the lease is unchanged.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
 }
 
 /// A [detached lease](crate::DetachedLease) could not be resumed.

@@ -71,6 +71,8 @@ pub(crate) struct LockOptions {
     pub(crate) guard_window: Option<Duration>,
     /// The effective guard window, which no TTL may exceed.
     pub(crate) longest_ttl: Duration,
+    /// The limit that applies while the nodes store no guard window.
+    pub(crate) own_longest_ttl: Duration,
     /// Whether `longest_ttl` was read from the nodes, and not taken from this client's settings (M8).
     pub(crate) is_window_stored: bool,
     pub(crate) backoff: Backoff,
@@ -108,6 +110,7 @@ impl Default for LockOptions {
             restart_guard: true,
             guard_window: None,
             longest_ttl: MAX_TTL,
+            own_longest_ttl: MAX_TTL,
             is_window_stored: false,
             backoff: Backoff::default(),
             only_observes: false,
@@ -121,8 +124,10 @@ impl LockOptions {
     /// Returns these options as a client's defaults. A default TTL above the guard window widens the window for all requests,
     /// because the client's other locks may live that long.
     pub(crate) fn into_client_defaults(self) -> LockOptions {
+        let longest_ttl = self.own_window().max(self.ttl());
         LockOptions {
-            longest_ttl: self.own_window().max(self.ttl()),
+            longest_ttl,
+            own_longest_ttl: longest_ttl,
             ..self
         }
     }
@@ -130,7 +135,7 @@ impl LockOptions {
     /// Applies the guard window that the nodes store, if there is one. It limits every TTL, including a longer default TTL.
     pub(crate) fn under(self, stored: Option<Window>) -> LockOptions {
         LockOptions {
-            longest_ttl: stored.map_or(self.longest_ttl, |stored| stored.shortest),
+            longest_ttl: stored.map_or(self.own_longest_ttl, |stored| stored.shortest),
             is_window_stored: stored.is_some(),
             ..self
         }
@@ -229,8 +234,11 @@ impl LockOptions {
         let settings = LockSettings {
             ttl,
             requested_ttl,
+            own_longest_ttl: self.own_longest_ttl,
+            drift: self.drift,
             validity,
             request_timeout,
+            is_timeout_chosen: self.request_timeout.is_some(),
             watchdog: self.watchdog,
             max_hold: self.max_hold,
             min_hold: self.min_hold,
@@ -263,6 +271,28 @@ impl LockOptions {
             });
         }
         Ok(settings)
+    }
+
+    /// Validates another TTL for a lease with these `settings`, under the guard window that the nodes store now (E9).
+    pub(crate) fn lengthened(
+        settings: &LockSettings,
+        ttl: Duration,
+        stored: Option<Window>,
+    ) -> Result<LockSettings, ConfigError> {
+        let mut options = LockOptions {
+            ttl: Some(ttl),
+            own_longest_ttl: settings.own_longest_ttl,
+            ..LockOptions::default()
+        };
+        // A shorter TTL is never sent, so it need not suit the lease's other settings.
+        if ttl > settings.ttl {
+            options.drift = settings.drift;
+            options.request_timeout = settings.is_timeout_chosen.then_some(settings.request_timeout);
+            options.retention =
+                (!settings.counts_in_table).then(|| settings.retention.unwrap_or(Duration::MAX));
+        }
+        let wanted = options.under(stored).settings()?;
+        Ok(if ttl > settings.ttl { wanted } else { *settings })
     }
 
     fn kind(&self) -> Result<Kind, ConfigError> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::error::{ConfigError, LONG_MIN_HOLD};
 use crate::protocol::group::Kind;
+use crate::protocol::validity::{Drift, default_request_timeout};
 use crate::sys::metrics::Label;
 
 /// Validated [`LockOptions`](super::LockOptions), with defaults applied and derived values computed.
@@ -14,11 +15,16 @@ pub(crate) struct LockSettings {
     pub(crate) ttl: Duration,
     /// The TTL that the request asked for, if it was shortened to the guard window, the longest TTL that clients may use.
     pub(crate) requested_ttl: Option<Duration>,
+    /// The client's limit for a TTL while the nodes store no guard window.
+    pub(crate) own_longest_ttl: Duration,
+    pub(crate) drift: Drift,
     /// The TTL minus the allowance for clock drift. A lease's deadline is this long after the start of the attempt that
     /// acquired or renewed it (A5).
     pub(crate) validity: Duration,
     /// The timeout of each request to a node (A3).
     pub(crate) request_timeout: Duration,
+    /// Whether the user has set `request_timeout`. Otherwise that timeout follows the TTL.
+    pub(crate) is_timeout_chosen: bool,
     pub(crate) watchdog: bool,
     pub(crate) max_hold: Option<Duration>,
     /// How long the lock stays held after the start of the successful attempt, even if it is released earlier (L4).
@@ -91,6 +97,24 @@ impl LockSettings {
             min_hold,
             ttl: self.ttl,
         })
+    }
+
+    /// Raises the TTL to that of `wanted`, unless it is longer already (E9).
+    pub(crate) fn lengthen(&mut self, wanted: &LockSettings) {
+        self.ttl = self.ttl.max(wanted.ttl);
+        self.validity = self.validity.max(wanted.validity);
+        if wanted.is_timeout_chosen {
+            self.request_timeout = self.request_timeout.max(wanted.request_timeout);
+            self.is_timeout_chosen = true;
+        }
+    }
+
+    /// Updates what follows from a TTL once a quorum has confirmed that TTL (E9).
+    pub(crate) fn ttl_confirmed(&mut self, ttl: Duration) {
+        if !self.is_timeout_chosen {
+            self.request_timeout = self.request_timeout.max(default_request_timeout(ttl));
+        }
+        self.requested_ttl.take_if(|requested| *requested <= ttl);
     }
 
     /// Returns how long after the start of the successful attempt a lease ends if it is not renewed.

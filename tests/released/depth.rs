@@ -148,6 +148,7 @@ pin_depths! {
     Depth29: lease.lost(),
     Depth29: lease.expiring(any()),
     Depth15: lease.extend(),
+    Depth15: lease.extend_with_ttl(any()),
     Depth40: lease.asked_to_stop(),
     Depth19: lease.is_done(any()),
     Depth23: lease.mark_done(any()),
@@ -166,6 +167,7 @@ pin_depths! {
     Depth29: lease.lost(),
     Depth26: lease.expiring(any()),
     Depth15: lease.extend(),
+    Depth15: lease.extend_with_ttl(any()),
 }
 
 pin_depths! {

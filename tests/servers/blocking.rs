@@ -304,3 +304,18 @@ fn blocking_client_has_notes_and_waits_for_releases() {
     drop(leadership);
     assert_eq!(watcher.join().unwrap().unwrap(), quorlock::WaitOutcome::Free);
 }
+
+#[test]
+fn leases_are_extended_by_a_chosen_ttl() {
+    let redlock = Mock::new().builder().connect_blocking().unwrap();
+    let [short, long] = [20, 30].map(Duration::from_secs);
+    let one = redlock.lock("a").ttl(short).acquire().unwrap();
+    let several = redlock.lock_all(["b", "c"]).ttl(short).acquire().unwrap();
+    assert!(matches!(
+        one.extend_with_ttl(2 * long),
+        Err(ExtendError::Config(_))
+    ));
+    one.extend_with_ttl(long).unwrap();
+    several.extend_with_ttl(long).unwrap();
+    assert_eq!([one.ttl(), several.leases()[1].ttl()], [long; 2]);
+}

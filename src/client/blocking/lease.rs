@@ -94,6 +94,14 @@ impl Lease {
         wait(self.handle.extend()).unwrap_or(Err(ExtendError::InAsyncCode))
     }
 
+    /// Keeps the lock for `ttl` from now: see [`LeaseHandle::extend_with_ttl`].
+    ///
+    /// # Errors
+    /// As there, and [`ExtendError::InAsyncCode`].
+    pub fn extend_with_ttl(&self, ttl: Duration) -> Result<Duration, ExtendError> {
+        wait(self.handle.extend_with_ttl(ttl)).unwrap_or(Err(ExtendError::InAsyncCode))
+    }
+
     /// Releases the lock, and returns the outcome: see [`crate::Lease::release`].
     ///
     /// # Errors
@@ -142,6 +150,14 @@ impl MultiLease {
     #[doc(alias = "renew")]
     pub fn extend(&self) -> Result<Duration, ExtendError> {
         wait(self.handle.extend()).unwrap_or(Err(ExtendError::InAsyncCode))
+    }
+
+    /// Keeps all locks for `ttl` from now: see [`MultiLeaseHandle::extend_with_ttl`].
+    ///
+    /// # Errors
+    /// As there, and [`ExtendError::InAsyncCode`].
+    pub fn extend_with_ttl(&self, ttl: Duration) -> Result<Duration, ExtendError> {
+        wait(self.handle.extend_with_ttl(ttl)).unwrap_or(Err(ExtendError::InAsyncCode))
     }
 
     /// Releases all locks, and returns the worst outcome: see [`crate::MultiLease::release`].

@@ -99,7 +99,11 @@ impl ScopeLeases {
             return Ok(Pass::ScopeChanged);
         };
         let t0 = parts[0].context.clock.now();
-        let lengthened = join_all(held.iter().map(|(_, shared)| shared.lengthen(settings))).await;
+        let lengthened = join_all(
+            held.iter()
+                .map(|(_, shared)| shared.lengthen_for_nested(settings)),
+        )
+        .await;
         // This request joins the leases that the scope already holds only after its last await, so that it keeps no lock from being
         // released while it waits (S4).
         let mut nested = Vec::new();

@@ -49,13 +49,13 @@ use tokio_util::sync::CancellationToken;
 use crate::error::{ExtendError, LossReason, Lost, ReleaseOutcome};
 use crate::node::OwnerToken;
 use crate::node::votes::Votes;
-use crate::options::{ConfigError, LockSettings};
+use crate::options::{ConfigError, LockOptions, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
 use crate::request::context::owned::Ownership;
 use crate::sys::coop::cooperative;
 pub use detached::{DetachedLease, NotAHandle};
-use renew::renew;
+use renew::{lengthen, renew};
 use shared::SharedLease;
 
 const LOG_TARGET: &str = "quorlock::lease";
@@ -145,8 +145,7 @@ impl Lease {
     /// [`ConfigError::MinHold`] or [`ConfigError::ShortenedTtl`] if `least` is longer than the TTL.
     pub fn min_hold(&self, least: Duration) -> Result<(), ConfigError> {
         let lease = self.shared();
-        // Check against the TTL that the nodes have confirmed. A re-entrant acquire of the same lock may be asking for a longer one
-        // right now.
+        // Check against the TTL that the nodes have confirmed. Another task may be asking for a longer one right now.
         let confirmed = LockSettings {
             ttl: lease.ttl(),
             ..lease.settings()
@@ -392,7 +391,8 @@ impl LeaseHandle {
 
     /// Asks all nodes to keep the lock for a full TTL from now. Returns the time until the new deadline.
     ///
-    /// Not needed with a [watchdog](crate::docs::glossary). Never shortens a lease.
+    /// Not needed with a [watchdog](crate::docs::glossary). Never shortens a lease. For a longer TTL, call
+    /// [`extend_with_ttl`](Self::extend_with_ttl).
     ///
     /// # Errors
     /// [`ExtendError::NoQuorum`] changes nothing: the old deadline still applies, and the call may be repeated.
@@ -404,6 +404,38 @@ impl LeaseHandle {
     pub async fn extend(&self) -> Result<Duration, ExtendError> {
         cooperative(renew(&self.shared)).boxed().await?;
         Ok(self.remaining())
+    }
+
+    /// Asks all nodes to keep the lock for `ttl` from now. Returns the time until the new deadline, which
+    /// [`max_hold`](crate::LockRequest::max_hold) still limits.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(redlock: quorlock::Redlock) -> quorlock::Result<()> {
+    /// let lease = redlock.lock("job").ttl(Duration::from_secs(2)).watchdog(false).await?;
+    /// let validity = lease.extend_with_ttl(Duration::from_secs(20)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The call never shortens a lease: with a shorter TTL than the lease has, it does the same as [`extend`](Self::extend). Later
+    /// extensions and renewals use the longer TTL, also if this call has found no quorum or was cancelled. So a holder that crashes blocks
+    /// the lock for that long. [`ttl`](Self::ttl) and a [detached](Lease::detach) lease get the longer TTL once a quorum has confirmed it.
+    ///
+    /// # Errors
+    /// As [`extend`](Self::extend). [`ExtendError::Config`] if the TTL is out of bounds, longer than the present
+    /// [guard window](crate::docs::glossary), or too long for the lease's retention. The TTL is never shortened to fit, even with a watchdog.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: nodes may extend, but the deadline stays where it was.
+    pub async fn extend_with_ttl(&self, ttl: Duration) -> Result<Duration, ExtendError> {
+        let call = async move { lengthen(&self.shared, &self.settings_with(ttl)?).await };
+        cooperative(call).boxed().await?;
+        Ok(self.remaining())
+    }
+
+    fn settings_with(&self, ttl: Duration) -> Result<LockSettings, ConfigError> {
+        let stored_window = self.shared.context.set.connector.window();
+        LockOptions::lengthened(&self.shared.settings(), ttl, stored_window)
     }
 
     /// Returns the loss if the lease is not held any more. Meant for the owner, before it releases the lease.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::{BoxFuture, select_all};
 use tokio_util::sync::CancellationToken;
 
+use super::renew::lengthen;
 use super::{Lease, LeaseHandle};
 use crate::error::{ExtendError, Lost, ReleaseOutcome};
 use crate::protocol::token::FencingToken;
@@ -165,13 +166,35 @@ impl MultiLeaseHandle {
     /// Cancel safe.
     #[doc(alias = "renew")]
     pub async fn extend(&self) -> Result<Duration, ExtendError> {
-        self.extend_boxed().await
+        self.extend_boxed(None).await
+    }
+
+    /// Asks all nodes to keep all locks for `ttl` from now, in one round trip: see [`LeaseHandle::extend_with_ttl`]. Returns the time until
+    /// the new deadline.
+    ///
+    /// # Errors
+    /// As [`extend`](Self::extend). [`ExtendError::Config`] if one of the locks may not have this TTL; no lock is extended then.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn extend_with_ttl(&self, ttl: Duration) -> Result<Duration, ExtendError> {
+        self.extend_boxed(Some(ttl)).await
     }
 
     #[inline(never)]
-    fn extend_boxed(&self) -> BoxFuture<'_, Result<Duration, ExtendError>> {
+    fn extend_boxed(&self, ttl: Option<Duration>) -> BoxFuture<'_, Result<Duration, ExtendError>> {
         Box::pin(cooperative(async move {
-            let extensions = join_all(self.0.iter().map(LeaseHandle::extend));
+            // All locks are checked first, because their partitions may store different guard windows.
+            let settings_of = |lease: &LeaseHandle| {
+                ttl.map_or_else(|| Ok(lease.shared.settings()), |ttl| lease.settings_with(ttl))
+            };
+            let wanted = self.0.iter().map(settings_of).collect::<Result<Vec<_>, _>>()?;
+            let extensions = join_all(
+                self.0
+                    .iter()
+                    .zip(&wanted)
+                    .map(|(lease, wanted)| lengthen(&lease.shared, wanted)),
+            );
             let outcomes = self
                 .context()
                 .batch_mutex

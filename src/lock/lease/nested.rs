@@ -4,7 +4,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use super::renew::renew;
+use super::renew::lengthen;
 use super::shared::SharedLease;
 use super::{Lease, watchdog};
 use crate::error::ExtendError;
@@ -13,18 +13,15 @@ use crate::sys::clock::Moment;
 
 impl SharedLease {
     /// Extends the keys for a re-entrant request for a lock that is already held. Sends nothing unless the request has a longer TTL
-    /// or a minimum hold.
-    /// Later renewals use the longer TTL even if this fails, because some nodes may have applied it (S2).
-    pub(crate) async fn lengthen(self: &Arc<Self>, wanted: &LockSettings) -> Result<(), ExtendError> {
+    /// or a minimum hold (S2).
+    pub(crate) async fn lengthen_for_nested(
+        self: &Arc<Self>,
+        wanted: &LockSettings,
+    ) -> Result<(), ExtendError> {
         if wanted.ttl <= self.ttl() && wanted.min_hold.is_zero() {
             return Ok(());
         }
-        self.change_settings(|own| {
-            own.ttl = own.ttl.max(wanted.ttl);
-            own.validity = own.validity.max(wanted.validity);
-            own.request_timeout = own.request_timeout.max(wanted.request_timeout);
-        });
-        renew(self).await.map(drop)
+        lengthen(self, wanted).await
     }
 }
 

@@ -40,8 +40,15 @@ pub(super) fn renew(lease: &Arc<SharedLease>) -> BoxFuture<'_, Result<Moment, Ex
     })
 }
 
+/// Raises the lease's TTL to that of `wanted`, and renews the lease. Later renewals use the longer TTL even if this fails, because some
+/// nodes may have applied it (E9).
+pub(super) async fn lengthen(lease: &Arc<SharedLease>, wanted: &LockSettings) -> Result<(), ExtendError> {
+    lease.change_settings(|own| own.lengthen(wanted));
+    renew(lease).await.map(drop)
+}
+
 async fn extend_until_decided(lease: &Arc<SharedLease>) -> Result<Moment, ExtendError> {
-    // Read once: a re-entrant acquire of the same lock may raise the TTL while this extension is in flight (S2).
+    // Read once: another task may raise the TTL while this extension is in flight (E9).
     let settings = lease.settings();
     let mut round = extend(lease, &settings).await?;
     // Allow one retry for each node, because each connection may have been closed without the client noticing.
@@ -311,7 +318,7 @@ fn log_renewal(span: &Span, lease: &SharedLease, outcome: &Result<Moment, Extend
     let name = match outcome {
         Ok(_) => "renewed",
         Err(ExtendError::NoQuorum { .. }) => "no_quorum",
-        Err(ExtendError::Lost(_) | ExtendError::Released | ExtendError::InAsyncCode) => "ended",
+        Err(_) => "ended",
     };
     span.record("outcome", name);
     metrics::renewal(lease.label, name);

@@ -152,6 +152,7 @@ pub(super) async fn grace_period_begins(lease: &SharedLease) -> Lost {
 
 /// Returns how long before the lease's deadline the work is cancelled.
 fn cancel_lead(lease: &SharedLease) -> Duration {
-    let settings = lease.settings();
-    (settings.cap_at_max_hold(settings.ttl) / 100).max(MIN_CANCEL_LEAD)
+    // A hundredth of a TTL that is not confirmed yet could exceed what is left of the lease.
+    let state = lease.lock();
+    (state.settings().cap_at_max_hold(state.confirmed_ttl()) / 100).max(MIN_CANCEL_LEAD)
 }

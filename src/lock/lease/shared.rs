@@ -401,7 +401,7 @@ impl SharedLease {
         // was not scheduled, for example because the runtime was blocked.
         let settings = state.settings();
         let is_renewal_overdue =
-            state.deadline().since(self.now()) + settings.request_timeout < settings.ttl / 2;
+            state.deadline().since(self.now()) + settings.request_timeout < state.confirmed_ttl() / 2;
         Lost {
             was_stalled: settings.watchdog
                 && is_renewal_overdue

@@ -128,7 +128,7 @@ impl Watchdog {
         if state.has_ended() {
             return None;
         }
-        // The TTL is read each time, because a re-entrant acquire of the same lock may have raised it.
+        // The TTL is read each time, because the lease may have been lengthened (E9).
         let ttl = state.confirmed_ttl();
         let deadline = state.deadline();
         // Once the deadline is at the maximum hold, a renewal cannot move the deadline. It is only needed to verify a pub/sub

@@ -129,6 +129,8 @@ impl Claim {
     /// Sends an extension to all nodes of the current node set (E1).
     pub(crate) fn extend(&mut self, settings: &LockSettings, timeout: Duration) -> Round {
         self.move_to_latest_view();
+        // The cleanup must outlast keys that have the longer TTL of a lengthened lease (E9).
+        self.requester.ttl = self.requester.ttl.max(settings.ttl);
         self.requester.extend(settings, timeout, None)
     }
 

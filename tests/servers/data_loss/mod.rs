@@ -3,6 +3,7 @@
 mod clocks;
 mod declared_new;
 mod guard;
+mod lengthening;
 mod losses;
 mod records;
 mod repairs;

@@ -106,6 +106,8 @@ impl Holder {
             redlock.election("a").state(),
             lease.extend(),
             leases.extend(),
+            lease.extend_with_ttl(Duration::ZERO),
+            leases.extend_with_ttl(Duration::ZERO),
             lease.is_done(today),
             lease.mark_done(today),
             lease.begin(&today.into()),

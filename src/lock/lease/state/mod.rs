@@ -320,6 +320,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
             slept,
             ttl: self.last_confirmed.ttl.max(extension.ttl),
         };
+        self.settings.ttl_confirmed(extension.ttl);
         self.renewals += 1;
         self.last_failure = None;
         true

@@ -101,6 +101,18 @@ async fn lease_outlives_a_minority_of_the_nodes() {
     }
 }
 
+/// With the request timeout of the longer TTL, the hung node would use up the lease (E9).
+#[tokio::test(start_paused = true)]
+async fn lease_is_lengthened_although_one_of_its_three_nodes_hangs() {
+    let five = Five::new();
+    let request = five.client.lock("job").ttl(ms(2_000)).watchdog(false);
+    let lease = request.try_acquire().await.unwrap();
+    five.set([Hung, HasKey, HasKey, Empty, Empty]);
+    let began = Instant::now();
+    assert!(lease.extend_with_ttl(ms(30_000)).await.unwrap() > ms(29_000));
+    assert!(began.elapsed() < ms(300), "{:?}", began.elapsed());
+}
+
 #[tokio::test(start_paused = true)]
 async fn denial_forbids_repairs_at_later_renewals_too() {
     for denial in [Empty, Foreign] {

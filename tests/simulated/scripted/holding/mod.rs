@@ -6,6 +6,7 @@ pub(crate) mod breaking;
 mod failed_reads;
 pub(crate) mod jumps;
 pub(crate) mod leading;
+mod lengthening;
 pub(crate) mod losing;
 mod marks;
 pub(crate) mod renewing;

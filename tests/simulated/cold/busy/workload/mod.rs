@@ -6,6 +6,7 @@ mod sets;
 
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use fastrand::Rng;
 use quorlock::{AcquireError, Drift, ExtendError, Lease, LeaseHandle, LockRequest, LossReason, Redlock};
@@ -251,6 +252,12 @@ impl Workload {
         grant
     }
 
+    /// Lets the check of the deadline allow for a longer TTL. To be called before the request for that TTL.
+    fn allow_for_ttl(&self, grant: usize, ttl: Duration) {
+        let validity = ttl - Drift::default().over(ttl);
+        self.recorder.records().grants[grant].validity_micros = validity.as_micros() as i64;
+    }
+
     /// Records the end of a lease. To be called before the end.
     fn ended(&self, grant: usize, end: End) {
         let now = self.outside.now();
@@ -312,7 +319,15 @@ impl Workload {
             }
             sleep(ms(rng.u64(1..=ttl / 3).min(until - now))).await;
             if manual && lease.remaining() < ms(ttl / 2) {
-                match lease.extend().await {
+                // Some holders lengthen their leases (E9).
+                let wanted = if grant % 3 == 0 { self.plan.ttl.1 } else { ttl };
+                let extended = if wanted > ttl {
+                    self.allow_for_ttl(grant, ms(wanted));
+                    lease.extend_with_ttl(ms(wanted)).await
+                } else {
+                    lease.extend().await
+                };
+                match extended {
                     Ok(_) => self.recorder.records().tally.count("extended by hand"),
                     Err(ExtendError::NoQuorum { .. }) => self.recorder.records().tally.count("not extended"),
                     Err(_) => break,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use fastrand::Rng;
-use quorlock::{Drift, LeaseHandle, Redlock};
+use quorlock::{LeaseHandle, Redlock};
 use tokio::time::{sleep, timeout};
 
 use super::{LONG, Workload, ms};
@@ -73,8 +73,7 @@ impl Workload {
         if is_scoped && set.is_held() {
             let longer = ms(self.plan.ttl.1.max(ttl));
             for grant in &grants {
-                self.recorder.records().grants[*grant].validity_micros =
-                    (longer - Drift::default().over(longer)).as_micros() as i64;
+                self.allow_for_ttl(*grant, longer);
             }
             if request
                 .ttl(longer)
