@@ -103,8 +103,12 @@ impl LockSettings {
     pub(crate) fn lengthen(&mut self, wanted: &LockSettings) {
         self.ttl = self.ttl.max(wanted.ttl);
         self.validity = self.validity.max(wanted.validity);
-        if wanted.is_timeout_chosen {
-            self.request_timeout = self.request_timeout.max(wanted.request_timeout);
+        // Only the default retention follows the TTL (F5).
+        if self.counts_in_table && wanted.counts_in_table {
+            self.retention = self.retention.max(wanted.retention);
+        }
+        if wanted.is_timeout_chosen && wanted.request_timeout >= self.request_timeout {
+            self.request_timeout = wanted.request_timeout;
             self.is_timeout_chosen = true;
         }
     }

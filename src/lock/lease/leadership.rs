@@ -89,16 +89,17 @@ impl Deref for Leadership {
 
 /// Stores the term on all nodes every third of the TTL until the lease ends. Repeating it also reaches nodes that were down.
 async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
-    let settings = lease.settings();
-    let proclaim = Operation::Proclaim {
-        owner: lease.owner,
-        term,
-        ttl: 2 * settings.ttl,
-    };
-    let request = Request::new(lease.key.clone(), proclaim);
     let mut has_warned = false;
     loop {
-        let mut round = lease.send(&request, settings.request_timeout);
+        // Read each time, because the lease may have been lengthened (E9).
+        let ttl = lease.ttl();
+        let proclaim = Operation::Proclaim {
+            owner: lease.owner,
+            term,
+            ttl: 2 * ttl,
+        };
+        let request = Request::new(lease.key.clone(), proclaim);
+        let mut round = lease.send(&request, lease.settings().request_timeout);
         // Only stored data that this version cannot read is logged here. Any other fault also affects renewals, which log it.
         let warn = async {
             round.settle(|_| false).await;
@@ -111,7 +112,7 @@ async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
         tokio::select! {
             biased;
             () = lease.ended() => return,
-            () = sleep(settings.ttl / 3) => {}
+            () = sleep(ttl / 3) => {}
             () = warn => {}
         }
     }

@@ -417,9 +417,10 @@ impl LeaseHandle {
     /// # Ok(()) }
     /// ```
     ///
-    /// The call never shortens a lease: with a shorter TTL than the lease has, it does the same as [`extend`](Self::extend). Later
-    /// extensions and renewals use the longer TTL, also if this call has found no quorum or was cancelled. So a holder that crashes blocks
+    /// The call never shortens a lease: with a valid TTL that is shorter than the lease's, it does the same as [`extend`](Self::extend).
+    /// Later extensions and renewals use the longer TTL, also if this call has found no quorum or was cancelled. So a holder that crashes blocks
     /// the lock for that long. [`ttl`](Self::ttl) and a [detached](Lease::detach) lease get the longer TTL once a quorum has confirmed it.
+    /// Until then, requests keep the timeout of the old TTL. A [`node_budget`](crate::LockRequest::node_budget) always stays.
     ///
     /// # Errors
     /// As [`extend`](Self::extend). [`ExtendError::Config`] if the TTL is out of bounds, longer than the present

@@ -204,3 +204,19 @@ async fn only_a_request_timeout_that_was_not_chosen_follows_the_confirmed_ttl() 
         assert_eq!(time_to_fail(&lease).await, ms(after));
     }
 }
+
+/// Observers would otherwise miss a leader that stalls for longer than its first TTL.
+#[tokio::test(start_paused = true)]
+async fn a_leaders_term_is_stored_for_the_longer_ttl() {
+    let nodes = scripted_nodes(1, |_, action| at_once(Ok(yes(action))));
+    let election = redlock(&nodes, Redlock::builder()).election("leader").ttl(SHORT);
+    let leadership = election.campaign().await.unwrap();
+    sleep(ms(10)).await;
+    leadership.extend_with_ttl(LONG).await.unwrap();
+    sleep(SHORT / 3).await;
+    let terms = nodes[0].calls().into_iter().filter_map(|call| match call.action {
+        Action::Proclaim { ttl, .. } => Some(ttl),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(terms), [2 * SHORT, 2 * LONG]);
+}
