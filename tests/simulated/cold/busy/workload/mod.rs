@@ -320,7 +320,11 @@ impl Workload {
             sleep(ms(rng.u64(1..=ttl / 3).min(until - now))).await;
             if manual && lease.remaining() < ms(ttl / 2) {
                 // Some holders lengthen their leases (E9).
-                let wanted = if grant % 3 == 0 { self.plan.ttl.1 } else { ttl };
+                let wanted = if grant.is_multiple_of(3) {
+                    self.plan.ttl.1
+                } else {
+                    ttl
+                };
                 let extended = if wanted > ttl {
                     self.allow_for_ttl(grant, ms(wanted));
                     lease.extend_with_ttl(ms(wanted)).await
