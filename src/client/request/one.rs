@@ -504,7 +504,8 @@ fn mark_and_release(lease: Lease, occurrence: &Occurrence) -> BoxFuture<'_, Resu
 impl LockRequest<One> {
     /// Requests the lock as a reader: up to [`MAX_READERS`](crate::MAX_READERS) readers hold it together, or one writer alone.
     /// Any request that is not shared is a writer. Readers queue behind a waiting writer, and go before later writers, so patient
-    /// callers do not starve. A writer that gives up soon may need a [`head_start`](Self::head_start). A client's waiting readers enter together.
+    /// callers do not starve. A writer that gives up soon may need a [`head_start`](Self::head_start). A client's waiting readers
+    /// enter together.
     ///
     /// ```no_run
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {
