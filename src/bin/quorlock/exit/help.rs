@@ -18,7 +18,8 @@ Exit codes:
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names),
        other clients use another list of nodes, or this host's clock is far ahead (--once-per):
        the command was not run
-   79  the lease was lost, or --max-hold was over: the command may be partly or wholly done, or not run
+   79  the lease was lost, or --max-hold was over: the command may be partly or wholly done,
+       or was not run
   126  the command was found but cannot be executed, or its interpreter is missing
   127  the command was not found
   128+n  quorlock itself got signal n before the command ran";
