@@ -3,22 +3,22 @@
 /// Makes a test of each function for each release since the named one.
 macro_rules! for_each_release {
     (since V0_2_0: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_0 V0_2_0, v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11);)*
+        $(for_each_release!($name: v0_2_0 V0_2_0, v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11, v0_2_12 V0_2_12);)*
     };
     (since V0_2_1: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11);)*
+        $(for_each_release!($name: v0_2_1 V0_2_1, v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11, v0_2_12 V0_2_12);)*
     };
     (since V0_2_2: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11);)*
+        $(for_each_release!($name: v0_2_2 V0_2_2, v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11, v0_2_12 V0_2_12);)*
     };
     (since V0_2_3: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11);)*
+        $(for_each_release!($name: v0_2_3 V0_2_3, v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11, v0_2_12 V0_2_12);)*
     };
     (since V0_2_4: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11);)*
+        $(for_each_release!($name: v0_2_4 V0_2_4, v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11, v0_2_12 V0_2_12);)*
     };
     (since V0_2_5: $($name:ident),* $(,)?) => {
-        $(for_each_release!($name: v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11);)*
+        $(for_each_release!($name: v0_2_5 V0_2_5, v0_2_6 V0_2_6, v0_2_7 V0_2_7, v0_2_8 V0_2_8, v0_2_9 V0_2_9, v0_2_10 V0_2_10, v0_2_11 V0_2_11, v0_2_12 V0_2_12);)*
     };
     ($name:ident: $($test:ident $release:ident),*) => {
         mod $name {$(
@@ -71,6 +71,7 @@ enum Release {
     V0_2_9,
     V0_2_10,
     V0_2_11,
+    V0_2_12,
 }
 
 impl Release {
@@ -89,6 +90,7 @@ impl Release {
             Release::V0_2_9 => "QUORLOCK_TOOL_0_2_9",
             Release::V0_2_10 => "QUORLOCK_TOOL_0_2_10",
             Release::V0_2_11 => "QUORLOCK_TOOL_0_2_11",
+            Release::V0_2_12 => "QUORLOCK_TOOL_0_2_12",
         };
         env::var(variable).unwrap_or_else(|_| panic!("{variable} is not set: run `scripts/compat --all`"))
     }
