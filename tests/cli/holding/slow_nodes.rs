@@ -6,9 +6,16 @@ use common::server::{slow_disk, tampered};
 use common::tell;
 use quorlock::simulation::OwnerToken;
 use quorlock::testbed::Testbed;
+use rustix::process::Signal;
 
 use crate::support::ports::reserve;
-use crate::support::{AWAIT_ALL_NODES, ends, holder, spread};
+use crate::support::{
+    AWAIT_ALL_NODES, Running, ends, eventually, finish, holder, on_all, spread, text, with,
+};
+
+const WAITS: &str = "waiting for the nodes that are still connecting";
+const GAVE_UP: &str = "continuing without the nodes that are still connecting";
+const EXTENDS_AGAIN: &str = "extending again";
 
 #[tokio::test]
 async fn a_lasting_split_vote_is_an_error_even_if_conflicts_are_not() {
@@ -76,7 +83,7 @@ async fn acquire_sets_its_key_on_distant_nodes() {
             node.proxy().unwrap().delay(Duration::from_millis(40));
         }
         let output = ends(&urls, "acquire -vv --ttl 5m job", 0).await;
-        (!output.contains("locking without the nodes that are still connecting")).then_some(testbed)
+        (!output.contains(GAVE_UP)).then_some(testbed)
     })
     .await;
     spread(&testbed, "job").await;
@@ -90,8 +97,99 @@ async fn acquire_locks_without_a_hung_node() {
     testbed.nodes()[2].stop().unwrap();
     // The connect timeout outlasts the test's patience, so only the tool's own limit can end the wait.
     let output = ends(&urls, "acquire -vv --no-wait --connect-timeout 5m job", 0).await;
-    assert!(
-        output.contains("locking without the nodes that are still connecting"),
-        "{output}"
-    );
+    assert!(output.contains(GAVE_UP), "{output}");
+}
+
+/// Returns nodes behind proxies, and the handle of a lock that has its key on all of them.
+async fn acquire_on_all(nodes: usize) -> (Testbed, String) {
+    common::set_up("the nodes connect within the tool's second", async || {
+        let testbed = crate::behind_proxies(nodes).await;
+        let urls = testbed.urls();
+        ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
+        let output = finish(with(
+            &urls,
+            &["acquire", "-vv", "--wait", "1m", "--ttl", "5m", "job"],
+        ))
+        .await;
+        if text(&output.stderr).contains(GAVE_UP) {
+            return None;
+        }
+        spread(&testbed, "job").await;
+        Some((testbed, text(&output.stdout).trim().to_owned()))
+    })
+    .await
+}
+
+/// Runs `command` on five nodes, of which the last two are distant. Each key has 200 s left before the command.
+async fn run_with_distant_nodes(command: &str, one_way: Duration) -> Testbed {
+    common::set_up("the nodes connect within the tool's second", async || {
+        let (testbed, handle) = acquire_on_all(5).await;
+        on_all(&testbed, &["PEXPIRE", "quorlock:job", "200000"]).await;
+        for node in &testbed.nodes()[3..] {
+            node.proxy().unwrap().delay(one_way);
+        }
+        let line = format!("{command} -vv --guard-window 5m {handle}");
+        let output = ends(&testbed.urls(), &line, 0).await;
+        (!output.contains(GAVE_UP)).then_some(testbed)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn extend_prolongs_the_keys_on_distant_nodes() {
+    let testbed = run_with_distant_nodes("extend", Duration::from_millis(40)).await;
+    for node in testbed.nodes() {
+        eventually("the key has a new TTL", async || {
+            tell(node, &["PTTL", "quorlock:job"]).await.as_int() > Some(200_000)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn release_deletes_the_keys_on_distant_nodes() {
+    let testbed = run_with_distant_nodes("release", Duration::from_millis(65)).await;
+    for node in testbed.nodes() {
+        eventually("the key is deleted", async || {
+            tell(node, &["EXISTS", "quorlock:job"]).await.as_int() == Some(0)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn ready_and_refusing_nodes_cause_no_timeout_and_no_second_extension() {
+    let (testbed, handle) = acquire_on_all(3).await;
+    testbed.nodes()[2].kill().await.unwrap();
+    for command in ["extend", "release"] {
+        let line = format!("{command} -vv {handle}");
+        let output = ends(&testbed.urls(), &line, 0).await;
+        assert!(
+            !output.contains(GAVE_UP) && !output.contains(EXTENDS_AGAIN),
+            "{output}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn extend_and_release_succeed_beside_a_hung_node_also_after_a_signal() {
+    for signal in [None, Some(Signal::TERM), Some(Signal::INT)] {
+        let (testbed, handle) = acquire_on_all(3).await;
+        testbed.nodes()[2].stop().unwrap();
+        for (command, expected) in [("extend", "job: valid for another"), ("release", "job: released")] {
+            // The connect timeout outlasts the test's patience, so only the tool's own limit can end the wait.
+            let arguments = [command, "-vv", "--connect-timeout", "5m", &handle];
+            let mut running = Running::start(with(&testbed.urls(), &arguments));
+            while !running.said().await.contains(WAITS) {}
+            if let Some(signal) = signal {
+                running.signal(signal);
+            }
+            let stdout = running.rest().await;
+            let (code, stderr) = running.end().await;
+            assert!(
+                code == Some(0) && stdout.starts_with(expected),
+                "{command}, {signal:?}: {code:?}: {stdout}{stderr}"
+            );
+        }
+    }
 }

@@ -6,17 +6,17 @@
 use std::future::pending;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorlock::node::{Fault, KeyValue, NodeState};
+use quorlock::node::KeyValue;
 use quorlock::{
-    AttachError, DetachedLease, FencingToken, Lease, LockStatus, NodeStatus, ReadToken, Redlock,
-    RedlockBuilder, ReleaseOutcome,
+    AttachError, DetachedLease, FencingToken, Lease, LockStatus, ReadToken, Redlock, RedlockBuilder,
+    ReleaseOutcome,
 };
 use serde_json::{Value, json};
 
 use crate::args::variables::{FENCING_TOKEN, HANDLE, PERMIT, READ_TOKEN, RESOURCE};
-use crate::args::{Acquire, Extend, Handle, Wait};
-use crate::connect::locking;
+use crate::args::{Acquire, Extend, Handle};
 use crate::connect::nodes::{self, CLEAN_UP_TIMEOUT, clean_up};
+use crate::connect::{late_nodes, locking};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
@@ -24,12 +24,12 @@ use crate::holding::release::{Releaser, retry_time};
 use crate::output::format::{at, millis, short};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
-use crate::process::signals::Signals;
+use crate::process::signals::{END, Signals};
 
 /// How far this machine's clock may lag behind the clock of the machine that acquired the lock.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
-/// Long enough to connect to a node in another region. A hung node delays each `acquire` by this time.
-const MAX_WAIT_FOR_CONNECTING_NODES: Duration = Duration::from_secs(1);
+const ENDED_BEFORE_EXTENSION: &str =
+    "the lease expired or was lost before it could be extended: stop the work, and acquire the lock again";
 
 pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, Failure> {
     locking::check(&arguments.resource, &arguments.lock)?;
@@ -58,7 +58,11 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     }
     let acquiring = async {
         let wait = locking::wait(&arguments.lock).wait;
-        wait_for_connecting_nodes(&redlock, connecting_limit(wait, arguments.nodes.connect_timeout)).await;
+        late_nodes::wait(
+            &redlock,
+            late_nodes::limit_before_acquire(wait, arguments.nodes.connect_timeout),
+        )
+        .await;
         acquire::acquire(&redlock, &arguments.resource, request, &arguments.lock, report).await
     };
     let end = match signals.or(acquiring).await {
@@ -68,32 +72,6 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     };
     clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
     end
-}
-
-/// Returns how long `acquire` waits for nodes that are still connecting. That time counts against `--wait`, so half of the
-/// remaining wait is kept for the attempts.
-fn connecting_limit(wait: Option<Wait>, connect_timeout: Duration) -> Duration {
-    let limit = MAX_WAIT_FOR_CONNECTING_NODES.min(connect_timeout);
-    wait.map_or(limit, |wait| limit.min(wait.limit() / 2))
-}
-
-/// Waits until no node is connecting, for `limit` at most. This process exits after the grant, so it cannot set the key on a late
-/// node afterwards. A lease with keys on a bare majority would then end with the failure of one node.
-async fn wait_for_connecting_nodes(redlock: &Redlock, limit: Duration) {
-    let have_all_connected = |nodes: &[NodeStatus]| !nodes.iter().any(is_connecting);
-    redlock.wait_for_nodes(limit, have_all_connected).await;
-    if !have_all_connected(&redlock.nodes()) {
-        tracing::debug!("locking without the nodes that are still connecting after {limit:?}");
-    }
-}
-
-/// A node that has just connected gets no key until a heartbeat has registered this client there.
-fn is_connecting(node: &NodeStatus) -> bool {
-    match node.state {
-        NodeState::Connecting => true,
-        NodeState::Up { .. } => node.left_out == Some(Fault::Unregistered),
-        _ => false,
-    }
 }
 
 /// Detaches the lease, and prints its handle. Releases the lock if the handle cannot be printed.
@@ -201,17 +179,31 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
         .name("quorlock extend")
         .ttl(handle.ttl());
     let redlock = connect(builder).await?;
-    let lease = redlock.attach(handle).await.map_err(|error| match error {
-        AttachError::Config(_) | AttachError::NotIssued { .. } => Failure::usage(error),
-        AttachError::Lost(gone) => lease_lost(&gone.to_string()),
-        other => Failure::new(exit::NO_QUORUM, other.to_string()),
-    })?;
-    let validity = lease.remaining();
-    let Some(handle) = &lease.detach() else {
-        return Err(lease_lost(
-            "the lease expired or was lost before it could be extended: stop the work, and acquire the lock again",
-        ));
-    };
+    let late = late_nodes::names(&redlock);
+    // Extend before any wait, which could end a lease that is about to expire.
+    let mut valid_until = extend_once(&redlock, handle).await?;
+    if !late.is_empty()
+        && let Ok(mut signals) = Signals::listen(&END)
+    {
+        let second_extension = async {
+            late_nodes::wait(&redlock, wait_limit(&arguments.handle, handle)).await;
+            if late_nodes::are_all_down(&redlock, &late) {
+                return Ok(valid_until);
+            }
+            tracing::debug!("extending again, for the nodes that were still connecting");
+            extend_once(&redlock, handle).await
+        };
+        match signals.or(second_extension).await {
+            Ok(Ok(later)) => valid_until = later,
+            Ok(Err(failure)) if failure.code == exit::LOST => return Err(failure),
+            // After a signal, or without a quorum, the first extension stands.
+            Ok(Err(_)) | Err(_) => {}
+        }
+    }
+    let validity = valid_until.saturating_duration_since(Instant::now());
+    if validity.is_zero() {
+        return Err(lease_lost(ENDED_BEFORE_EXTENSION));
+    }
     let printed = out::print(
         report,
         || lease_document(handle, validity),
@@ -225,6 +217,22 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     );
     clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
     printed.map(|()| exit::OK)
+}
+
+/// Renews the lock for another TTL, and returns until when the lease is valid. Cancelling the call does not release the lock.
+async fn extend_once(redlock: &Redlock, handle: &DetachedLease) -> Result<Instant, Failure> {
+    let lease = redlock.attach(handle).await.map_err(|error| match error {
+        AttachError::Config(_) | AttachError::NotIssued { .. } => Failure::usage(error),
+        AttachError::Lost(gone) => lease_lost(&gone.to_string()),
+        other => Failure::new(exit::NO_QUORUM, other.to_string()),
+    })?;
+    let valid_until = Instant::now() + lease.remaining();
+    lease.detach().ok_or_else(|| lease_lost(ENDED_BEFORE_EXTENSION))?;
+    Ok(valid_until)
+}
+
+fn wait_limit(arguments: &Handle, handle: &DetachedLease) -> Duration {
+    late_nodes::limit_for_lease(handle.ttl(), arguments.existing.nodes.connect_timeout)
 }
 
 /// Rejects a handle whose TTL appears to have been altered. Without this check, the client would register the wrong TTL as its
@@ -312,11 +320,19 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
         ReleaseOutcome::AlreadyGone => exit::LOST,
         _ => exit::NO_QUORUM,
     };
+    // Listen before the output, so that a script that has read the outcome cannot change the exit code with a signal.
+    let signals = late_nodes::any(&redlock).then(|| Signals::listen(&END));
     let printed = out::print(
         report,
         || json!({"resource": &*resource, "outcome": outcome.kind()}),
         || format!("{}: {outcome}\n", escape_control_characters(&resource)),
     );
+    if let Some(Ok(mut signals)) = signals {
+        // The library deletes the key on each node that connects meanwhile.
+        let _ = signals
+            .or(late_nodes::wait(&redlock, wait_limit(&arguments, handle)))
+            .await;
+    }
     releaser.clean_up().await;
     printed.map(|()| code)
 }
@@ -344,39 +360,7 @@ async fn connect(builder: RedlockBuilder) -> Result<Redlock, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use quorlock::mock::Mock;
-
     use super::*;
-
-    #[test]
-    fn wait_for_connecting_nodes_stays_within_the_users_limits() {
-        let ms = Duration::from_millis;
-        for (wait, connect_timeout, expected) in [
-            (None, 5_000, 1_000),
-            (Some(Wait::Forever), 5_000, 1_000),
-            (Some(Wait::Within(ms(30_000))), 5_000, 1_000),
-            (Some(Wait::Within(ms(600))), 5_000, 300),
-            (None, 200, 200),
-        ] {
-            assert_eq!(
-                connecting_limit(wait, ms(connect_timeout)),
-                ms(expected),
-                "{wait:?}"
-            );
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn nodes_that_are_ready_or_down_cause_no_delay() {
-        let mock = Mock::new();
-        for stopped in [0, 1] {
-            mock.nodes()[..stopped].iter().for_each(|node| node.stop());
-            let redlock = mock.connect().await.unwrap();
-            let started = tokio::time::Instant::now();
-            wait_for_connecting_nodes(&redlock, MAX_WAIT_FOR_CONNECTING_NODES).await;
-            assert_eq!(started.elapsed(), Duration::ZERO, "{stopped} stopped");
-        }
-    }
 
     #[test]
     fn export_line_quotes_for_shell() {

@@ -6,10 +6,12 @@
 //! | `credentials.rs` | reads Redis passwords from a file or a shell command |
 //! | `password_files.rs` | reports password files that are missing at the start |
 //! | `locking.rs` | applies the options for acquiring a lock |
+//! | `late_nodes.rs` | waits for the nodes that are still connecting |
 //! | `guard.rs` | warnings and advice about the restart guard |
 
 pub(crate) mod credentials;
 pub(crate) mod guard;
+pub(crate) mod late_nodes;
 pub(crate) mod locking;
 pub(crate) mod nodes;
 pub(crate) mod password_files;

@@ -1,0 +1,112 @@
+//! Waits for the nodes that are still connecting when a quorum is ready.
+//!
+//! `acquire`, `extend` and `release` exit at once, so they cannot set, extend or delete a key on such a node afterwards. A lease with keys
+//! on a bare majority ends with the failure of one node, and keys that stay after a release can keep the next holder out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorlock::node::{Fault, NodeState};
+use quorlock::{NodeStatus, Redlock};
+
+use crate::args::Wait;
+
+/// Long enough to connect to a node in another region. A hung node delays each command by this time.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+
+/// Returns how long `acquire` waits. That time counts against `--wait`, so half of the remaining wait is kept for the attempts.
+pub(crate) fn limit_before_acquire(wait: Option<Wait>, connect_timeout: Duration) -> Duration {
+    let limit = MAX_WAIT.min(connect_timeout);
+    wait.map_or(limit, |wait| limit.min(wait.limit() / 2))
+}
+
+/// Returns how long `extend` and `release` wait. The script may hold other locks with this TTL, which must not expire meanwhile.
+pub(crate) fn limit_for_lease(ttl: Duration, connect_timeout: Duration) -> Duration {
+    MAX_WAIT.min(connect_timeout).min(ttl / 10)
+}
+
+/// Returns whether a node is still connecting.
+pub(crate) fn any(redlock: &Redlock) -> bool {
+    redlock.nodes().iter().any(is_connecting)
+}
+
+/// Returns the names of the nodes that are still connecting.
+pub(crate) fn names(redlock: &Redlock) -> Vec<Arc<str>> {
+    let late = redlock.nodes().into_iter().filter(is_connecting);
+    late.map(|node| node.name).collect()
+}
+
+/// Returns whether the nodes with these names have all failed to connect.
+pub(crate) fn are_all_down(redlock: &Redlock, names: &[Arc<str>]) -> bool {
+    let mut named = redlock
+        .nodes()
+        .into_iter()
+        .filter(|node| names.contains(&node.name));
+    named.all(|node| matches!(node.state, NodeState::Down(_)))
+}
+
+/// Waits until no node is connecting, for `limit` at most.
+pub(crate) async fn wait(redlock: &Redlock, limit: Duration) {
+    if !any(redlock) {
+        return;
+    }
+    tracing::debug!("waiting for the nodes that are still connecting, for up to {limit:?}");
+    let have_all_connected = |nodes: &[NodeStatus]| !nodes.iter().any(is_connecting);
+    redlock.wait_for_nodes(limit, have_all_connected).await;
+    if any(redlock) {
+        tracing::debug!("continuing without the nodes that are still connecting");
+    }
+}
+
+/// A node that has just connected gets no key until a heartbeat has registered this client there.
+fn is_connecting(node: &NodeStatus) -> bool {
+    match node.state {
+        NodeState::Connecting => true,
+        NodeState::Up { .. } => node.left_out == Some(Fault::Unregistered),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorlock::mock::Mock;
+
+    use super::*;
+
+    #[test]
+    fn wait_before_acquire_stays_within_the_users_limits() {
+        let ms = Duration::from_millis;
+        for (wait, connect_timeout, expected) in [
+            (None, 5_000, 1_000),
+            (Some(Wait::Forever), 5_000, 1_000),
+            (Some(Wait::Within(ms(30_000))), 5_000, 1_000),
+            (Some(Wait::Within(ms(600))), 5_000, 300),
+            (None, 200, 200),
+        ] {
+            let limit = limit_before_acquire(wait, ms(connect_timeout));
+            assert_eq!(limit, ms(expected), "{wait:?}");
+        }
+    }
+
+    #[test]
+    fn wait_for_a_lease_takes_at_most_a_tenth_of_its_ttl() {
+        let ms = Duration::from_millis;
+        for (ttl, connect_timeout, expected) in
+            [(30_000, 5_000, 1_000), (3_000, 5_000, 300), (3_000, 200, 200)]
+        {
+            assert_eq!(limit_for_lease(ms(ttl), ms(connect_timeout)), ms(expected));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nodes_that_are_ready_or_down_cause_no_delay() {
+        let mock = Mock::new();
+        for stopped in [0, 1] {
+            mock.nodes()[..stopped].iter().for_each(|node| node.stop());
+            let redlock = mock.connect().await.unwrap();
+            let started = tokio::time::Instant::now();
+            wait(&redlock, MAX_WAIT).await;
+            assert_eq!(started.elapsed(), Duration::ZERO, "{stopped} stopped");
+        }
+    }
+}
