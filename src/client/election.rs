@@ -262,9 +262,12 @@ impl Election {
         async move {
             tokio::select! {
                 biased;
-                _ = stop => Ok(None),
-                output = leading => output.map(Some),
+                _ = stop => {}
+                output = leading => return output.map(Some),
             }
+            // `stop` may be ready at once (T14).
+            cooperative(std::future::ready(())).await;
+            Ok(None)
         }
     }
 

@@ -4,12 +4,13 @@
 //! end the call's failure, such as a reconnect.
 
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use tokio::task::coop::poll_proceed;
 
-/// Awaits `call`. If it is ready at its first poll, spends a unit of the task's budget, and yields if none is left.
+/// Awaits `call`. If it is ready at its first poll, spends a unit of the task's budget, or yields once if none is left.
 ///
+/// A call that waited for a unit would make `join_all` quadratic: each poll would visit all calls, and only a budget's worth would return.
 /// Tokio's own `cooperative` checks the budget before the first poll, which would delay a request.
 pub(crate) fn cooperative<F: Future>(call: F) -> Cooperative<F> {
     cooperative_if(|_| true, call)
@@ -41,18 +42,22 @@ impl<F: Future> Future for Cooperative<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
-        if this.outcome.is_none() {
-            match this.call.poll(cx) {
-                Poll::Ready(outcome) if !*this.has_waited && (this.may_yield)(&outcome) => {
-                    *this.outcome = Some(outcome);
-                }
-                polled => {
-                    *this.has_waited = true;
-                    return polled;
-                }
-            }
+        if let Some(outcome) = this.outcome.take() {
+            return Poll::Ready(outcome);
         }
-        ready!(poll_proceed(cx)).made_progress();
-        this.outcome.take().map_or(Poll::Pending, Poll::Ready)
+        let outcome = match this.call.poll(cx) {
+            Poll::Ready(outcome) if !*this.has_waited && (this.may_yield)(&outcome) => outcome,
+            polled => {
+                *this.has_waited = true;
+                return polled;
+            }
+        };
+        // Without a budget, tokio wakes the task after the other tasks and the timers have had their turn.
+        let Poll::Ready(budget) = poll_proceed(cx) else {
+            *this.outcome = Some(outcome);
+            return Poll::Pending;
+        };
+        budget.made_progress();
+        Poll::Ready(outcome)
     }
 }

@@ -1,11 +1,12 @@
 //! A loop that repeats a call lets the runtime's other tasks run, also if the call returns without waiting (T14).
 
 use std::cell::Cell;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use quorlock::mock::Mock;
 use quorlock::{DetachedLease, LeaseHandle, MultiLeaseHandle, Period, Redlock, RunError};
 use tokio::task::coop::has_budget_remaining;
@@ -103,6 +104,7 @@ impl Holder {
             redlock.lock("free").wait_for_release(),
             redlock.election("a").campaign(),
             redlock.election("free").lead(async |_| ()),
+            redlock.election("a").lead_until(ready(()), async |_| ()),
             redlock.election("a").state(),
             lease.extend(),
             leases.extend(),
@@ -174,6 +176,24 @@ async fn no_loop_of_calls_starves_other_tasks() {
     }
     found.retain(|(_, calls)| !calls.is_empty());
     assert!(found.is_empty(), "{found:#?}");
+}
+
+/// If each call waited for a unit of the budget, a `join_all` would poll all remaining calls again for each 128 that return.
+#[tokio::test(start_paused = true)]
+async fn a_call_yields_at_most_once() {
+    let redlock = Mock::new().connect().await.unwrap();
+    redlock.drain(PATIENCE).await.unwrap();
+    let count_polls = async |_| {
+        let (mut call, mut polls) = (pin!(redlock.lock("a").try_acquire()), 0);
+        let outcome = poll_fn(|cx| {
+            polls += 1;
+            call.as_mut().poll(cx)
+        });
+        outcome.await.unwrap_err();
+        polls
+    };
+    let polls = join_all((0..5 * REPEATS).map(count_polls)).await;
+    assert_eq!(polls.into_iter().max(), Some(2));
 }
 
 /// A caller that is cancelled during a yield would lose the lease, or miss the loss.
