@@ -7,6 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::mock::seeded_mock;
+use crate::node_model::Resp;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -199,4 +200,35 @@ async fn note_of_a_detached_lease_has_the_latest_ttl() {
         redlock.inspect("job").await.unwrap().note.as_deref(),
         Some("job 7")
     );
+}
+
+/// The process may detach the lease and exit before any other task runs.
+#[tokio::test(start_paused = true)]
+async fn lengthening_returns_once_a_quorum_keeps_the_note_for_the_new_ttl() {
+    let mock = seeded_mock();
+    let scope = mock.connect().await.unwrap().scope();
+    let has_lasting_note = |name: &str| {
+        let key = format!("quorlock:{name}#notes#views");
+        let lives = mock.nodes().map(|node| node.command(&[b"PTTL", key.as_bytes()]));
+        let lasting = lives
+            .iter()
+            .filter(|life| matches!(life, Resp::Integer(20_000..)));
+        lasting.count() >= 2
+    };
+    let request = |name| scope.lock(name).ttl(SECOND).note("job 7");
+
+    let lease = request("one").await.unwrap();
+    assert!(!has_lasting_note("one"));
+    lease.extend_with_ttl(20 * SECOND).await.unwrap();
+    assert!(has_lasting_note("one"));
+
+    let _outer = request("nested").await.unwrap();
+    let _inner = request("nested").ttl(20 * SECOND).await.unwrap();
+    assert!(has_lasting_note("nested"));
+
+    let several = scope.lock_all(["a", "b"]).ttl(SECOND).note("job 7");
+    let several = several.await.unwrap();
+    mock.nodes()[0].stop();
+    several.extend_with_ttl(20 * SECOND).await.unwrap();
+    assert!(has_lasting_note("a") && has_lasting_note("b"));
 }

@@ -124,7 +124,13 @@ impl Attach<'_> {
                 (MAX_REPAIR_WAIT + 2 * round.round_trip()).min(valid_until.since(clock.now()) / 4)
             };
             let prolong_name = self.keep_holder_name(round.nodes().clone(), self.detached.ttl + max_wait);
-            let prolong_note = note::prolong(round.nodes().clone(), &self.key, self.detached, &mut note);
+            let prolong_note = note::prolong(
+                round.nodes().clone(),
+                &self.key,
+                self.detached.owner,
+                self.detached.ttl,
+                &mut note,
+            );
             let order = SendOrder::of(&tracker);
             let repairs = repair_missing(
                 &self.detached.resource,

@@ -115,6 +115,10 @@ impl Lease {
         &self.handle.shared
     }
 
+    pub(crate) fn keep_note(&self, text: Arc<str>) -> impl Future<Output = ()> + use<> {
+        note::start(self.shared().clone(), text)
+    }
+
     /// Returns a handle to this lease, for other tasks.
     pub fn handle(&self) -> LeaseHandle {
         self.handle.clone()
@@ -421,13 +425,14 @@ impl LeaseHandle {
     /// Later extensions and renewals use the longer TTL, also if this call has found no quorum or was cancelled. So a holder that crashes blocks
     /// the lock for that long. [`ttl`](Self::ttl) and a [detached](Lease::detach) lease get the longer TTL once a quorum has confirmed it.
     /// Until then, requests keep the timeout of the old TTL. A [`node_budget`](crate::LockRequest::node_budget) always stays.
+    /// If the lease has a [note](crate::LockRequest::note), a longer TTL takes one more round trip, to store the note for that TTL.
     ///
     /// # Errors
     /// As [`extend`](Self::extend). [`ExtendError::Config`] if the TTL is out of bounds, longer than the present
     /// [guard window](crate::docs::glossary), or too long for the lease's retention. The TTL is never shortened to fit, even with a watchdog.
     ///
     /// # Cancel safety
-    /// Cancel safe: nodes may extend, but the deadline stays where it was.
+    /// Cancel safe: nodes may extend, but the deadline moves only once a quorum has confirmed.
     pub async fn extend_with_ttl(&self, ttl: Duration) -> Result<Duration, ExtendError> {
         let call = async move { lengthen(&self.shared, &self.settings_with(ttl)?).await };
         cooperative(call).boxed().await?;

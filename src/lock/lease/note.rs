@@ -5,37 +5,48 @@
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
 
 use super::shared::SharedLease;
-use super::{DetachedLease, Lease};
-use crate::node::Fault;
 use crate::node::inspection::Note;
+use crate::node::{Fault, OwnerToken};
 use crate::protocol::quorum::quorum;
 use crate::request::Nodes;
 use crate::sys::timer::timeout;
 
 const LOG_TARGET: &str = "quorlock::lease::note";
 
-impl Lease {
-    /// Keeps `text` on the nodes until the lease ends, unless the lease has a note already. The returned future waits until a quorum has
-    /// the note, or cannot get it.
-    pub(crate) fn keep_note(&self, text: Arc<str>) -> impl Future<Output = ()> + use<> {
-        let lease = self.shared().clone();
-        let settled = CancellationToken::new();
-        if lease.has_note.swap(true, SeqCst) {
-            settled.cancel();
-        } else {
-            lease.runtime().spawn(keep(lease.clone(), text, settled.clone()));
-        }
-        async move {
-            // Nodes that hang must not use up the lease.
-            let limit = lease.settings().request_timeout.min(lease.remaining() / 4);
-            timeout(lease.runtime(), limit, settled.cancelled()).await;
-        }
+/// Keeps `text` on the nodes until the lease ends, unless the lease has a note already. The returned future waits until a quorum has the
+/// note, or cannot get it.
+pub(super) fn start(lease: Arc<SharedLease>, text: Arc<str>) -> impl Future<Output = ()> {
+    let settled = CancellationToken::new();
+    if lease.note.set(text.clone()).is_err() {
+        settled.cancel();
+    } else {
+        lease.runtime().spawn(keep(lease.clone(), text, settled.clone()));
     }
+    async move { wait_for_quorum(&lease, &settled).await }
+}
+
+/// Stores the note of a lease whose TTL has grown, and waits until a quorum has the note, or cannot get it. The task that keeps the note
+/// is not enough, because the process may detach the lease and exit before that task runs.
+pub(super) async fn store_for_longer_ttl(lease: &SharedLease, text: &str) {
+    let settled = CancellationToken::new();
+    tokio::select! {
+        biased;
+        () = lease.ended() => {}
+        () = store_and_idle(lease, text, &settled) => {}
+        () = wait_for_quorum(lease, &settled) => {}
+    }
+}
+
+async fn wait_for_quorum(lease: &SharedLease, settled: &CancellationToken) {
+    // Nodes that hang must not use up the lease.
+    let limit = lease.settings().request_timeout.min(lease.remaining() / 4);
+    timeout(lease.runtime(), limit, settled.cancelled()).await;
 }
 
 /// Stores the note now and after each renewal, which also reaches nodes that were repaired or have joined. Removes it at the release.
@@ -104,15 +115,16 @@ fn store(nodes: &Nodes, key: &Arc<str>, note: &Note) -> impl Stream<Item = Resul
 pub(crate) async fn prolong(
     nodes: Nodes,
     key: &Arc<str>,
-    lease: &DetachedLease,
+    owner: OwnerToken,
+    ttl: Duration,
     found: &mut Option<Arc<str>>,
 ) {
     let reads = nodes.iter().map(|node| node.inspect(Arc::from([key.clone()])));
     let mut reads = FuturesUnordered::from_iter(reads);
     while let Some(read) = reads.next().await {
-        *found = read.iter().flatten().find_map(|state| state.note_of(lease.owner));
+        *found = read.iter().flatten().find_map(|state| state.note_of(owner));
         if let Some(text) = found {
-            let note = Note::new(lease.owner, text, lease.ttl);
+            let note = Note::new(owner, text, ttl);
             store(&nodes, key, &note).count().await;
             return;
         }

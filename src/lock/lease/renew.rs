@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use super::note;
 use super::shared::SharedLease;
 use super::state::Extension;
 use crate::error::{ExtendError, LossReason};
@@ -28,15 +29,22 @@ const LOG_TARGET: &str = "quorlock::lease::renew";
 
 /// Renews a lease. Returns the time just before the extension was sent, from which the new TTL counts (E1).
 ///
-/// Cancel safe: an extension that was sent may take effect on the nodes, but the deadline stays where it was.
+/// Cancel safe: an extension that was sent may take effect on the nodes, but the deadline moves only once a quorum has confirmed.
 #[inline(never)]
 pub(super) fn renew(lease: &Arc<SharedLease>) -> BoxFuture<'_, Result<Moment, ExtendError>> {
     Box::pin(async move {
         let span = spans::renew(&lease.span());
-        extend_until_decided(lease)
+        let note_and_old_ttl = lease.note.get().map(|text| (text, lease.ttl()));
+        let sent = extend_until_decided(lease)
             .inspect(|outcome| log_renewal(&span, lease, outcome))
             .instrument(span.clone())
-            .await
+            .await?;
+        if let Some((text, old_ttl)) = note_and_old_ttl
+            && lease.ttl() > old_ttl
+        {
+            Box::pin(note::store_for_longer_ttl(lease, text)).await;
+        }
+        Ok(sent)
     })
 }
 

@@ -92,8 +92,8 @@ pub(crate) struct SharedLease {
     pub(super) is_stop_awaited: AtomicBool,
     /// Whether the owner has detached the lease: given it up, but left its keys on the nodes.
     pub(super) is_detached: AtomicBool,
-    /// Whether a task stores the holder's note on the nodes, for inspections to show (H7).
-    pub(super) has_note: AtomicBool,
+    /// The holder's note, which a task stores on the nodes for inspections to show (H7).
+    pub(super) note: OnceLock<Arc<str>>,
     /// Set when the runtime ends, if another client is to renew and release this lease (L10).
     pub(super) successor: OnceLock<Box<Successor>>,
 }
@@ -178,7 +178,7 @@ impl SharedLease {
             has_token_stopped_work: AtomicBool::new(false),
             is_stop_awaited: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
-            has_note: AtomicBool::new(false),
+            note: OnceLock::new(),
             successor: OnceLock::new(),
             context,
         });
