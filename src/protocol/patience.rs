@@ -102,7 +102,8 @@ impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Patienc
         let tolerance = (longest - shortest).min(patience / 8);
         Some(Estimate {
             patience,
-            margin: margin.clamp(patience / 8, patience / 2),
+            // Even after a short hold, a caller may need time between the release and its timeout.
+            margin: margin.clamp(patience / 3, patience / 2),
             // A call with a lower limit is never cancelled at the patience. Hang-ups may have brought its limit into the range.
             shortest_within: shortest.saturating_sub(tolerance).max(patience * 9 / 10),
             longest_within: longest.saturating_add(tolerance),
@@ -279,19 +280,19 @@ mod tests {
 
     #[test]
     fn the_longest_recent_hold_sets_the_margin() {
-        let forgotten = [100, 1, 1, 1, 1, 1, 1, 1, 1];
+        let forgotten = [150, 1, 1, 1, 1, 1, 1, 1, 1];
         for (holds, last_chance, youngest_passed_over) in [
-            (&[][..], 500, 250),
-            (&[400], 500, 250),
-            (&forgotten[..8], 700, 550),
-            (&forgotten, 875, 813),
+            (&[][..], 600, 300),
+            (&[500], 600, 300),
+            (&forgotten[..8], 750, 525),
+            (&forgotten, 800, 600),
         ] {
-            let mut patience = after(&[1_000; 6], 6);
+            let mut patience = after(&[1_200; 6], 6);
             holds.iter().for_each(|hold| patience.hold_ended(ms(*hold)));
             assert_eq!(patience.estimate(NOW).unwrap().last_chance(), ms(last_chance));
-            let ages = [youngest_passed_over - 1, youngest_passed_over, 1_249, 1_250];
+            let ages = [youngest_passed_over - 1, youngest_passed_over, 1_499, 1_500];
             let returns = ages.map(|age| patience.return_age(age, NO_LIMIT));
-            assert_eq!(returns, [None, Some(1_250), Some(1_250), None], "{holds:?}");
+            assert_eq!(returns, [None, Some(1_500), Some(1_500), None], "{holds:?}");
         }
     }
 

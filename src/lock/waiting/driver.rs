@@ -22,6 +22,7 @@ use crate::request::context::Context;
 use crate::request::reservation::Reservation;
 use crate::request::round::Round;
 use crate::request::{Operation, Outcome, Request, WaitersLeft};
+use crate::sys::millis;
 use crate::sys::mutex::lock;
 
 /// The timeout of the queue's own requests. No caller waits for their replies.
@@ -34,6 +35,8 @@ pub(super) struct Client {
     pub(super) context: Context,
     pub(super) cleanup: Cleanup,
     pub(super) inbox: Arc<Inbox>,
+    /// The length of the key prefix, behind which a key has its lock's name.
+    pub(super) prefix_len: usize,
     pub(super) contention: Mutex<Contention>,
 }
 
@@ -144,6 +147,7 @@ impl SharedQueue {
         let now = Instant::now();
         let result = event(&mut state, now);
         let (wakers, messages) = state.queue.take_output(now);
+        let overload = state.queue.take_overload();
         if state.queue.is_listening() != state.subscription.is_some() {
             state.subscription = state.queue.is_listening().then(|| self.subscribe());
         }
@@ -177,6 +181,9 @@ impl SharedQueue {
         for waker in wakers {
             waker.wake();
         }
+        if let Some(patience) = overload {
+            self.warn_of_overload(patience, now);
+        }
         if is_sooner && armed.is_some() {
             self.timer_changed.notify_one();
         } else if is_sooner {
@@ -189,6 +196,24 @@ impl SharedQueue {
             context.runtime.spawn(driver);
         }
         result
+    }
+
+    /// Logs that the queue passes over calls, unless the client has done so recently for any lock.
+    fn warn_of_overload(&self, patience: Duration, now: Instant) {
+        let context = &self.client.context;
+        if !context.history().mark_overload_warned(now) {
+            return;
+        }
+        let resource = self.key[self.client.prefix_len..].to_owned();
+        // The event may come from a destructor, or under a lease's mutex. A subscriber must run in neither place.
+        context.runtime.spawn(async move {
+            tracing::warn!(
+                target: "quorlock::overload",
+                resource,
+                cancel_after_ms = millis(patience),
+                "callers of this lock cancel after about this time, so younger calls go first"
+            );
+        });
     }
 
     /// Runs until the queue needs no timer.

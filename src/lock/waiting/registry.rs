@@ -105,6 +105,7 @@ impl LocalQueues {
                 context: context.clone(),
                 cleanup: cleanup.clone(),
                 inbox,
+                prefix_len: prefix.len(),
                 contention: Mutex::default(),
             };
             Registry {

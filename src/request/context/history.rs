@@ -1,18 +1,21 @@
 //! Per-client statistics: how long recent locks were held and how long acquire attempts took.
 //!
-//! They are used to choose a TTL automatically. The history also records which warnings were logged, so that each is
-//! logged only once.
+//! They are used to choose a TTL automatically. The history also records which warnings were logged, so that they
+//! do not flood the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::protocol::ttl::{Recent, ttl_for_hold, ttl_for_round_trip, whole_seconds};
 use crate::sys::metrics::Label;
 
 /// `limit_warnings` is cleared at this size, because the number of semaphore names is unbounded.
 const MAX_LIMIT_WARNINGS: usize = 1_000;
+const OVERLOAD_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct History {
@@ -25,6 +28,7 @@ pub(crate) struct History {
     shortened_ttl_warnings: BTreeSet<Label>,
     ignored_wait_warnings: BTreeSet<&'static Location<'static>>,
     limit_warnings: BTreeSet<(Arc<str>, u16)>,
+    last_overload_warning: Option<Instant>,
 }
 
 impl History {
@@ -67,5 +71,16 @@ impl History {
     /// first time, when the caller should log it.
     pub(crate) fn mark_tight_ttl_warned(&mut self, label: Label) -> bool {
         self.tight_ttl_warnings.insert(label)
+    }
+
+    /// Records the warning that a lock's queue passes over calls. Returns `true` at most once a minute, when the caller should log it.
+    pub(crate) fn mark_overload_warned(&mut self, now: Instant) -> bool {
+        let is_due = self
+            .last_overload_warning
+            .is_none_or(|last| now >= last + OVERLOAD_WARNING_INTERVAL);
+        if is_due {
+            self.last_overload_warning = Some(now);
+        }
+        is_due
     }
 }

@@ -547,6 +547,11 @@ impl LocalQueue {
         (self.waiters.take_woken(), take(&mut self.messages))
     }
 
+    /// Returns the age at which callers cancel, if tasks were passed over since the last call (O7).
+    pub(super) fn take_overload(&mut self) -> Option<Duration> {
+        self.waiters.take_overload()
+    }
+
     /// Returns when [`handle_timeout`](Self::handle_timeout) is due next.
     pub(super) fn next_timeout(&self, now: Instant) -> Option<Instant> {
         let head_timeout = match self.head {

@@ -56,6 +56,8 @@ pub(super) struct Waiters {
     line: VecDeque<WaitingTask>,
     /// The tasks that have left the line for a while, because they are about to be cancelled (O7). All have the same head start.
     passed_over: PassedOver<Instant, Position, WaitingTask>,
+    /// The callers' patience, if tasks were passed over since the driver last asked.
+    overload: Option<Duration>,
     joined: u64,
     /// The late waiter that asks the nodes for all late waiters.
     final_attempt: Option<Position>,
@@ -124,6 +126,7 @@ impl Waiters {
         if is_protected || now < old_head.since + estimate.last_chance() {
             return;
         }
+        let passed_over_before = self.passed_over.len();
         while let Some(head) = self.head().filter(|head| head.head_start() == head_start)
             && let Some(index) = self.index(head)
             && !self.line[index].holds_other_locks
@@ -133,6 +136,13 @@ impl Waiters {
             self.passed_over.insert(head, task, until);
         }
         self.keep_a_head();
+        if self.passed_over.len() > passed_over_before {
+            self.overload = Some(estimate.patience);
+        }
+    }
+
+    pub(super) fn take_overload(&mut self) -> Option<Duration> {
+        self.overload.take()
     }
 
     /// Returns when the next task that is passed over gets its place back.

@@ -42,6 +42,10 @@ struct Load {
     clients: usize,
     /// The rate of the calls with a timeout, in percent of the lock's capacity.
     rate: u64,
+    /// The time that those calls need after the release.
+    after_release: u64,
+    /// How often their callers repeat a call that was cancelled.
+    retries: u64,
     second_kind: SecondKind,
 }
 
@@ -71,7 +75,26 @@ impl Load {
                 SecondKind::Workers { .. } => pick(&[20, 40]),
                 _ => pick(&[150, 300, 800]),
             },
+            after_release: 0,
+            retries: 0,
             second_kind,
+        }
+    }
+
+    /// Short holds in handlers that need up to a fifth of their timeout after the release. Callers that retry overload the lock only in a
+    /// spike.
+    fn draw_handlers(seed: u64, rng: &mut Rng) -> Load {
+        let mut pick = |values: &[u64]| values[rng.usize(..values.len())];
+        let timeout = pick(&[1_000, 2_500, 5_000, 8_000]);
+        let retries = if seed.is_multiple_of(2) { 0 } else { pick(&[1, 3]) };
+        Load {
+            timeout,
+            work: timeout * 2 / 100,
+            clients: pick(&[1, 3]) as usize,
+            rate: pick(if retries == 0 { &[150, 300] } else { &[30, 50] }),
+            after_release: timeout * pick(&[5, 15, 20]) / 100,
+            retries,
+            second_kind: SecondKind::None,
         }
     }
 
@@ -85,6 +108,8 @@ impl Load {
             timeout: self.timeout,
             within: DEFAULT_WITHIN,
             work: self.work,
+            after_release: self.after_release,
+            retries: self.retries,
             ..PATIENT
         }
     }
@@ -100,6 +125,7 @@ impl Load {
     fn measure(&self, rng: &mut Rng) -> Vec<(&'static str, u64, u64)> {
         match self.second_kind {
             SecondKind::Workers { wait } => self.measure_spike(wait, rng),
+            _ if self.retries > 0 => self.measure_retries(rng),
             _ => self.measure_overload(rng),
         }
     }
@@ -143,6 +169,18 @@ impl Load {
         figures
     }
 
+    /// The first two timeouts have four times the calls that the lock can serve. Retries must not keep that overload alive.
+    fn measure_retries(&self, rng: &mut Rng) -> Vec<(&'static str, u64, u64)> {
+        let mut calls = |rate: u64, from, to| {
+            let interval = (100 * self.cycle() / rate) as usize;
+            let during = from * self.timeout..to * self.timeout;
+            self.spread_over_clients(self.impatient().every(interval, during), rng)
+        };
+        let earlier = [calls(400, 0, 2), calls(self.rate, 2, 14)].concat();
+        let [_, later] = simulate_with(1, [earlier, calls(self.rate, 14, 18)], |_| ());
+        vec![("served after a spike", share_served(&later), MIN_SERVED)]
+    }
+
     /// The rate triples from four to six timeouts after the start.
     fn measure_spike(&self, wait: u64, rng: &mut Rng) -> Vec<(&'static str, u64, u64)> {
         let (timeout, interval) = (self.timeout, (100 * self.cycle() / self.rate) as usize);
@@ -179,9 +217,9 @@ fn share_served(calls: &[Call]) -> u64 {
 }
 
 /// Returns how many figures the load of this seed has.
-fn check(seed: u64) -> Result<usize, String> {
+fn check(seed: u64, draw: fn(u64, &mut Rng) -> Load) -> Result<usize, String> {
     let mut rng = Rng::with_seed(seed);
-    let load = Load::draw(seed, &mut rng);
+    let load = draw(seed, &mut rng);
     let figures = load.measure(&mut rng);
     let report = format!("seed {seed}: {load:?}: {figures:?}");
     println!("{report}");
@@ -193,7 +231,15 @@ fn check(seed: u64) -> Result<usize, String> {
 
 #[test]
 fn passing_over_helps_each_family_of_loads() {
+    let check = |seed| check(seed, Load::draw);
     assert_eq!(HARD_SEEDS.map(check), [Ok(1), Ok(1), Ok(2)]);
     let failures = seeds::many(seeds::selected(3, 45), check, drop);
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn served_calls_have_time_left_after_the_release() {
+    let check = |seed| check(seed, Load::draw_handlers);
+    let failures = seeds::many(seeds::selected(6, 24), check, drop);
     assert!(failures.is_empty(), "{failures:#?}");
 }

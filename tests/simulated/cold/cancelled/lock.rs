@@ -191,13 +191,14 @@ fn calls_get_their_places_back_when_cancellations_stop() {
         timeout: 10_000,
         ..slow
     };
-    // The series ends about 21 s after the start. By their age alone, the earlier calls would return only after 24 s.
+    // The series ends about 21.5 s after the start. The earlier calls are passed over a second before, at two thirds of the timeout.
+    // By their age alone, they would return only after 26 s.
     let [_, _, earlier, later] = simulate([
         impatient.every(20, 0..1_500),
-        // The first two calls keep the queue alive, and the others delay the next group.
-        [slow.at(11_300).repeat(2), slow.at(11_900).repeat(28)].concat(),
-        slow.every(100, 12_000..12_300),
-        slow.every(250, 15_000..18_000),
+        // The first nine calls keep the queue alive, and the others delay the next group.
+        [slow.at(11_300).repeat(9), slow.at(14_000).repeat(21)].concat(),
+        slow.every(100, 14_100..14_400),
+        slow.every(250, 17_100..20_100),
     ]);
     assert!(later[0].began < earlier[2].began, "not passed over: {earlier:?}");
     assert_not_overtaken(&earlier, &later[4..]);

@@ -4,6 +4,7 @@ mod admission;
 mod families;
 mod lock;
 mod readers;
+mod warning;
 
 use std::cell::RefCell;
 use std::future::pending;
@@ -36,6 +37,10 @@ struct Call {
     within: u64,
     head_start: u64,
     work: u64,
+    /// The time that the caller needs after the release, within its timeout.
+    after_release: u64,
+    /// How often the caller repeats a call that has not finished.
+    retries: u64,
     /// A worker makes its call again and again, until this time.
     repeats_until: u64,
     began: Option<u64>,
@@ -52,6 +57,8 @@ const PATIENT: Call = Call {
     within: NEVER,
     head_start: 0,
     work: 30,
+    after_release: 0,
+    retries: 0,
     repeats_until: 0,
     began: None,
     finished: None,
@@ -95,15 +102,27 @@ impl Call {
             let request = (self.request)(client)
                 .within(ms(self.within))
                 .head_start(ms(self.head_start));
-            let run = request.run(|_| async {
-                self.began = Some(now());
-                sleep(ms(self.work)).await;
-                self.finished = Some(now());
-            });
-            if let Ok(Err(RunError::Acquire(error))) = timeout(ms(self.timeout), run).await {
+            let handler = async {
+                let work = async |_| {
+                    self.began = Some(now());
+                    sleep(ms(self.work)).await;
+                    if self.after_release == 0 {
+                        self.finished = Some(now());
+                    }
+                };
+                request.run(work).await?;
+                if self.after_release > 0 {
+                    sleep(ms(self.after_release)).await;
+                    self.finished = Some(now());
+                }
+                Ok(())
+            };
+            if let Ok(Err(RunError::Acquire(error))) = timeout(ms(self.timeout), handler).await {
                 self.failed = Some((error.kind(), now()));
             }
-            if now() >= self.repeats_until {
+            if self.finished.is_none() && self.retries > 0 {
+                self.retries -= 1;
+            } else if now() >= self.repeats_until {
                 return self;
             }
         }
@@ -149,7 +168,13 @@ fn simulate_with<const N: usize>(
     world.pass(TIME_TO_CONNECT);
     script(&mut world);
     let last_arrival = calls.iter().map(|call| call.arrival).max().unwrap();
-    world.pass_until(last_arrival + 30_000, |_| ended.borrow().len() == calls.len());
+    let retries = calls
+        .iter()
+        .map(|call| call.retries * call.timeout)
+        .max()
+        .unwrap();
+    let limit = last_arrival + retries + 30_000;
+    world.pass_until(limit, |_| ended.borrow().len() == calls.len());
     let mut ended = ended.take();
     assert_eq!(ended.len(), calls.len(), "a call hangs");
     ended.sort_by_key(|(index, _)| *index);
