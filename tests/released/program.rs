@@ -55,9 +55,11 @@
 #[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::Lease) -> std::option::Option<quorlock::Lost> { <quorlock::blocking::Lease>::lost(a0) } };
 #[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::Lease) -> std::result::Result<std::time::Duration, quorlock::ExtendError> { <quorlock::blocking::Lease>::extend(a0) } };
 #[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::Lease) -> std::result::Result<std::time::Duration, quorlock::errors::ExtendError> { <quorlock::blocking::Lease>::extend(a0) } };
+#[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::Lease, a1: std::time::Duration) -> std::result::Result<std::time::Duration, quorlock::errors::ExtendError> { <quorlock::blocking::Lease>::extend_with_ttl(a0, a1) } };
 #[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::MultiLease) -> std::option::Option<quorlock::Lost> { <quorlock::blocking::MultiLease>::lost(a0) } };
 #[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::MultiLease) -> std::result::Result<std::time::Duration, quorlock::ExtendError> { <quorlock::blocking::MultiLease>::extend(a0) } };
 #[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::MultiLease) -> std::result::Result<std::time::Duration, quorlock::errors::ExtendError> { <quorlock::blocking::MultiLease>::extend(a0) } };
+#[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::MultiLease, a1: std::time::Duration) -> std::result::Result<std::time::Duration, quorlock::errors::ExtendError> { <quorlock::blocking::MultiLease>::extend_with_ttl(a0, a1) } };
 #[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::Redlock) -> &'s quorlock::Redlock { <quorlock::blocking::Redlock>::as_async(a0) } };
 #[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::Redlock) -> std::result::Result<(), quorlock::ConfigError> { <quorlock::blocking::Redlock>::shutdown(a0) } };
 #[cfg(feature = "blocking")] const _: () = { fn f<'s>(a0: &'s quorlock::blocking::Redlock) -> std::result::Result<(), quorlock::NotReady> { <quorlock::blocking::Redlock>::ready(a0) } };
@@ -521,6 +523,7 @@ const _: () = { async fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: quorlock::Peri
 const _: () = { async fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: quorlock::scheduling::Period) -> std::result::Result<(), quorlock::scheduling::PeriodError> { <quorlock::LeaseHandle>::mark_done(a0, a1).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: quorlock::scheduling::Period) -> std::result::Result<bool, quorlock::scheduling::PeriodError> { <quorlock::LeaseHandle>::is_done(a0, a1).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: std::time::Duration) -> quorlock::Lost { <quorlock::LeaseHandle>::expiring(a0, a1).await } };
+const _: () = { async fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: std::time::Duration) -> std::result::Result<std::time::Duration, quorlock::errors::ExtendError> { <quorlock::LeaseHandle>::extend_with_ttl(a0, a1).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::MultiLeaseHandle) -> quorlock::Lost { <quorlock::MultiLeaseHandle>::lost(a0).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::MultiLeaseHandle) -> std::result::Result<std::time::Duration, quorlock::ExtendError> { <quorlock::MultiLeaseHandle>::extend(a0).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::MultiLeaseHandle, a1: std::time::Duration) -> quorlock::Lost { <quorlock::MultiLeaseHandle>::expiring(a0, a1).await } };
@@ -560,6 +563,7 @@ const _: () = { async fn f<'s>(a0: &'s quorlock::Redlock, a1: std::time::Duratio
 const _: () = { async fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle) -> quorlock::Lost { <quorlock::holding::MultiLeaseHandle>::lost(a0).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle) -> std::result::Result<std::time::Duration, quorlock::errors::ExtendError> { <quorlock::holding::MultiLeaseHandle>::extend(a0).await } };
 const _: () = { async fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle, a1: std::time::Duration) -> quorlock::Lost { <quorlock::holding::MultiLeaseHandle>::expiring(a0, a1).await } };
+const _: () = { async fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle, a1: std::time::Duration) -> std::result::Result<std::time::Duration, quorlock::errors::ExtendError> { <quorlock::holding::MultiLeaseHandle>::extend_with_ttl(a0, a1).await } };
 const _: () = { async fn f<F, W, T, E>(a0: quorlock::LockRequest<quorlock::One>, a1: F) -> std::result::Result<T, E> where F: std::ops::FnOnce(quorlock::LeaseHandle) -> W, W: std::future::Future<Output = std::result::Result<T, E>>, E: std::convert::From<quorlock::RunError> { <quorlock::LockRequest<quorlock::One>>::try_run(a0, a1).await } };
 const _: () = { async fn f<F, W, T, E>(a0: quorlock::LockRequest<quorlock::One>, a1: F) -> std::result::Result<std::option::Option<T>, E> where F: std::ops::FnOnce(quorlock::LeaseHandle) -> W, W: std::future::Future<Output = std::result::Result<T, E>>, E: std::convert::From<quorlock::RunError> { <quorlock::LockRequest<quorlock::One>>::try_run_unless_held(a0, a1).await } };
 const _: () = { async fn f<F, W, T, E>(a0: quorlock::LockRequest<quorlock::One>, a1: quorlock::Occurrence, a2: F) -> std::result::Result<std::option::Option<T>, E> where F: std::ops::FnOnce(quorlock::LeaseHandle) -> W, W: std::future::Future<Output = std::result::Result<T, E>>, E: std::convert::From<quorlock::RunError> { <quorlock::LockRequest<quorlock::One>>::run_once(a0, a1, a2).await } };
@@ -787,6 +791,7 @@ const _: () = { fn f() where quorlock::errors::AttachError: std::fmt::Display {}
 const _: () = { fn f() where quorlock::errors::ConfigError: std::error::Error {} };
 const _: () = { fn f() where quorlock::errors::ConfigError: std::fmt::Display {} };
 const _: () = { fn f() where quorlock::errors::ExtendError: std::convert::From<quorlock::Lost> {} };
+const _: () = { fn f() where quorlock::errors::ExtendError: std::convert::From<quorlock::errors::ConfigError> {} };
 const _: () = { fn f() where quorlock::errors::ExtendError: std::error::Error {} };
 const _: () = { fn f() where quorlock::errors::ExtendError: std::fmt::Display {} };
 const _: () = { fn f() where quorlock::errors::InitError: std::error::Error {} };
@@ -1312,6 +1317,7 @@ const _: () = { fn f(x: &quorlock::errors::ConfigError) { if let quorlock::error
 const _: () = { fn f(x: &quorlock::errors::ConfigError) { if let quorlock::errors::ConfigError::UrlList { reason: a, .. } = x { let _: &&&'static str = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::ConfigError) { if let quorlock::errors::ConfigError::Variable { name: a, .. } = x { let _: &&&'static str = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::ConfigError) { if let quorlock::errors::ConfigError::Variable { reason: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
+const _: () = { fn f(x: &quorlock::errors::ExtendError) { if let quorlock::errors::ExtendError::Config { 0: a, .. } = x { let _: &&quorlock::errors::ConfigError = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::ExtendError) { if let quorlock::errors::ExtendError::Lost { 0: a, .. } = x { let _: &&quorlock::Lost = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::ExtendError) { if let quorlock::errors::ExtendError::NoQuorum { votes: a, .. } = x { let _: &&quorlock::errors::Votes = &a; } } };
 const _: () = { fn f(x: &quorlock::errors::InitError) { if let quorlock::errors::InitError::InUse { node: a, .. } = x { let _: &&std::sync::Arc<str> = &a; } } };
@@ -1585,6 +1591,7 @@ const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: quorlock::Period) { 
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: quorlock::scheduling::Period) { let _: &dyn Send = &<quorlock::LeaseHandle>::is_done(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: quorlock::scheduling::Period) { let _: &dyn Send = &<quorlock::LeaseHandle>::mark_done(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: std::time::Duration) { let _: &dyn Send = &<quorlock::LeaseHandle>::expiring(a0, a1); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: std::time::Duration) { let _: &dyn Send = &<quorlock::LeaseHandle>::extend_with_ttl(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::LeaseHandle, a1: std::time::Duration) { let _: &dyn Sync = &<quorlock::LeaseHandle>::expiring(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::Locks) -> impl std::iter::Iterator<Item = &'s std::sync::Arc<str>> { <quorlock::Locks>::listed(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::Locks) -> impl std::iter::Iterator<Item = (&'s std::sync::Arc<str>, &'s quorlock::node::Fault)> { <quorlock::Locks>::faults(a0) } };
@@ -1707,6 +1714,7 @@ const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle) { let _: &
 const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle) { let _: &dyn Sync = &<quorlock::holding::MultiLeaseHandle>::lost(a0); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle, a1: impl std::convert::AsRef<str>) -> std::option::Option<quorlock::FencingToken> { <quorlock::holding::MultiLeaseHandle>::fencing_token(a0, a1) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle, a1: std::time::Duration) { let _: &dyn Send = &<quorlock::holding::MultiLeaseHandle>::expiring(a0, a1); } };
+const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle, a1: std::time::Duration) { let _: &dyn Send = &<quorlock::holding::MultiLeaseHandle>::extend_with_ttl(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::holding::MultiLeaseHandle, a1: std::time::Duration) { let _: &dyn Sync = &<quorlock::holding::MultiLeaseHandle>::expiring(a0, a1); } };
 const _: () = { fn f<'s>(a0: &'s quorlock::inspecting::ElectionState) -> std::option::Option<&'s quorlock::inspecting::Leader> { <quorlock::inspecting::ElectionState>::leader(a0) } };
 const _: () = { fn f<'s>(a0: &'s quorlock::inspecting::Inspection) -> impl std::iter::Iterator<Item = &'s quorlock::inspecting::Sharer> { <quorlock::inspecting::Inspection>::holding_sharers(a0) } };
