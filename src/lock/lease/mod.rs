@@ -403,7 +403,7 @@ impl LeaseHandle {
     /// [`ExtendError::Lost`] if the lease has been lost, also if a quorum of nodes says so now.
     ///
     /// # Cancel safety
-    /// Cancel safe: nodes may extend, but the deadline stays where it was.
+    /// Cancel safe: nodes may extend, but the deadline moves only once a quorum has confirmed.
     #[doc(alias = "renew")]
     pub async fn extend(&self) -> Result<Duration, ExtendError> {
         cooperative(renew(&self.shared)).boxed().await?;

@@ -169,7 +169,7 @@ impl MultiLeaseHandle {
         self.extend_boxed(None).await
     }
 
-    /// Asks all nodes to keep all locks for `ttl` from now, in one round trip: see [`LeaseHandle::extend_with_ttl`]. Returns the time until
+    /// Asks all nodes to keep all locks for `ttl` from now, in one request to each node: see [`LeaseHandle::extend_with_ttl`]. Returns the time until
     /// the new deadline.
     ///
     /// # Errors

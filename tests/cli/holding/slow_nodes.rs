@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::support::ports::reserve;
 use crate::support::{
-    AWAIT_ALL_NODES, Running, ends, eventually, finish, holder, on_all, spread, text, with,
+    AWAIT_ALL_NODES, Running, ends, eventually, finish, holder, json, on_all, outcome, spread, text, with,
 };
 
 const WAITS: &str = "waiting for the nodes that are still connecting";
@@ -192,4 +192,30 @@ async fn extend_and_release_succeed_beside_a_hung_node_also_after_a_signal() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn extend_prints_the_name_without_the_handles_line_end() {
+    let (testbed, handle) = acquire_on_all(3).await;
+    let extended = json(&testbed.urls(), &["extend", &format!("{handle}\r")]).await;
+    assert_eq!(extended["resource"], "job");
+}
+
+#[tokio::test]
+async fn extend_does_not_wait_through_the_rest_of_a_maximum_hold() {
+    let limit = common::set_up("the lease outlasts the first extension", async || {
+        let testbed = crate::testbed().await;
+        let urls = testbed.urls();
+        ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
+        let output = finish(with(&urls, &["acquire", "--max-hold", "3s", "job"])).await;
+        testbed.nodes()[2].stop().unwrap();
+        let (_, output) = outcome(&urls, &["extend", "-vv", text(&output.stdout).trim()]).await;
+        let (_, rest) = output.split_once(&format!("{WAITS}, for up to "))?;
+        Some(rest.lines().next()?.to_owned())
+    })
+    .await;
+    let millis = limit
+        .strip_suffix("ms")
+        .and_then(|number| number.parse::<f64>().ok());
+    assert!(millis.is_some_and(|millis| millis <= 750.0), "{limit}");
 }

@@ -181,17 +181,21 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     let redlock = connect(builder).await?;
     let late = late_nodes::names(&redlock);
     // Extend before any wait, which could end a lease that is about to expire.
-    let mut valid_until = extend_once(&redlock, handle).await?;
+    let (extended, mut valid_until) = extend_once(&redlock, handle).await?;
+    // Its name lacks any line end that the given handle has.
+    let handle = &extended;
     if !late.is_empty()
         && let Ok(mut signals) = Signals::listen(&END)
     {
         let second_extension = async {
-            late_nodes::wait(&redlock, wait_limit(&arguments.handle, handle)).await;
+            // A maximum hold may have left the lease much less than its TTL.
+            let validity = valid_until.saturating_duration_since(Instant::now());
+            late_nodes::wait(&redlock, wait_limit(&arguments.handle, handle).min(validity / 4)).await;
             if late_nodes::are_all_down(&redlock, &late) {
                 return Ok(valid_until);
             }
             tracing::debug!("extending again, for the nodes that were still connecting");
-            extend_once(&redlock, handle).await
+            extend_once(&redlock, handle).await.map(|(_, until)| until)
         };
         match signals.or(second_extension).await {
             Ok(Ok(later)) => valid_until = later,
@@ -219,16 +223,16 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     printed.map(|()| exit::OK)
 }
 
-/// Renews the lock for another TTL, and returns until when the lease is valid. Cancelling the call does not release the lock.
-async fn extend_once(redlock: &Redlock, handle: &DetachedLease) -> Result<Instant, Failure> {
+/// Renews the lock for another TTL, and returns its handle and the end of its validity. Cancelling the call releases nothing.
+async fn extend_once(redlock: &Redlock, handle: &DetachedLease) -> Result<(DetachedLease, Instant), Failure> {
     let lease = redlock.attach(handle).await.map_err(|error| match error {
         AttachError::Config(_) | AttachError::NotIssued { .. } => Failure::usage(error),
         AttachError::Lost(gone) => lease_lost(&gone.to_string()),
         other => Failure::new(exit::NO_QUORUM, other.to_string()),
     })?;
     let valid_until = Instant::now() + lease.remaining();
-    lease.detach().ok_or_else(|| lease_lost(ENDED_BEFORE_EXTENSION))?;
-    Ok(valid_until)
+    let detached = lease.detach().ok_or_else(|| lease_lost(ENDED_BEFORE_EXTENSION))?;
+    Ok((detached, valid_until))
 }
 
 fn wait_limit(arguments: &Handle, handle: &DetachedLease) -> Duration {
