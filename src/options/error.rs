@@ -29,6 +29,16 @@ fn cost_of_window(window: Duration) -> String {
     )
 }
 
+/// Advises on a TTL above the guard window. Most leases are renewed, so the advice to raise the window comes second.
+fn advice_on_long_ttl(ttl: Duration) -> String {
+    let window = humantime::format_duration(ttl).to_string().replace(' ', "");
+    format!(
+        "A lease that the watchdog renews does not need a longer TTL ({BLOCKING_ADVICE}). If you need this TTL, run `quorlock window \
+         {window}` for this key prefix, and on masters without persistence also give all clients a guard_window of {ttl:?}. {}",
+        cost_of_window(ttl)
+    )
+}
+
 /// An invalid setting. The message names the value and its bounds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -91,9 +101,8 @@ pub enum ConfigError {
     /// lock could grant it again while it is still held.
     #[error(
         "a TTL of {ttl:?} is longer than the guard window of {window:?} (how long a restarted node waits before it \
-         grants locks), so a restarted node could give the lock to a second holder: let the watchdog renew the lease \
-         ({BLOCKING_ADVICE}), or give all clients of these nodes a guard_window of {ttl:?}. {}",
-        cost_of_window(*ttl)
+         grants locks), so a restarted node could give the lock to a second holder. {}",
+        advice_on_long_ttl(*ttl)
     )]
     TtlBeyondGuard {
         /// The given value.
@@ -104,9 +113,8 @@ pub enum ConfigError {
     /// The TTL is longer than the [guard window](crate::docs::glossary) that the nodes store.
     #[error(
         "a TTL of {ttl:?} is longer than the set's guard window of {window:?} (how long a restarted node waits before \
-         it grants locks): use a shorter TTL, which is renewed while the holder lives ({BLOCKING_ADVICE}), or \
-         raise the window (quorlock window) for this key prefix. {}",
-        cost_of_window(*ttl)
+         it grants locks). {}",
+        advice_on_long_ttl(*ttl)
     )]
     #[non_exhaustive]
     TtlBeyondSet {

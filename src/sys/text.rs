@@ -1,7 +1,23 @@
-//! Prepares users' text for messages: shortens oversized input, so that a pasted file does not flood a log, and quotes words for a shell.
+//! Prepares users' text for messages: shortens oversized input, so that a pasted file does not flood a log, hides keys, and quotes
+//! words for a shell.
+
+use std::path::Path;
 
 const MAX_VALUE_CHARACTERS: usize = 200;
 const MAX_MESSAGE_CHARACTERS: usize = 2_000;
+/// How PEM text begins, also if it is encoded in Base64, as in a Kubernetes secret.
+const PEM_OPENINGS: [&str; 2] = ["-----BEGIN", "LS0tLS1CRUdJT"];
+const PEM_PLACEHOLDER: &str = "<PEM text, where a path is wanted>";
+
+/// Returns a path as a message may quote it. Platforms pass secrets in variables, so a "path" may be the text of a private key.
+#[cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
+pub fn without_pem(path: &Path) -> &Path {
+    let text = path.to_string_lossy();
+    if PEM_OPENINGS.iter().any(|opening| text.contains(opening)) {
+        return Path::new(PEM_PLACEHOLDER);
+    }
+    path
+}
 
 /// Returns a value as an error may quote it: whole, or only its two ends if it is oversized.
 pub fn excerpt(value: &str) -> String {

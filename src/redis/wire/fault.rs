@@ -146,6 +146,7 @@ fn explain_tls(error: &io::Error) -> Option<String> {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)".into()
             }
+            CertificateError::Other(other) if other.0.is::<super::verifier::NoAuthority>() => other.0.to_string(),
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                 "the server's certificate has expired: renew it on the server".into()
             }

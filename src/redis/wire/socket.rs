@@ -369,7 +369,13 @@ async fn connect(config: &Config, peer: Option<SocketAddr>) -> Result<BoxSocket,
         ServerConfig::Centralized { server } => server,
         #[cfg(unix)]
         ServerConfig::Unix { path } => {
-            return Ok(Box::new(UnixStream::connect(path).await.map_err(io_fault)?));
+            let stream = UnixStream::connect(path)
+                .await
+                .map_err(|error| match error.kind() {
+                    io::ErrorKind::PermissionDenied => Fault::socket_denied(),
+                    _ => io_fault(error),
+                })?;
+            return Ok(Box::new(stream));
         }
         _ => return Err(Fault::disconnected("more than one server configured")),
     };

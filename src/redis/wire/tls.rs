@@ -22,9 +22,10 @@ use tokio_rustls::client::TlsStream;
 
 use super::blocking::read_file;
 use super::fault;
-use super::verifier::Verifier;
+use super::verifier::{NO_AUTHORITY_ADVICE, NoAuthority, Verifier};
 use crate::node::Fault;
 use crate::protocol::timeouts::PLAIN_TEXT_CHECK_DELAY;
+use crate::sys::text::without_pem;
 
 /// The size limit for a PEM file. A bundle of all public certificate authorities is smaller than 1 MB.
 const MAX_PEM_FILE_MEGABYTES: u64 = 16;
@@ -52,7 +53,7 @@ impl Pem {
             Pem::File(path) => read_file(path, MAX_PEM_FILE_MEGABYTES)
                 .map(Cow::from)
                 .map_err(|error| TlsError::File {
-                    path: path.clone(),
+                    path: without_pem(path).to_owned(),
                     reason: error.to_string(),
                 }),
         }
@@ -145,9 +146,11 @@ impl TlsOptions {
         let config =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
         let mut verifier = None;
-        // rustls builds no verifier without an authority.
         let config = if roots.is_empty() {
-            config.with_root_certificates(roots)
+            let refusal = NoAuthority(provider.signature_verification_algorithms.supported_schemes());
+            config
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(refusal))
         } else {
             let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider)
                 .build()
@@ -370,13 +373,13 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error("{}: {reason}", path.display())]
     File {
-        /// The file's path.
+        /// The file's path, or a placeholder if PEM text was given as the path.
         path: PathBuf,
         /// The cause.
         reason: String,
     },
     /// The system's certificate authorities could not be read.
-    #[error("the system's certificate authorities: {reason}")]
+    #[error("the system's certificate authorities: {reason}; {NO_AUTHORITY_ADVICE}")]
     System {
         /// The cause.
         reason: String,

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme};
+
+pub(super) const NO_AUTHORITY_ADVICE: &str =
+    "install the package ca-certificates, or give the server's authority to TlsOptions::ca_pem (--tls-ca)";
 
 #[derive(Clone, Debug)]
 pub(super) struct Verifier {
@@ -77,5 +80,52 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.standard.supported_verify_schemes()
+    }
+}
+
+/// Refuses every certificate, because no authority is trusted. The verifier of rustls would blame the server's issuer. The value has the
+/// signature schemes to offer, without which the server would end the handshake first.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("this system trusts no certificate authority at all: {NO_AUTHORITY_ADVICE}")]
+pub(super) struct NoAuthority(pub(super) Vec<SignatureScheme>);
+
+impl NoAuthority {
+    fn refuse<T>(&self) -> Result<T, Error> {
+        Err(CertificateError::Other(OtherError(Arc::new(self.clone()))).into())
+    }
+}
+
+impl ServerCertVerifier for NoAuthority {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.refuse()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.refuse()
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.refuse()
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.clone()
     }
 }

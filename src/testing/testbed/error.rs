@@ -1,6 +1,11 @@
 //! Errors of a testbed.
 
-use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// The environment variable that names the server binary, if the builder does not.
 pub(super) const SERVER_VARIABLE: &str = "QUORLOCK_REDIS_SERVER";
@@ -119,4 +124,14 @@ impl TestbedError {
     pub(crate) fn system(doing: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| TestbedError::System { doing, source }
     }
+}
+
+/// Returns a placeholder if a "path" is PEM text, plain or in Base64, which may be a private key. The testbed imports none of the
+/// client's code, so it cannot share the client's function.
+pub(super) fn without_pem(path: &Path) -> &Path {
+    let text = path.to_string_lossy();
+    if text.contains("-----BEGIN") || text.contains("LS0tLS1CRUdJT") {
+        return Path::new("<PEM text, where a path is wanted>");
+    }
+    path
 }

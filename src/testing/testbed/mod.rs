@@ -271,7 +271,7 @@ impl TestbedBuilder {
     /// Sets the server binary: a path, or a name on the `PATH`. A script must `exec` the server. Default: the binary that
     /// `QUORLOCK_REDIS_SERVER` names, otherwise `valkey-server` or `redis-server`.
     pub fn server(mut self, server: impl Into<PathBuf>) -> Self {
-        self.server = Some(server.into());
+        self.server = Some(error::without_pem(&server.into()).to_owned());
         self
     }
 
@@ -428,5 +428,7 @@ impl TestbedBuilder {
 /// Makes `path` absolute, because each server runs in its own directory. An empty path is returned unchanged, so
 /// that the server reports the error.
 fn absolute(path: &Path) -> PathBuf {
+    // The server would quote the path in its error.
+    let path = error::without_pem(path);
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

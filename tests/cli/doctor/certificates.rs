@@ -7,7 +7,7 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair};
 use tempfile::TempDir;
 
 use super::finds;
-use crate::support::{Running, outcome, with};
+use crate::support::{Running, finish, outcome, text, with};
 
 /// A server that wants client certificates. Its own certificate is also its authority, and is for servers only.
 struct Server {
@@ -107,4 +107,19 @@ async fn encrypted_key_is_named() {
     let (code, output) = outcome(&server.urls, &[&["doctor"], &server.options()[..]].concat()).await;
     assert_eq!(code, 2, "{output}");
     assert!(output.contains("client key: it is encrypted"), "{output}");
+}
+
+#[tokio::test]
+async fn system_without_authorities_is_named() {
+    let server = Server::start("TLSv1.3").await;
+    let empty = tempfile::tempdir().unwrap();
+    let mut doctor = with(&server.urls, &["doctor"]);
+    doctor
+        .env("SSL_CERT_FILE", "/dev/null")
+        .env("SSL_CERT_DIR", empty.path());
+    let report = text(&finish(doctor).await.stdout);
+    assert!(
+        report.contains("trusts no certificate authority") && report.contains("ca-certificates"),
+        "{report}"
+    );
 }

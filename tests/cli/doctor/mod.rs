@@ -11,6 +11,7 @@ mod servers;
 mod services;
 mod sets;
 mod settings;
+mod sockets;
 
 use std::collections::BTreeSet;
 

@@ -5,6 +5,8 @@ pub(crate) mod config;
 mod flock;
 pub(crate) mod nodes;
 pub(crate) mod options;
+#[cfg(feature = "tls")]
+mod pem_text;
 pub(crate) mod settings;
 pub(crate) mod typed;
 mod zones;

@@ -62,7 +62,10 @@ async fn a_lock_is_found_and_broken() {
     held.signal(Signal::STOP);
     terminal.press("y");
     terminal
-        .draws(&mut screen, "broken: deleted on 3 of 3 nodes: nightly")
+        .draws(
+            &mut screen,
+            "broken: deleted on 3 of 3 nodes; check that the holder's job has ended: nightly",
+        )
         .await;
     held.signal(Signal::CONT);
     // The lease was broken, so its command was ended.

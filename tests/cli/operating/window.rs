@@ -84,6 +84,8 @@ async fn window_needs_all_nodes_and_respects_live_clients() {
     );
     let stored = json(&urls, &["window", "--json", "10m"]).await;
     assert_eq!(stored["disagreeing"][0]["window_ms"], 300_000, "{stored}");
+    let (_, output) = outcome(&urls, &["window", "15m"]).await;
+    assert!(output.contains("These clients may have ended"), "{output}");
     drop(client);
     assert_eq!(outcome(&urls[..1], &["window", "20m"]).await.0, 78);
     assert_eq!(outcome(&urls, &["window", "5M"]).await.0, 2);

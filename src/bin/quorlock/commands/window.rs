@@ -174,6 +174,10 @@ fn text(window: Option<Duration>, clients: &ClientWindows) -> String {
     };
     if !clients.is_empty() {
         let _ = write!(text, "\nclients that disagree:{}", client_list(clients, "\n  "));
+        text += "\nThese clients may have ended.";
+        if window.is_some() {
+            text += " Running clients adopt the set's window within seconds, except those of version 0.2.0.";
+        }
     }
     text + "\n"
 }

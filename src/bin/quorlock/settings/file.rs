@@ -59,7 +59,7 @@ impl ConfigFile {
             Ok(_) => Ok(ConfigFile { path, text }),
             Err(error) => Err(Failure::usage(format!(
                 "cannot read the configuration file {}: {error} (to use no file, give --config /dev/null)",
-                path.display()
+                typed::without_pem(&path).display()
             ))),
         }
     }

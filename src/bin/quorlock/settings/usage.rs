@@ -18,7 +18,9 @@ use crate::output::report::{Report, escape_control_characters};
 /// other cases, clap prints its usual text and exits the process.
 pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -> ExitCode {
     let tip = separator::tip(&error, argv, cli).or_else(|| confirmation_tip(&error, argv, cli));
-    let tip = tip.as_deref().map(typed::abridged);
+    // A tip repeats the command line.
+    let has_pem = argv.iter().any(|word| typed::without_pem(word.as_ref()) != word);
+    let tip = tip.as_deref().filter(|_| !has_pem).map(typed::abridged);
     // clap advises `-- -x` for an unknown option, which would run the option as the command, or take it for a lock's name.
     if error
         .get(ContextKind::Suggested)
@@ -80,7 +82,9 @@ fn shown(word: &str) -> String {
     if (word.contains("://") || word.contains("password=")) && contains_password(word) {
         return "a URL with a password".into();
     }
-    escape_control_characters(&typed::excerpt(word))
+    // PEM text begins with dashes, so clap takes it for an option.
+    let word = typed::without_pem(word.as_ref()).to_string_lossy();
+    escape_control_characters(&typed::excerpt(&word))
 }
 
 pub(super) fn is_help(error: &clap::Error) -> bool {

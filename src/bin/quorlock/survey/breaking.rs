@@ -10,6 +10,8 @@ use crate::exit;
 /// How long a holder has to acknowledge a request to stop. This must exceed one second, because a holder
 /// subscribes to such requests only one second after acquiring the lock.
 pub(crate) const STOP_ACK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The end of a lock does not show that its holder has stopped.
+const CHECK_JOB: &str = "check that the holder's job has ended";
 
 /// Returns the owner to break if the user did not select one. `None` if the lock has no owner, or has
 /// several.
@@ -98,13 +100,10 @@ impl Outcome {
             // The holder may have keys on those nodes, and repairs the others if it cannot learn of the deletion (H5).
             Outcome::Broken if count_replies(votes, |_| true) < nodes => format!(
                 "broken: deleted on {deleted} of {nodes} nodes, but not every node has answered, so a running holder may restore its \
-                 keys: check again with `quorlock show`"
+                 keys: check again with `quorlock show`, and {CHECK_JOB}"
             ),
-            Outcome::Broken => format!("broken: deleted on {deleted} of {nodes} nodes"),
-            Outcome::Ended => {
-                "broken: the lock ended after the request to stop; check that the holder's job has ended"
-                    .to_owned()
-            }
+            Outcome::Broken => format!("broken: deleted on {deleted} of {nodes} nodes; {CHECK_JOB}"),
+            Outcome::Ended => format!("broken: the lock ended after the request to stop; {CHECK_JOB}"),
             Outcome::OtherOwner => {
                 let others = count_replies(votes, |reply| matches!(reply, Reply::Foreign));
                 format!(

@@ -121,6 +121,14 @@ impl Fault {
         Fault::disconnected(SILENT)
     }
 
+    /// A Unix socket that this user may not open.
+    #[cfg(unix)]
+    pub(crate) fn socket_denied() -> Fault {
+        let advice = "set the server's unixsocketperm to 770, and add this user to the socket's group, which must also be allowed to \
+                      enter the socket's directory";
+        Fault::disconnected(join(&["Permission denied".to_owned()], &[advice]))
+    }
+
     /// An alert can follow a request, so the fault is `ConnectionLost` until [`into_disconnected`](Self::into_disconnected).
     #[allow(dead_code, reason = "only builds with TLS call it")]
     pub(crate) fn handshake_refused(alert: &str) -> Fault {

@@ -34,7 +34,7 @@ async fn requests() {
         (job().ttl(2 * YEAR), "to 365 days", job().ttl(YEAR)),
         (
             job().ttl(MINUTE).watchdog(false),
-            "let the watchdog renew",
+            "the watchdog renews does not need a longer TTL",
             job().ttl(MINUTE),
         ),
         (job().expected_hold(MINUTE), "leave expected_hold out", job()),
@@ -181,6 +181,7 @@ async fn windows() {
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();
     let long = |redlock: &Redlock| redlock.lock("job").ttl(MINUTE).watchdog(false);
     let kept = |redlock: &Redlock| redlock.lock("kept").ttl(MINUTE).min_hold(MINUTE);
+    advises(long(&redlock).await, "`quorlock window 1m`");
     advises(long(&redlock).await, "a guard_window of 60s");
     let other = one_node().await;
     let wider = Redlock::builder().urls(other.urls()).guard_window(MINUTE);
@@ -188,7 +189,7 @@ async fn windows() {
 
     ends(with(&testbed.urls(), &["window", "40s"]), 0).await;
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();
-    advises(long(&redlock).await, "raise the window (quorlock window)");
+    advises(long(&redlock).await, "`quorlock window 1m`");
     advises(kept(&redlock).await, "set a window of 60s");
     ends(with(&testbed.urls(), &["window", "60s"]), 0).await;
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();

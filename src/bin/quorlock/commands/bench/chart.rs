@@ -68,7 +68,8 @@ impl Chart {
 }
 
 fn invalid_path(path: &Path, reason: &dyn Display) -> Failure {
-    Failure::usage(format!("cannot write --chart {}: {reason}", path.display()))
+    let path = quorlock::typed::without_pem(path).display();
+    Failure::usage(format!("cannot write --chart {path}: {reason}"))
 }
 
 fn draw_failure(error: &dyn Display) -> Failure {
