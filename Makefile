@@ -3,7 +3,7 @@
 CARGO ?= cargo
 export PATH := $(PATH):$(CURDIR)/target/tools/bin
 
-QUICK_SUITES := --lib --bins --test guide --test simulated --test source
+QUICK_SUITES := --lib --bins --example service --test guide --test simulated --test source
 # These tests share servers, and so a process: starting servers takes longer than most of them.
 SHARING := ::n1 ::n3 ::n4 ::n5 stores::
 ONE_PROCESS := QUORLOCK_ONE_PROCESS=1 scripts/test

@@ -1,111 +1,201 @@
-//! An HTTP service with endpoints under locks, a daily job, and a graceful shutdown. It listens on loopback, on the given port.
+//! An HTTP service that charges each invoice under a lock, and shuts down gracefully. Copy it to begin a service of your own.
+//! It needs Unix, and listens on loopback, on port 3000 or on the given port.
 //!
 //! ```text
-//! cargo run --features cli -- testbed -- cargo run --example service -- 3000
-//! curl -X POST http://127.0.0.1:3000/invoices/42/charge
+//! cargo run --features cli -- testbed -- cargo run --example service
+//! curl -i -X POST http://127.0.0.1:3000/invoices/42/charge
 //! ```
 
-#[path = "shared/signals.rs"]
-mod signals;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use std::net::Ipv4Addr;
-use std::time::{Duration, SystemTime};
-
-use anyhow::Context;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use axum::routing::post;
-use quorlock::{FencingToken, LockRequest, Occurrence, Period, Redlock, RedlockBuilder, RunError};
-use tokio::net::TcpListener;
-use tokio::time::sleep;
+use axum::routing::{get, post};
+use quorlock::{Redlock, RedlockBuilder, RunError};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{Instrument, Level, error, info, info_span};
+use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
-const TIME_PER_PAGE: Duration = Duration::from_millis(10);
+const WITHIN: Duration = Duration::from_secs(2);
+/// Shorter than `MAX_HOLD`, which drops the work wherever it stands.
+const PAYMENT_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_HOLD: Duration = Duration::from_secs(15);
+/// Longer than a whole call, and shorter than the 30 s after which Kubernetes kills a pod.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
+
+#[derive(Clone)]
+struct App {
+    redlock: Redlock,
+    /// A directory that all replicas share.
+    payments: PathBuf,
+}
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let port = std::env::args().nth(1).and_then(|port| port.parse::<u16>().ok());
-    let port = port.context("give the port to listen on, or 0 for a free one")?;
-    // Does not wait for the nodes, so the service starts even while Redis is down.
-    let redlock = RedlockBuilder::from_env().connect_lazy()?;
-    tokio::spawn(report_daily(redlock.clone()));
-
-    let app = Router::new()
+    // fred warns of each closed connection, which quorlock reopens.
+    let filter = Targets::new()
+        .with_default(Level::INFO)
+        .with_target("fred", Level::ERROR);
+    tracing_subscriber::registry()
+        .with(fmt::layer())
+        .with(filter)
+        .init();
+    let port: u16 = std::env::args().nth(1).map_or(Ok(3000), |port| port.parse())?;
+    let redlock = RedlockBuilder::from_env().connect_lazy()?; // starts even while Redis is down
+    let payments = std::env::temp_dir().join("payments");
+    std::fs::create_dir_all(&payments)?;
+    let router = Router::new()
         .route("/invoices/{id}/charge", post(charge))
-        .route("/invoices/{id}/render/{pages}", post(render))
-        .with_state(redlock.clone());
-    let stop = signals::stop_signal()?;
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
-    println!("listening on http://{}", listener.local_addr()?);
-    axum::serve(listener, app).with_graceful_shutdown(stop).await?;
+        .route("/ready", get(ready))
+        .with_state(App {
+            redlock: redlock.clone(),
+            payments,
+        });
 
-    // The daily job may be at work, and releases may be under way.
-    if let Err(error) = redlock.drain(Duration::from_secs(5)).await {
-        eprintln!("{error}");
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await?;
+    info!("listening on {}", listener.local_addr()?);
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let server = axum::serve(listener, router).with_graceful_shutdown(async { _ = stopped.await });
+    let server = tokio::spawn(server.into_future());
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+
+    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+    drop(stop);
+    if timeout_at(deadline, server).await.is_err() {
+        error!("requests are still open at the shutdown's deadline");
+    }
+    // Waits for the charges whose clients have hung up, and for the releases.
+    if let Err(error) = redlock.drain(deadline - Instant::now()).await {
+        error!("the shutdown is incomplete: {error}");
     }
     Ok(())
 }
 
-/// Charges an invoice in one process at a time. If the caller disconnects, axum drops this future, which stops the work
-/// half way and releases the lock. Spawn work that must finish, as the guide's handler does.
-async fn charge(State(redlock): State<Redlock>, Path(id): Path<u64>) -> (StatusCode, String) {
-    let outcome = lock_invoice(&redlock, id).run(|lease| write_charge(id, lease.fencing_token()));
-    respond(id, "charged", outcome.await)
-}
-
-/// Synchronous work blocks one worker of the runtime. Any other worker renews the lease.
-async fn render(State(redlock): State<Redlock>, Path((id, pages)): Path<(u64, u16)>) -> (StatusCode, String) {
-    let outcome = lock_invoice(&redlock, id).run(async |lease| {
-        println!("rendering invoice {id} with {:?}", lease.fencing_token());
-        std::thread::sleep(TIME_PER_PAGE * pages.into());
-        println!("rendered invoice {id}");
-    });
-    respond(id, "rendered", outcome.await)
-}
-
-fn lock_invoice(redlock: &Redlock, id: u64) -> LockRequest {
-    redlock
-        .lock(format!("invoice:{id}"))
-        .within(Duration::from_secs(2))
-}
-
-fn respond(id: u64, done: &str, outcome: Result<(), RunError>) -> (StatusCode, String) {
-    match outcome {
-        Ok(()) => (StatusCode::OK, format!("invoice {id} is {done}\n")),
-        Err(error) if error.is_held() => (StatusCode::CONFLICT, format!("invoice {id} is in use\n")),
-        Err(error) => {
-            // The message names the nodes, so it belongs in the log.
-            eprintln!("invoice {id}: {error}");
-            (StatusCode::SERVICE_UNAVAILABLE, "try again later\n".to_owned())
+async fn charge(State(app): State<App>, Path(id): Path<u64>) -> StatusCode {
+    let call = async move {
+        let request = app.redlock.lock(format!("invoice:{id}"));
+        let work = async |_lease| timeout(PAYMENT_TIMEOUT, pay(&app, id)).await?;
+        match request.within(WITHIN).max_hold(MAX_HOLD).run(work).await {
+            Ok(Ok(())) => StatusCode::OK,
+            Err(error) if error.is_held() => StatusCode::CONFLICT,
+            Err(RunError::Acquire(error)) => {
+                error!("the charge has not begun: {error}");
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            Err(error) => in_doubt(error),
+            Ok(Err(error)) => in_doubt(error),
         }
+    };
+    // axum drops a handler whose client hangs up. A spawned task finishes the charge, and logs its outcome.
+    let task = tokio::spawn(call.instrument(info_span!("charge", id)));
+    task.await.unwrap_or_else(in_doubt)
+}
+
+fn in_doubt(error: impl std::fmt::Display) -> StatusCode {
+    error!("the charge may be partly or wholly done: {error}");
+    StatusCode::INTERNAL_SERVER_ERROR
+}
+
+/// Stands in for a payment provider. The lock keeps charges apart, but a retry would still pay a second time. So a real payment needs
+/// an idempotency key, such as the invoice's ID.
+async fn pay(app: &App, id: u64) -> std::io::Result<()> {
+    info!("charging");
+    sleep(Duration::from_secs(3)).await; // the provider's work
+    match tokio::fs::File::create_new(app.payments.join(id.to_string())).await {
+        Ok(_) => info!("paid"),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => info!("already paid"),
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+async fn ready(State(app): State<App>) -> StatusCode {
+    match app.redlock.ready_in() {
+        Some(Duration::ZERO) => StatusCode::OK,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 
-/// Stands for a write to a store that refuses smaller tokens than it has seen.
-async fn write_charge(id: u64, token: Option<FencingToken>) {
-    println!("charging invoice {id} with {token:?}");
-    sleep(Duration::from_secs(1)).await;
-}
+/// `cargo test --example service` runs these tests. They need quorlock's feature `mock`, tokio's `test-util`, and the crate `tempfile`.
+#[cfg(test)]
+mod tests {
+    use quorlock::mock::Mock;
+    use tempfile::TempDir;
 
-/// Every process runs this loop. The first to come after midnight UTC writes the report.
-async fn report_daily(redlock: Redlock) {
-    loop {
-        if let Err(error) = report_if_due(&redlock).await {
-            eprintln!("no report yet: {error}");
-        }
-        sleep(Duration::from_secs(600)).await;
+    use super::*;
+
+    async fn start() -> anyhow::Result<(Mock, App, TempDir)> {
+        let (mock, directory) = (Mock::new(), tempfile::tempdir()?);
+        let app = App {
+            redlock: mock.connect().await?,
+            payments: directory.path().to_owned(),
+        };
+        Ok((mock, app, directory))
     }
-}
 
-/// All processes together make ten attempts a day. If those fail, that day gets no report.
-async fn report_if_due(redlock: &Redlock) -> anyhow::Result<Option<()>> {
-    let today = Period::containing(SystemTime::now(), DAY).context("invalid period")?;
-    let today = Occurrence::from(today).attempts(10.try_into()?);
-    let report = redlock.lock("report").run_once(today, async |_lease| {
-        println!("writing today's report");
-        anyhow::Ok(())
-    });
-    // The task turns a panic into an error, so the caller's loop goes on.
-    tokio::spawn(report).await?
+    async fn charge_42(app: &App) -> StatusCode {
+        charge(State(app.clone()), Path(42)).await
+    }
+
+    fn is_paid(app: &App) -> bool {
+        app.payments.join("42").exists()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_charge_and_its_repetition_succeed() -> anyhow::Result<()> {
+        let (_mock, app, _directory) = start().await?;
+        assert_eq!(charge_42(&app).await, StatusCode::OK);
+        assert!(is_paid(&app));
+        assert_eq!(charge_42(&app).await, StatusCode::OK);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_held_invoice_is_a_conflict() -> anyhow::Result<()> {
+        let (mock, app, _directory) = start().await?;
+        let _rival = mock.hold("invoice:42");
+        assert_eq!(charge_42(&app).await, StatusCode::CONFLICT);
+        assert!(!is_paid(&app));
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_outage_makes_the_service_unavailable() -> anyhow::Result<()> {
+        let (mock, app, _directory) = start().await?;
+        assert_eq!(ready(State(app.clone())).await, StatusCode::OK);
+        mock.stop_all();
+        assert_eq!(charge_42(&app).await, StatusCode::SERVICE_UNAVAILABLE);
+        assert!(!is_paid(&app));
+        assert_eq!(ready(State(app)).await, StatusCode::SERVICE_UNAVAILABLE);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_lease_is_an_internal_error() -> anyhow::Result<()> {
+        let (mock, app, _directory) = start().await?;
+        let lose = async {
+            sleep(Duration::from_millis(100)).await;
+            mock.lose("invoice:42");
+        };
+        let (status, ()) = tokio::join!(charge_42(&app), lose);
+        assert_eq!(status, StatusCode::INTERNAL_SERVER_ERROR);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_payment_is_an_internal_error() -> anyhow::Result<()> {
+        let (_mock, app, directory) = start().await?;
+        directory.close()?;
+        assert_eq!(charge_42(&app).await, StatusCode::INTERNAL_SERVER_ERROR);
+        Ok(())
+    }
 }

@@ -28,6 +28,16 @@ fn main() {
                 "work().await.map_err(std::io::Error::other)?",
             ),
             ("today, async |_| anyhow::Ok(())", "today, async |_| work().await"),
+            ("async fn report_daily", "pub(crate) async fn report_daily"),
+            (
+                "containing(SystemTime::now(), DAY)",
+                "containing(crate::daily::now(), DAY)",
+            ),
+            ("use std::time::SystemTime;", ""),
+            (
+                "() = tokio::time::sleep(Duration::from_secs(1)) => Ok(())",
+                "outcome = crate::daily::report() => outcome",
+            ),
             ("anyhow::Ok(()) /* fill it, if still empty */", "work().await"),
             ("async { /* serve until a signal */ }", "sleep(60 * SECOND)"),
             (r#"println!("saving a checkpoint")"#, "work().await?"),
@@ -67,23 +77,12 @@ fn main() {
         (r#"println!("only one process is here")"#, WORK),
     ];
     let service = [
-        (
-            r#"tokio::net::TcpListener::bind("127.0.0.1:3000")"#,
-            "super::listen()",
-        ),
-        (
-            r#"|lease| println!("charge with token {:?}", lease.fencing_token())"#,
-            ASYNC_WORK.1,
-        ),
-        ("async fn report_daily", "pub(crate) async fn report_daily"),
-        (
-            "SystemTime::now()",
-            "crate::daily::now().unwrap_or_else(SystemTime::now)",
-        ),
-        (
-            "() = tokio::time::sleep(Duration::from_secs(1)) => Ok(())",
-            "outcome = crate::daily::report() => outcome",
-        ),
+        ("std::env::args().nth(1)", r#"Some("0")"#),
+        ("sleep(Duration::from_secs(3)).await", "super::work().await?"),
+        ("{Instant, sleep, ", "{Instant, "),
+        // A test ends the work, however slow the machine is.
+        ("Duration::from_secs(10)", "Duration::from_secs(600)"),
+        ("Duration::from_secs(15)", "Duration::from_secs(900)"),
     ];
     let blocking = [(PRINTS_TOKEN, "|_| super::blocking_work().unwrap()")];
     programs(

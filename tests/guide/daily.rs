@@ -1,4 +1,4 @@
-//! The daily job of the guide's service, on three replicas and the paused clock.
+//! The daily job of the guide, on three replicas and the paused clock.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, SystemTime};
@@ -8,8 +8,8 @@ use quorlock::mock::Mock;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::library::report_daily;
 use crate::mishaps::{HAS_FINISHED, MISHAP, Mishap, work};
-use crate::samples::service::report_daily;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -20,9 +20,9 @@ thread_local! {
     static STARTS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Returns the time of this test's mock. `None` if the service runs on real servers.
-pub(crate) fn now() -> Option<SystemTime> {
-    MOCK.with_borrow(|mock| mock.as_ref().map(Mock::now))
+/// Returns the time of this test's mock.
+pub(crate) fn now() -> SystemTime {
+    MOCK.with_borrow(|mock| mock.as_ref().unwrap().now())
 }
 
 pub(crate) async fn report() -> anyhow::Result<()> {

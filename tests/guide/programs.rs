@@ -7,6 +7,7 @@ use common::{PATIENCE, eventually, tell};
 use futures_util::future::join_all;
 use quorlock::testbed::{TestNode, Testbed};
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdout, Command};
@@ -16,6 +17,7 @@ use tokio::time::timeout;
 use crate::samples;
 
 const PROGRAM_VARIABLE: &str = "PROGRAM_OF_THE_MANUAL";
+const IN_DOUBT: &str = "the charge may be partly or wholly done: ";
 
 /// A program's name in `samples.rs`, its number of nodes, and its lock's key.
 type Sample = (&'static str, usize, &'static str);
@@ -49,17 +51,20 @@ struct Program {
     /// The request that the service is working on.
     request: Option<TcpStream>,
     testbed: Testbed,
+    _temporary_files: TempDir,
 }
 
 impl Program {
     /// Returns once the work has begun, and all nodes have its key.
     async fn start((name, nodes, key): Sample) -> Program {
         let testbed = Testbed::start(nodes).await.unwrap();
+        let temporary_files = tempfile::tempdir().unwrap();
         let mut child = Command::new(env::current_exe().unwrap())
             // A test's thread has the name of the test.
             .args(["--nocapture", "--exact", thread::current().name().unwrap()])
             .env_clear()
             .env(PROGRAM_VARIABLE, name)
+            .env("TMPDIR", temporary_files.path())
             .env("QUORLOCK_NODES", testbed.urls().join(","))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -75,6 +80,7 @@ impl Program {
             output,
             request: None,
             testbed,
+            _temporary_files: temporary_files,
         };
         if name == SERVICE.0 {
             let mut request = TcpStream::connect(program.said("listening on ").await)
@@ -239,8 +245,37 @@ fn a_hung_program_that_is_terminated_fails_and_its_keys_expire() {
 fn the_service_reports_a_lost_lease() {
     for_each(&[SERVICE], async |mut service| {
         service.lose_lease().await;
-        assert!(service.reply().await.starts_with("HTTP/1.1 503"));
+        assert!(service.reply().await.starts_with("HTTP/1.1 500"));
     });
+}
+
+#[test]
+fn the_service_logs_a_loss_after_a_hang_up() {
+    for_each(&[SERVICE], async |mut service| {
+        service.request.as_mut().unwrap().shutdown().await.unwrap();
+        assert_eq!(service.reply().await, "");
+        service.lose_lease().await;
+        assert!(service.said(IN_DOUBT).await.contains("lost"));
+    });
+}
+
+#[test]
+fn the_service_finishes_its_charge_after_a_signal() {
+    for_each(&[SERVICE], async |mut service| {
+        service.terminate();
+        service.let_work("finish").await;
+        assert!(service.reply().await.starts_with("HTTP/1.1 200"));
+        service.end().await.unwrap();
+    });
+}
+
+#[test]
+fn the_guide_shows_the_whole_example_service() {
+    let example = include_str!("../../examples/service.rs");
+    let (_, code) = example.split_once("\n\n").unwrap();
+    let (code, _) = code.split_once("\n/// `cargo test").unwrap();
+    let block = format!("```rust,no_run\n{code}```");
+    assert!(include_str!("../../docs/library.md").contains(&block));
 }
 
 #[test]
@@ -270,7 +305,8 @@ fn a_panic_in_the_work_fails_its_program() {
 fn the_service_outlives_a_panic_and_frees_the_lock() {
     for_each(&[SERVICE], async |mut service| {
         service.let_work("panic").await;
-        assert!(service.reply().await.starts_with("HTTP/1.1 503"));
+        assert!(service.reply().await.starts_with("HTTP/1.1 500"));
+        assert!(service.said(IN_DOUBT).await.contains("panicked"));
         service.terminate();
         service.end().await.unwrap();
         assert!(service.keys(service.testbed.nodes()).await <= 2);

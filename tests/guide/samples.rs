@@ -2,7 +2,6 @@
 
 use std::{env, io, thread};
 
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 macro_rules! programs {
@@ -37,12 +36,6 @@ programs![
 
 fn url() -> String {
     env::var("QUORLOCK_NODES").unwrap()
-}
-
-async fn listen() -> io::Result<TcpListener> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    println!("listening on {}", listener.local_addr()?);
-    Ok(listener)
 }
 
 /// Lasts until a line of input says how the work ends.

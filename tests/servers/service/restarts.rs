@@ -1,4 +1,4 @@
-//! Two copies of `examples/service.rs` over TLS, with blocking handlers, restarts by TERM, and stalled nodes.
+//! Two copies of `rendering_service.rs` over TLS, with blocking handlers, restarts by TERM, and stalled nodes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -34,8 +34,7 @@ impl Service {
             .open(folder.join("output"))
             .unwrap();
         let start = output.metadata().unwrap().len() as usize;
-        let process = Command::new(build_folder().join("examples/service"))
-            .arg("0")
+        let process = Command::new(build_folder().join("examples/rendering_service"))
             .env("QUORLOCK_NODES", servers.urls().join(","))
             .env("QUORLOCK_TLS_CA", folder.join("ca.pem"))
             .env("QUORLOCK_GUARD_WINDOW", format!("{TTL:?}"))
