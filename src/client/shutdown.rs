@@ -66,7 +66,7 @@ impl Redlock {
     ///
     /// That also holds for blocking work that outlasts `limit` and the runtime: a thread of the client then renews its lease, and
     /// releases the lock when the lease is dropped. Move the [`Lease`](crate::Lease) into that work. A task that owns the lease ends with
-    /// the runtime, and its lock then expires. So does the lock of work that ends just while the runtime drops its tasks.
+    /// the runtime, and its lock is then released, or expires. The same holds for work that ends just while the runtime drops its tasks.
     ///
     /// That thread connects anew. If the nodes admit no new client in time, the lease is lost at its deadline. A client with its
     /// [`own_thread`](crate::RedlockBuilder::own_thread) keeps its connections instead.

@@ -1,4 +1,4 @@
-//! What only users' own nodes need, and programs that were written for earlier releases. Redis nodes use nothing of this directory.
+//! What the mock, users' own nodes and programs for earlier releases need. Redis nodes use nothing of this directory.
 //!
 //! | file | job |
 //! |---|---|

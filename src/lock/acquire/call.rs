@@ -1,4 +1,4 @@
-//! The way of one call, from its admission to its answer.
+//! The steps of one call to acquire a lock, from its admission to its answer.
 
 use futures_util::future::{BoxFuture, FutureExt};
 

@@ -15,7 +15,7 @@ use crate::redis::wire::resp::Value;
 
 /// Each hash slot can be a range of its own.
 const MAX_RANGES: usize = 16_384;
-/// The limit for a host or an ID. DNS allows no longer name.
+/// The limit for a host or an ID, which is DNS's limit for a name.
 const MAX_NAME_BYTES: usize = 256;
 
 /// One server's view of its cluster.

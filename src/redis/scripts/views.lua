@@ -29,7 +29,7 @@ if failure then return { err = failure } end
 local set_record, set_failure = require('stored').read_string(KEYS[4])
 if set_failure then return { err = set_failure } end
 set_record = set_record or ''
--- Limit the lifetime by the stored guard window. The client reads that window from this reply, and uses no longer TTL afterwards.
+-- Limit the lifetime by the stored guard window. The client reads that window from this reply, and keeps its TTLs within it.
 lifetime = math.min(tonumber(lifetime), (set_record:match('^1 %x+ ([1-9]%d*) ') or lifetime) + fresh)
 
 local others, has_unknown_list = {}, false

@@ -121,12 +121,12 @@ async fn acquire_on_all(nodes: usize) -> (Testbed, String) {
 }
 
 /// Runs `command` on five nodes, of which the last two are distant. Each key has 200 s left before the command.
-async fn run_with_distant_nodes(command: &str, one_way: Duration) -> Testbed {
+async fn run_with_distant_nodes(command: &str) -> Testbed {
     common::set_up("the nodes connect within the tool's second", async || {
         let (testbed, handle) = acquire_on_all(5).await;
         on_all(&testbed, &["PEXPIRE", "quorlock:job", "200000"]).await;
         for node in &testbed.nodes()[3..] {
-            node.proxy().unwrap().delay(one_way);
+            node.proxy().unwrap().delay(Duration::from_millis(65));
         }
         let line = format!("{command} -vv --guard-window 5m {handle}");
         let output = ends(&testbed.urls(), &line, 0).await;
@@ -137,7 +137,7 @@ async fn run_with_distant_nodes(command: &str, one_way: Duration) -> Testbed {
 
 #[tokio::test]
 async fn extend_prolongs_the_keys_on_distant_nodes() {
-    let testbed = run_with_distant_nodes("extend", Duration::from_millis(40)).await;
+    let testbed = run_with_distant_nodes("extend").await;
     for node in testbed.nodes() {
         eventually("the key has a new TTL", async || {
             tell(node, &["PTTL", "quorlock:job"]).await.as_int() > Some(200_000)
@@ -148,7 +148,7 @@ async fn extend_prolongs_the_keys_on_distant_nodes() {
 
 #[tokio::test]
 async fn release_deletes_the_keys_on_distant_nodes() {
-    let testbed = run_with_distant_nodes("release", Duration::from_millis(65)).await;
+    let testbed = run_with_distant_nodes("release").await;
     for node in testbed.nodes() {
         eventually("the key is deleted", async || {
             tell(node, &["EXISTS", "quorlock:job"]).await.as_int() == Some(0)

@@ -1,8 +1,9 @@
 //! One client's waiters for one lock, as a state machine without I/O and without a clock.
 //!
-//! Only the first task in line, the *head*, sends requests, and this queue decides when. The head is the oldest task, unless that task is
-//! *skipped* because its future is not polled (W1), or *passed over* because it is about to be cancelled (O7). Each node has a queue of its
-//! own, with one *entry* for each waiting client. This queue keeps the client's entry in step with the head.
+//! The first task in line, the *head*, sends requests for all tasks, and this queue decides when. Only admitted readers (B8) and tasks whose
+//! time is up ask beside the head. The head is the oldest task, unless that task is *skipped* because its future is not polled (W1), or
+//! *passed over* because it is about to be cancelled (O7). Each node has a queue of its own, with one *entry* for each waiting client.
+//! This queue keeps the client's entry in step with the head.
 //!
 //! A release wakes the oldest entry's client through that client's pub/sub channel, its *inbox*. The nodes then keep the lock free for that
 //! client for a short time, its *turn* (W5). A node may also *park* a refused acquire, for the release to execute (P1).
@@ -194,7 +195,7 @@ impl LocalQueue {
     ) -> Option<AttemptPlan> {
         match self.waiters.role(position) {
             Some(Role::Admitted(arrival)) => {
-                self.waiters.set_role(position, Role::Asking);
+                self.waiters.set_role(position, Role::BesideHead);
                 return Some(self.attempt_without_entry(arrival));
             }
             Some(Role::Absent) => self.waiters.set_role(position, Role::InLine),

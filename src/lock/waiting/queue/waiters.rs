@@ -35,8 +35,8 @@ pub(super) enum Role {
     /// A reader that may follow the admitted reader with this arrival (B8).
     Admitted(u64),
     /// The task's attempt is in flight, and the others do not wait for it.
-    Asking,
-    /// As `Asking`, for a head that was skipped. Its attempt has an entry.
+    BesideHead,
+    /// As `BesideHead`, for a head that was skipped. Its attempt has an entry.
     Overdue,
     /// The task's time is up, and it waits only for a result to report.
     Late,

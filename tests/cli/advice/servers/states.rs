@@ -252,9 +252,9 @@ async fn locks_checks_what_is_too_much_for_the_doctor() {
         .await
         .unwrap();
     let advised = advice(&urls, "", "not_checked").await;
-    send(&testbed.nodes()[0], "SET quorlock:leaked rival").await;
+    send(&testbed.nodes()[0], "SET quorlock:forgotten-job rival").await;
     let (_, listed) = tool(&urls, between(&advised, "`quorlock ", "`")).await;
-    assert!(listed.contains("leaked"), "{advised}");
+    assert!(listed.contains("forgotten-job"), "{advised}: {listed}");
 }
 
 #[tokio::test]
