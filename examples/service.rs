@@ -10,6 +10,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::Context;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -30,7 +31,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 #[derive(Clone)]
 struct App {
     redlock: Redlock,
-    /// A directory that all replicas share.
+    /// All replicas must share this directory, so the stand-in for payments works on one host only.
     payments: PathBuf,
 }
 
@@ -44,7 +45,10 @@ async fn main() -> anyhow::Result<()> {
         .with(fmt::layer())
         .with(filter)
         .init();
-    let port: u16 = std::env::args().nth(1).map_or(Ok(3000), |port| port.parse())?;
+    let port: u16 = std::env::args()
+        .nth(1)
+        .map_or(Ok(3000), |port| port.parse())
+        .context("the argument must be a port")?;
     let redlock = RedlockBuilder::from_env().connect_lazy()?; // starts even while Redis is down
     let payments = std::env::temp_dir().join("payments");
     std::fs::create_dir_all(&payments)?;
@@ -95,8 +99,14 @@ async fn charge(State(app): State<App>, Path(id): Path<u64>) -> StatusCode {
             Ok(Err(error)) => in_doubt(error),
         }
     };
+    // The inner task turns a panic into an error.
+    let logged = async {
+        tokio::spawn(call.in_current_span())
+            .await
+            .unwrap_or_else(in_doubt)
+    };
     // axum drops a handler whose client hangs up. A spawned task finishes the charge, and logs its outcome.
-    let task = tokio::spawn(call.instrument(info_span!("charge", id)));
+    let task = tokio::spawn(logged.instrument(info_span!("charge", id)));
     task.await.unwrap_or_else(in_doubt)
 }
 

@@ -260,6 +260,16 @@ fn the_service_logs_a_loss_after_a_hang_up() {
 }
 
 #[test]
+fn the_service_logs_a_panic_after_a_hang_up() {
+    for_each(&[SERVICE], async |mut service| {
+        service.request.as_mut().unwrap().shutdown().await.unwrap();
+        assert_eq!(service.reply().await, "");
+        service.let_work("panic").await;
+        assert!(service.said(IN_DOUBT).await.contains("panicked"));
+    });
+}
+
+#[test]
 fn the_service_finishes_its_charge_after_a_signal() {
     for_each(&[SERVICE], async |mut service| {
         service.terminate();
