@@ -149,11 +149,36 @@ async fn extend_prolongs_the_keys_on_distant_nodes() {
 #[tokio::test]
 async fn release_deletes_the_keys_on_distant_nodes() {
     let testbed = run_with_distant_nodes("release").await;
+    await_deletion_on_all(&testbed).await;
+}
+
+async fn await_deletion_on_all(testbed: &Testbed) {
     for node in testbed.nodes() {
         eventually("the key is deleted", async || {
             tell(node, &["EXISTS", "quorlock:job"]).await.as_int() == Some(0)
         })
         .await;
+    }
+}
+
+/// The cleanup's backoff is random, and grows while a node connects. In about every second round, its retry would come after the exit.
+#[tokio::test]
+async fn release_deletes_the_keys_on_nodes_that_connect_late_in_its_wait() {
+    for _ in 0..5 {
+        let testbed = common::set_up("the nodes connect within the tool's second", async || {
+            let (testbed, handle) = acquire_on_all(5).await;
+            let late = &testbed.nodes()[3..];
+            late.iter().for_each(|node| node.stop().unwrap());
+            let mut running = Running::start(with(&testbed.urls(), &["release", "-vv", &handle]));
+            while !running.said().await.contains(WAITS) {}
+            tokio::time::sleep(Duration::from_millis(600)).await;
+            late.iter().for_each(|node| node.resume().unwrap());
+            let (code, stderr) = running.end().await;
+            assert_eq!(code, Some(0), "{stderr}");
+            (!stderr.contains(GAVE_UP)).then_some(testbed)
+        })
+        .await;
+        await_deletion_on_all(&testbed).await;
     }
 }
 
@@ -192,6 +217,31 @@ async fn extend_and_release_succeed_beside_a_hung_node_also_after_a_signal() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn extend_abandons_a_second_extension_that_hangs_and_keeps_the_lock() {
+    let (testbed, handle, (code, stderr)) = common::set_up("the node hangs in time", async || {
+        let (testbed, handle) = acquire_on_all(3).await;
+        testbed.nodes()[2].stop().unwrap();
+        let arguments = ["extend", "-vv", "--connect-timeout", "5m", &handle];
+        let mut running = Running::start(with(&testbed.urls(), &arguments));
+        while !running.said().await.contains(WAITS) {}
+        testbed.nodes()[1].stop().unwrap();
+        // A longer TTL on the healthy node then shows that the second extension came after the stop.
+        let healthy = &testbed.nodes()[0];
+        tell(healthy, &["PEXPIRE", "quorlock:job", "200000"]).await;
+        let end = running.end().await;
+        let ttl = tell(healthy, &["PTTL", "quorlock:job"]).await.as_int();
+        (ttl > Some(200_000)).then_some((testbed, handle, end))
+    })
+    .await;
+    assert!(
+        code == Some(0) && stderr.contains("the second extension has timed out"),
+        "{code:?}: {stderr}"
+    );
+    testbed.nodes()[1].resume().unwrap();
+    ends(&testbed.urls(), &format!("release {handle}"), 0).await;
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use quorlock::{
     ReleaseOutcome,
 };
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::args::variables::{FENCING_TOKEN, HANDLE, PERMIT, READ_TOKEN, RESOURCE};
 use crate::args::{Acquire, Extend, Handle};
@@ -190,12 +191,17 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
         let second_extension = async {
             // A maximum hold may have left the lease much less than its TTL.
             let validity = valid_until.saturating_duration_since(Instant::now());
-            late_nodes::wait(&redlock, wait_limit(&arguments.handle, handle).min(validity / 4)).await;
+            let limit = wait_limit(&arguments.handle, handle).min(validity / 4);
+            late_nodes::wait(&redlock, limit).await;
             if late_nodes::are_all_down(&redlock, &late) {
                 return Ok(valid_until);
             }
             tracing::debug!("extending again, for the nodes that were still connecting");
-            extend_once(&redlock, handle).await.map(|(_, until)| until)
+            let Ok(outcome) = timeout(limit, extend_once(&redlock, handle)).await else {
+                tracing::debug!("the second extension has timed out, so the first stands");
+                return Ok(valid_until);
+            };
+            outcome.map(|(_, until)| until)
         };
         match signals.or(second_extension).await {
             Ok(Ok(later)) => valid_until = later,
@@ -311,6 +317,7 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
         failure.message += &format!("; {resource} may stay blocked for up to its TTL");
         failure
     })?;
+    let late = late_nodes::names(&redlock);
     let (first, resource) = redlock.release_and_name(handle).await.map_err(Failure::usage)?;
     let mut names = vec![&*resource, handle.resource()];
     names.dedup();
@@ -325,17 +332,22 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
         _ => exit::NO_QUORUM,
     };
     // Listen before the output, so that a script that has read the outcome cannot change the exit code with a signal.
-    let signals = late_nodes::any(&redlock).then(|| Signals::listen(&END));
+    let signals = (!late.is_empty()).then(|| Signals::listen(&END));
     let printed = out::print(
         report,
         || json!({"resource": &*resource, "outcome": outcome.kind()}),
         || format!("{}: {outcome}\n", escape_control_characters(&resource)),
     );
     if let Some(Ok(mut signals)) = signals {
-        // The library deletes the key on each node that connects meanwhile.
-        let _ = signals
-            .or(late_nodes::wait(&redlock, wait_limit(&arguments, handle)))
-            .await;
+        let second_release = async {
+            let limit = wait_limit(&arguments, handle);
+            late_nodes::wait(&redlock, limit).await;
+            // The library retries the deletion, too, but its backoff can outlast this process.
+            if late_nodes::is_any_up(&redlock, &late) {
+                let _ = timeout(limit, redlock.release_detached(handle)).await;
+            }
+        };
+        let _ = signals.or(second_release).await;
     }
     releaser.clean_up().await;
     printed.map(|()| code)

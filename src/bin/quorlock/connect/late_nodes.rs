@@ -26,7 +26,7 @@ pub(crate) fn limit_for_lease(ttl: Duration, connect_timeout: Duration) -> Durat
 }
 
 /// Returns whether a node is still connecting.
-pub(crate) fn any(redlock: &Redlock) -> bool {
+fn any(redlock: &Redlock) -> bool {
     redlock.nodes().iter().any(is_connecting)
 }
 
@@ -38,11 +38,19 @@ pub(crate) fn names(redlock: &Redlock) -> Vec<Arc<str>> {
 
 /// Returns whether the nodes with these names have all failed to connect.
 pub(crate) fn are_all_down(redlock: &Redlock, names: &[Arc<str>]) -> bool {
-    let mut named = redlock
-        .nodes()
-        .into_iter()
-        .filter(|node| names.contains(&node.name));
-    named.all(|node| matches!(node.state, NodeState::Down(_)))
+    states(redlock, names).all(|state| matches!(state, NodeState::Down(_)))
+}
+
+/// Returns whether one of the nodes with these names has connected.
+pub(crate) fn is_any_up(redlock: &Redlock, names: &[Arc<str>]) -> bool {
+    states(redlock, names).any(|state| matches!(state, NodeState::Up { .. }))
+}
+
+fn states(redlock: &Redlock, names: &[Arc<str>]) -> impl Iterator<Item = NodeState> {
+    let nodes = redlock.nodes().into_iter();
+    nodes
+        .filter(|node| names.contains(&node.name))
+        .map(|node| node.state)
 }
 
 /// Waits until no node is connecting, for `limit` at most.
