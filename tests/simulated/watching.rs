@@ -1,8 +1,11 @@
 //! Watchers and notes on the mock, whose nodes fail and whose clock is paused.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
-use quorlock::{AcquireError, ConfigError, MAX_HEAD_START, Redlock, WaitError, WaitOutcome};
+use quorlock::{AcquireError, ConfigError, ExtendError, MAX_HEAD_START, Redlock, WaitError, WaitOutcome};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -231,4 +234,23 @@ async fn lengthening_returns_once_a_quorum_keeps_the_note_for_the_new_ttl() {
     mock.nodes()[0].stop();
     several.extend_with_ttl(20 * SECOND).await.unwrap();
     assert!(has_lasting_note("a") && has_lasting_note("b"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn lengthening_fails_if_the_lease_ends_while_its_note_is_stored() {
+    let redlock = seeded_mock().connect().await.unwrap();
+    let lease = redlock.lock("job").ttl(SECOND).note("job 7").await.unwrap();
+    let handle = lease.handle();
+    let mut lengthening = pin!(handle.extend_with_ttl(20 * SECOND));
+    let confirmed = poll_fn(|cx| {
+        assert!(lengthening.as_mut().poll(cx).is_pending());
+        if handle.ttl() == SECOND {
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    });
+    confirmed.await;
+    drop(lease);
+    let outcome = lengthening.await;
+    assert!(matches!(outcome, Err(ExtendError::Released)), "{outcome:?}");
 }

@@ -169,8 +169,7 @@ impl MultiLeaseHandle {
         self.extend_boxed(None).await
     }
 
-    /// Asks all nodes to keep all locks for `ttl` from now, in one request to each node: see [`LeaseHandle::extend_with_ttl`]. Returns the time until
-    /// the new deadline.
+    /// Asks all nodes to keep all locks for `ttl` from now: see [`LeaseHandle::extend_with_ttl`]. Returns the time until the new deadline.
     ///
     /// # Errors
     /// As [`extend`](Self::extend). [`ExtendError::Config`] if one of the locks may not have this TTL; no lock is extended then.

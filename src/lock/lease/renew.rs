@@ -43,6 +43,9 @@ pub(super) fn renew(lease: &Arc<SharedLease>) -> BoxFuture<'_, Result<Moment, Ex
             && lease.ttl() > old_ttl
         {
             Box::pin(note::store_for_longer_ttl(lease, text)).await;
+            if !lease.is_held() {
+                return Err(lease.ended_error());
+            }
         }
         Ok(sent)
     })
