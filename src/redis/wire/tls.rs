@@ -234,7 +234,8 @@ fn system_roots() -> Result<RootCertStore, TlsError> {
     store.add_parsable_certificates(native.certs);
     match (store.is_empty(), native.errors.first()) {
         (true, Some(error)) => Err(TlsError::System {
-            reason: error.to_string(),
+            // The error quotes the path in SSL_CERT_FILE or SSL_CERT_DIR.
+            reason: without_pem(error.to_string().as_ref()).display().to_string(),
         }),
         _ => Ok(store),
     }

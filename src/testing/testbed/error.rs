@@ -130,7 +130,8 @@ impl TestbedError {
 /// client's code, so it cannot share the client's function.
 pub(super) fn without_pem(path: &Path) -> &Path {
     let text = path.to_string_lossy();
-    if text.contains("-----BEGIN") || text.contains("LS0tLS1CRUdJT") {
+    let openings = ["-----BEGIN", "LS0tLS1CRUdJT", "0tLS0tQkVHSU", "tLS0tLUJFR0lO"];
+    if openings.iter().any(|opening| text.contains(opening)) {
         return Path::new("<PEM text, where a path is wanted>");
     }
     path

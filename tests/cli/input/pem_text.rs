@@ -9,12 +9,14 @@ use crate::support::{finish, text};
 const SECRET: &str = "c2VjcmV0";
 const URL: &str = "rediss://127.0.0.1:1";
 
-/// Returns a key as a file has it, as an env file has it, and as a Kubernetes manifest has it.
-fn keys() -> [String; 3] {
+/// Returns a key as a file has it, as an env file has it, and in Base64, behind no line break, one and two.
+fn keys() -> Vec<String> {
     let body = format!("{SECRET}/{SECRET}\n").repeat(20);
     let key = format!("-----BEGIN PRIVATE KEY-----\n{body}-----END PRIVATE KEY-----\n");
     let on_one_line = format!("\"{}\"", key.replace('\n', "\\n"));
-    [key, on_one_line, format!("LS0tLS1CRUdJTiBQ{SECRET}")]
+    let encoded = ["LS0tLS1CRUdJTiBQ", "Ci0tLS0tQkVHSU4g", "CgotLS0tLUJFR0lO"]
+        .map(|opening| format!("{opening}{SECRET}"));
+    [key, on_one_line].into_iter().chain(encoded).collect()
 }
 
 #[track_caller]
@@ -42,9 +44,13 @@ async fn the_tool_asks_for_a_path() {
         assert!(!output.status.success(), "{arguments:?}");
         assert_hidden(&(text(&output.stdout) + &text(&output.stderr)));
     };
+    let only_the_body = format!("MIGH{}", format!("{SECRET}/{SECRET}\n").repeat(5));
+    check(&[("QUORLOCK_TLS_KEY", &only_the_body)], &with_certificate).await;
     for key in &keys() {
+        check(&[], &["run", "job", "--", key]).await;
         check(&[("QUORLOCK_TLS_KEY", key)], &with_certificate).await;
         check(&[("QUORLOCK_TLS_CA", key)], &status).await;
+        check(&[("SSL_CERT_FILE", key), ("SSL_CERT_DIR", key)], &status).await;
         check(&[("QUORLOCK_PASSWORD_FILE", key)], with_authority).await;
         check(&[("QUORLOCK_CONFIG", key)], &status).await;
         check(&[("QUORLOCK_REDIS_SERVER", key)], &["testbed", "--", "true"]).await;
