@@ -84,8 +84,14 @@ impl Inspector {
             keep_until: None,
         };
         let request = Request::new(key, Operation::Delete(deletion));
-        let mut round = Round::start(&self.nodes, &request, self.context.read_timeout, &self.context);
+        let delete = || Round::start(&self.nodes, &request, self.context.read_timeout, &self.context);
+        let mut round = delete();
         round.settle(|_| false).await;
+        // The holder may have repaired the first nodes' keys while the last nodes still had theirs (H5).
+        let time_left = round.timeout.saturating_sub(round.started.elapsed());
+        if round.votes().yes() > 0 && !time_left.is_zero() {
+            timeout(&self.context.runtime, time_left, delete().settle(|_| false)).await;
+        }
         // While the node set is changing, keys on either the old or the new node list block the lock (N3). Report the
         // new list's votes if that list has no quorum, and otherwise the old list's.
         let lists = self.nodes.lists();

@@ -23,6 +23,7 @@
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `admission.rs` | directed runs with calls that wait for admission |
 //! | `bare_majority.rs` | directed runs with a lease that has only three of five keys |
+//! | `breaks.rs` | an operator's deletions reach the nodes at different times |
 //! | `cancelled/` | directed runs with overloaded callers that are cancelled or give up |
 //! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
@@ -37,6 +38,7 @@
 mod admission;
 mod bare_changes;
 mod bare_majority;
+mod breaks;
 mod bursts;
 mod busy;
 mod cancelled;
