@@ -45,10 +45,8 @@ async fn main() -> anyhow::Result<()> {
         .with(fmt::layer())
         .with(filter)
         .init();
-    let port: u16 = std::env::args()
-        .nth(1)
-        .map_or(Ok(3000), |port| port.parse())
-        .context("the argument must be a port")?;
+    let port = std::env::args().nth(1).map_or(Ok(3000), |port| port.parse());
+    let port: u16 = port.context("the argument must be a port")?;
     let redlock = RedlockBuilder::from_env().connect_lazy()?; // starts even while Redis is down
     let payments = std::env::temp_dir().join("payments");
     std::fs::create_dir_all(&payments)?;

@@ -1,7 +1,7 @@
 //! Decides when a waiting client makes its next attempt (W4, W5, W7, W9).
 //!
 //! Normally the nodes wake the client when its turn comes. But a holder can crash, and a wake-up can be lost, so each refusal also sets a
-//! time at which the client asks without a wake-up. Only the head of a local queue asks.
+//! time at which the client asks without a wake-up. The schedule applies to the head of a local queue.
 
 use std::time::Duration;
 

@@ -97,7 +97,8 @@ pub enum Fault {
     /// The TTL is longer than the [guard window](crate::docs::glossary) that the nodes store. A restarted node waits only about
     /// that long, so it could grant the lock again while it is still held. The vote does not count.
     #[error("the set's guard window is {} (how long a restarted node waits before it grants locks), and no TTL may be \
-         longer: use a shorter TTL, or raise the window with `quorlock window` for this key prefix", seconds(*window))]
+         longer: a lease that is renewed can use a shorter TTL; otherwise raise the window with `quorlock window` for this key \
+         prefix", seconds(*window))]
     BeyondWindow {
         /// The longest allowed TTL.
         window: Duration,
