@@ -121,9 +121,11 @@ advisories: ## known vulnerabilities of the dependencies; needs the internet
 binary: ## the optimised tool, in target/release
 	$(CARGO) build --locked --release --features cli,tls --bin quorlock
 
+# /tmp may be in memory, and the row with fsync needs a disk.
 latency: ## p50 and p99 of an acquire and a release on five masters, beside rslock; measures for a minute, and changes no page
 	@scripts/setup
-	$(CARGO) bench --locked --package quorlock-benches --bench uncontended -- --only latency
+	@mkdir -p target/tmp
+	TMPDIR="$(CURDIR)/target/tmp" $(CARGO) bench --locked --package quorlock-benches --bench uncontended -- --only latency
 
 bench: ## speed beside peers, on loopback and simulated networks, written into docs/reference/benchmarks/
 	@scripts/setup

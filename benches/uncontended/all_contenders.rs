@@ -11,6 +11,7 @@ use crate::common::report::Report;
 use crate::contender::{self, Quorlock, Rslock};
 use crate::floor::Floor;
 use crate::measure::{Pace, one_by_one, pause};
+use crate::on_fred::OnFred;
 use crate::plan::Plan;
 use crate::servers::urls;
 use crate::tables::Series;
@@ -18,6 +19,7 @@ use crate::tables::Series;
 /// All contenders, each with its own connections.
 pub(crate) struct AllContenders {
     pub(crate) floor: Floor,
+    pub(crate) on_fred: OnFred,
     rslock: Rslock,
     quorlock: Quorlock,
 }
@@ -27,6 +29,7 @@ impl AllContenders {
         let urls = urls(addresses);
         let all_contenders = AllContenders {
             floor: Floor::connect(addresses)?,
+            on_fred: OnFred::connect(&urls).await?,
             rslock: Rslock::new(&urls, 1)?,
             quorlock: Quorlock::connect(Quorlock::defaults(&urls)).await?,
         };
@@ -36,9 +39,10 @@ impl AllContenders {
         Ok(all_contenders)
     }
 
-    /// Lets quorlock, rslock and the floor take turns, and returns their series in that order.
-    pub(crate) async fn latency(&self, rounds: usize, pace: Pace, turn: Duration) -> Outcome<[Series; 3]> {
-        let [mut quorlock, mut rslock, mut floor] = ["quorlock", "rslock", "floor"].map(Series::new);
+    /// Lets quorlock, rslock, the lock on fred and the floor take turns, and returns their series in that order.
+    pub(crate) async fn latency(&self, rounds: usize, pace: Pace, turn: Duration) -> Outcome<[Series; 4]> {
+        let [mut quorlock, mut rslock, mut on_fred, mut floor] =
+            ["quorlock", "rslock", "on fred", "floor"].map(Series::new);
         for _ in 0..rounds {
             quorlock
                 .rounds
@@ -46,10 +50,12 @@ impl AllContenders {
             pause().await;
             rslock.rounds.push(one_by_one(&self.rslock, pace, turn).await?);
             pause().await;
+            on_fred.rounds.push(one_by_one(&self.on_fred, pace, turn).await?);
+            pause().await;
             floor.rounds.push(one_by_one(&self.floor, pace, turn).await?);
             pause().await;
         }
-        Ok([quorlock, rslock, floor])
+        Ok([quorlock, rslock, on_fred, floor])
     }
 
     /// Measures with nodes that are stopped, and so do not answer.

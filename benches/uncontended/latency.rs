@@ -12,7 +12,7 @@ use crate::common::network::{Addresses, Endpoint, Network, forward};
 use crate::common::report::Report;
 use crate::measure::Pace;
 use crate::plan::Plan;
-use crate::servers::addresses;
+use crate::servers::{self, addresses};
 
 /// From the middle of the list: no contender may profit from its order.
 const ODD_NODE: usize = 2;
@@ -21,12 +21,14 @@ const SLOWER_BY: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, PartialEq)]
 enum Nodes {
     On(Network),
+    /// On loopback, with `appendfsync always`.
+    Syncing,
     OneSlower,
     OneHung,
 }
 
 /// Each row, with its rounds and the milliseconds of a turn. On loopback the machine's noise decides, so turns are short and many.
-const ROWS: [(&str, Nodes, Pace, usize, u64); 6] = [
+const ROWS: [(&str, Nodes, Pace, usize, u64); 7] = [
     ("loopback", Nodes::On(Network::Loopback), Pace::Paused, 25, 120),
     (
         "loopback, back to back",
@@ -35,6 +37,7 @@ const ROWS: [(&str, Nodes, Pace, usize, u64); 6] = [
         25,
         40,
     ),
+    ("loopback, fsync", Nodes::Syncing, Pace::Paused, 10, 250),
     ("zones", Nodes::On(Network::Zones), Pace::Paused, 5, 600),
     ("regions", Nodes::On(Network::Regions), Pace::Paused, 5, 1_400),
     ("one node 20 ms slower", Nodes::OneSlower, Pace::Paused, 5, 600),
@@ -42,7 +45,7 @@ const ROWS: [(&str, Nodes, Pace, usize, u64); 6] = [
 ];
 
 pub(crate) async fn run(
-    testbed: &Testbed,
+    in_memory: &Testbed,
     plan: &Plan,
     forwarders: &Handle,
     report: &mut Report,
@@ -50,12 +53,18 @@ pub(crate) async fn run(
     let mut rows = Vec::new();
     for (name, nodes, pace, rounds, turn) in ROWS {
         eprintln!("measuring: {name}");
+        // Started only for their row, because their syncs would disturb the other rows.
+        let syncing = match nodes {
+            Nodes::Syncing => Some(servers::start(servers::syncing()).await?),
+            _ => None,
+        };
+        let testbed = syncing.as_ref().unwrap_or(in_memory);
         let addresses = forwarders.spawn(reach(addresses(testbed), nodes)).await??;
         let contenders = AllContenders::connect(&addresses).await?;
         // Between two calls, the floor would otherwise wait for that node's answer.
         contenders
             .floor
-            .set_awake(ODD_NODE, matches!(nodes, Nodes::On(_)));
+            .set_awake(ODD_NODE, matches!(nodes, Nodes::On(_) | Nodes::Syncing));
         if nodes == Nodes::OneHung {
             testbed.nodes()[ODD_NODE].stop()?;
         }
@@ -67,6 +76,10 @@ pub(crate) async fn run(
                 .await?,
         ));
         testbed.nodes()[ODD_NODE].resume()?;
+        contenders.on_fred.quit().await?;
+        if let Some(testbed) = syncing {
+            testbed.shutdown().await;
+        }
     }
     report.latency(&rows);
     Ok(())
@@ -85,7 +98,7 @@ async fn reach(mut masters: Vec<SocketAddr>, nodes: Nodes) -> std::io::Result<Ve
         Nodes::OneSlower => {
             masters[ODD_NODE] = forward(Endpoint::Tcp(masters[ODD_NODE]), SLOWER_BY / 2).await?
         }
-        Nodes::OneHung => {}
+        Nodes::Syncing | Nodes::OneHung => {}
     }
     Ok(masters)
 }

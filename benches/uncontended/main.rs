@@ -1,4 +1,4 @@
-//! Speed without contention: quorlock beside a raw floor and `rslock`, on five local masters.
+//! Speed without contention: quorlock beside a raw floor, `rslock` and a Redlock on fred, on five local masters.
 //!
 //! `cargo bench -p quorlock-benches --bench uncontended -- [--quick] [--only PART] [--server PROGRAM]... [--json FILE]`
 //!
@@ -13,10 +13,12 @@ mod contender;
 mod floor;
 mod latency;
 mod measure;
+mod on_fred;
 mod peer;
 mod plan;
 mod servers;
 mod tables;
+mod throughput;
 
 use std::error::Error;
 use std::time::Instant;
@@ -72,7 +74,16 @@ async fn other_parts(
     describe(report, arguments, &testbed).await?;
     report.note_load("load at the start");
     if arguments.wants("latency") {
+        if servers::is_disk_in_memory() {
+            report.note(
+                "persistence",
+                "the temporary directory is in memory, so the row with *fsync* shows no disk: set TMPDIR",
+            );
+        }
         latency::run(&testbed, plan, forwarders, report).await?;
+    }
+    if arguments.wants("throughput") {
+        throughput::run(&addresses(&testbed), plan, report).await?;
     }
     if arguments.wants("stopped") {
         let all_contenders = AllContenders::connect(&addresses(&testbed)).await?;

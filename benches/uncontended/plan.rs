@@ -40,7 +40,7 @@ impl Plan {
     };
 }
 
-const PARTS: [&str; 3] = ["peer", "latency", "stopped"];
+const PARTS: [&str; 4] = ["peer", "latency", "throughput", "stopped"];
 
 pub(crate) struct Arguments {
     pub(crate) quick: bool,

@@ -14,6 +14,18 @@ pub(crate) fn in_memory() -> TestbedBuilder {
     Testbed::builder().nodes(5).arg("appendonly", "no")
 }
 
+/// Returns five masters that sync each write, as those of the compose file do. Their data is in the temporary directory.
+pub(crate) fn syncing() -> TestbedBuilder {
+    // The testbed's defaults are `appendonly yes` and `appendfsync always`.
+    Testbed::builder().nodes(5)
+}
+
+/// Returns whether the temporary directory is known to be a file system in memory, where a sync costs nothing.
+pub(crate) fn is_disk_in_memory() -> bool {
+    const TMPFS_MAGIC: i128 = 0x0102_1994;
+    rustix::fs::statfs(std::env::temp_dir()).is_ok_and(|system| i128::from(system.f_type) == TMPFS_MAGIC)
+}
+
 /// Starts servers that grant locks with the restart guard on.
 pub(crate) async fn start(builder: TestbedBuilder) -> Outcome<Testbed> {
     let testbed = builder.start().await?;

@@ -35,8 +35,8 @@ fn millis(micros: f64) -> String {
 }
 
 impl Report {
-    /// Adds a table for each call. A row has the series of quorlock, of rslock and of the floor.
-    pub(crate) fn latency(&mut self, all: &[(&str, [Series; 3])]) {
+    /// Adds a table for each call. A row has the series of quorlock, of rslock, of the lock on fred and of the floor.
+    pub(crate) fn latency(&mut self, all: &[(&str, [Series; 4])]) {
         for (call, percentile) in CALLS {
             let mut rows = Vec::new();
             for (name, contenders) in all {
@@ -51,7 +51,7 @@ impl Report {
                         json!({ "p50_us": p50, "p99_us": p99, "calls": sample.pairs() }),
                     );
                 }
-                let [quorlock, rslock, _] = contenders;
+                let [quorlock, rslock, ..] = contenders;
                 let ratio = quorlock.ratio(rslock, |sample| percentile(sample, 50.0));
                 row.show(
                     "p50 x rslock",
@@ -66,6 +66,28 @@ impl Report {
         for (name, contenders) in all {
             contenders.iter().for_each(|series| self.failures(name, series));
         }
+    }
+
+    /// Adds a row for each number of tasks. A row has the series of quorlock, of rslock and of the lock on fred.
+    pub(crate) fn throughput(&mut self, all: &[(usize, [Series; 3])]) {
+        let mut rows = Vec::new();
+        for (tasks, contenders) in all {
+            let mut row = Row::new(tasks.to_string());
+            for series in contenders {
+                let rate = median(series.rounds.iter().map(Sample::pairs_per_second));
+                row.show(series.name, series.name, rate, 0);
+                self.failures(&format!("{tasks} tasks"), series);
+            }
+            let [quorlock, rslock, on_fred] = contenders;
+            for (head, key, base) in [
+                ("x rslock", "x_rslock", rslock),
+                ("x on fred", "x_on_fred", on_fred),
+            ] {
+                row.show(head, key, quorlock.ratio(base, Sample::pairs_per_second), 2);
+            }
+            rows.push(row);
+        }
+        self.table("pairs a second", "tasks", rows);
     }
 
     /// Adds contenders under several conditions, as ratios to the first condition, which is the healthy one.

@@ -22,8 +22,6 @@ use crate::sys::runtime;
 
 /// A socket over which several logical connections (channels) are multiplexed, one for each hash slot. It closes when its
 /// last channel is dropped.
-// Locks do not use fred: it would take about half of a client's instructions, could not quickly replace a silently dead
-// connection, and would not bound the depth of replies.
 pub(crate) struct SharedConnection(Mutex<State>);
 
 struct State {
