@@ -3,7 +3,7 @@
 #[path = "../../../examples/shared/signals.rs"]
 mod signals;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::{Path, State};
@@ -23,8 +23,13 @@ async fn main() -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("listening on http://{}", listener.local_addr()?);
     axum::serve(listener, app).with_graceful_shutdown(stop).await?;
+    let began = Instant::now();
     if let Err(error) = redlock.drain(Duration::from_secs(5)).await {
         eprintln!("{error}");
+    }
+    // A drain gives up on a stalled minority after a second (L3), but the trial looks for keys on every node.
+    if began.elapsed() >= Duration::from_secs(1) {
+        redlock.shutdown_within(Duration::from_secs(5)).await;
     }
     Ok(())
 }
