@@ -234,8 +234,13 @@ fn system_roots() -> Result<RootCertStore, TlsError> {
     store.add_parsable_certificates(native.certs);
     match (store.is_empty(), native.errors.first()) {
         (true, Some(error)) => Err(TlsError::System {
-            // The error quotes the path in SSL_CERT_FILE or SSL_CERT_DIR.
-            reason: without_pem(error.to_string().as_ref()).display().to_string(),
+            reason: match &error.kind {
+                // The path comes from SSL_CERT_FILE or SSL_CERT_DIR.
+                rustls_native_certs::ErrorKind::Io { inner, path } => {
+                    format!("{}: {inner} at '{}'", error.context, without_pem(path).display())
+                }
+                _ => error.to_string(),
+            },
         }),
         _ => Ok(store),
     }

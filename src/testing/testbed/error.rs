@@ -131,7 +131,10 @@ impl TestbedError {
 pub(super) fn without_pem(path: &Path) -> &Path {
     let text = path.to_string_lossy();
     let openings = ["-----BEGIN", "LS0tLS1CRUdJT", "0tLS0tQkVHSU", "tLS0tLUJFR0lO"];
-    if openings.iter().any(|opening| text.contains(opening)) {
+    // Without its first and last lines, a key is Base64 of DER, which begins with an M.
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=\\\r\n ".contains(c);
+    let is_key_body = text.len() >= 64 && text.starts_with('M') && text.chars().all(is_base64);
+    if (is_key_body && !path.exists()) || openings.iter().any(|opening| text.contains(opening)) {
         return Path::new("<PEM text, where a path is wanted>");
     }
     path

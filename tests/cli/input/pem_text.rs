@@ -9,14 +9,16 @@ use crate::support::{finish, text};
 const SECRET: &str = "c2VjcmV0";
 const URL: &str = "rediss://127.0.0.1:1";
 
-/// Returns a key as a file has it, as an env file has it, and in Base64, behind no line break, one and two.
+/// Returns a key as a file has it, as an env file has it, without its first and last lines, and in Base64, behind no line break, one
+/// and two.
 fn keys() -> Vec<String> {
     let body = format!("{SECRET}/{SECRET}\n").repeat(20);
     let key = format!("-----BEGIN PRIVATE KEY-----\n{body}-----END PRIVATE KEY-----\n");
     let on_one_line = format!("\"{}\"", key.replace('\n', "\\n"));
     let encoded = ["LS0tLS1CRUdJTiBQ", "Ci0tLS0tQkVHSU4g", "CgotLS0tLUJFR0lO"]
         .map(|opening| format!("{opening}{SECRET}"));
-    [key, on_one_line].into_iter().chain(encoded).collect()
+    let plain = [key, on_one_line, format!("MIGH{body}")];
+    plain.into_iter().chain(encoded).collect()
 }
 
 #[track_caller]
@@ -44,8 +46,6 @@ async fn the_tool_asks_for_a_path() {
         assert!(!output.status.success(), "{arguments:?}");
         assert_hidden(&(text(&output.stdout) + &text(&output.stderr)));
     };
-    let only_the_body = format!("MIGH{}", format!("{SECRET}/{SECRET}\n").repeat(5));
-    check(&[("QUORLOCK_TLS_KEY", &only_the_body)], &with_certificate).await;
     for key in &keys() {
         check(&[], &["run", "job", "--", key]).await;
         check(&[("QUORLOCK_TLS_KEY", key)], &with_certificate).await;

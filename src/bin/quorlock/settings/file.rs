@@ -110,12 +110,19 @@ impl ConfigFile {
             _ => {
                 let text = as_string(value)?;
                 Some(vec![match option.get_value_hint() {
-                    // A relative path is resolved against the directory of the configuration file.
-                    ValueHint::AnyPath => typed::path(self.path.parent()?, Path::new(&*text)).into(),
+                    ValueHint::AnyPath => self.resolve(Path::new(&*text))?.into(),
                     _ => text.into_owned().into(),
                 }])
             }
         }
+    }
+
+    /// Resolves a relative path against the directory of the configuration file. A key's text stays as it is, because errors would not
+    /// recognise and hide a key behind a directory.
+    fn resolve(&self, given: &Path) -> Option<PathBuf> {
+        let resolved = typed::path(self.path.parent()?, given);
+        let is_key = typed::without_pem(given) != given && !resolved.exists();
+        Some(if is_key { given.to_owned() } else { resolved })
     }
 
     /// Warns if the file is world-readable and its node URLs contain passwords.
