@@ -1,5 +1,6 @@
 //! Jobs on nodes that are slow or down.
 
+use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use common::server::{slow_disk, tampered};
@@ -9,8 +10,10 @@ use quorlock::testbed::Testbed;
 use rustix::process::Signal;
 
 use crate::support::ports::reserve;
+use crate::support::terminal::Terminal;
 use crate::support::{
-    AWAIT_ALL_NODES, Running, ends, eventually, finish, holder, json, on_all, outcome, spread, text, with,
+    AWAIT_ALL_NODES, Running, ends, eventually, finish, holder, json, on_all, outcome, path_with_tool,
+    spread, text, with,
 };
 
 const WAITS: &str = "waiting for the nodes that are still connecting";
@@ -204,7 +207,10 @@ async fn extend_and_release_succeed_beside_a_hung_node_also_after_a_signal() {
         for (command, expected) in [("extend", "job: valid for another"), ("release", "job: released")] {
             // The connect timeout outlasts the test's patience, so only the tool's own limit can end the wait.
             let arguments = [command, "-vv", "--connect-timeout", "5m", &handle];
-            let mut running = Running::start(with(&testbed.urls(), &arguments));
+            let mut tool = with(&testbed.urls(), &arguments);
+            // If the tests run in a terminal's foreground, the tool would take INT for Ctrl-C.
+            tool.process_group(0);
+            let mut running = Running::start(tool);
             while !running.said().await.contains(WAITS) {}
             if let Some(signal) = signal {
                 running.signal(signal);
@@ -216,6 +222,32 @@ async fn extend_and_release_succeed_beside_a_hung_node_also_after_a_signal() {
                 "{command}, {signal:?}: {code:?}: {stdout}{stderr}"
             );
         }
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn ctrl_c_in_the_wait_for_a_hung_node_ends_the_calling_script() {
+    let (testbed, handle) = acquire_on_all(3).await;
+    testbed.nodes()[2].stop().unwrap();
+    for (command, expected) in [("extend", "job: valid for another"), ("release", "job: released")] {
+        // `read` keeps the script alive for a Ctrl-C that comes after the wait.
+        let script =
+            format!("quorlock {command} -vv --connect-timeout 5m {handle}; read -t 10; echo next step");
+        let mut terminal = Terminal::start(&["bash", "-c", &script], |bash| {
+            bash.env("QUORLOCK_NODES", testbed.urls().join(","))
+                .env("PATH", path_with_tool());
+        });
+        if command == "release" {
+            terminal.shows(expected).await;
+        }
+        terminal.shows(WAITS).await;
+        terminal.press("\x03");
+        if command == "extend" {
+            terminal.shows(expected).await;
+        }
+        let (status, output) = terminal.end().await;
+        assert_eq!(status.signal(), Some(Signal::INT.as_raw()), "{command}: {output}");
     }
 }
 

@@ -4,6 +4,7 @@
 //! and the lock name. A later process passes the handle to `extend` or `release`. Nothing renews the lock in between.
 
 use std::future::pending;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use quorlock::node::KeyValue;
@@ -11,6 +12,7 @@ use quorlock::{
     AttachError, DetachedLease, FencingToken, Lease, LockStatus, ReadToken, Redlock, RedlockBuilder,
     ReleaseOutcome,
 };
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -26,6 +28,7 @@ use crate::output::format::{at, millis, short};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
 use crate::process::signals::{END, Signals};
+use crate::process::terminal::Terminal;
 
 /// How far this machine's clock may lag behind the clock of the machine that acquired the lock.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
@@ -171,7 +174,7 @@ fn number_or_empty(number: Option<u64>) -> String {
 }
 
 /// Resumes the lease that the handle string describes, which renews the lock for another TTL, and leaves the lock held on exit.
-pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Failure> {
+pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<End, Failure> {
     let handle = &arguments.handle.lease()?;
     if let Err(failure) = check_ttl(&arguments.handle, handle).await {
         check_ttl(&arguments.handle, &handle.without_line_end().ok_or(failure)?).await?;
@@ -185,9 +188,8 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
     let (extended, mut valid_until) = extend_once(&redlock, handle).await?;
     // Its name lacks any line end that the given handle has.
     let handle = &extended;
-    if !late.is_empty()
-        && let Ok(mut signals) = Signals::listen(&END)
-    {
+    let mut signals = listen_for_wait(&late);
+    if let Some(signals) = &mut signals {
         let second_extension = async {
             // A maximum hold may have left the lease much less than its TTL.
             let validity = valid_until.saturating_duration_since(Instant::now());
@@ -226,7 +228,7 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<u8, Fai
         },
     );
     clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
-    printed.map(|()| exit::OK)
+    printed.map(|()| end_after_wait(exit::OK, signals))
 }
 
 /// Renews the lock for another TTL, and returns its handle and the end of its validity. Cancelling the call releases nothing.
@@ -239,6 +241,28 @@ async fn extend_once(redlock: &Redlock, handle: &DetachedLease) -> Result<(Detac
     let valid_until = Instant::now() + lease.remaining();
     let detached = lease.detach().ok_or_else(|| lease_lost(ENDED_BEFORE_EXTENSION))?;
     Ok((detached, valid_until))
+}
+
+/// Listens for the signals that end the wait for the `late` nodes. Returns `None` if the command should not wait.
+fn listen_for_wait(late: &[Arc<str>]) -> Option<Signals> {
+    if late.is_empty() {
+        return None;
+    }
+    Signals::listen(&END).ok()
+}
+
+/// Returns how the command ends. A signal in the wait does not change the exit code, but Ctrl-C must also end the calling script.
+fn end_after_wait(code: u8, signals: Option<Signals>) -> End {
+    let Some(mut signals) = signals else {
+        return End::Code(code);
+    };
+    let interrupt = [Signal::INT, Signal::QUIT]
+        .into_iter()
+        .find(|signal| signals.has_received(&[*signal]));
+    match interrupt {
+        Some(signal) if Terminal::open().is_some_and(|terminal| terminal.has_foreground()) => End::by(signal),
+        _ => End::Code(code),
+    }
 }
 
 fn wait_limit(arguments: &Handle, handle: &DetachedLease) -> Duration {
@@ -302,7 +326,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
     )))
 }
 
-pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Failure> {
+pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, Failure> {
     let handle = &arguments.lease()?;
     // Connect as an observer, which does not register. A registration protects clients that acquire locks, and this client only
     // deletes keys.
@@ -332,13 +356,13 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
         _ => exit::NO_QUORUM,
     };
     // Listen before the output, so that a script that has read the outcome cannot change the exit code with a signal.
-    let signals = (!late.is_empty()).then(|| Signals::listen(&END));
+    let mut signals = listen_for_wait(&late);
     let printed = out::print(
         report,
         || json!({"resource": &*resource, "outcome": outcome.kind()}),
         || format!("{}: {outcome}\n", escape_control_characters(&resource)),
     );
-    if let Some(Ok(mut signals)) = signals {
+    if let Some(signals) = &mut signals {
         let second_release = async {
             let limit = wait_limit(&arguments, handle);
             late_nodes::wait(&redlock, limit).await;
@@ -350,7 +374,7 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<u8, Fa
         let _ = signals.or(second_release).await;
     }
     releaser.clean_up().await;
-    printed.map(|()| code)
+    printed.map(|()| end_after_wait(code, signals))
 }
 
 fn lease_lost(what: &str) -> Failure {

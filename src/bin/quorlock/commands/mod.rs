@@ -51,10 +51,8 @@ pub(crate) async fn execute(
         Command::Leader(leader) => leader::leader(leader, report).map_ok(End::Code).boxed_local(),
         Command::Hold(hold) => hold::hold(hold, report).boxed_local(),
         Command::Acquire(acquire) => detached::acquire(acquire, report).boxed_local(),
-        Command::Extend(extend) => detached::extend(extend, report).map_ok(End::Code).boxed_local(),
-        Command::Release(release) => detached::release(release.handle, report)
-            .map_ok(End::Code)
-            .boxed_local(),
+        Command::Extend(extend) => detached::extend(extend, report).boxed_local(),
+        Command::Release(release) => detached::release(release.handle, report).boxed_local(),
         Command::Wait(wait) => wait::wait(wait, report).map_ok(End::Code).boxed_local(),
         Command::Status(status) => status::status(status, report).map_ok(End::Code).boxed_local(),
         Command::Doctor(doctor) => doctor::doctor(doctor, report).map_ok(End::Code).boxed_local(),

@@ -45,9 +45,14 @@ impl Terminal {
         self.is_wanted
     }
 
+    /// Returns whether this process's group has the foreground, and so receives Ctrl-C.
+    pub(crate) fn has_foreground(&self) -> bool {
+        tcgetpgrp(&self.tty) == Ok(self.own_group)
+    }
+
     /// Makes `group` the foreground group, if this process's group has the foreground. Returns whether it did.
     pub(crate) fn lend(&mut self, group: Pid) -> bool {
-        if tcgetpgrp(&self.tty) != Ok(self.own_group) {
+        if !self.has_foreground() {
             return false;
         }
         self.saved_modes = tcgetattr(&self.tty).ok();
