@@ -155,6 +155,15 @@ impl Load {
             _ => Vec::new(),
         };
         let [impatient, patient] = simulate_with(1, [impatient, patient], |_| ());
+        let start = if self.after_release > 0 {
+            start.max(self.when_all_clients_adapt(&impatient))
+        } else {
+            start
+        };
+        assert!(
+            start + 10 * self.cycle() < end,
+            "a client adapts only at {start}: {self:?}"
+        );
         let all = finished(&impatient, start..end) + finished(&patient, start..end);
         let throughput = 100 * all * self.cycle() / (end - start);
         let threshold = if self.timeout < 2 * self.clients as u64 * self.cycle() {
@@ -167,6 +176,18 @@ impl Load {
             figures.push(("served with a longer limit", share_served(&patient), MIN_SERVED));
         }
         figures
+    }
+
+    /// Returns the time from which O7 can help: half a timeout after each client has had a waiting call cancelled. A client does not see a
+    /// timeout after the release, so a client whose own calls just fill the lock can waste all turns until then.
+    fn when_all_clients_adapt(&self, calls: &[Call]) -> u64 {
+        let first_cancellation = |client| {
+            let cancelled = calls
+                .iter()
+                .filter(|call| call.client == client && call.began.is_none());
+            cancelled.map(|call| call.arrival + self.timeout).min().unwrap()
+        };
+        (0..self.clients).map(first_cancellation).max().unwrap() + self.timeout / 2
     }
 
     /// The first two timeouts have four times the calls that the lock can serve. Retries must not keep that overload alive.
