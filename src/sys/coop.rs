@@ -8,9 +8,13 @@ use std::task::{Context, Poll};
 
 use tokio::task::coop::poll_proceed;
 
-/// Awaits `call`. If it is ready at its first poll, spends a unit of the task's budget, or yields once if none is left.
+/// Without a bound, a call would starve beside a branch that spends the whole budget, and `join_all` would be
+/// quadratic: each poll would visit all calls, and only a budget's worth would return.
+const MAX_YIELDS: u8 = 8;
+
+/// Awaits `call`. If it is ready at its first poll, spends a unit of the task's budget. If none is left, yields
+/// until the task has a budget again, and then spends nothing.
 ///
-/// A call that waited for a unit would make `join_all` quadratic: each poll would visit all calls, and only a budget's worth would return.
 /// Tokio's own `cooperative` checks the budget before the first poll, which would delay a request.
 pub(crate) fn cooperative<F: Future>(call: F) -> Cooperative<F> {
     cooperative_if(|_| true, call)
@@ -22,6 +26,7 @@ pub(crate) fn cooperative_if<F: Future>(may_yield: fn(&F::Output) -> bool, call:
         call,
         may_yield,
         has_waited: false,
+        yields: 0,
         outcome: None,
     }
 }
@@ -32,6 +37,7 @@ pin_project_lite::pin_project! {
         call: F,
         may_yield: fn(&F::Output) -> bool,
         has_waited: bool,
+        yields: u8,
         // The call's outcome, during the yield.
         outcome: Option<F::Output>,
     }
@@ -43,6 +49,12 @@ impl<F: Future> Future for Cooperative<F> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
         if let Some(outcome) = this.outcome.take() {
+            // A combinator may poll again before the task has yielded. Dropping the unit gives it back.
+            if *this.yields < MAX_YIELDS && poll_proceed(cx).is_pending() {
+                *this.outcome = Some(outcome);
+                *this.yields += 1;
+                return Poll::Pending;
+            }
             return Poll::Ready(outcome);
         }
         let outcome = match this.call.poll(cx) {
@@ -55,6 +67,7 @@ impl<F: Future> Future for Cooperative<F> {
         // Without a budget, tokio wakes the task after the other tasks and the timers have had their turn.
         let Poll::Ready(budget) = poll_proceed(cx) else {
             *this.outcome = Some(outcome);
+            *this.yields = 1;
             return Poll::Pending;
         };
         budget.made_progress();

@@ -5,10 +5,11 @@ use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
-use futures_util::FutureExt;
 use futures_util::future::join_all;
+use futures_util::{FutureExt, StreamExt, stream};
 use quorlock::mock::Mock;
 use quorlock::{DetachedLease, LeaseHandle, MultiLeaseHandle, Period, Redlock, RunError};
+use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::coop::has_budget_remaining;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
@@ -180,7 +181,7 @@ async fn no_loop_of_calls_starves_other_tasks() {
 
 /// If each call waited for a unit of the budget, a `join_all` would poll all remaining calls again for each 128 that return.
 #[tokio::test(start_paused = true)]
-async fn a_call_yields_at_most_once() {
+async fn a_call_that_has_yielded_spends_no_budget() {
     let redlock = Mock::new().connect().await.unwrap();
     redlock.drain(PATIENCE).await.unwrap();
     let count_polls = async |_| {
@@ -194,6 +195,59 @@ async fn a_call_yields_at_most_once() {
     };
     let polls = join_all((0..5 * REPEATS).map(count_polls)).await;
     assert_eq!(polls.into_iter().max(), Some(2));
+}
+
+/// Outside of a task, tokio wakes a call at once, so the stream polls the call again without returning to `select!`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_concurrent_stream_of_failing_calls_in_main_yields() {
+    let redlock = Mock::new().connect().await.unwrap();
+    redlock.drain(PATIENCE).await.unwrap();
+    let (returns_in_poll, most) = (Cell::new(0), Cell::new(0));
+    let mut calls = pin!(stream::iter(0..50 * REPEATS).for_each_concurrent(4, async |_| {
+        redlock.lock("a").try_acquire().await.unwrap_err();
+        returns_in_poll.set(returns_in_poll.get() + 1);
+        most.set(most.get().max(returns_in_poll.get()));
+    }));
+    poll_fn(|cx| {
+        returns_in_poll.set(0);
+        calls.as_mut().poll(cx)
+    })
+    .await;
+    assert!(most.get() < REPEATS, "{most:?}");
+}
+
+/// The second calls spend the budget, for which the first calls must not wait without a bound.
+#[tokio::test(start_paused = true)]
+async fn a_join_of_two_failing_calls_each_takes_linear_time() {
+    const FUTURES: u32 = 10_000;
+    let redlock = Mock::new().connect().await.unwrap();
+    redlock.drain(PATIENCE).await.unwrap();
+    let polls = Cell::new(0);
+    let two_calls = async |_| {
+        for name in ["first", "fallback"] {
+            let mut call = pin!(redlock.lock(name).try_acquire());
+            let outcome = poll_fn(|cx| {
+                polls.set(polls.get() + 1);
+                call.as_mut().poll(cx)
+            });
+            outcome.await.unwrap_err();
+        }
+    };
+    join_all((0..FUTURES).map(two_calls)).await;
+    assert!(polls.get() <= 2 * FUTURES * 9, "{polls:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failing_call_returns_beside_a_branch_that_spends_the_whole_budget() {
+    let redlock = Mock::new().connect().await.unwrap();
+    redlock.drain(PATIENCE).await.unwrap();
+    let (sender, mut messages) = unbounded_channel();
+    (0..50 * REPEATS).for_each(move |_| sender.send(()).unwrap());
+    tokio::select! {
+        biased;
+        () = async { while messages.recv().await.is_some() {} } => panic!("the call has starved"),
+        outcome = redlock.lock("a").try_acquire() => assert!(outcome.is_err()),
+    }
 }
 
 /// A caller that is cancelled during a yield would lose the lease, or miss the loss.
