@@ -21,25 +21,28 @@ use crate::node::votes::{GuardCase, NodeVote, Votes};
 use crate::node::{Counter, Fault, KeyValue, NodeState, Reply};
 use crate::options::{LockSettings, MAX_TTL};
 use crate::protocol::fencing::is_plausible;
-use crate::protocol::quorum::{HoldVerdict, Vote};
+use crate::protocol::quorum::{HoldVerdict, Tallies, Vote};
+use crate::protocol::split_vote::{backoff, late_after};
 use crate::protocol::token::FencingToken;
 use crate::request::claim::{Claim, Requester};
 use crate::request::cleanup::Cleanup;
 use crate::request::context::Context;
 use crate::request::key::Dependent;
-use crate::request::round::{Round, may_retry};
+use crate::request::round::{Round, may_retry, wait_for_returning_node};
 use crate::request::{Nodes, Voter};
 use crate::sys::clock::Moment;
 use crate::sys::join::join_all;
 use crate::sys::mutex::lock;
 use crate::sys::spans;
 use crate::sys::spans::Span;
-use crate::sys::timer::timeout;
+use crate::sys::timer::{sleep_until, timeout};
 
 use super::attempt::{kept_until, key_expiries};
 
 /// How long an attach waits, beyond two round trips, for slow nodes and for repairs, which set the key on nodes that lack it.
 const MAX_REPAIR_WAIT: Duration = Duration::from_millis(500);
+/// How long an undecided attach waits for nodes that are connecting. The caller's other leases run out meanwhile.
+const MAX_CONNECT_WAIT: Duration = Duration::from_secs(1);
 /// A new fencing counter starts at the nodes' time. It may be at most this far ahead of that time (F5).
 const MAX_COUNTER_LEAD_MICROS: u64 = 1_000_000;
 /// The age from which a token's counter key may have expired: the shortest time for which such a key is kept, minus a second for the error
@@ -63,6 +66,14 @@ pub(crate) struct Attach<'a> {
 struct Extended {
     requester: Requester,
     round: Round,
+}
+
+impl Extended {
+    /// Returns whether other replies to the same request could decide it.
+    fn is_undecided(&self) -> bool {
+        let tally = self.round.tally();
+        tally.hold_verdict() == HoldVerdict::Unclear && !tally.needs_copies()
+    }
 }
 
 /// A mutex that is held from the check for a release until an extension or a repair is sent. A release on another thread waits for the
@@ -104,13 +115,7 @@ impl Attach<'_> {
         let Extended {
             mut requester,
             mut round,
-        } = self.extend().await?;
-        if round.tally().hold_verdict() == HoldVerdict::Unclear
-            && !round.tally().needs_copies()
-            && may_retry(&round.votes(), request_timeout, context).await
-        {
-            Extended { requester, round } = self.extend().await?;
-        }
+        } = self.extend_until_decided().await?;
         if round.tally().members.hold_verdict() == HoldVerdict::Confirmed {
             self.check_token(round.nodes().clone(), round.votes()).await?;
             let needs_copies = round.tally().lacks_only_target();
@@ -263,6 +268,50 @@ impl Attach<'_> {
             Some(until) if self.context.clock.now() >= until => Err(self.lost(LossReason::MaxHold)),
             _ => Ok(()),
         }
+    }
+
+    /// Extends the keys. While the replies decide nothing, asks again whenever another node has connected.
+    async fn extend_until_decided(&self) -> Result<Extended, Lost> {
+        let (context, request_timeout) = (self.context, self.settings.request_timeout);
+        let deadline = Instant::now() + request_timeout.min(MAX_CONNECT_WAIT);
+        let time_left = || deadline.saturating_duration_since(Instant::now());
+        let mut extended = self.extend().await?;
+        if extended.is_undecided() && may_retry(&extended.round.votes(), request_timeout, context).await {
+            extended = self.extend().await?;
+        }
+        while extended.is_undecided() && !time_left().is_zero() {
+            let votes = extended.round.votes();
+            if !self.may_be_decided(extended.round.nodes(), &votes)
+                || !wait_for_returning_node(&votes, self.settings.guard, time_left(), context).await
+            {
+                break;
+            }
+            // A node that fails each request at once must not cause a busy loop.
+            let pause = backoff(Duration::ZERO, Duration::ZERO, fastrand::f64());
+            sleep_until(&context.runtime, Instant::now() + pause).await;
+            // A node that has connected just in time still gets to answer.
+            let slowest = context.nodes().iter().filter_map(|node| node.round_trip()).max();
+            let limit = time_left().max(late_after(slowest.unwrap_or_default()));
+            match timeout(&context.runtime, limit, self.extend()).await {
+                Some(outcome) => extended = outcome?,
+                None => break,
+            }
+        }
+        Ok(extended)
+    }
+
+    /// Returns whether another extension could be confirmed or refused without the nodes that are down.
+    fn may_be_decided(&self, nodes: &Nodes, votes: &Votes) -> bool {
+        let mut tally = Tallies::new(nodes.lists());
+        for (number, (node, vote)) in nodes.iter().zip(votes.iter()).enumerate() {
+            let health = node.health(self.settings.guard);
+            match vote.vote() {
+                None => {}
+                Some(Vote::Fault) if health.is_recovering || health.grants_locks() => {}
+                Some(vote) => tally.record(number, vote),
+            }
+        }
+        tally.hold_verdict() != HoldVerdict::Unclear
     }
 
     /// Sends one extension, and waits until the replies decide it or the request times out.

@@ -22,6 +22,7 @@
 //! | `storms.rs` | connections and subscriptions outlast a stall |
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `admission.rs` | directed runs with calls that wait for admission |
+//! | `attaching.rs` | a new client attaches a lease while nodes are still connecting |
 //! | `bare_majority.rs` | directed runs with a lease that has only three of five keys |
 //! | `breaks.rs` | an operator's deletions reach the nodes at different times |
 //! | `cancelled/` | directed runs with overloaded callers that are cancelled or give up |
@@ -36,6 +37,7 @@
 //! | `replay.rs` | checks that runs repeat |
 
 mod admission;
+mod attaching;
 mod bare_changes;
 mod bare_majority;
 mod breaks;
