@@ -200,17 +200,14 @@ async fn ready_and_refusing_nodes_cause_no_timeout_and_no_second_extension() {
 }
 
 #[tokio::test]
-async fn extend_and_release_succeed_beside_a_hung_node_also_after_a_signal() {
-    for signal in [None, Some(Signal::TERM), Some(Signal::INT)] {
+async fn extend_and_release_succeed_beside_a_hung_node_also_after_term_or_hup() {
+    for signal in [None, Some(Signal::TERM), Some(Signal::HUP)] {
         let (testbed, handle) = acquire_on_all(3).await;
         testbed.nodes()[2].stop().unwrap();
         for (command, expected) in [("extend", "job: valid for another"), ("release", "job: released")] {
             // The connect timeout outlasts the test's patience, so only the tool's own limit can end the wait.
             let arguments = [command, "-vv", "--connect-timeout", "5m", &handle];
-            let mut tool = with(&testbed.urls(), &arguments);
-            // If the tests run in a terminal's foreground, the tool would take INT for Ctrl-C.
-            tool.process_group(0);
-            let mut running = Running::start(tool);
+            let mut running = Running::start(with(&testbed.urls(), &arguments));
             while !running.said().await.contains(WAITS) {}
             if let Some(signal) = signal {
                 running.signal(signal);
@@ -219,6 +216,29 @@ async fn extend_and_release_succeed_beside_a_hung_node_also_after_a_signal() {
             let (code, stderr) = running.end().await;
             assert!(
                 code == Some(0) && stdout.starts_with(expected),
+                "{command}, {signal:?}: {code:?}: {stdout}{stderr}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn extend_and_release_die_of_int_or_quit_after_their_output_without_a_terminal() {
+    for signal in [Signal::INT, Signal::QUIT] {
+        let (testbed, handle) = acquire_on_all(3).await;
+        testbed.nodes()[2].stop().unwrap();
+        for (command, expected) in [("extend", "job: valid for another"), ("release", "job: released")] {
+            let arguments = [command, "-vv", "--connect-timeout", "5m", &handle];
+            let mut tool = with(&testbed.urls(), &arguments);
+            // Outside of the foreground of a terminal in which the tests may run.
+            tool.process_group(0);
+            let mut running = Running::start(tool);
+            while !running.said().await.contains(WAITS) {}
+            running.signal(signal);
+            let stdout = running.rest().await;
+            let (code, stderr) = running.end().await;
+            assert!(
+                code == Some(128 + signal.as_raw()) && stdout.starts_with(expected),
                 "{command}, {signal:?}: {code:?}: {stdout}{stderr}"
             );
         }

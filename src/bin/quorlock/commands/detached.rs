@@ -28,7 +28,6 @@ use crate::output::format::{at, millis, short};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
 use crate::process::signals::{END, Signals};
-use crate::process::terminal::Terminal;
 
 /// How far this machine's clock may lag behind the clock of the machine that acquired the lock.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
@@ -186,7 +185,7 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<End, Fa
     let late = late_nodes::names(&redlock);
     // Extend before any wait, which could end a lease that is about to expire.
     let (extended, mut valid_until) = extend_once(&redlock, handle).await?;
-    // Its name lacks any line end that the given handle has.
+    // Use the new handle from here on: its lock name has no trailing line end.
     let handle = &extended;
     let mut signals = listen_for_wait(&late);
     if let Some(signals) = &mut signals {
@@ -251,7 +250,8 @@ fn listen_for_wait(late: &[Arc<str>]) -> Option<Signals> {
     Signals::listen(&END).ok()
 }
 
-/// Returns how the command ends. A signal in the wait does not change the exit code, but Ctrl-C must also end the calling script.
+/// Returns how the command ends. TERM or HUP in the wait does not change the exit code. After INT or QUIT, a shell
+/// would go on with its script unless the command dies of that signal.
 fn end_after_wait(code: u8, signals: Option<Signals>) -> End {
     let Some(mut signals) = signals else {
         return End::Code(code);
@@ -259,10 +259,7 @@ fn end_after_wait(code: u8, signals: Option<Signals>) -> End {
     let interrupt = [Signal::INT, Signal::QUIT]
         .into_iter()
         .find(|signal| signals.has_received(&[*signal]));
-    match interrupt {
-        Some(signal) if Terminal::open().is_some_and(|terminal| terminal.has_foreground()) => End::by(signal),
-        _ => End::Code(code),
-    }
+    interrupt.map_or(End::Code(code), End::by)
 }
 
 fn wait_limit(arguments: &Handle, handle: &DetachedLease) -> Duration {
@@ -346,7 +343,7 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
     let mut names = vec![&*resource, handle.resource()];
     names.dedup();
     let mut releaser = Releaser::new(&redlock, report);
-    // A signal ends this process, because it has no handlers.
+    // A signal ends this wait and the process, because no handler is installed yet.
     let outcome = releaser
         .confirm(&names, handle.owner(), ttl, first, pending())
         .await;
@@ -355,7 +352,7 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
         ReleaseOutcome::AlreadyGone => exit::LOST,
         _ => exit::NO_QUORUM,
     };
-    // Listen before the output, so that a script that has read the outcome cannot change the exit code with a signal.
+    // Listen before the output, so that a script that has read the outcome cannot change the exit code with TERM or HUP.
     let mut signals = listen_for_wait(&late);
     let printed = out::print(
         report,

@@ -1,7 +1,8 @@
 //! Waits for the nodes that are still connecting when a quorum is ready.
 //!
-//! `acquire`, `extend` and `release` exit at once, so they cannot set, extend or delete a key on such a node afterwards. A lease with keys
-//! on a bare majority ends with the failure of one node, and keys that stay after a release can keep the next holder out.
+//! `acquire`, `extend` and `release` leave no process behind, so they cannot set, extend or delete a key on such
+//! a node afterwards. A lease with keys on a bare majority ends with the failure of one node, and keys that stay
+//! after a release can keep the next holder out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use quorlock::{NodeStatus, Redlock};
 
 use crate::args::Wait;
 
-/// Long enough to connect to a node in another region. A hung node delays each command by this time.
+/// Long enough to connect to a node in another region. A hung node delays each command by up to this time.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns how long `acquire` waits. That time counts against `--wait`, so half of the remaining wait is kept for the attempts.
@@ -25,8 +26,7 @@ pub(crate) fn limit_for_lease(ttl: Duration, connect_timeout: Duration) -> Durat
     MAX_WAIT.min(connect_timeout).min(ttl / 10)
 }
 
-/// Returns whether a node is still connecting.
-fn any(redlock: &Redlock) -> bool {
+fn is_any_connecting(redlock: &Redlock) -> bool {
     redlock.nodes().iter().any(is_connecting)
 }
 
@@ -55,13 +55,13 @@ fn states(redlock: &Redlock, names: &[Arc<str>]) -> impl Iterator<Item = NodeSta
 
 /// Waits until no node is connecting, for `limit` at most.
 pub(crate) async fn wait(redlock: &Redlock, limit: Duration) {
-    if !any(redlock) {
+    if !is_any_connecting(redlock) {
         return;
     }
     tracing::debug!("waiting for the nodes that are still connecting, for up to {limit:?}");
     let have_all_connected = |nodes: &[NodeStatus]| !nodes.iter().any(is_connecting);
     redlock.wait_for_nodes(limit, have_all_connected).await;
-    if any(redlock) {
+    if is_any_connecting(redlock) {
         tracing::debug!("continuing without the nodes that are still connecting");
     }
 }
