@@ -57,6 +57,7 @@ fn describe(resources: &[Arc<str>]) -> String {
 /// # Shutting down
 impl Redlock {
     /// Shuts down, asks all holders to stop, and waits for their releases, for `limit` at most. Call it before the runtime ends.
+    /// Once the client's runtime has ended, this call cannot release the locks, and can still return `Ok`.
     ///
     /// Drop or release your own leases first, or this call waits for them until `limit`, and fails.
     ///
