@@ -23,6 +23,7 @@ pub fn without_pem(path: &Path) -> &Path {
 /// Returns whether the text looks like a PEM key without its first and last lines. The shortest key, Ed25519's, has 64 characters.
 fn is_key_body(text: &str) -> bool {
     let is_base64_or_line_end = |c: char| c.is_ascii_alphanumeric() || "+/=\\\r\n ".contains(c);
+    // Base64 of a DER SEQUENCE's tag and the first bits of its length.
     let begins_like_der = ["MI", "MH", "MG", "MF", "ME", "MC"]
         .iter()
         .any(|start| text.starts_with(start));

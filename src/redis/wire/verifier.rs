@@ -83,8 +83,9 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Refuses every certificate, because no authority is trusted. The verifier of rustls would blame the server's issuer. The value has the
-/// signature schemes to offer, without which the server would end the handshake first.
+/// Refuses every certificate, because no authority is trusted. The verifier of rustls would blame the
+/// server's issuer. The field lists the signature schemes to offer. Without any, the server would end the
+/// handshake before it sends a certificate.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("this system trusts no certificate authority at all: {NO_AUTHORITY_ADVICE}")]
 pub(super) struct NoAuthority(pub(super) Vec<SignatureScheme>);

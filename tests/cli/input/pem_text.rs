@@ -9,8 +9,8 @@ use crate::support::{finish, text};
 const SECRET: &str = "c2VjcmV0";
 const URL: &str = "rediss://127.0.0.1:1";
 
-/// Returns a key as a file has it, as an env file has it, without its first and last lines, and in Base64, behind no line break, one
-/// and two.
+/// Returns a key as a file has it, as an env file has it, without its first and last lines, and in Base64
+/// after zero, one and two leading line breaks.
 fn keys() -> Vec<String> {
     let body = format!("{SECRET}/{SECRET}\n").repeat(20);
     let key = format!("-----BEGIN PRIVATE KEY-----\n{body}-----END PRIVATE KEY-----\n");
