@@ -11,7 +11,7 @@ use std::time::Duration;
 use humantime::DurationError;
 
 #[cfg(feature = "cli")]
-pub use crate::sys::text::without_pem;
+pub use crate::sys::pem_text::without_pem;
 pub use crate::sys::text::{abridged, excerpt, shell_quoted};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 
 use crate::redis::wire::blocking::{on_a_thread, read_file};
-use crate::sys::text::without_pem;
+use crate::sys::pem_text::without_pem;
 
 const LOG_TARGET: &str = "quorlock::redis::config::credentials";
 

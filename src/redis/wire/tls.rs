@@ -25,7 +25,7 @@ use super::fault;
 use super::verifier::{NO_AUTHORITY_ADVICE, NoAuthority, Verifier};
 use crate::node::Fault;
 use crate::protocol::timeouts::PLAIN_TEXT_CHECK_DELAY;
-use crate::sys::text::without_pem;
+use crate::sys::pem_text::without_pem;
 
 /// The size limit for a PEM file. A bundle of all public certificate authorities is smaller than 1 MB.
 const MAX_PEM_FILE_MEGABYTES: u64 = 16;

@@ -1,11 +1,6 @@
 //! Errors of a testbed.
 
-use std::{
-    io,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 
 /// The environment variable that names the server binary, if the builder does not.
 pub(super) const SERVER_VARIABLE: &str = "QUORLOCK_REDIS_SERVER";
@@ -124,18 +119,4 @@ impl TestbedError {
     pub(crate) fn system(doing: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| TestbedError::System { doing, source }
     }
-}
-
-/// Returns a placeholder if a "path" is PEM text, plain or in Base64, which may be a private key. The testbed imports none of the
-/// client's code, so it cannot share the client's function.
-pub(super) fn without_pem(path: &Path) -> &Path {
-    let text = path.to_string_lossy();
-    let openings = ["-----BEGIN", "LS0tLS1CRUdJT", "0tLS0tQkVHSU", "tLS0tLUJFR0lO"];
-    // Without its first and last lines, a key is Base64 of DER, which begins with an M.
-    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=\\\r\n ".contains(c);
-    let is_key_body = text.len() >= 64 && text.starts_with('M') && text.chars().all(is_base64);
-    if (is_key_body && !path.exists()) || openings.iter().any(|opening| text.contains(opening)) {
-        return Path::new("<PEM text, where a path is wanted>");
-    }
-    path
 }

@@ -51,6 +51,12 @@ mod error;
 mod forward;
 mod group;
 mod node;
+#[allow(
+    clippy::duplicate_mod,
+    reason = "the testbed imports none of the client's modules"
+)]
+#[path = "../../sys/pem_text.rs"]
+mod pem_text;
 mod polling;
 mod port;
 mod proxy;
@@ -271,7 +277,7 @@ impl TestbedBuilder {
     /// Sets the server binary: a path, or a name on the `PATH`. A script must `exec` the server. Default: the binary that
     /// `QUORLOCK_REDIS_SERVER` names, otherwise `valkey-server` or `redis-server`.
     pub fn server(mut self, server: impl Into<PathBuf>) -> Self {
-        self.server = Some(error::without_pem(&server.into()).to_owned());
+        self.server = Some(pem_text::without_pem(&server.into()).to_owned());
         self
     }
 
@@ -429,6 +435,6 @@ impl TestbedBuilder {
 /// that the server reports the error.
 fn absolute(path: &Path) -> PathBuf {
     // The server would quote the path in its error.
-    let path = error::without_pem(path);
+    let path = pem_text::without_pem(path);
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
