@@ -12,7 +12,7 @@ use std::sync::Arc;
 use fred::types::config::TlsConnector;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -25,10 +25,11 @@ use super::fault;
 use super::verifier::{NO_AUTHORITY_ADVICE, NoAuthority, Verifier};
 use crate::node::Fault;
 use crate::protocol::timeouts::PLAIN_TEXT_CHECK_DELAY;
-use crate::sys::pem_text::without_pem;
+use crate::sys::pem_text::{is_pem, without_pem};
 
 /// The size limit for a PEM file. A bundle of all public certificate authorities is smaller than 1 MB.
 const MAX_PEM_FILE_MEGABYTES: u64 = 16;
+const MISSING_LINE_ENDS: &str = "its line ends are missing: PEM needs real line breaks, not blanks or \\n; in a shell, put the variable in double quotes";
 
 /// Certificate authorities to trust, and a client certificate. By default, the system's authorities and no client certificate.
 ///
@@ -104,9 +105,9 @@ impl TlsOptions {
     /// Returns the configured server name, if any. Fails if it is neither a host name nor an IP address.
     pub(crate) fn checked_server_name(&self) -> Result<Option<String>, TlsError> {
         match &self.server_name {
-            Some(name) if ServerName::try_from(&**name).is_err() => {
-                Err(TlsError::ServerName { name: name.clone() })
-            }
+            Some(name) if ServerName::try_from(&**name).is_err() => Err(TlsError::ServerName {
+                name: shown_name(name).to_owned(),
+            }),
             name => Ok(name.clone()),
         }
     }
@@ -234,15 +235,24 @@ fn system_roots() -> Result<RootCertStore, TlsError> {
     store.add_parsable_certificates(native.certs);
     match (store.is_empty(), native.errors.first()) {
         (true, Some(error)) => Err(TlsError::System {
-            reason: match &error.kind {
-                // The path comes from SSL_CERT_FILE or SSL_CERT_DIR.
-                rustls_native_certs::ErrorKind::Io { inner, path } => {
-                    format!("{}: {inner} at '{}'", error.context, without_pem(path).display())
-                }
-                _ => error.to_string(),
-            },
+            reason: unreadable_store(error),
         }),
         _ => Ok(store),
+    }
+}
+
+/// Describes why the system's store cannot be read. The parser's error is left out, because the error can
+/// quote a key in a file that `SSL_CERT_FILE` or `SSL_CERT_DIR` names.
+fn unreadable_store(error: &rustls_native_certs::Error) -> String {
+    use rustls_native_certs::ErrorKind;
+
+    match &error.kind {
+        // Version 0.8.0 of that crate reports the parser's errors as I/O errors, without a code.
+        ErrorKind::Io { inner, path } if inner.raw_os_error().is_some() => {
+            format!("{}: {inner} at '{}'", error.context, without_pem(path).display())
+        }
+        ErrorKind::Os(_) => error.to_string(),
+        _ => "a file is not valid PEM: its line ends may be missing".into(),
     }
 }
 
@@ -251,22 +261,31 @@ impl fmt::Debug for TlsOptions {
         f.debug_struct("TlsOptions")
             .field("own_authorities", &self.authorities.is_some())
             .field("client_certificate", &self.identity.is_some())
-            .field("server_name", &self.server_name)
+            .field("server_name", &self.server_name.as_deref().map(shown_name))
             .finish()
     }
 }
 
+/// Returns a server name as a message may quote it. A key may have been pasted into the wrong option.
+fn shown_name(name: &str) -> &str {
+    if is_pem(name) { "<PEM text>" } else { name }
+}
+
 fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let reason = match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
-        Ok(found) if found.is_empty() => "it contains no certificate".into(),
+        Ok(found) if found.is_empty() && lacks_line_ends(pem) => MISSING_LINE_ENDS,
+        Ok(found) if found.is_empty() => "it contains no certificate",
         Ok(found) => return Ok(found),
         // The headers of such a key make the whole file unreadable.
         Err(_) if has_encrypted_key(pem) => {
-            "it contains an encrypted key: put the certificates in a file of their own".into()
+            "it contains an encrypted key: put the certificates in a file of their own"
         }
-        Err(error) => error.to_string(),
+        Err(error) => why_unparsable(pem, &error),
     };
-    Err(TlsError::Pem { what, reason })
+    Err(TlsError::Pem {
+        what,
+        reason: reason.into(),
+    })
 }
 
 fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
@@ -275,9 +294,33 @@ fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
         reason: if has_encrypted_key(pem) {
             "it is encrypted, and quorlock takes no passphrase: decrypt it with `openssl pkey -in KEY -out NEW_KEY`, and let only the client's user read the new file".into()
         } else {
-            error.to_string()
+            why_unparsable(pem, &error).into()
         },
     })
+}
+
+/// Returns a fixed text for the parser's error. The error's own text quotes a line of the input, and that
+/// line may be a whole key.
+fn why_unparsable(pem: &[u8], error: &pem::Error) -> &'static str {
+    match error {
+        _ if lacks_line_ends(pem) => MISSING_LINE_ENDS,
+        pem::Error::NoItemsFound => "it contains no private key in PEM form",
+        pem::Error::IllegalSectionStart { .. } => {
+            "it is not valid PEM: a BEGIN line does not end with five dashes"
+        }
+        pem::Error::MissingSectionEnd { .. } => "it is not valid PEM: an END line is missing",
+        pem::Error::Base64Decode(_) => "it is not valid PEM: the text between BEGIN and END is not Base64",
+        _ => "it is not valid PEM",
+    }
+}
+
+/// Returns whether a PEM section begins and ends on the same line.
+fn lacks_line_ends(pem: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(pem);
+    let mut openings = text
+        .split(['\r', '\n'])
+        .filter_map(|line| line.split_once("-----BEGIN"));
+    openings.any(|(_, rest)| rest.contains("-----END"))
 }
 
 /// Recognises an encrypted key of PKCS #8, and one in OpenSSL's traditional form.
@@ -324,7 +367,7 @@ pub(crate) async fn handshake(
         return Err(tls_fault("only rustls is supported".into()));
     };
     let name = ServerName::try_from(name.to_owned())
-        .map_err(|_| tls_fault(format!("{name:?} is not a valid server name")))?;
+        .map_err(|_| tls_fault(format!("{:?} is not a valid server name", shown_name(name))))?;
     let server = stream.peer_addr().map_err(|error| fault::from_io(&error))?;
     super::handshake::begin(server);
     tokio::select! {
@@ -396,7 +439,7 @@ pub enum TlsError {
         crate::sys::text::excerpt(name)
     )]
     ServerName {
-        /// The rejected name.
+        /// The rejected name, or a placeholder if PEM text was given as the name.
         name: String,
     },
     /// The certificate and the key do not match, or are of an unsupported type.

@@ -289,7 +289,12 @@ impl TestbedBuilder {
     /// servers do. A node that may have lost data is in its guard for every [key prefix](TestbedBuilder::key_prefix).
     pub fn arg(mut self, name: impl AsRef<str>, value: impl Into<String>) -> Self {
         let name = name.as_ref().trim_start_matches('-').to_owned();
-        self.settings.push((name, value.into()));
+        let mut value = value.into();
+        // The server would quote a key that stands in place of a path.
+        if name.starts_with("tls-") && (name.ends_with("-file") || name.ends_with("-dir")) {
+            value = pem_text::without_pem(value.as_ref()).display().to_string();
+        }
+        self.settings.push((name, value));
         self
     }
 
