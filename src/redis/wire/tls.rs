@@ -22,7 +22,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::blocking::read_file;
 use super::fault;
-use super::verifier::{NO_AUTHORITY_ADVICE, NoAuthority, Verifier};
+use super::verifier::{NoAuthority, Verifier, no_authority_advice};
 use crate::node::Fault;
 use crate::protocol::timeouts::PLAIN_TEXT_CHECK_DELAY;
 use crate::sys::pem_text::{is_pem, without_pem};
@@ -235,7 +235,11 @@ fn system_roots() -> Result<RootCertStore, TlsError> {
     store.add_parsable_certificates(native.certs);
     match (store.is_empty(), native.errors.first()) {
         (true, Some(error)) => Err(TlsError::System {
-            reason: unreadable_store(error),
+            reason: format!(
+                "{}; {}",
+                unreadable_store(error),
+                no_authority_advice(std::env::var_os)
+            ),
         }),
         _ => Ok(store),
     }
@@ -428,9 +432,9 @@ pub enum TlsError {
         reason: String,
     },
     /// The system's certificate authorities could not be read.
-    #[error("the system's certificate authorities: {reason}; {NO_AUTHORITY_ADVICE}")]
+    #[error("the system's certificate authorities: {reason}")]
     System {
-        /// The cause.
+        /// The cause, and what to do about it.
         reason: String,
     },
     /// [`TlsOptions::server_name`] is neither a host name nor an IP address.

@@ -1,5 +1,7 @@
 //! Verifies a server's certificate as rustls does, and also accepts pinned certificates and other names.
 
+use std::env;
+use std::ffi::OsString;
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
@@ -7,8 +9,18 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme};
 
-pub(super) const NO_AUTHORITY_ADVICE: &str =
-    "install the package ca-certificates, or give the server's authority to TlsOptions::ca_pem (--tls-ca)";
+/// Returns the advice for a system store without any authority. `variable` reads the environment.
+pub(super) fn no_authority_advice(variable: impl Fn(&'static str) -> Option<OsString>) -> String {
+    // rustls-native-certs ignores an empty list of directories, but not an empty file name.
+    let has_directory = variable("SSL_CERT_DIR").is_some_and(|list| !list.is_empty());
+    let cure = match (variable("SSL_CERT_FILE").is_some(), has_directory) {
+        (true, true) => "SSL_CERT_FILE and SSL_CERT_DIR replace the system's store: correct or unset them",
+        (true, false) => "SSL_CERT_FILE replaces the system's store: correct or unset that variable",
+        (false, true) => "SSL_CERT_DIR replaces the system's store: correct or unset that variable",
+        (false, false) => "install the package ca-certificates",
+    };
+    format!("{cure}, or give the server's authority to TlsOptions::ca_pem (--tls-ca)")
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Verifier {
@@ -87,7 +99,10 @@ impl ServerCertVerifier for Verifier {
 /// server's issuer. The field lists the signature schemes to offer. Without any, the server would end the
 /// handshake before it sends a certificate.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("this system trusts no certificate authority at all: {NO_AUTHORITY_ADVICE}")]
+#[error(
+    "this system trusts no certificate authority at all: {}",
+    no_authority_advice(env::var_os)
+)]
 pub(super) struct NoAuthority(pub(super) Vec<SignatureScheme>);
 
 impl NoAuthority {
@@ -128,5 +143,29 @@ impl ServerCertVerifier for NoAuthority {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn package_is_advised_only_if_no_variable_replaces_the_store() {
+        for (file, directory, advice) in [
+            (None, None, "install the package ca-certificates"),
+            (None, Some(""), "install the package ca-certificates"),
+            (Some(""), None, "SSL_CERT_FILE replaces"),
+            (None, Some("certs"), "SSL_CERT_DIR replaces"),
+            (
+                Some("ca.pem"),
+                Some("certs"),
+                "SSL_CERT_FILE and SSL_CERT_DIR replace",
+            ),
+        ] {
+            let variable = |name| if name == "SSL_CERT_FILE" { file } else { directory };
+            let given = no_authority_advice(|name| variable(name).map(OsString::from));
+            assert!(given.starts_with(advice), "{given}");
+        }
     }
 }

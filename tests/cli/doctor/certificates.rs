@@ -110,16 +110,28 @@ async fn encrypted_key_is_named() {
 }
 
 #[tokio::test]
-async fn system_without_authorities_is_named() {
+async fn variable_without_authorities_is_named() {
     let server = Server::start("TLSv1.3").await;
     let empty = tempfile::tempdir().unwrap();
-    let mut doctor = with(&server.urls, &["doctor"]);
-    doctor
-        .env("SSL_CERT_FILE", "/dev/null")
-        .env("SSL_CERT_DIR", empty.path());
-    let report = text(&finish(doctor).await.stdout);
-    assert!(
-        report.contains("trusts no certificate authority") && report.contains("ca-certificates"),
-        "{report}"
-    );
+    for (variable, value, cause) in [
+        ("SSL_CERT_FILE", "/dev/null", "trusts no certificate authority"),
+        (
+            "SSL_CERT_DIR",
+            empty.path().to_str().unwrap(),
+            "trusts no certificate authority",
+        ),
+        ("SSL_CERT_FILE", "/no/such/file", "/no/such/file"),
+        ("SSL_CERT_FILE", "", "the system's certificate authorities"),
+        ("SSL_CERT_DIR", "/no/such/directory", "/no/such/directory"),
+    ] {
+        let mut doctor = with(&server.urls, &["doctor"]);
+        doctor
+            .env_remove("SSL_CERT_FILE")
+            .env_remove("SSL_CERT_DIR")
+            .env(variable, value);
+        let output = finish(doctor).await;
+        let report = text(&output.stdout) + &text(&output.stderr);
+        assert!(report.contains(cause) && report.contains(variable), "{report}");
+        assert!(!report.contains("ca-certificates"), "{report}");
+    }
 }
