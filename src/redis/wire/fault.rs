@@ -143,7 +143,10 @@ fn explain_tls(error: &io::Error) -> Option<String> {
 
     Some(match tls_cause(error)? {
         rustls::Error::InvalidCertificate(invalid) => match invalid {
-            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            // The last two mean that a trusted certificate has the issuer's name, but another key or type of key.
+            CertificateError::UnknownIssuer
+            | CertificateError::BadSignature
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
                 "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)".into()
             }
             CertificateError::Other(other) if other.0.is::<super::verifier::NoAuthority>() => other.0.to_string(),

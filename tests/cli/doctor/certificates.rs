@@ -135,3 +135,18 @@ async fn variable_without_authorities_is_named() {
         assert!(!report.contains("ca-certificates"), "{report}");
     }
 }
+
+/// The verifier takes the trusted certificate for the issuer, and fails on the type of its key.
+#[tokio::test]
+async fn unknown_issuer_with_a_trusted_name_is_named() {
+    let server = Server::start("TLSv1.3").await;
+    // rcgen gives all certificates the same subject.
+    let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    let namesake = CertificateParams::default().self_signed(&key).unwrap();
+    let trusted = server.testbed.folder().join("namesake");
+    fs::write(&trusted, namesake.pem()).unwrap();
+    let options = ["--tls-ca", trusted.to_str().unwrap()];
+    let words = "unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)";
+    let report = finds(words, &server.urls, &options, 69, &["0 tls", "all too_few_nodes"]).await;
+    assert!(report.to_string().contains(words), "{report}");
+}
