@@ -26,7 +26,8 @@ use crate::sys::coop::cooperative;
 pub enum NotReady {
     /// The [restart guard](crate::docs::glossary) lasts longer than the limit.
     #[error(
-        "the nodes grant no locks for another {}, because they are new, restarted or emptied (restart guard): {}",
+        "the nodes grant no locks for another {}, because they are new, restarted or emptied, or have had a failover \
+         (restart guard): {}",
         short(*remaining), with_key_prefix(advice, key_prefix)
     )]
     #[non_exhaustive]

@@ -336,3 +336,31 @@ async fn late_password_file_is_named_and_waited_for() {
         std::fs::remove_file(&file).unwrap();
     }
 }
+
+/// A promoted replica gets the same guard as a restarted server, and a client cannot tell the two apart.
+#[tokio::test]
+async fn restart_guard_names_a_failover_among_its_causes() {
+    let testbed = Testbed::builder().nodes(1).arg("appendonly", "no");
+    let testbed = testbed.start().await.unwrap();
+    let urls = testbed.urls();
+    let redlock = quorlock::Redlock::builder().urls(&urls).connect().await.unwrap();
+    let remaining = std::time::Duration::from_secs(1);
+    let run = finish(with(&urls, &["run", "--no-wait", "r", "--", "true"])).await;
+    let messages = [
+        text(&run.stderr),
+        redlock.lock("r").try_acquire().await.unwrap_err().to_string(),
+        redlock.ready_within(remaining).await.unwrap_err().to_string(),
+        redlock.nodes()[0].left_out.as_ref().unwrap().to_string(),
+        quorlock::node::Fault::Replaced { remaining }.to_string(),
+    ];
+    // Only the advice for new nodes names a failover, so the advice does not count.
+    let lacks_failover = |message: &&String| {
+        !message
+            .split("after a restart")
+            .next()
+            .unwrap()
+            .contains("failover")
+    };
+    let lacking = Vec::from_iter(messages.iter().filter(lacks_failover));
+    assert!(lacking.is_empty(), "{lacking:#?}");
+}

@@ -160,7 +160,7 @@ async fn status_reports_guarded_nodes() {
     let node = testbed.nodes()[0].addr();
     assert!(
         shown.contains(&format!(
-            "{node}: up, but was started, emptied or added to this list of nodes (a client first noticed that "
+            "{node}: up, but was started, emptied or added to this list of nodes, or has had a failover (a client first noticed that "
         )),
         "{shown}"
     );

@@ -113,7 +113,8 @@ fn too_long(redlock: &Redlock, resource: &str, remaining: Duration) -> Failure {
 fn cause(redlock: &Redlock, remaining: Duration) -> String {
     let remaining = seconds(remaining);
     format!(
-        "new, restarted or emptied nodes give no locks until {}, for another {} (restart guard){}",
+        "new, restarted or emptied nodes give no locks until {}, for another {} (restart guard), and neither do \
+         nodes after a failover{}",
         utc(SystemTime::now() + remaining),
         humantime::format_duration(remaining),
         guard::current_advice(redlock)

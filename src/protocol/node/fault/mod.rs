@@ -67,17 +67,17 @@ pub enum Fault {
         /// The transport's error.
         reason: Arc<str>,
     },
-    /// The node was recently started, emptied or added to this list of nodes. It may lack the keys of locks that are
-    /// still held, so it grants no locks until those have expired: see
+    /// The node was recently started, emptied or added to this list of nodes, or has had a failover. It may
+    /// lack the keys of locks that are still held, so it grants no locks until those have expired: see
     /// [`restart_guard`](crate::RedlockBuilder::restart_guard).
     #[error(
-        "was started, emptied or added to this list of nodes (a client first noticed that {} ago), so it may have forgotten locks: \
-         the node grants no locks for another {} (restart guard)",
+        "was started, emptied or added to this list of nodes, or has had a failover (a client first noticed that {} ago), \
+         so it may have forgotten locks: the node grants no locks for another {} (restart guard)",
         seconds(*ago),
         seconds(*remaining)
     )]
     Restarted {
-        /// How long ago a client first detected the restart, flush or addition.
+        /// How long ago a client first detected the restart, flush, addition or failover.
         ago: Duration,
         /// The time until all forgotten locks have expired.
         remaining: Duration,
@@ -110,7 +110,7 @@ pub enum Fault {
     /// The server at this address was restarted, flushed or replaced, and another client may still rely on its previous data.
     /// Until that client's [registration](crate::docs::glossary) expires, this node neither grants nor renews locks.
     #[error("another client may rely on what was stored here before the server was restarted, emptied or swapped for \
-         another server: the node grants no locks for another {} at least (restart guard){}", seconds(*remaining), long_wait_advice(*remaining))]
+         another server, as in a failover: the node grants no locks for another {} at least (restart guard){}", seconds(*remaining), long_wait_advice(*remaining))]
     Replaced {
         /// The time until the other client's [registration](crate::docs::glossary) expires, unless that client renews it.
         remaining: Duration,
