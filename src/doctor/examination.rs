@@ -111,7 +111,7 @@ async fn examine_one(
     let prefix = &node.key_prefix(common_prefix);
     let addresses = Addresses::new(node.config());
     let found = addresses.find().await?;
-    let (route, discovery) = match DiscoveryPeers::of(
+    let (mut route, discovery) = match DiscoveryPeers::of(
         node,
         CLIENT_NAME,
         cluster.map(|cluster| &cluster.peer_connections),
@@ -133,7 +133,7 @@ async fn examine_one(
         ),
     };
     let database = route.config.database.unwrap_or(0);
-    let mut connection = match route.dial(CLIENT_NAME).await {
+    let mut connection = match route.dial_any(&addresses, CLIENT_NAME).await {
         Err(fault) if fault.is_database_denied() => {
             let facts = ServerFacts {
                 denied_database: Some(database),

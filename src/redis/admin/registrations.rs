@@ -240,8 +240,9 @@ async fn query_node(
     let prefix = &config.key_prefix(prefix);
     let open = async {
         let peers = DiscoveryPeers::of(config, CLIENT_NAME, cluster, request_timeout);
-        let route = Route::find(config, &Addresses::new(config.config()), peers.as_ref()).await?;
-        route.dial(CLIENT_NAME).await
+        let addresses = Addresses::new(config.config());
+        let mut route = Route::find(config, &addresses, peers.as_ref()).await?;
+        route.dial_any(&addresses, CLIENT_NAME).await
     };
     let mut connection = Progress::default().within(request_timeout, open).await?;
     let key = format!("{prefix}{VIEWS_SUFFIX}");

@@ -69,14 +69,18 @@ impl Server {
         Stage::Credentials.enter();
         let config = self.node.for_discovery_peer(&self.address).await?;
         let addresses = self.addresses.get_or_init(|| Addresses::new(&config));
-        let choice = addresses.resolve(LOOK_UP_WAIT).await?;
+        let mut choice = addresses.resolve(LOOK_UP_WAIT).await?;
         let explain = |fault: Fault| {
             let mapping = advice::mapping(&self.node, &self.address);
             fault
                 .at_mapping(choice.fallback.as_deref())
                 .at_mapping(mapping.as_deref())
         };
-        let opened = Connection::open(&config, choice.peer, &self.client_name).await;
+        let opened = match choice.fallback {
+            // Only the last address stands in for the name (T8).
+            Some(_) => Connection::open(&config, choice.peer, &self.client_name).await,
+            None => addresses.open(&config, &mut choice.peer, &self.client_name).await,
+        };
         let mut connection = opened.map_err(explain)?;
         // A poll trusts a server in the URL whatever its ID, but the last address may belong to another group by now (T8).
         if choice.fallback.is_some() && !self.is_behind(&mut connection).await? {

@@ -161,6 +161,18 @@ impl Route {
         opened.map_err(|fault| self.explain(fault))
     }
 
+    /// As [`dial`](Self::dial), for a caller that makes no further attempt: also tries the name's next address.
+    /// `addresses` are those of a standalone server.
+    pub(crate) async fn dial_any(
+        &mut self,
+        addresses: &Addresses,
+        client_name: &str,
+    ) -> Result<Connection, Fault> {
+        let addresses = self.master_addresses.as_deref().unwrap_or(addresses);
+        let opened = addresses.open(&self.config, &mut self.peer, client_name).await;
+        opened.map_err(|fault| self.explain(fault))
+    }
+
     /// Names the entry of the address map and the failed lookup in a failure to connect, because either may be the cause.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
         fault

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::blocking::on_a_thread;
 use super::hedge::hedge;
+use super::socket::Connection;
 use super::socket_error;
 use super::stage::Stage;
 use crate::node::Fault;
@@ -162,6 +163,32 @@ impl Addresses {
         let chosen = chosen.map_err(Fault::disconnected)?;
         *lock(&self.unproven) = Some(chosen);
         Ok(Some(chosen))
+    }
+
+    /// Opens a connection to the chosen address, `peer`. If that address drops the connection, chooses once more,
+    /// because a port forwarder may accept connections on an address that leads to no server. Updates `peer`
+    /// if the second address answers.
+    pub(crate) async fn open(
+        &self,
+        config: &Config,
+        peer: &mut Option<SocketAddr>,
+        client_name: &str,
+    ) -> Result<Connection, Fault> {
+        let is_dropped =
+            |opened: &Result<Connection, Fault>| matches!(opened, Err(Fault::Disconnected { .. }));
+        let first = Connection::open(config, *peer, client_name).await;
+        let found = lock(&self.last_found).clone();
+        if is_dropped(&first)
+            && let Ok(next @ Some(_)) = self.choose(found).await
+            && next != *peer
+        {
+            let second = Connection::open(config, next, client_name).await;
+            if !is_dropped(&second) {
+                *peer = next;
+                return second;
+            }
+        }
+        first
     }
 
     /// Returns the address of the last working connection.

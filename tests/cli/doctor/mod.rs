@@ -1,5 +1,7 @@
 //! `quorlock doctor`: each set-up that is wrong on purpose is found, and nothing else is.
 
+#[cfg(target_os = "linux")]
+mod addresses;
 mod balanced;
 #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 mod certificates;
