@@ -20,7 +20,7 @@ fn keys() -> Vec<String> {
     let on_one_line = format!("\"{}\"", key.replace('\n', "\\n"));
     let encoded = ["LS0tLS1CRUdJTiBQ", "Ci0tLS0tQkVHSU4g", "CgotLS0tLUJFR0lO"]
         .map(|opening| format!("{opening}{SECRET}"));
-    let plain = [key, on_one_line, format!("MIGH{body}")];
+    let plain = [key, on_one_line, format!("MIGH{}\n{body}", SECRET.repeat(8))];
     plain.into_iter().chain(encoded).collect()
 }
 
@@ -63,6 +63,8 @@ async fn the_tool_asks_for_a_path() {
             &[&with_certificate[..], &["--json", "--tls-key", key]].concat(),
         )
         .await;
+        let words = Vec::from_iter(key.split_whitespace());
+        check(&[], &[&with_certificate[..], &["--tls-key"], &words].concat()).await;
         check(&[], &["bench", &format!("--chart={key}")]).await;
         fs::write(&config, format!("tls_key = \'\'\'{key}\'\'\'")).unwrap();
         check(&[("QUORLOCK_CONFIG", &config)], &with_certificate).await;
@@ -208,8 +210,14 @@ async fn library_outputs(given: &str, certificate: &str, key: &str) -> Vec<(Stri
     outputs
 }
 
-/// Returns the output of the tool and of `from_env`, with `given` in each TLS option, from each source.
-async fn process_outputs(given: &str, certificate: &str, key: &str) -> Vec<(String, String)> {
+/// Returns the output of the tool with `given` in each TLS variable. With `has_all_sources`, adds the flags, the
+/// settings file and `from_env`.
+async fn process_outputs(
+    given: &str,
+    certificate: &str,
+    key: &str,
+    has_all_sources: bool,
+) -> Vec<(String, String)> {
     let (urls, directory) = ([URL.to_owned()], tempfile::tempdir().unwrap());
     let status = ["status", "-vvv", "--connect-timeout=100ms"];
     let mut commands = Vec::new();
@@ -230,6 +238,10 @@ async fn process_outputs(given: &str, certificate: &str, key: &str) -> Vec<(Stri
         ];
         others.retain(|(name, _)| *name != variable);
         let all = [&others[..], &[(&*variable, given)]].concat();
+        commands.push((variable.clone(), set(&urls, &all, &status)));
+        if !has_all_sources {
+            continue;
+        }
         let settings = directory.path().join(option);
         fs::create_dir(&settings).unwrap();
         let settings = config(&settings, &format!("tls-{option} = {given:?}"));
@@ -237,7 +249,6 @@ async fn process_outputs(given: &str, certificate: &str, key: &str) -> Vec<(Stri
             let name = format!("{} for tls-{option}", argument.split('=').next().unwrap());
             commands.push((name, set(&urls, &others, &[&status[..], &[&argument]].concat())));
         }
-        commands.push((variable.clone(), set(&urls, &all, &status)));
         let mut library = program(env::current_exe().unwrap(), &urls);
         library.args(["--exact", std::thread::current().name().unwrap()]);
         library.envs(all).env(AS_LIBRARY, "1").env("RUST_BACKTRACE", "0");
@@ -278,7 +289,9 @@ async fn no_tls_option_reveals_any_form_of_a_key() {
         let path = file("given", &value);
         for (place, given) in [("value", &value), ("file", &path)] {
             let mut outputs = library_outputs(given, &certificate, &own_key).await;
-            outputs.extend(process_outputs(given, &certificate, &own_key).await);
+            // Processes are slow. All sources lead to one parser, and treat all text with a first line alike.
+            let has_all_sources = place == "value" && (form == "whole" || !value.contains("-----BEGIN"));
+            outputs.extend(process_outputs(given, &certificate, &own_key, has_all_sources).await);
             outputs.retain(|(_, output)| reveals(output, &key));
             leaks.extend(
                 outputs

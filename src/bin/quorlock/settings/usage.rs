@@ -19,8 +19,20 @@ use crate::output::report::{Report, escape_control_characters};
 pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -> ExitCode {
     let tip = separator::tip(&error, argv, cli).or_else(|| confirmation_tip(&error, argv, cli));
     // A tip repeats the command line.
-    let has_pem = argv.iter().any(|word| typed::without_pem(word.as_ref()) != word);
-    let tip = tip.as_deref().filter(|_| !has_pem).map(typed::abridged);
+    let pem = argv
+        .iter()
+        .find(|word| typed::without_pem(word.as_ref()) != *word);
+    let tip = tip.as_deref().filter(|_| pem.is_none()).map(typed::abridged);
+    // A shell splits a key without quotes into its lines, and only the first line can be recognised.
+    if let Some(pem) = pem
+        && error.kind() == ErrorKind::UnknownArgument
+        && matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(word)) if !word.starts_with('-'))
+    {
+        error.insert(
+            ContextKind::InvalidArg,
+            ContextValue::String(shown(&pem.to_string_lossy())),
+        );
+    }
     // clap advises `-- -x` for an unknown option, which would run the option as the command, or take it for a lock's name.
     if error
         .get(ContextKind::Suggested)
