@@ -5,7 +5,9 @@ use std::time::Duration;
 /// Longest resource name, in bytes of UTF-8.
 pub const MAX_RESOURCE_BYTES: usize = 1_024;
 /// Most resources in one [`lock_all`](crate::Redlock::lock_all).
-pub const MAX_RESOURCES: usize = 64;
+// A joint attempt must fit into one batch, which a node executes without other requests in between (C1). With 256
+// names, two single attempts on a free list were both refused in up to a tenth of the rounds.
+pub const MAX_RESOURCES: usize = 128;
 /// Longest key prefix, in bytes of UTF-8.
 pub const MAX_PREFIX_BYTES: usize = 256;
 /// Shortest TTL. The TTL must also exceed the allowance for clock [`Drift`](crate::Drift).

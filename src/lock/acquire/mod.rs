@@ -14,7 +14,7 @@
 //! | `certify.rs` | agrees on the attempt's fencing token |
 //! | `queued.rs` | waits until the local queue allows an attempt |
 //! | `answer.rs` | chooses the caller's error, and logs the outcome |
-//! | `several.rs` | acquires a multi-lock: several resources, all or nothing |
+//! | `several/` | acquires a multi-lock: several resources, all or nothing |
 //! | `reentry.rs` | acquires through a scope, which makes locks re-entrant |
 //! | `attach.rs` | resumes or releases a lease that another process has detached |
 

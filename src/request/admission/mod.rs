@@ -167,6 +167,15 @@ impl AdmissionControl {
         has_room.then_some(Admission(()))
     }
 
+    /// As [`try_admit`](Self::try_admit), but only if all of the requests fit. For a caller that can ask for
+    /// less instead.
+    pub(crate) fn try_admit_whole(&self, requests: u16) -> Option<Admission> {
+        if self.room(None).requests < requests as isize {
+            return None;
+        }
+        self.try_admit(requests)
+    }
+
     /// Waits until the call is admitted. Fails at once if too many calls wait already (O5). Cancel safe.
     pub(crate) async fn admit(self: &Arc<Self>, demand: Demand) -> Result<Admission, Shed> {
         if let Some(admission) = self.try_admit(demand.requests) {

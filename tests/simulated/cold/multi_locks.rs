@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::{FutureExt, join, join_all};
-use quorlock::{AcquireError, LockRequest, MultiLease, Redlock, Several};
+use quorlock::{AcquireError, LockRequest, MAX_RESOURCES, MultiLease, Redlock, Several};
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{SHARDS, name_in};
@@ -240,8 +240,11 @@ fn an_attempt_that_is_not_polled_delays_its_scope_only_briefly() {
 /// A rival that came between two calls would get only some resources. Both contenders could then be told "held".
 #[test]
 fn one_of_two_single_attempts_wins_although_its_client_fills_a_batch() {
-    let names = || (0..64).map(|number| format!("job {number}"));
-    for rival_delay in 0..4 {
+    for (count, rival_delay) in [64, MAX_RESOURCES]
+        .into_iter()
+        .flat_map(|count| (0..4).map(move |delay| (count, delay)))
+    {
+        let names = move || (0..count).map(|number| format!("job {number}"));
         let mut world = World::new(Rng::with_seed(0), Plan::without_faults(1, TTL), Rc::default());
         world.settle();
         let outcomes = Rc::new(RefCell::new(Vec::new()));
@@ -275,6 +278,6 @@ fn one_of_two_single_attempts_wins_although_its_client_fills_a_batch() {
         world.pass(1_200);
         let mut outcomes = outcomes.take();
         outcomes.sort_unstable();
-        assert_eq!(outcomes, ["acquired", "held"], "{rival_delay}");
+        assert_eq!(outcomes, ["acquired", "held"], "{count} names, {rival_delay}");
     }
 }

@@ -5,8 +5,14 @@
 
 use std::time::Duration;
 
+use crate::options::MAX_RESOURCES;
+
 /// The maximum number of requests in one batch. It keeps a script call well below a millisecond of the server's time.
 pub(super) const MAX_BATCH_SIZE: usize = 128;
+const _: () = assert!(
+    MAX_RESOURCES <= MAX_BATCH_SIZE,
+    "a multi-lock must fit into one batch (C1)"
+);
 /// An idle server gets a batch of this size at once, so that it works while the other tasks make their requests.
 pub(super) const EARLY_BATCH_SIZE: usize = 32;
 /// One batch is executed while the next one is on its way.

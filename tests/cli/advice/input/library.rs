@@ -77,7 +77,7 @@ async fn requests() {
             .lock_all((0..count).map(|number: u8| number.to_string()))
             .acquire()
     };
-    advises(all(65).await, "lock 1 to 64");
+    advises(all(129).await, "lock 1 to 128");
     drop(all(64).await.unwrap());
 
     let once =

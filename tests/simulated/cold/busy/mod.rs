@@ -16,7 +16,9 @@ mod store;
 mod views;
 mod workload;
 
-use super::{Simulation, run_once};
+use common::log::Log;
+
+use super::{SharedLedger, Simulation, run_once};
 use plan::{CHANGES_FROM, Plan, Profile, SHARES_FROM, Trouble};
 use run::run;
 
@@ -110,6 +112,61 @@ pub(super) const CHANGING: Simulation = Simulation {
         "permits together",
     ],
 };
+
+/// Every other seed changes the node set.
+const LONG_LISTS: Simulation = Simulation {
+    scenario: |seed, ledger| {
+        let (log, _guard) = Log::start();
+        let plan = Plan::with_long_lists(seed + seed % 2 * CHANGES_FROM);
+        run(seed, plan, ledger.clone());
+        count_joint_attempts_in_key_order(&log, &ledger);
+    },
+    seeds: (4, 16),
+    events: &[
+        "key order: joint attempt granted",
+        "key order: joint attempt failed",
+        "set: reader beside it",
+        "acquires cancelled",
+        "I1 checked",
+        "I2 checked",
+        "I5 checked",
+        "I8 checked",
+    ],
+    rare_events: &[
+        "key order: joint attempt cancelled",
+        "set: nested",
+        "change: carried out",
+        "crash",
+        "partition",
+        "frozen",
+    ],
+};
+
+/// Notes how the runs of C8 have ended. Only the log shows that, because a list goes on after a failed one.
+fn count_joint_attempts_in_key_order(log: &Log, ledger: &SharedLedger) {
+    let text = log.text();
+    let count = |words: &str| {
+        text.matches(&format!("joint attempt in key order {words}"))
+            .count()
+    };
+    for (event, count) in [
+        ("key order: joint attempt granted", count("ended is_granted=true")),
+        ("key order: joint attempt failed", count("ended is_granted=false")),
+        (
+            "key order: joint attempt cancelled",
+            count("began") - count("ended"),
+        ),
+    ] {
+        if count > 0 {
+            ledger.borrow_mut().note(0, event, format_args!("{count} times"));
+        }
+    }
+}
+
+#[test]
+fn invariants_hold_for_long_lists() {
+    LONG_LISTS.run_many();
+}
 
 #[test]
 fn invariants_hold_for_busy_clients() {

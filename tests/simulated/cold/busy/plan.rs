@@ -14,8 +14,10 @@ pub(crate) const LONGEST_TTL: u64 = 2_000;
 pub(crate) const CHANGES_FROM: u64 = 1_000_000_000;
 /// Runs use shared locks and semaphores if their seed, modulo `CHANGES_FROM`, is at least this.
 pub(crate) const SHARES_FROM: u64 = CHANGES_FROM / 2;
-/// The most resources of a run.
+/// The most resources of a run without long lists.
 pub(crate) const MAX_RESOURCES: usize = 5;
+/// The resources of a run with long lists.
+const RESOURCES_OF_LONG_LISTS: usize = 48;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Profile {
@@ -99,6 +101,8 @@ pub(crate) struct Plan {
     pub(crate) fenced: Vec<bool>,
     /// Whether tasks lock sets of resources.
     pub(crate) has_sets: bool,
+    /// Whether most sets have 9 to 40 resources. Readers then use those resources, too.
+    pub(crate) has_long_lists: bool,
     /// Whether the even or the odd resources are semaphores. The others then have readers.
     pub(crate) semaphores: Option<usize>,
     /// How many clients also change the set of nodes, and whether they may pin it.
@@ -172,6 +176,7 @@ impl Plan {
             tasks: (0..clients).map(|_| rng.usize(1..=most_tasks)).collect(),
             fenced: (0..rng.usize(1..=3)).map(|_| rng.u8(..5) > 0).collect(),
             has_sets,
+            has_long_lists: false,
             semaphores: (seed % CHANGES_FROM >= SHARES_FROM && !has_sets).then_some(seed as usize / 2 % 2),
             proposers: 0,
             pins: false,
@@ -209,6 +214,19 @@ impl Plan {
             plan.fenced = vec![plan.fenced[0]; rng.usize(2..=MAX_RESOURCES)];
         }
         plan
+    }
+
+    /// Returns the faults of this seed, with lists that are long enough to take resources in runs (C8).
+    pub(crate) fn with_long_lists(seed: u64) -> Plan {
+        let plan = Plan::of(seed);
+        Plan {
+            fenced: vec![plan.fenced[0]; RESOURCES_OF_LONG_LISTS],
+            has_sets: true,
+            has_long_lists: true,
+            semaphores: None,
+            shares_cell: false,
+            ..plan
+        }
     }
 
     /// Returns the clients' guard window, in milliseconds. A membership change waits for it even without the restart guard.

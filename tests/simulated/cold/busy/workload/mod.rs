@@ -40,6 +40,8 @@ impl Workload {
     fn name(&self, resource: usize) -> String {
         if self.plan.shares_cell {
             NAMES_IN_ONE_CELL[resource].clone()
+        } else if self.plan.has_long_lists {
+            format!("resource{resource:02}")
         } else {
             format!("resource{resource}")
         }
@@ -54,6 +56,9 @@ impl Workload {
                 while this.outside.now() < this.plan.until {
                     sleep(ms(rng.u64(0..300))).await;
                     match this.plan.has_sets {
+                        true if this.plan.has_long_lists && rng.u8(..3) == 0 => {
+                            this.read_beside_sets(&redlock, &mut rng).await
+                        }
                         true => this.use_set(&redlock, &mut rng).await,
                         false => this.use_one(&redlock, &mut rng).await,
                     }

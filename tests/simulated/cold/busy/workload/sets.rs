@@ -16,9 +16,7 @@ const TURN: u64 = 250;
 
 impl Workload {
     pub(super) async fn use_set(&self, redlock: &Redlock, rng: &mut Rng) {
-        let resources: BTreeSet<usize> = (0..rng.u8(1..=4))
-            .map(|_| rng.usize(..self.plan.fenced.len()))
-            .collect();
+        let resources = self.choose_set(rng);
         let calm = self.plan.profile == Profile::Calm;
         let tasks: usize = self.plan.tasks.iter().sum();
         let bound = ((resources.len() + 1) * tasks) as u64 * TURN;
@@ -97,6 +95,40 @@ impl Workload {
             watch.abort();
             let _ = watch.await;
         }
+    }
+
+    fn choose_set(&self, rng: &mut Rng) -> BTreeSet<usize> {
+        let resources = self.plan.fenced.len();
+        if self.plan.has_long_lists && rng.u8(..4) > 0 {
+            let count = rng.usize(9..=40);
+            return rng.choose_multiple(0..resources, count).into_iter().collect();
+        }
+        (0..rng.u8(1..=4)).map(|_| rng.usize(..resources)).collect()
+    }
+
+    /// Holds one resource as a reader, and no longer than a set is held, so that the bound of I7 applies.
+    pub(super) async fn read_beside_sets(&self, redlock: &Redlock, rng: &mut Rng) {
+        let resource = rng.usize(..self.plan.fenced.len());
+        let (limit, began) = (rng.u64(0..=2_000), self.outside.now());
+        let mut request = self
+            .request(redlock, resource, true)
+            .ttl(ms(self.plan.ttl.1))
+            .fencing(self.plan.fenced[resource]);
+        if self.plan.sets_retention[self.client] {
+            request = request.counter_retention(self.plan.retention);
+        }
+        let lease = match request.within(ms(limit)).await {
+            Ok(lease) => lease,
+            Err(error) => return self.refused(&error, limit),
+        };
+        let grant = self.granted(&lease, resource, began);
+        self.recorder.records().tally.count("set: reader beside it");
+        let watch = self.watch(&lease, grant);
+        sleep(ms(rng.u64(0..=HOLD))).await;
+        self.ended(grant, End::Released);
+        drop(lease);
+        watch.abort();
+        let _ = watch.await;
     }
 
     fn count_mode(&self, leases: &[LeaseHandle]) {

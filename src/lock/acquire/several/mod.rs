@@ -1,9 +1,11 @@
-//! Acquires a multi-lock: several resources, all or nothing (C1 to C7).
+//! Acquires a multi-lock: several resources, all or nothing (C1 to C8).
 //!
-//! It first asks for all resources at once, and releases them all if one is held. If that keeps failing, it acquires them one by one in
-//! the order of their keys, which cannot deadlock. Each resource is a *part*, with an [`AcquireCall`] of its own.
+//! It first asks for all resources at once, and releases them all if one is held. If that keeps failing, it acquires them in the order
+//! of their keys (`key_order.rs`), which cannot deadlock. Each resource is a *part*, with an [`AcquireCall`] of its own.
 //!
 //! On a cluster, a single or final attempt takes the partitions one after another.
+
+mod key_order;
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -34,6 +36,9 @@ use crate::sys::timer::sleep_until;
 
 /// After this many failed attempts at all resources, they are acquired in key order, and are kept while waiting for the next one (C4).
 const MAX_OPTIMISTIC_ROUNDS: u32 = 2;
+/// Each log line of an acquire repeats its span, so a longer list of names is cut to its first few.
+const MAX_SPAN_BYTES: usize = 8 * 1_024;
+const NAMES_IN_CUT_LIST: usize = 3;
 
 /// One call to acquire a multi-lock.
 // With n tasks, a hold time of h and r resources in total, the worst wait is of the order of n^r x h.
@@ -86,7 +91,7 @@ impl AcquireAll {
     pub(super) fn gather(self) -> BoxFuture<'static, Result<Vec<Lease>, AcquireError>> {
         let names: Vec<&str> = self.parts.iter().map(|part| &*part.resource).collect();
         let label = self.settings.label;
-        let span = spans::acquire(&names.join(", "), label);
+        let span = spans::acquire(&names_for_span(&names), label);
         let entered = span.clone();
         let acquiring = async move {
             let guard = OutcomeGuard::acquire(label);
@@ -101,7 +106,7 @@ impl AcquireAll {
             let first_missing = self.missing().next();
             match first_missing {
                 Some(part) if self.is_in_order() && !self.retry.deadline.has_reached_limit() => {
-                    self.wait_for(part).await?
+                    self.advance_from(part).await?
                 }
                 Some(_) => self.optimistic_round().await?,
                 None => match self.complete().await {
@@ -122,8 +127,12 @@ impl AcquireAll {
 
     /// Returns the missing parts of each partition, in the order of the partitions' numbers.
     fn missing_by_partition(&self) -> Vec<Vec<usize>> {
+        self.by_partition(self.missing())
+    }
+
+    fn by_partition(&self, parts: impl Iterator<Item = usize>) -> Vec<Vec<usize>> {
         let mut partitions: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        for part in self.missing() {
+        for part in parts {
             partitions
                 .entry(self.parts[part].partition)
                 .or_default()
@@ -176,16 +185,19 @@ impl AcquireAll {
 
     /// Returns a missing resource that other tasks are already waiting for, so that this acquire does not overtake them (C3).
     fn busy_part(&self) -> Option<usize> {
-        let busy = self.missing().find(|index| {
-            let part = &self.parts[*index];
-            part.queues.is_busy(&part.queue_id)
-        });
+        let busy = self.missing().find(|part| self.is_busy(*part));
         // With no time left to wait, one attempt is made anyway.
         if self.retry.deadline.has_reached_limit() {
             None
         } else {
             busy
         }
+    }
+
+    /// Returns whether this client's tasks hold the part's resource, or wait for it.
+    fn is_busy(&self, part: usize) -> bool {
+        let part = &self.parts[part];
+        part.queues.is_busy(&part.queue_id)
     }
 
     /// Makes one attempt for all missing resources. If the time is up, a split vote must not be the result (W3).
@@ -325,32 +337,6 @@ impl AcquireAll {
         poll_fn(|cx| batch_mutex.poll_in_one_call(&nodes, joint.as_mut(), cx)).await
     }
 
-    /// Waits in the queue of one resource and acquires it. Renews the other leases meanwhile, and releases all if one is lost (C5).
-    async fn wait_for(&mut self, number: usize) -> Result<(), AcquireError> {
-        let part = &mut self.parts[number];
-        part.retry = self.retry.clone();
-        part.retry.reset_backoff();
-        part.retry.holds_other_locks = !self.held.is_empty();
-        let mut renewals: FuturesUnordered<_> = self.held.values().map(keep_renewed).collect();
-        let acquired = tokio::select! {
-            biased;
-            Some(()) = renewals.next() => None,
-            lease = part.call(None) => Some(lease?),
-        };
-        drop(renewals);
-        self.retry = part.retry.clone();
-        match acquired {
-            Some(lease) => {
-                // The grant shows that a quorum is reachable again.
-                self.retry.learn(None);
-                self.retry.last_failure = None;
-                self.held.insert(number, lease);
-            }
-            None => self.release_from(0),
-        }
-        Ok(())
-    }
-
     /// Checks that all leases are still valid. First renews the leases from earlier attempts that would end sooner than the caller
     /// expects (C6).
     async fn complete(&self) -> Result<(), PartFailure> {
@@ -413,6 +399,16 @@ fn keep_renewed(lease: &Lease) -> impl Future<Output = ()> + use<> {
 async fn renew(part: usize, lease: &Lease) -> Result<Duration, PartFailure> {
     let renewed = lease.extend().await;
     renewed.map_err(|error| (part, AttemptFailure::of_renewal(error, lease.votes())))
+}
+
+fn names_for_span(names: &[&str]) -> String {
+    let all = names.join(", ");
+    match names.split_at_checked(NAMES_IN_CUT_LIST) {
+        Some((first, rest)) if all.len() > MAX_SPAN_BYTES => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
+        _ => all,
+    }
 }
 
 fn log_latest(span: &Span, leases: &[Lease]) {
