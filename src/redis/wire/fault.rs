@@ -143,10 +143,7 @@ fn explain_tls(error: &io::Error) -> Option<String> {
 
     Some(match tls_cause(error)? {
         rustls::Error::InvalidCertificate(invalid) => match invalid {
-            // The last two mean that a trusted certificate has the issuer's name, but another key or type of key.
-            CertificateError::UnknownIssuer
-            | CertificateError::BadSignature
-            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            _ if has_unknown_issuer(invalid) => {
                 "the server's certificate is signed by an unknown authority: trust it with TlsOptions::ca_pem (--tls-ca)".into()
             }
             CertificateError::Other(other) if other.0.is::<super::verifier::NoAuthority>() => other.0.to_string(),
@@ -175,6 +172,16 @@ fn explain_tls(error: &io::Error) -> Option<String> {
         rustls::Error::AlertReceived(alert) => explain_certificate_alert(*alert)?.into(),
         _ => return None,
     })
+}
+
+/// Returns whether no trusted certificate has signed the server's, although one may have the issuer's name.
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+fn has_unknown_issuer(error: &rustls::CertificateError) -> bool {
+    use rustls::CertificateError::{BadSignature, UnknownIssuer};
+
+    // Our lowest version of rustls lacks the variant for a trusted certificate with another type of key.
+    matches!(error, UnknownIssuer | BadSignature)
+        || format!("{error:?}").starts_with("UnsupportedSignatureAlgorithmForPublicKey")
 }
 
 /// Explains an alert with which a server rejects the client's certificate. `None` for other alerts.
