@@ -72,11 +72,15 @@ impl Series {
         )
     }
 
-    /// Returns whether this median exceeds that of `other` by more than the spread of either. Fewer than three rounds show no spread.
+    /// Returns whether this range is above that of `other`, and the medians differ by more than the spread of
+    /// either. Fewer than three rounds show no spread.
     pub(crate) fn is_clearly_above(&self, other: &Series, figure: Figure) -> bool {
         let lead = self.median(figure) - other.median(figure);
         let ranges = [self.range(figure), other.range(figure)];
-        self.rounds.len() >= 3 && ranges.iter().all(|(lowest, highest)| lead > highest - lowest)
+        let [(own_lowest, _), (_, other_highest)] = ranges;
+        self.rounds.len() >= 3
+            && own_lowest > other_highest
+            && ranges.iter().all(|(lowest, highest)| lead > highest - lowest)
     }
 
     /// Returns the median of the rounds' ratios; NaN without a base.
