@@ -14,6 +14,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod fail_over;
+mod long_lists;
 mod sets;
 mod sharing;
 
@@ -77,6 +78,7 @@ async fn main() -> Outcome {
     sharing::busy(&bench, &mut report).await?;
     sets::free(&bench, &mut report, path("--charts")).await?;
     sets::philosophers(&bench, &mut report).await?;
+    long_lists::contended(&bench, &mut report).await?;
     fail_over::measure(&bench, &mut report).await?;
     let json = report.finish();
     if let Some(file) = path("--json") {

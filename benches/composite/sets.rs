@@ -14,17 +14,22 @@ use crate::common::stats::median;
 use crate::{Bench, Outcome, builder, millis};
 
 const MEAL: Duration = Duration::from_millis(10);
-const WAYS: [Way; 2] = [Way::Together, Way::InOrder];
+pub(crate) const WAYS: [Way; 2] = [Way::Together, Way::InOrder];
 
 #[derive(Clone, Copy)]
-enum Way {
+pub(crate) enum Way {
     Together,
     InOrder,
 }
 
 impl Way {
     /// Acquires all resources, runs `work`, and releases them. Returns the wait in milliseconds. The names are sorted.
-    async fn run(self, redlock: &Redlock, names: &[String], work: impl AsyncFnOnce()) -> Outcome<f64> {
+    pub(crate) async fn run(
+        self,
+        redlock: &Redlock,
+        names: &[String],
+        work: impl AsyncFnOnce(),
+    ) -> Outcome<f64> {
         let asked = Instant::now();
         let timed = async || {
             let waited = millis(asked.elapsed());
@@ -45,7 +50,7 @@ impl Way {
 }
 
 /// Shows the medians of both ways, and their ratio. Returns the medians.
-fn compare(row: &mut Row, what: &str, samples: [Vec<f64>; 2], decimals: usize) -> [f64; 2] {
+pub(crate) fn compare(row: &mut Row, what: &str, samples: [Vec<f64>; 2], decimals: usize) -> [f64; 2] {
     let [together, in_order] = samples.map(median);
     for (way, value, decimals) in [
         ("lock_all", together, decimals),
@@ -61,8 +66,8 @@ fn compare(row: &mut Row, what: &str, samples: [Vec<f64>; 2], decimals: usize) -
 pub(crate) async fn free(bench: &Bench, report: &mut Report, charts: Option<PathBuf>) -> Outcome {
     let redlock = builder(&bench.urls).connect().await?;
     let (mut rows, mut lines) = (Vec::new(), vec![Vec::new(); 2]);
-    for count in [1, 2, 8, 64] {
-        let names: Vec<String> = (0..count).map(|number| format!("free:{number:02}")).collect();
+    for count in [1, 2, 8, 64, 128] {
+        let names: Vec<String> = (0..count).map(|number| format!("free:{number:03}")).collect();
         let (mut waits, began) = ([Vec::new(), Vec::new()], Instant::now());
         while began.elapsed() < bench.round_length {
             for way in WAYS {
