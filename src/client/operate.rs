@@ -171,7 +171,7 @@ impl Redlock {
     /// the key, [`Missing`](crate::node::Reply::Missing), or [`Foreign`](crate::node::Reply::Foreign) for another
     /// owner's key. If fewer than a quorum of nodes deleted the key, the lease stays valid, and sets the key again.
     /// If any node has not answered, inspect the lock again later: a holder that cannot learn of the break may restore its keys.
-    /// So may any holder if a node takes over half a second to answer, or over a sixtieth of the TTL.
+    /// Also inspect again if a node's answer took longer than a sixtieth of the TTL, or than half a second.
     /// While the node set is [changing](crate::change), the old nodes' answers are returned, or the new nodes' answers
     /// if those lack a quorum.
     ///

@@ -364,8 +364,8 @@ impl RedlockBuilder {
     }
 
     /// Sets how many calls may wait for admission while the client gets more calls than its nodes can serve. A further call fails at once
-    /// with [`AcquireError::Overloaded`](crate::AcquireError::Overloaded). Default one million, which take up to 2 GB; with zero, no call
-    /// waits. On a cluster, the bound applies to each partition.
+    /// with [`AcquireError::Overloaded`](crate::AcquireError::Overloaded). Default one million, which take about 2.2 GB, and can cost
+    /// leases on one thread. With zero, no call waits. On a cluster, the bound applies to each partition.
     ///
     /// Calls that wait for a holder do not count, nor do [`forever`](crate::LockRequest::forever) and campaigns, which are never shed.
     /// Calls whose requests are in flight do not count either. A call that only reads reports the fault `Overloaded` for each node.

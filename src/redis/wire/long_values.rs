@@ -8,7 +8,7 @@ use tokio_util::bytes::BytesMut;
 
 /// A full batch of values up to this length stays within the limit for a reply.
 const MAX_KEPT_BYTES: usize = 2 * 1_024;
-/// Redis's limit for a string, so a larger length is a lie.
+/// Redis's limit for a string. A larger length means a malformed reply.
 const MAX_SKIPPED_BYTES: usize = 512 * 1_024 * 1_024;
 /// Stands in for a skipped value. It is an error, so that no caller can take it for the value.
 const PLACEHOLDER: &[u8] = b"-ERR a value that is too long to read\r\n";

@@ -20,7 +20,7 @@ struct Summary<'a> {
     nodes: usize,
 }
 
-/// Each node has its own copy of a completion mark. Merges the copies that agree on name, period and number of attempts.
+/// Merges the copies that agree on name, period and number of attempts.
 fn summaries(listed: &[NodeMarks]) -> impl Iterator<Item = Summary<'_>> {
     let mut found = BTreeMap::new();
     for mark in listed.iter().flat_map(|node| node.marks.iter().flatten()) {

@@ -1,7 +1,8 @@
 //! Random loads on one lock. A rule that is tuned for one load can do nothing for another, or harm it.
 //!
 //! The loads leave out the prices that O7 accepts: a second kind of caller with a shorter timeout, or with the `within` of the
-//! cancelled calls. `QUORLOCK_SIM_SEEDS=90` with `--nocapture` prints the figures of more seeds.
+//! cancelled calls. The handlers' throughput counts only once every client has adapted.
+//! `QUORLOCK_SIM_SEEDS=90` with `--nocapture` prints the figures of more seeds.
 
 use fastrand::Rng;
 
