@@ -40,7 +40,9 @@ impl Workload {
             request = request.max_hold(ms(rng.u64(ttl / 2..=ttl * 3)));
         }
         let limit = if calm { bound } else { rng.u64(0..=4_000) };
-        let cancel_after = if rng.u8(..8) == 0 {
+        // A cancellation seldom meets a run, which lasts for one round trip.
+        let cancels_one_in = if self.plan.has_long_lists { 2 } else { 8 };
+        let cancel_after = if rng.u8(..cancels_one_in) == 0 {
             rng.u64(0..=600)
         } else {
             LONG * 10
