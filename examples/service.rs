@@ -1,5 +1,5 @@
 //! An HTTP service that charges each invoice under a lock, and shuts down gracefully. Copy it to begin a service of your own.
-//! It needs Unix, and listens on loopback, on port 3000 or on the given port.
+//! It needs Unix, and listens on `127.0.0.1:3000`, or on the address in its argument, such as `0.0.0.0:3000`.
 //!
 //! ```text
 //! cargo run --features cli -- testbed -- cargo run --example service
@@ -15,7 +15,7 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
-use quorlock::{Redlock, RedlockBuilder, RunError};
+use quorlock::{FencingToken, LeaseHandle, Redlock, RedlockBuilder, RunError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{Instrument, Level, error, info, info_span};
@@ -45,8 +45,7 @@ async fn main() -> anyhow::Result<()> {
         .with(fmt::layer())
         .with(filter)
         .init();
-    let port = std::env::args().nth(1).map_or(Ok(3000), |port| port.parse());
-    let port: u16 = port.context("the argument must be a port")?;
+    let address = std::env::args().nth(1).unwrap_or("127.0.0.1:3000".into());
     let redlock = RedlockBuilder::from_env().connect_lazy()?; // starts even while Redis is down
     let payments = std::env::temp_dir().join("payments");
     std::fs::create_dir_all(&payments)?;
@@ -60,7 +59,8 @@ async fn main() -> anyhow::Result<()> {
 
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await?;
+    let listener = tokio::net::TcpListener::bind(&address).await;
+    let listener = listener.context(format!("cannot listen on the address {address}"))?;
     info!("listening on {}", listener.local_addr()?);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = axum::serve(listener, router).with_graceful_shutdown(async { _ = stopped.await });
@@ -70,6 +70,7 @@ async fn main() -> anyhow::Result<()> {
         _ = interrupt.recv() => {}
     }
 
+    info!("shutting down, which can take {SHUTDOWN_TIMEOUT:?}");
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
     drop(stop);
     if timeout_at(deadline, server).await.is_err() {
@@ -85,7 +86,10 @@ async fn main() -> anyhow::Result<()> {
 async fn charge(State(app): State<App>, Path(id): Path<u64>) -> StatusCode {
     let call = async move {
         let request = app.redlock.lock(format!("invoice:{id}"));
-        let work = async |_lease| timeout(PAYMENT_TIMEOUT, pay(&app, id)).await?;
+        let work = async |lease: LeaseHandle| {
+            let payment = pay(&app, id, lease.fencing_token());
+            timeout(PAYMENT_TIMEOUT, payment).await?
+        };
         match request.within(WITHIN).max_hold(MAX_HOLD).run(work).await {
             Ok(Ok(())) => StatusCode::OK,
             Err(error) if error.is_held() => StatusCode::CONFLICT,
@@ -115,8 +119,9 @@ fn in_doubt(error: impl std::fmt::Display) -> StatusCode {
 
 /// Stands in for a payment provider. The lock keeps charges apart, but a retry would still pay a second time. So a real payment needs
 /// an idempotency key, such as the invoice's ID.
-async fn pay(app: &App, id: u64) -> std::io::Result<()> {
-    info!("charging");
+async fn pay(app: &App, id: u64, token: Option<FencingToken>) -> std::io::Result<()> {
+    // A real store keeps the largest token of each invoice, and refuses a write with a smaller token.
+    info!("charging with the fencing token {token:?}");
     sleep(Duration::from_secs(3)).await; // the provider's work
     match tokio::fs::File::create_new(app.payments.join(id.to_string())).await {
         Ok(_) => info!("paid"),

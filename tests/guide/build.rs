@@ -77,8 +77,11 @@ fn main() {
         (r#"println!("only one process is here")"#, WORK),
     ];
     let service = [
-        ("std::env::args().nth(1)", r#"Some("0")"#),
-        ("sleep(Duration::from_secs(3)).await", "super::work().await?"),
+        ("std::env::args().nth(1)", r#"Some(String::from("127.0.0.1:0"))"#),
+        (
+            "sleep(Duration::from_secs(3)).await",
+            "assert!(token.is_some()); super::work().await?",
+        ),
         ("{Instant, sleep, ", "{Instant, "),
         // A test ends the work, however slow the machine is.
         ("Duration::from_secs(10)", "Duration::from_secs(600)"),

@@ -273,6 +273,7 @@ fn the_service_logs_a_panic_after_a_hang_up() {
 fn the_service_finishes_its_charge_after_a_signal() {
     for_each(&[SERVICE], async |mut service| {
         service.terminate();
+        service.said("shutting down").await;
         service.let_work("finish").await;
         assert!(service.reply().await.starts_with("HTTP/1.1 200"));
         service.end().await.unwrap();
