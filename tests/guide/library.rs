@@ -4,12 +4,14 @@
 include!(concat!(env!("OUT_DIR"), "/library.rs"));
 
 use std::cell::Cell;
+use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 
 use common::postgres::Database;
 use quorlock::mock::Mock;
 use quorlock::testbed::Testbed;
 use quorlock::{LockStatus, ReleaseOutcome};
+use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -310,67 +312,112 @@ async fn the_classic_calls_extend_and_release_as_the_example_does() {
     assert!(include_str!("../../docs/library.md").contains(function));
 }
 
+/// Returns a pool that has room for one connection.
+async fn pool(database: &Database) -> PgPool {
+    let variables: HashMap<_, _> = database.environment().into_iter().collect();
+    let (_, schema) = variables["PGOPTIONS"].split_once('=').unwrap();
+    let server = PgConnectOptions::new_without_pgpass()
+        .socket(&variables["PGHOST"])
+        .port(variables["PGPORT"].parse().unwrap())
+        .username(&variables["PGUSER"])
+        .database(&variables["PGDATABASE"])
+        .options([("search_path", schema)]);
+    let pool = PgPoolOptions::new().max_connections(1);
+    let pool = pool.acquire_timeout(common::PATIENCE);
+    pool.connect_with(server).await.unwrap()
+}
+
+/// Returns a database that has the account 7, and a pool for it.
+async fn bank() -> (Database, PgPool) {
+    let database = Database::create().await;
+    database.connect().await.batch_execute(ACCOUNTS).await.unwrap();
+    let pool = pool(&database).await;
+    (database, pool)
+}
+
+async fn balance(pool: &PgPool) -> i64 {
+    let read = sqlx::query_scalar("SELECT balance FROM accounts");
+    read.fetch_one(pool).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_deposit_that_waits_for_its_lock_leaves_the_pool_to_other_requests() {
+    let (mock, (_database, pool)) = (Mock::new(), bank().await);
+    let builder = mock.builder().within(2 * common::PATIENCE);
+    let (redlock, rival) = (builder.connect().await.unwrap(), mock.hold("account:7"));
+    let mut waiting = Box::pin(deposit(&redlock, &pool, 7, 1));
+    tokio::select! {
+        biased; // the pool serves its callers in order, so the deposit could take the connection first
+        outcome = &mut waiting => panic!("the deposit has not waited: {outcome:?}"),
+        balance = balance(&pool) => assert_eq!(balance, 0),
+    }
+    drop(rival);
+    waiting.await.unwrap();
+    assert_eq!(balance(&pool).await, 1);
+}
+
 #[tokio::test]
 async fn deposits_on_postgresql_lose_no_update_and_refuse_a_stale_holder() {
-    let ((mock, redlock), database) = (connect().await, Database::create().await);
-    let mut db = database.connect().await;
-    db.batch_execute(ACCOUNTS).await.unwrap();
+    let ((mock, redlock), (database, db)) = (connect().await, bank().await);
 
-    // The stale holder's statements queue up behind one that waits for an advisory lock. Without a watchdog, it notices no loss.
-    let (mut stalled, stale_client) = (
-        database.connect().await,
-        mock.builder().watchdog(false).connect().await.unwrap(),
-    );
-    db.batch_execute("SELECT pg_advisory_lock(7)").await.unwrap();
-    assert!(
-        futures_util::FutureExt::now_or_never(stalled.batch_execute("SELECT pg_advisory_lock(7)")).is_none()
-    );
-    let newer_holders = async {
-        common::eventually("the stale holder has the lock", async || {
-            mock.is_held("account:7")
-        })
-        .await;
-        mock.lose("account:7");
-        for _ in 0..3 {
-            deposit(&redlock, &mut db, 7, 1).await.unwrap();
-        }
-        db.batch_execute("SELECT pg_advisory_unlock(7)").await.unwrap();
-    };
-    let (stale, ()) = tokio::join!(deposit(&stale_client, &mut stalled, 7, 100), newer_holders);
+    // The stale holder waits for its pool's only connection. Without a watchdog, it notices no loss.
+    let stalled = pool(&database).await;
+    let connection = stalled.acquire().await.unwrap();
+    let stale_client = mock.builder().watchdog(false).connect().await.unwrap();
+    // A handler needs a future that can be spawned.
+    let stale = tokio::spawn(async move { deposit(&stale_client, &stalled, 7, 100).await });
+    common::eventually("the stale holder has the lock", async || {
+        mock.is_held("account:7")
+    })
+    .await;
+    mock.lose("account:7");
+    for _ in 0..3 {
+        deposit(&redlock, &db, 7, 1).await.unwrap();
+    }
+    drop(connection);
 
-    let error = stale.unwrap_err().to_string();
+    let error = stale.await.unwrap().unwrap_err().to_string();
     assert!(error.contains("a newer holder"), "{error}");
-    let row = db.query_one("SELECT balance FROM accounts", &[]).await.unwrap();
-    assert_eq!(row.get::<_, i64>(0), 3);
+    assert_eq!(balance(&db).await, 3);
 }
 
 #[tokio::test]
 async fn a_holder_that_is_paused_inside_its_deposit_does_not_block_the_next_holder() {
-    let ((mock, redlock), database) = (connect().await, Database::create().await);
-    let (mut db, mut stalled) = (database.connect().await, database.connect().await);
-    db.batch_execute(ACCOUNTS).await.unwrap();
+    let ((mock, redlock), (database, db)) = (connect().await, bank().await);
+    let (observer, stalled) = (database.connect().await, pool(&database).await);
+    let pid = sqlx::query_scalar("SELECT pg_backend_pid()");
+    let pid: i32 = pid.fetch_one(&stalled).await.unwrap();
+    let stalled_connection_is = async |condition: &str| {
+        let query = format!("SELECT 1 FROM pg_stat_activity WHERE pid = $1 AND {condition}");
+        observer.query_opt(&query, &[&pid]).await.unwrap().is_some()
+    };
 
     // Without a watchdog, the paused holder notices no loss, so only the database can stop its deposit.
     let paused_client = mock.builder().watchdog(false).connect().await.unwrap();
-    let mut paused = Box::pin(deposit(&paused_client, &mut stalled, 7, 100));
-    // Each poll sends at most one request, so the polls end before the commit.
-    let free_rows = "SELECT id FROM accounts FOR UPDATE SKIP LOCKED";
-    let until_locked = async {
-        while !db.query(free_rows, &[]).await.unwrap().is_empty() {
-            assert!(futures_util::FutureExt::now_or_never(&mut paused).is_none());
-        }
-    };
-    timeout(common::PATIENCE, until_locked).await.unwrap();
+    let mut paused = Box::pin(deposit(&paused_client, &stalled, 7, 100));
+    // The holder is last polled while its first update waits for the row. So it gets the row, but cannot commit.
+    let blocker = database.connect().await;
+    let lock_row = "BEGIN; SELECT id FROM accounts FOR UPDATE";
+    blocker.batch_execute(lock_row).await.unwrap();
+    let is_blocked = || stalled_connection_is("wait_event_type = 'Lock'");
+    tokio::select! {
+        outcome = &mut paused => panic!("the deposit has not waited for the row: {outcome:?}"),
+        () = common::eventually("the update waits for the row", is_blocked) => {}
+    }
+    blocker.batch_execute("COMMIT").await.unwrap();
+    let is_idle = async || !stalled_connection_is("state = 'active'").await;
+    common::eventually("the update has locked the row", is_idle).await;
     mock.lose("account:7");
 
-    timeout(common::PATIENCE, deposit(&redlock, &mut db, 7, 1))
+    timeout(common::PATIENCE, deposit(&redlock, &db, 7, 1))
         .await
         .expect("the paused holder still locks the row")
         .unwrap();
 
     let error = paused.await.unwrap_err();
-    assert!(error.is::<tokio_postgres::Error>(), "{error}");
-    common::eventually("the stalled connection is closed", async || stalled.is_closed()).await;
-    let row = db.query_one("SELECT balance FROM accounts", &[]).await.unwrap();
-    assert_eq!(row.get::<_, i64>(0), 1);
+    assert!(error.is::<sqlx::Error>(), "{error}");
+    let is_closed = async || !stalled_connection_is("true").await;
+    common::eventually("the stalled connection is closed", is_closed).await;
+    // The pool replaces that connection.
+    assert_eq!(balance(&stalled).await, 1);
 }
