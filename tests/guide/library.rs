@@ -120,6 +120,23 @@ async fn one_variant_takes_the_errors_of_all_calls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_foreign_error_type_tells_a_busy_lock_from_failed_work() {
+    let (mock, redlock) = connect().await;
+    let status = async |outcome| edit(&redlock, std::future::ready(outcome)).await;
+    assert_eq!(status(Ok(())).await, Ok(()));
+    assert_eq!(status(Err(StatusCode::GONE)).await, Err(StatusCode::GONE));
+    let lost = edit(&redlock, async {
+        mock.lose("profile:7");
+        std::future::pending().await
+    });
+    assert_eq!(lost.await, Err(StatusCode::INTERNAL_SERVER_ERROR));
+    let _rival = mock.hold("profile:7");
+    assert_eq!(status(Ok(())).await, Err(StatusCode::CONFLICT));
+    mock.stop_all();
+    assert_eq!(status(Ok(())).await, Err(StatusCode::SERVICE_UNAVAILABLE));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stopped_worker_finishes_jobs_that_wait_for_a_permit() {
     let (mock, redlock) = connect().await;
     let (stop, began) = (CancellationToken::new(), Instant::now());
