@@ -182,6 +182,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn an_outer_timeout_does_not_stop_a_charge() -> anyhow::Result<()> {
+        let (_mock, app, _directory) = start().await?;
+        assert!(timeout(WITHIN, charge_42(&app)).await.is_err());
+        app.redlock.drain(SHUTDOWN_TIMEOUT).await?;
+        assert!(is_paid(&app));
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_outer_timeout_covers_the_wait_and_the_payment() -> anyhow::Result<()> {
+        let (mock, app, _directory) = start().await?;
+        let rival = mock.hold("invoice:42");
+        let release = async {
+            sleep(WITHIN * 3 / 4).await;
+            drop(rival);
+        };
+        let (status, ()) = tokio::join!(timeout(WITHIN + PAYMENT_TIMEOUT, charge_42(&app)), release);
+        assert_eq!(status?, StatusCode::OK);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn an_outage_makes_the_service_unavailable() -> anyhow::Result<()> {
         let (mock, app, _directory) = start().await?;
         assert_eq!(ready(State(app.clone())).await, StatusCode::OK);
