@@ -7,12 +7,16 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 
+use axum::body::Body;
+use axum::extract::State;
 use common::postgres::Database;
 use quorlock::mock::Mock;
 use quorlock::testbed::Testbed;
 use quorlock::{LockStatus, ReleaseOutcome};
 use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::mishaps::{HAS_FINISHED, MISHAP, Mishap, assert_survives, endless_task, running_tasks, work};
@@ -52,8 +56,8 @@ async fn blocking_work_releases_its_lease() {
 #[tokio::test]
 async fn blocking_work_keeps_its_lock_although_its_caller_is_cancelled() {
     let (mock, redlock) = connect().await;
-    let (begin, begun) = tokio::sync::oneshot::channel();
-    let (finish, finished) = tokio::sync::oneshot::channel();
+    let (begin, begun) = oneshot::channel();
+    let (finish, finished) = oneshot::channel();
     let work = move || {
         begin.send(()).unwrap();
         finished.blocking_recv().unwrap()
@@ -288,6 +292,75 @@ async fn another_process_sees_and_releases_a_lock() {
     mock.stop_all();
     assert_eq!(import_status(&other).await.unwrap(), LockStatus::Unknown);
     assert_eq!(other.ready_in(), None);
+}
+
+/// A thread with its own runtime stands for a worker of actix-web.
+#[tokio::test(start_paused = true)]
+async fn a_charge_outlives_the_runtime_of_its_handler() {
+    let (_mock, redlock) = connect().await;
+    let (begin, begun) = oneshot::channel();
+    let (finish, finished) = oneshot::channel();
+    let (pay, paid) = oneshot::channel();
+    let work = async move {
+        begin.send(()).unwrap();
+        finished.await?;
+        pay.send(()).unwrap();
+        Ok(())
+    };
+    let (client, main_runtime) = (redlock.clone(), Handle::current());
+    let handler = async move {
+        tokio::select! {
+            outcome = charge_on_main(&client, &main_runtime, work) => panic!("it has ended: {outcome:?}"),
+            begun = begun => begun.unwrap(), // the caller hangs up, and the server stops
+        }
+    };
+    // The paused clock stands still while a blocking task runs, so no time limit can end the charge.
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let worker = move || builder.enable_all().build().unwrap().block_on(handler);
+    tokio::task::spawn_blocking(worker).await.unwrap();
+
+    let payment = async {
+        sleep(SECOND).await;
+        finish.send(()).expect("the charge was dropped");
+    };
+    let began = Instant::now();
+    let drain = async { redlock.drain(5 * SECOND).await.map(|()| began.elapsed()) };
+    let (drained, ()) = tokio::join!(drain, payment);
+    assert!(drained.unwrap() >= SECOND);
+    paid.await.unwrap();
+}
+
+/// Responds with a stream that owns a lease, and ends when that lease is asked to stop.
+async fn feed(State(redlock): State<Redlock>) -> Body {
+    let lease = redlock.lock("feed").await.unwrap();
+    Body::from_stream(futures_util::stream::once(async move {
+        lease.cancellation_token().cancelled().await;
+        let refusal = redlock.lock("another").await.unwrap_err();
+        drop(lease);
+        std::io::Result::Ok(refusal.kind())
+    }))
+}
+
+#[tokio::test]
+async fn a_stream_with_a_lease_does_not_block_the_shutdown() {
+    let (mock, redlock) = connect().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut caller = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (stop, stopped) = oneshot::channel::<()>();
+    let router = axum::Router::new().fallback(feed).with_state(redlock.clone());
+    let server = axum::serve(listener, router).with_graceful_shutdown(async { _ = stopped.await });
+    let server = tokio::spawn(server.into_future());
+    let request = b"GET / HTTP/1.1\r\nHost: test\r\n\r\n";
+    caller.write_all(request).await.unwrap();
+    caller.read_u8().await.unwrap(); // the response has begun
+    assert!(mock.is_held("feed"));
+
+    drop(stop);
+    shut_down(&redlock, server, common::PATIENCE).await.unwrap();
+    assert!(!mock.is_held("feed"));
+    let mut response = String::new();
+    caller.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("shut_down"), "{response}");
 }
 
 /// From 128 bytes, clippy's `result_large_err` rejects each function that returns the error.
