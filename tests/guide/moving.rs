@@ -23,6 +23,57 @@ async fn work_for(time: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Calls the constructor on a thread that has no runtime.
+fn construct(url: &str, prefix: &str) -> Redlock {
+    std::thread::scope(|threads| threads.spawn(|| new_client(url, prefix)).join())
+        .unwrap()
+        .unwrap()
+}
+
+#[tokio::test]
+async fn a_new_prefix_grants_no_locks_at_first() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let redlock = construct(&testbed.urls()[0], "new:");
+    common::all_up(&redlock).await;
+    let error = redlock.lock("job").try_acquire().await.unwrap_err();
+    assert!(error.is_retryable() && !error.is_held(), "{error}");
+    assert!(error.to_string().contains("restart guard"), "{error}");
+}
+
+#[tokio::test]
+async fn a_ported_test_passes_its_lock_on_and_leaves_only_the_keys_of_quorlock() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let url = format!("{}?restart_guard=off", testbed.urls()[0]);
+    let clients = [construct(&url, "new:"), construct(&url, "new:")];
+    for redlock in &clients {
+        common::all_up(redlock).await;
+    }
+    for redlock in &clients {
+        let lease = redlock.lock("job").try_acquire().await.unwrap();
+        assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    }
+    let url = testbed.nodes()[0].direct_url();
+    let keys: Vec<String> = common::ask(&url, &[b"KEYS", b"new:*"]).await.unwrap();
+    assert!(!keys.is_empty() && !keys.contains(&"new:job".into()), "{keys:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_polling_loop_outlasts_a_holder_and_a_flush_but_not_its_client() {
+    let (mock, redlock) = mocked().await;
+    let (rival, began) = (mock.hold("scheduler"), Instant::now());
+    let flush = async {
+        sleep(5 * SECOND).await;
+        mock.flush_all();
+        drop(rival);
+    };
+    let (lease, ()) = tokio::join!(poll_for_lock(&redlock), flush);
+    drop(lease.unwrap());
+    assert!((40..=42).contains(&began.elapsed().as_secs()));
+    redlock.drain(SECOND).await.unwrap();
+    let ended = timeout(MINUTE, poll_for_lock(&redlock)).await.unwrap();
+    assert!(!ended.unwrap_err().is_retryable());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_held_lock_is_skipped_and_an_outage_is_an_error() {
     let (mock, redlock) = mocked().await;
