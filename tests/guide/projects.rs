@@ -2,6 +2,7 @@
 
 include!(concat!(env!("OUT_DIR"), "/development.rs"));
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use quorlock::mock::Mock;
@@ -14,6 +15,35 @@ async fn isolated_clients_lock_at_once_on_a_testbed() {
     let second = isolated_client(testbed.urls()).await.unwrap();
     let lease = first.lock("job").await.unwrap();
     assert!(second.lock("job").await.unwrap().is_held() && lease.is_held());
+}
+
+/// The client ends with this runtime, so it sends no heartbeat after the cleanup.
+#[tokio::main(flavor = "current_thread")]
+async fn a_users_test(urls: Vec<String>) {
+    let redlock = isolated_client(urls).await.unwrap();
+    redlock.lock("job").run(async |_lease| ()).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_cleanup_deletes_only_the_keys_of_isolated_clients_needs_redis_cli() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let url = testbed.nodes()[0].direct_url();
+    let keys =
+        async || BTreeSet::from_iter(common::ask::<Vec<String>>(&url, &[b"KEYS", b"*"]).await.unwrap());
+    common::tell(&testbed.nodes()[0], &["SET", "test-data", "1"]).await;
+    let before = keys().await;
+    let urls = testbed.urls();
+    tokio::task::spawn_blocking(|| a_users_test(urls)).await.unwrap();
+    assert!(keys().await.len() > before.len());
+
+    let mut page = include_str!("../../docs/reference/development.md").lines();
+    let cleanup = page.find(|line| line.starts_with("redis-cli --scan")).unwrap();
+    let cli = r#""$(command -v redis-cli || command -v valkey-cli)" -u "$0""#;
+    let mut shell = tokio::process::Command::new("sh");
+    shell.args(["-c", &cleanup.replace("redis-cli", cli), &url]);
+    let output = shell.output().await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(keys().await, before);
 }
 
 struct Logger(Mutex<Vec<String>>);
