@@ -77,7 +77,10 @@ fn main() {
         (r#"println!("only one process is here")"#, WORK),
     ];
     let service = [
-        ("std::env::args().nth(1)", r#"Some(String::from("127.0.0.1:0"))"#),
+        (
+            "std::env::args()",
+            r#"["service", "127.0.0.1:0"].map(String::from).into_iter()"#,
+        ),
         (
             "sleep(Duration::from_secs(3)).await",
             "assert!(token.is_some()); super::work().await?",
