@@ -14,6 +14,8 @@ const PEM_MARKERS: [&str; 5] = [
     "0tLS0tQkVHSU",
     "tLS0tLUJFR0lO",
 ];
+/// The shortest key, Ed25519's, fills exactly one line.
+const PEM_LINE_LENGTH: usize = 64;
 const PEM_PLACEHOLDER: &str = "<PEM text, where a path is wanted>";
 
 /// Returns a path as a message may quote it. Platforms pass secrets in variables, so a "path" may be the text
@@ -28,14 +30,14 @@ pub fn without_pem(path: &Path) -> &Path {
 
 /// Returns whether the text looks like PEM text, or like a part of it that has a key.
 pub(crate) fn is_pem(text: &str) -> bool {
-    PEM_MARKERS.iter().any(|marker| text.contains(marker)) || is_key_body(text)
+    PEM_MARKERS.iter().any(|marker| text.contains(marker)) || has_line_of_a_key(text)
 }
 
-/// Returns whether the text looks like a PEM key without its first and last lines. The shortest key,
-/// Ed25519's, has 64 characters.
-fn is_key_body(text: &str) -> bool {
-    let text = text.trim_matches(|c: char| c.is_whitespace() || "\"'".contains(c));
-    let is_base64_or_line_end = |c: char| c.is_ascii_alphanumeric() || "+/=\\\r\n ".contains(c);
-    // A key is a DER SEQUENCE, and Base64 of that tag begins with an M.
-    text.len() >= 64 && text.starts_with('M') && text.chars().all(is_base64_or_line_end)
+/// Returns whether the text has a line of a key's Base64. Such a line has far more capitals than a path.
+fn has_line_of_a_key(text: &str) -> bool {
+    text.as_bytes().windows(PEM_LINE_LENGTH).any(|line| {
+        let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
+        let capitals = line.iter().filter(|byte| byte.is_ascii_uppercase()).count();
+        line.iter().all(is_base64) && capitals >= PEM_LINE_LENGTH / 4
+    })
 }

@@ -65,6 +65,8 @@ async fn the_tool_asks_for_a_path() {
         .await;
         let words = Vec::from_iter(key.split_whitespace());
         check(&[], &[&with_certificate[..], &["--tls-key"], &words].concat()).await;
+        let attached = format!("--tls-key={}", words[0]);
+        check(&[], &[&with_certificate[..], &[&attached], &words[1..]].concat()).await;
         check(&[], &["bench", &format!("--chart={key}")]).await;
         fs::write(&config, format!("tls_key = \'\'\'{key}\'\'\'")).unwrap();
         check(&[("QUORLOCK_CONFIG", &config)], &with_certificate).await;
@@ -115,6 +117,8 @@ fn forms(key: &KeyPair) -> Vec<(&'static str, String)> {
         ("body", body.clone()),
         ("body after a blank", format!(" {body}")),
         ("body in quotes", format!("\"{body}\"")),
+        ("body with tabs", format!("\t{}", body.replace('\n', "\n\t"))),
+        ("body after a name", format!("TLS_KEY={body}")),
         ("body of another length", format!("MD{body}")),
         ("in Base64", format!("LS0tLS1CRUdJTiBQ{}", body.replace('\n', ""))),
     ]
@@ -318,5 +322,27 @@ fn missing_line_ends_are_named() {
             let error = NodeConfig::from_url(URL).unwrap().with_tls(&options).unwrap_err();
             assert!(error.to_string().contains("its line ends are missing"), "{error}");
         }
+    }
+}
+
+#[test]
+fn a_long_path_is_named_in_its_error() {
+    let path = "MyCompany/Infrastructure/Certificates/Production/Redis7/Authority/Current";
+    let node = NodeConfig::from_url(URL).unwrap();
+    let error = node.with_tls(&TlsOptions::new().ca_file(path)).unwrap_err();
+    assert!(error.to_string().contains(path), "{error}");
+}
+
+#[tokio::test]
+async fn a_secret_in_place_of_a_settings_name_is_hidden() {
+    let directory = tempfile::tempdir().unwrap();
+    for name in [format!("redis://:{SECRET}@localhost"), keys().remove(0)] {
+        let settings = config(directory.path(), &format!("{name:?} = 1"));
+        let output = finish(set(&[URL.to_owned()], &[], &["status", "--config", &settings])).await;
+        let stderr = text(&output.stderr);
+        assert!(
+            stderr.contains("unknown key") && !stderr.contains(SECRET),
+            "{stderr}"
+        );
     }
 }

@@ -211,8 +211,8 @@ fn unknown_key_message(cli: &Command, name: &str) -> String {
     let mut keys: Vec<String> = all_options(cli).filter_map(file_key).collect();
     keys.sort_unstable();
     keys.dedup();
-    let name = typed::excerpt(name);
-    format!("unknown key {name:?}; the keys are {}", keys.join(", "))
+    let name = super::usage::shown(name);
+    format!("unknown key \"{name}\"; the keys are {}", keys.join(", "))
 }
 
 /// Describes the TOML type that `option` needs, for error messages.

@@ -90,7 +90,7 @@ fn confirmation_tip(error: &clap::Error, argv: &[OsString], cli: &Command) -> Op
 }
 
 /// Returns a rejected argument as an error may quote it. It may be a URL with a password, as when the user forgot `--node`.
-fn shown(word: &str) -> String {
+pub(super) fn shown(word: &str) -> String {
     if (word.contains("://") || word.contains("password=")) && contains_password(word) {
         return "a URL with a password".into();
     }
