@@ -12,6 +12,7 @@ use quorlock::{AcquireError, Lease, LockRequest, MultiLease, Redlock, Several};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use super::cluster::{SHARDS, name_in, url};
 use super::latency::Latency;
 use super::plan::Plan;
 use super::process::ms;
@@ -31,8 +32,9 @@ struct Scene {
     log: Log,
 }
 
+/// On a cluster with two partitions, the names alternate between the partitions.
 fn name(number: usize) -> String {
-    format!("blob:{number:03}")
+    name_in(&format!("blob:{number:03}"), number % 2, 2)
 }
 
 impl Scene {
@@ -81,16 +83,21 @@ fn run_in(mut world: World, round_trip: u64, job: impl AsyncFnOnce(Scene) + 'sta
     let is_done = Rc::new(Cell::new(false));
     let done = is_done.clone();
     let (log, _guard) = Log::start();
+    let partitions = world.plan.partitions;
     let process = world.start(&NODES, async move |host, builder| {
         let client = builder.connect().await.unwrap();
-        let rival = host.builder(&NODES).connect().await.unwrap();
+        let rival = match partitions {
+            Some(partitions) => host.builder(&[]).urls([url(partitions)]),
+            None => host.builder(&NODES),
+        };
+        let rival = rival.connect().await.unwrap();
         // The clients learn the round trip.
         sleep(ms(6_000)).await;
         job(Scene { client, rival, log }).await;
         done.set(true);
         pending().await
     });
-    process.routes.latencies = vec![Latency::Constant(round_trip / 2); NODES.len()];
+    process.routes.latencies = vec![Latency::Constant(round_trip / 2); SHARDS];
     world.pass_until(120_000, |_| is_done.get());
     assert!(is_done.get(), "the job hangs");
 }
@@ -255,6 +262,28 @@ fn many_waiting_lists_do_not_cost_their_client_another_lease() {
         assert!(single.is_held());
         assert!(!scene.runs().is_empty());
     });
+}
+
+#[test]
+fn a_run_needs_room_on_each_of_its_partitions() {
+    for (busy_tasks, runs) in [(0, &[2, 4][..]), (300, &[])] {
+        let plan = Plan {
+            partitions: Some(2),
+            ..Plan::without_faults(SHARDS, 30_000)
+        };
+        let mut world = World::new(Rng::with_seed(0), plan, Rc::default());
+        world.settle();
+        world.nodes[1].slowness.micros_per_request = 2_000;
+        run_in(world, 2, async move |scene| {
+            let call = scene.start_in_key_order(scene.list(9)).await;
+            for task in 0..busy_tasks {
+                let request = scene.client.lock(name_in(&format!("task {task}"), 1, 2));
+                tokio::spawn(async move { while request.clone().forever().await.is_ok() {} });
+            }
+            assert!(call.await.unwrap().unwrap().is_held());
+            assert_eq!(scene.runs(), runs);
+        });
+    }
 }
 
 #[test]
