@@ -353,7 +353,8 @@ impl Redlock {
     ///
     /// Before this call returns, the key is set again on any node that has lost it. A node that hangs delays the call
     /// by about half a second. If the nodes that have answered cannot decide, the call waits for nodes that are
-    /// still connecting, for the request timeout and at most a second.
+    /// still connecting, for the request timeout and at most a second. If a connection closes during the call, the
+    /// wait for a quorum can take the whole request timeout.
     ///
     /// Attach a lease in one process at a time. If two processes attach it, both hold the lock. Dropping the lease releases
     /// the lock, so the handle is of no use afterwards, even if the release is not confirmed.
