@@ -29,7 +29,7 @@ use crate::sys::pem_text::{is_pem, without_pem};
 
 /// The size limit for a PEM file. A bundle of all public certificate authorities is smaller than 1 MB.
 const MAX_PEM_FILE_MEGABYTES: u64 = 16;
-const MISSING_LINE_ENDS: &str = "its line ends are missing: PEM needs real line breaks, not blanks or \\n; in a shell, put the variable in double quotes";
+const MISSING_LINE_ENDS: &str = "its line ends are missing: PEM needs real line breaks, not blanks or \\n; in a shell, write the file with printf '%b\\n' \"$KEY\"";
 
 /// Certificate authorities to trust, and a client certificate. By default, the system's authorities and no client certificate.
 ///
@@ -308,6 +308,9 @@ fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
 fn why_unparsable(pem: &[u8], error: &pem::Error) -> &'static str {
     match error {
         _ if lacks_line_ends(pem) => MISSING_LINE_ENDS,
+        pem::Error::NoItemsFound if has_text_before_begin(pem) => {
+            "it is not valid PEM: remove the blanks, quotes or byte order mark before a BEGIN line"
+        }
         pem::Error::NoItemsFound => "it contains no private key in PEM form",
         pem::Error::IllegalSectionStart { .. } => {
             "it is not valid PEM: a BEGIN line does not end with five dashes"
@@ -325,6 +328,12 @@ fn lacks_line_ends(pem: &[u8]) -> bool {
         .split(['\r', '\n'])
         .filter_map(|line| line.split_once("-----BEGIN"));
     openings.any(|(_, rest)| rest.contains("-----END"))
+}
+
+fn has_text_before_begin(pem: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(pem);
+    text.lines()
+        .any(|line| line.find("-----BEGIN").is_some_and(|column| column > 0))
 }
 
 /// Recognises an encrypted key of PKCS #8, and one in OpenSSL's traditional form.

@@ -326,6 +326,18 @@ fn missing_line_ends_are_named() {
 }
 
 #[test]
+fn text_before_the_first_line_is_named() {
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    for before in ["\u{feff}", "  ", "\""] {
+        let key = format!("{before}{}", own.signing_key.serialize_pem());
+        let options = TlsOptions::new().ca_pem(own.cert.pem());
+        let options = options.client_pem(own.cert.pem(), key);
+        let error = NodeConfig::from_url(URL).unwrap().with_tls(&options).unwrap_err();
+        assert!(error.to_string().contains("before a BEGIN line"), "{error}");
+    }
+}
+
+#[test]
 fn a_long_path_is_named_in_its_error() {
     let path = "MyCompany/Infrastructure/Certificates/Production/Redis7/Authority/Current";
     let node = NodeConfig::from_url(URL).unwrap();
