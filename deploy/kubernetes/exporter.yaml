@@ -29,6 +29,7 @@ spec:
       containers:
         - name: exporter
           image: quorlock
+          # On an IPv6 cluster, listen on "[::]:9654".
           command: [quorlock, exporter, --listen, "0.0.0.0:9654"]
           ports:
             - {name: metrics, containerPort: 9654}
