@@ -7,6 +7,7 @@ mod languages;
 mod leaders;
 mod pipeline;
 mod restarts;
+mod self_locking;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
