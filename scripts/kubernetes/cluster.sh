@@ -200,7 +200,7 @@ node() {
     done
     # The masters sync each write, and a busy disk would stall them.
     mount -t tmpfs volumes "$dir/volumes"
-    mkdir "$dir"/volumes/{1..20}
+    mkdir "$dir"/volumes/{1..30}
     mount --make-rshared /
     ip link set lo up
     ip link add pods address 02:00:00:00:00:01 type bridge
@@ -224,13 +224,13 @@ node() {
     wait
 }
 
-# Twenty volumes in the default class. A volume serves one claim, once.
+# Thirty volumes in the default class. A volume serves one claim, once, and the scenarios of trial.py need 29.
 volumes() {
     local number
     echo '{apiVersion: storage.k8s.io/v1, kind: StorageClass, provisioner: kubernetes.io/no-provisioner,
         volumeBindingMode: WaitForFirstConsumer,
         metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}}'
-    for number in {1..20}; do
+    for number in {1..30}; do
         echo "---
 {apiVersion: v1, kind: PersistentVolume, metadata: {name: local-$number}, spec: {storageClassName: local, capacity: {storage: 1Gi},
  accessModes: [ReadWriteOnce], local: {path: '$dir/volumes/$number'},

@@ -46,7 +46,7 @@ def restart(namespace: Namespace) -> None:
 
 def cluster(namespace: Namespace) -> None:
     # The page has this hook's command in a comment.
-    lifecycle = block(KUBERNETES, "yaml", "preStop")
+    lifecycle = block(KUBERNETES, "yaml", "/hooks/")
     first = only(re.findall(r"\[.*\] # or ", lifecycle), "alternative hook")
     url = "redis-cluster://redis-0.redis:6379?node=redis-1.redis:6379&node=redis-2.redis:6379"
     install(namespace, url, 6, "shard", fill(lifecycle, {first: ""}))
@@ -64,7 +64,7 @@ def cluster(namespace: Namespace) -> None:
 def sentinel(namespace: Namespace) -> None:
     url = "redis-sentinel://redis-0.redis:26379?sentinelServiceName=mymaster&node=redis-1.redis:26379&node=redis-2.redis:26379"
     sidecar = fill(SENTINEL, {"STOP_HOOK": inline(KUBERNETES, "sleep ")})
-    install(namespace, url, 3, "member", block(KUBERNETES, "yaml", "preStop"), sidecar)
+    install(namespace, url, 3, "member", block(KUBERNETES, "yaml", "/hooks/"), sidecar)
     namespace.await_ready("redis")
 
     def knows_all(pod: int) -> bool:

@@ -4,11 +4,15 @@ import json
 import time
 
 from load import under_load
-from namespace import IMAGE, Namespace, check, wait_until
+from namespace import APPLICATION_IMAGE, Namespace, check, wait_until
 from pages import KUBERNETES, RECIPES, block, fill, inline
 
 CLIENT = "quorlock-client"
 PODS = [f"quorlock-{number}" for number in range(5)]
+# The recipe's time for replacing a hung leader, and 10 s for a busy kubelet.
+TAKEOVER_SECONDS = 80
+# Enough for two liveness probes of the recipe.
+TWO_PROBES_SECONDS = 25
 
 
 def first_start(namespace: Namespace) -> None:
@@ -49,22 +53,25 @@ def exporter(namespace: Namespace) -> None:
     namespace.say("the exporter sees all masters")
 
 
-def leader(namespace: Namespace, after_term: int = 0) -> tuple[str, int]:
+def leader(namespace: Namespace, after_term: int = 0, seconds: int = 60) -> tuple[str, int]:
     """Waits for a leader of a later term, and returns its pod and that term."""
 
     def ask() -> tuple[str, int]:
         reply = json.loads(namespace.sh("kubectl exec quorlock-0 -c probe -- quorlock leader --json scheduler || true"))
         return (reply["holder"]["host"], reply["term"]) if reply["holder"] and reply["term"] else ("", 0)
 
-    wait_until("a pod leads", lambda: ask()[1] > after_term, seconds=60)
+    wait_until(f"a pod leads in a term above {after_term}", lambda: ask()[1] > after_term, seconds)
     return ask()
 
 
-def lead_recipe(namespace: Namespace) -> None:
+def apply_lead_recipe(namespace: Namespace) -> None:
     recipe = block(RECIPES, "yaml", "kind: Deployment")
-    service = "sh, -c, 'echo serving; exec sleep infinity'"
-    namespace.apply(fill(recipe, {"example/scheduler": IMAGE, "/opt/scheduler": service}))
+    namespace.apply(fill(recipe, {"example/scheduler": APPLICATION_IMAGE, "/opt/scheduler": "scheduler.sh"}))
     namespace.sh("kubectl rollout status deployment/scheduler --timeout 2m")
+
+
+def lead_recipe(namespace: Namespace) -> None:
+    apply_lead_recipe(namespace)
     pod, term = leader(namespace)
     check_serves_alone(namespace, pod)
     namespace.sh(f"kubectl delete pod/{pod}\nkubectl rollout status deployment/scheduler --timeout 2m")
@@ -80,6 +87,55 @@ def check_serves_alone(namespace: Namespace, pod: str) -> None:
 
     wait_until("the service runs", lambda: bool(serving()), seconds=30)
     check(serving() == [pod], f"{pod} leads, but the service was started in {serving()}")
+
+
+def restarts(namespace: Namespace) -> dict[str, int]:
+    """Returns how often the container of each running pod of the recipe was restarted."""
+    path = '{range .items[*]}{.metadata.name} {.status.containerStatuses[0].restartCount}{"\\n"}{end}'
+    lines = namespace.get("pods -l app=scheduler --field-selector status.phase=Running", path).splitlines()
+    return {pod: int(count) for pod, count in map(str.split, lines)}
+
+
+def failed_liveness_probes(namespace: Namespace, pod: str) -> list[str]:
+    return [event for event in namespace.events(f"reason=Unhealthy,involvedObject.name={pod}") if "Liveness" in event]
+
+
+def await_service(namespace: Namespace, pod: str) -> None:
+    ask = f"kubectl exec {pod} -- curl -fs --max-time 2 http://localhost:8080/health || true"
+    wait_until(f"the service answers in {pod}", lambda: namespace.sh(ask) == "healthy", seconds=60)
+
+
+def replace_hung_leader(namespace: Namespace) -> None:
+    hung, term = leader(namespace)
+    (standby,) = restarts(namespace).keys() - {hung}
+    await_service(namespace, hung)
+    # Until a probe has passed, the failures during the service's start would count towards the restart.
+    time.sleep(TWO_PROBES_SECONDS)
+    failed = failed_liveness_probes(namespace, standby)
+    check(not failed, f"the probe fails in the standby: {failed}")
+
+    namespace.sh(f"kubectl exec {hung} -- busybox touch /dev/shm/hang")
+    start = time.monotonic()
+    successor, term = leader(namespace, after_term=term, seconds=TAKEOVER_SECONDS)
+    namespace.say(f"a hung leader was replaced after {time.monotonic() - start:.0f} s")
+    check(successor == standby, f"{successor} leads again, and not the standby")
+
+    await_service(namespace, standby)
+    time.sleep(TWO_PROBES_SECONDS)
+    check(leader(namespace) == (standby, term), "the new leader has lost its term")
+    counts = restarts(namespace)
+    check(counts == {hung: 1, standby: 0}, f"only {hung} should be restarted, and only once: {counts}")
+
+
+def stand_by_without_nodes(namespace: Namespace) -> None:
+    """`lead` answers no probe before it has reached a node, which must not count as a hang."""
+    namespace.sh("kubectl delete statefulset/quorlock --cascade=foreground\nkubectl delete pods -l app=scheduler")
+    wait_until("two new pods run", lambda: len(restarts(namespace)) == 2)
+    time.sleep(TWO_PROBES_SECONDS)
+    for pod, count in restarts(namespace).items():
+        failed = failed_liveness_probes(namespace, pod)
+        check(count == 0 and not failed, f"without nodes, {pod} had {count} restarts, and these failed probes: {failed}")
+    namespace.say("pods that start in an outage pass the liveness probe")
 
 
 def secret(namespace: Namespace) -> str:
@@ -119,6 +175,15 @@ def restart(namespace: Namespace) -> None:
     with under_load(namespace, "the rolling restart", CLIENT):
         namespace.replace_pods("quorlock", inline(KUBERNETES, "kubectl rollout restart"))
     check(leader(namespace) == before, "the leader has lost its term")
+    counts = restarts(namespace)
+    check(list(counts.values()) == [0, 0], f"a pod of the recipe was restarted: {counts}")
+
+
+def hung_leader(namespace: Namespace) -> None:
+    first_start(namespace)
+    apply_lead_recipe(namespace)
+    replace_hung_leader(namespace)
+    stand_by_without_nodes(namespace)
 
 
 def password(namespace: Namespace) -> None:

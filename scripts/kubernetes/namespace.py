@@ -11,6 +11,8 @@ from pages import ROOT
 HERE = Path(__file__).resolve().parent
 # The name under which cluster.sh imports the tool's image.
 IMAGE = "registry.example/quorlock:1"
+# The same image with the programs of the pages' Deployments. run.sh imports it.
+APPLICATION_IMAGE = "registry.example/application:1"
 COMMAND_SECONDS = 600
 
 

@@ -20,7 +20,7 @@ for name in cpu cpuacct cpuset memory devices freezer blkio pids name=systemd; d
     [[ -n $group && -w /sys/fs/cgroup/${name#name=}$group ]] ||
         not_run "the cluster needs cgroup v1, with a writable hierarchy for $name alone"
 done
-for program in apt-get dpkg micromamba ip nsenter unshare pgrep openssl python3; do
+for program in apt-get curl dpkg micromamba ip nsenter unshare pgrep openssl python3; do
     command -v "$program" >/dev/null || not_run "$program is missing"
 done
 unshare --net --mount --pid --cgroup --fork true || not_run 'this root may not create namespaces, as in an unprivileged container'
@@ -28,11 +28,10 @@ unshare --net --mount --pid --cgroup --fork true || not_run 'this root may not c
 scripts/setup
 command -v redis-server >/dev/null || not_run 'redis-server is missing'
 
-if [ -z "${QUORLOCK_TOOL:-}" ]; then
-    # With an example, this is the build that the tests share.
-    "${CARGO:-cargo}" build --quiet --example worker --bin quorlock --workspace --features tested
-    QUORLOCK_TOOL=${CARGO_TARGET_DIR:-target}/debug/quorlock
-fi
+# With an example, this is the build that the tests share.
+"${CARGO:-cargo}" build --quiet --example service --bin quorlock --workspace --features tested
+built=${CARGO_TARGET_DIR:-target}/debug
+: "${QUORLOCK_TOOL:=$built/quorlock}"
 
 # Not in TMPDIR: containerd's layers need a disk, and its sockets a short path.
 folder=$(mktemp -d /tmp/quorlock-kubernetes.XXXXXX)
@@ -48,6 +47,8 @@ if ! Q=$QUORLOCK_TOOL TOOLS=$PWD/target/tools/kubernetes scripts/kubernetes/clus
     tail -n 5 "$folder"/cluster/log/* >&2
     exit 1
 fi
+scripts/kubernetes/cluster.sh image "$folder/cluster" registry.example/application:1 \
+    "$built/examples/service" scripts/kubernetes/scheduler.sh "$(command -v curl)" target/tools/kubernetes/debian/bin/busybox
 # In the background, so that a signal does not wait for the trial's end. Without its cluster, the trial ends by itself.
 python3 -B scripts/kubernetes/trial.py "$folder/cluster" "$@" &
 wait "$!"

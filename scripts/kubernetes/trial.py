@@ -12,6 +12,7 @@ from subprocess import TimeoutExpired
 
 import hooks
 import masters
+import service
 from namespace import Failure, Namespace
 
 SCENARIOS = {
@@ -19,9 +20,12 @@ SCENARIOS = {
     "password": masters.password,
     "sentinel": hooks.sentinel,
     "cluster": hooks.cluster,
+    "service": service.rollout,
+    "hung-leader": masters.hung_leader,
 }
-# With more, the pods' requests would exceed two processors.
+# With more scenarios at once, or with those of both rounds, the pods' requests would exceed two processors.
 AT_ONCE = 3
+SECOND_ROUND = {"service", "hung-leader"}
 
 
 def passes(cluster: Path, name: str) -> bool:
@@ -43,8 +47,11 @@ def main() -> int:
     if unknown := set(names) - set(SCENARIOS):
         print(f"there is no scenario {', '.join(unknown)}. The scenarios: {', '.join(SCENARIOS)}", file=sys.stderr)
         return 64
+    first_round = [name for name in names if name not in SECOND_ROUND]
+    second_round = [name for name in names if name in SECOND_ROUND]
     with ThreadPoolExecutor(AT_ONCE) as pool:
-        results = list(pool.map(lambda name: passes(cluster, name), names))
+        results = list(pool.map(lambda name: passes(cluster, name), first_round))
+        results += pool.map(lambda name: passes(cluster, name), second_round)
     return 0 if all(results) else 1
 
 

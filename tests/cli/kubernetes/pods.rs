@@ -1,19 +1,24 @@
-//! What every pod of the manifests and of the recipe must declare.
+//! What every pod of the manifests and of the pages must declare.
 
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::manifests::{items, resource, string};
-use crate::recipes::block;
+use crate::recipes::{block, block_in};
+
+const PAGE: &str = include_str!("../../../docs/reference/kubernetes.md");
+const SERVICE: &str = include_str!("../../../examples/service.rs");
 
 /// Returns the name and the pod's spec of each workload.
-fn pods() -> [(&'static str, Yaml); 4] {
+fn pods() -> [(&'static str, Yaml); 5] {
     let cron_job = resource("cronjob.yaml", "CronJob");
     let mut recipe = YamlLoader::load_from_str(&block("yaml", "kind: Deployment")).unwrap();
+    let mut service = YamlLoader::load_from_str(&block_in(PAGE, "yaml", "kind: Deployment")).unwrap();
     [
         ("masters", resource("masters.yaml", "StatefulSet")),
         ("exporter", resource("exporter.yaml", "Deployment")),
         ("job", cron_job["spec"]["jobTemplate"].clone()),
         ("recipe", recipe.remove(0)),
+        ("service", service.remove(0)),
     ]
     .map(|(name, workload)| (name, workload["spec"]["template"]["spec"].clone()))
 }
@@ -66,10 +71,22 @@ fn clients_get_the_nodes_and_mount_the_password() {
     }
 }
 
+#[test]
+fn the_services_grace_period_covers_its_pause_and_its_shutdown() {
+    let [.., (_, service)] = pods();
+    let pause = &containers(&service)[0]["lifecycle"]["preStop"]["sleep"]["seconds"];
+    let (_, rest) = SERVICE
+        .split_once("SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(")
+        .unwrap();
+    let shutdown: i64 = rest.split(')').next().unwrap().parse().unwrap();
+    let grace_period = service["terminationGracePeriodSeconds"].as_i64().unwrap();
+    assert!(grace_period > pause.as_i64().unwrap() + shutdown);
+}
+
 /// With `concurrencyPolicy: Forbid`, a job that hangs would block all later runs.
 #[test]
 fn the_job_has_a_time_limit() {
-    let [_, _, (_, job), _] = pods();
+    let [_, _, (_, job), ..] = pods();
     let command = &containers(&job)[0]["command"];
     assert!(items(command).any(|word| word.as_str() == Some("--max-hold")));
 }

@@ -27,7 +27,7 @@ pub(crate) fn block(language: &str, text: &str) -> String {
     block_in(RECIPES, language, text)
 }
 
-fn block_in(document: &str, language: &str, text: &str) -> String {
+pub(crate) fn block_in(document: &str, language: &str, text: &str) -> String {
     let blocks: Vec<&str> = document
         .split(&format!("```{language}\n"))
         .skip(1)
