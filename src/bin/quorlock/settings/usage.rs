@@ -23,7 +23,7 @@ pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -
         .iter()
         .find(|word| typed::without_pem(word.as_ref()) != *word);
     let tip = tip.as_deref().filter(|_| pem.is_none()).map(typed::abridged);
-    // A shell splits a key without quotes into its lines, and only the first line can be recognised.
+    // A shell splits a key without quotes into its lines, and the last line is too short to be recognised.
     if let Some(pem) = pem
         && error.kind() == ErrorKind::UnknownArgument
         && matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(word)) if !word.starts_with('-'))
