@@ -1,4 +1,4 @@
-"""Sends charges to the ready endpoints of a Service while a script runs. service.py starts it in the cluster's network.
+"""Sends charges to the ready endpoints of a Service while a script runs. billing.py starts it in the cluster's network.
 
     traffic.py SERVICE PORT SCRIPT
 

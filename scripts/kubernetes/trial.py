@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from subprocess import TimeoutExpired
 
+import billing
 import hooks
 import masters
-import service
 from namespace import Failure, Namespace
 
 SCENARIOS = {
@@ -20,7 +20,7 @@ SCENARIOS = {
     "password": masters.password,
     "sentinel": hooks.sentinel,
     "cluster": hooks.cluster,
-    "service": service.rollout,
+    "service": billing.rollout,
     "hung-leader": masters.hung_leader,
 }
 # With more scenarios at once, or with those of both rounds, the pods' requests would exceed two processors.
