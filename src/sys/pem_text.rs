@@ -30,7 +30,9 @@ pub fn without_pem(path: &Path) -> &Path {
 
 /// Returns whether the text looks like PEM text, or like a part of it that has a key.
 pub(crate) fn is_pem(text: &str) -> bool {
-    PEM_MARKERS.iter().any(|marker| text.contains(marker)) || has_line_of_a_key(text)
+    PEM_MARKERS.iter().any(|marker| text.contains(marker))
+        || has_line_of_a_key(text)
+        || is_key_body(text.trim())
 }
 
 /// Returns whether the text has a line of a key's Base64. Such a line has far more capitals than a path.
@@ -40,4 +42,13 @@ fn has_line_of_a_key(text: &str) -> bool {
         let capitals = line.iter().filter(|byte| byte.is_ascii_uppercase()).count();
         line.iter().all(is_base64) && capitals >= PEM_LINE_LENGTH / 4
     })
+}
+
+/// Returns whether the whole text is a key's Base64. Some encoders write shorter lines than PEM has.
+fn is_key_body(text: &str) -> bool {
+    let is_base64_or_line_end = |c: char| c.is_ascii_alphanumeric() || "+/=\\\r\n ".contains(c);
+    let begins_like_der = ["MI", "MH", "MG", "MF", "ME", "MC"]
+        .iter()
+        .any(|start| text.starts_with(start));
+    text.len() >= PEM_LINE_LENGTH && begins_like_der && text.chars().all(is_base64_or_line_end)
 }

@@ -20,7 +20,8 @@ fn keys() -> Vec<String> {
     let on_one_line = format!("\"{}\"", key.replace('\n', "\\n"));
     let encoded = ["LS0tLS1CRUdJTiBQ", "Ci0tLS0tQkVHSU4g", "CgotLS0tLUJFR0lO"]
         .map(|opening| format!("{opening}{SECRET}"));
-    let plain = [key, on_one_line, format!("MIGH{}\n{body}", SECRET.repeat(8))];
+    let with_a_full_line = format!("MIGE{}\n{body}", SECRET.repeat(8));
+    let plain = [key, on_one_line, format!("MIGH{body}"), with_a_full_line];
     plain.into_iter().chain(encoded).collect()
 }
 
@@ -63,13 +64,16 @@ async fn the_tool_asks_for_a_path() {
             &[&with_certificate[..], &["--json", "--tls-key", key]].concat(),
         )
         .await;
+        check(&[], &["bench", &format!("--chart={key}")]).await;
+        fs::write(&config, format!("tls_key = \'\'\'{key}\'\'\'")).unwrap();
+        check(&[("QUORLOCK_CONFIG", &config)], &with_certificate).await;
+    }
+    // Once a shell has split a key, only a marker or a full line shows that the words are a key.
+    for key in keys().iter().filter(|key| !key.starts_with("MIGH")) {
         let words = Vec::from_iter(key.split_whitespace());
         check(&[], &[&with_certificate[..], &["--tls-key"], &words].concat()).await;
         let attached = format!("--tls-key={}", words[0]);
         check(&[], &[&with_certificate[..], &[&attached], &words[1..]].concat()).await;
-        check(&[], &["bench", &format!("--chart={key}")]).await;
-        fs::write(&config, format!("tls_key = \'\'\'{key}\'\'\'")).unwrap();
-        check(&[("QUORLOCK_CONFIG", &config)], &with_certificate).await;
     }
 }
 
@@ -102,6 +106,8 @@ fn forms(key: &KeyPair) -> Vec<(&'static str, String)> {
     let [first, body @ .., last] = &lines[..] else {
         panic!("no PEM text")
     };
+    let joined = body.concat().into_bytes();
+    let short_lines = Vec::from_iter(joined.chunks(60).map(String::from_utf8_lossy));
     let body = body.join("\n");
     vec![
         ("whole", pem.clone()),
@@ -115,6 +121,7 @@ fn forms(key: &KeyPair) -> Vec<(&'static str, String)> {
         ("with a stray character", format!("{first}\n{body}!\n{last}\n")),
         ("as a certificate", pem.replace("PRIVATE KEY", "CERTIFICATE")),
         ("body", body.clone()),
+        ("body in shorter lines", short_lines.join("\n")),
         ("body after a blank", format!(" {body}")),
         ("body in quotes", format!("\"{body}\"")),
         ("body with tabs", format!("\t{}", body.replace('\n', "\n\t"))),
