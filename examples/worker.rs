@@ -24,6 +24,8 @@ use tracing::{Instrument, Span, info, info_span, warn};
 
 const JOBS_PER_WORKER: usize = 2;
 const JOBS_IN_ALL_WORKERS: usize = 4;
+/// Well above the longest normal job, because a slower job is stopped each time.
+const MAX_JOB_TIME: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(250);
 /// How long started jobs may go on after the signal.
 const TIME_TO_FINISH: Duration = Duration::from_secs(1);
@@ -112,6 +114,10 @@ impl Worker {
     async fn run(&self, job: String, lease: Lease) -> Result<()> {
         let cancelled = lease.cancellation_token();
         let request = self.redlock.semaphore("jobs", JOBS_IN_ALL_WORKERS).forever();
+        // The limit is on the permit, because the time of the job's lock includes the wait for a permit.
+        // Nothing can stop a thread that hangs. Such a thread loses its permit, but keeps its job and its
+        // place in this worker until the process ends. So more than four jobs may then run.
+        let request = request.max_hold(MAX_JOB_TIME);
         let permit = cancelled.run_until_cancelled(request.acquire()).await;
         let permit = permit.context("cancelled before the start")??;
         let tokens = [cancelled, permit.cancellation_token()];
@@ -122,7 +128,7 @@ impl Worker {
             info!(job, permit = permit.permit(), "started");
             let outcome = work(&store, &job, &steps, &tokens);
             info!(job, is_done = outcome.is_ok(), "ended");
-            // The thread owns both leases, so they last as long as the work does.
+            // The thread owns both leases, so neither is released while the work runs.
             drop((permit, lease));
             outcome
         });

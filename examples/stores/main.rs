@@ -50,15 +50,15 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What one holder does: a read of the row that it is to change, a write of one statement, then several that depend on what it
-/// reads.
-async fn settle(client: &mut Client, token: FencingToken) -> Result<(), WriteError> {
+/// Pays one instalment of the invoice, unless the invoice is paid.
+pub(crate) async fn settle(client: &mut Client, token: FencingToken) -> Result<(), WriteError> {
     if status_to_change(client, token, INVOICE).await? == "paid" {
         return Ok(());
     }
-    record_payment(client, RESOURCE, token, INVOICE, 1000).await?;
-
+    // The payment and the status commit together. Otherwise a holder that is dropped between the two would
+    // leave a paid invoice open, and the next holder would pay again.
     let transaction = begin(client, RESOURCE, token).await?;
+    record_payment(&transaction, RESOURCE, token, INVOICE, 1000).await?;
     let paid: i64 = transaction
         .query_one(
             "SELECT sum(cents)::BIGINT FROM payments WHERE invoice = $1",

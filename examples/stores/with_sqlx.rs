@@ -1,21 +1,26 @@
 //! Transactions of sqlx in which only the newest holder of each lock reads and writes.
 //!
-//! Copy this module with `fence.sql`, and the table `fences` of `schema.sql`. It needs quorlock's feature `sqlx`.
+//! Copy this module with `fence.sql`, and the table `fences` of `schema.sql`. It needs quorlock's feature `sqlx`,
+//! `tokio` and `anyhow`.
 
 use quorlock::FencingToken;
-use sqlx::{Connection, PgConnection, PgTransaction};
+use sqlx::{PgPool, PgTransaction};
 
 /// Begins a transaction for one resource or several, each with its own token. It holds back other holders' until it ends.
 ///
 /// Returns `None` if one of the resources has had a newer holder. Trying again does not help: this hold is over.
-pub(crate) async fn begin_all<'a>(
-    connection: &'a mut PgConnection,
+pub(crate) async fn begin_all(
+    pool: &PgPool,
     tokens: &[(&str, FencingToken)],
-) -> sqlx::Result<Option<PgTransaction<'a>>> {
+) -> anyhow::Result<Option<PgTransaction<'static>>> {
     // Always in one order: a stale holder and a newer one could otherwise each wait for the other's row.
     let mut tokens = tokens.to_vec();
     tokens.sort_unstable();
-    let mut transaction = connection.begin().await?;
+    // If `begin` of sqlx 0.8.4 to 0.9.0 is dropped, the connection returns to the pool inside a transaction,
+    // and other callers' writes are never committed. A task outlives a dropped caller. From sqlx 0.9.1, the
+    // task is not needed.
+    let pool = pool.clone();
+    let mut transaction = tokio::spawn(async move { pool.begin().await }).await??;
     for (resource, token) in tokens {
         let fence = sqlx::query(include_str!("fence.sql")).bind(resource).bind(token);
         if fence.fetch_optional(&mut *transaction).await?.is_none() {

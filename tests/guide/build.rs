@@ -2,7 +2,7 @@
 //!
 //! Only addresses, the time and the work are replaced.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// A text of a sample, and what stands in its place.
@@ -38,7 +38,18 @@ fn main() {
                 "() = tokio::time::sleep(Duration::from_secs(1)) => Ok(())",
                 "outcome = crate::daily::report() => outcome",
             ),
-            ("anyhow::Ok(()) /* fill it, if still empty */", "work().await"),
+            ("trait Cache", "pub(crate) trait Cache"),
+            ("async fn cached", "pub(crate) async fn cached"),
+            ("async fn worker", "pub(crate) async fn worker"),
+            (
+                "tokio::time::sleep(Duration::from_secs(1)).await; // do the job",
+                "crate::jobs::do_job(job).await?; //",
+            ),
+            (r#"tracing::info!(job, "done")"#, "crate::jobs::report(job, true)"),
+            (
+                r#"outcome => tracing::warn!(job, ?outcome, "not done")"#,
+                "_ => crate::jobs::report(job, false)",
+            ),
             ("async { /* serve until a signal */ }", "sleep(60 * SECOND)"),
             (r#"println!("saving a checkpoint")"#, "work().await?"),
             ("async { /* report the progress */ }", "endless_task()"),
@@ -54,6 +65,21 @@ fn main() {
             (
                 "RedlockBuilder::from_env()",
                 "Redlock::builder().urls(urls).connect_timeout(common::PATIENCE)",
+            ),
+        ],
+    );
+
+    example(
+        "worker",
+        &[
+            (
+                r#""shared/signals.rs""#,
+                &format!("{:?}", path_of("examples/shared/signals.rs")),
+            ),
+            ("Duration::from_secs(60)", "Duration::from_secs(2)"),
+            (
+                "std::thread::sleep(Duration::from_millis(step.parse()?))",
+                "do_step(step)",
             ),
         ],
     );
@@ -108,6 +134,18 @@ fn main() {
     );
 }
 
+fn path_of(file: &str) -> PathBuf {
+    fs::canonicalize(format!("../../{file}")).unwrap()
+}
+
+fn example(name: &str, replacements: &[(&str, &str)]) {
+    let path = path_of(&format!("examples/{name}.rs"));
+    println!("cargo::rerun-if-changed={}", path.display());
+    // An included file cannot have a module's documentation.
+    let code = fs::read_to_string(path).unwrap().replace("//!", "//");
+    write(name, code, replacements);
+}
+
 /// Returns the code blocks whose opening fence ends with `tag`.
 fn blocks(page: &str, tag: &str) -> Vec<String> {
     let path = format!("../../{page}");
@@ -145,7 +183,7 @@ fn programs(page: &str, names: &[(&str, &[Replacement])]) {
     }
 }
 
-fn write(name: &str, mut code: String, replacements: &[Replacement]) {
+fn write(name: &str, mut code: String, replacements: &[(&str, &str)]) {
     for (old, new) in replacements {
         assert_eq!(code.matches(old).count(), 1, "{name} must have this once: {old}");
         code = code.replace(old, new);

@@ -8,6 +8,7 @@ use quorlock::mock::Mock;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::faults::{crash_holder_of, outage};
 use crate::library::report_daily;
 use crate::mishaps::{HAS_FINISHED, MISHAP, Mishap, work};
 
@@ -63,4 +64,35 @@ async fn a_report_that_panics_is_written_once_after_its_correction() {
     assert!(HAS_FINISHED.get());
     assert_eq!(STARTS.get(), 7);
     assert!(replicas.try_join_next().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_that_hangs_is_replaced_on_the_same_day() {
+    let _replicas = start_replicas(Mishap::WorkHangs).await;
+    sleep(29 * MINUTE).await;
+    assert_eq!(STARTS.get(), 1);
+    LASTING_MISHAP.set(None);
+    sleep(15 * MINUTE).await;
+    assert!(HAS_FINISHED.get());
+    assert_eq!(STARTS.get(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_is_written_once_after_a_crash_a_restart_or_an_outage() {
+    for fault in ["crash", "restart", "outage"] {
+        let mut replicas = start_replicas(Mishap::WorkFails).await;
+        sleep(10 * MINUTE - Duration::from_secs(5)).await;
+        let mock = MOCK.with_borrow(|mock| mock.clone().unwrap());
+        LASTING_MISHAP.set(None);
+        STARTS.set(0);
+        match fault {
+            "crash" => crash_holder_of(&mock, "report").await,
+            "restart" => mock.restart_all(),
+            _ => outage(&mock).await,
+        }
+        sleep(22 * MINUTE).await;
+        assert!(HAS_FINISHED.take(), "{fault}");
+        assert_eq!(STARTS.get(), 1, "{fault}");
+        replicas.shutdown().await;
+    }
 }

@@ -6,9 +6,11 @@ include!(concat!(env!("OUT_DIR"), "/library.rs"));
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::State;
+use common::polled::polled;
 use common::postgres::Database;
 use quorlock::mock::Mock;
 use quorlock::testbed::Testbed;
@@ -19,6 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::faults::{OUTAGE, assert_recovers, outage};
 use crate::mishaps::{HAS_FINISHED, MISHAP, Mishap, assert_survives, endless_task, running_tasks, work};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -98,21 +101,6 @@ async fn each_kind_of_lock_is_granted_and_released() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watcher_waits_for_the_process_that_fills_the_cache() {
-    let (mock, redlock) = connect().await;
-    let (rival, began) = (mock.hold("cache"), Instant::now());
-    let fill = async {
-        sleep(20 * SECOND).await;
-        drop(rival);
-    };
-    let (outcome, ()) = tokio::join!(
-        async { fill_cache(&redlock).await.map(|()| began.elapsed()) },
-        fill
-    );
-    assert_eq!(outcome.unwrap().as_secs(), 20);
-}
-
-#[tokio::test(start_paused = true)]
 async fn one_variant_takes_the_errors_of_all_calls() {
     let (mock, redlock) = connect().await;
     update(&redlock).await.unwrap();
@@ -169,7 +157,56 @@ async fn the_functions_survive_each_mishap() {
     assert_survives("refresh", async |redlock| refresh(redlock).await.is_ok()).await;
     assert_survives("profile:7", async |redlock| update(redlock).await.is_ok()).await;
     assert_survives("billing", async |redlock| once(redlock).await.is_ok()).await;
-    assert_survives("cache", async |redlock| fill_cache(redlock).await.is_ok()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refresh_recovers_from_each_fault() {
+    assert_recovers("refresh", 60 * SECOND, refresh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn is_ok_releases_the_lock_at_once_and_a_named_lease_keeps_it() {
+    let (mock, redlock) = connect().await;
+    assert!(redlock.lock("job").try_acquire().await.is_ok());
+    sleep(SECOND).await;
+    assert!(!mock.is_held("job"));
+    if let Ok(_lease) = redlock.lock("job").try_acquire().await {
+        sleep(SECOND).await;
+        assert!(mock.is_held("job"));
+    } else {
+        panic!("the lock was not granted");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_present_leader_says_that_it_leads() {
+    let (mock, terms) = (Mock::new(), [(); 2].map(|()| Arc::new(Term::default())));
+    let mut replicas = Vec::new();
+    for term in terms.clone() {
+        let redlock = mock.connect().await.unwrap();
+        let leading = redlock.election("scheduler").lead(move |leadership| {
+            begin_term(&term, &leadership);
+            schedule(leadership)
+        });
+        replicas.push(tokio::spawn(leading));
+        sleep(SECOND).await;
+    }
+    let leaders = || Vec::from_iter((0..2).filter(|&replica| is_leader(&terms[replica])));
+    assert_eq!(leaders(), [0]);
+    mock.restart_all();
+    sleep(OUTAGE).await;
+    assert_eq!(leaders(), [0]);
+
+    // The loss drops the work, so no line of the work can record the end of its term.
+    outage(&mock).await;
+    assert_eq!(leaders(), [0; 0]);
+    sleep(OUTAGE).await;
+    let [leader] = leaders()[..] else {
+        panic!("{:?} lead", leaders());
+    };
+    replicas[leader].abort();
+    sleep(SECOND).await;
+    assert_eq!(leaders(), [1 - leader]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -510,4 +547,29 @@ async fn a_holder_that_is_paused_inside_its_deposit_does_not_block_the_next_hold
     common::eventually("the stalled connection is closed", is_closed).await;
     // The pool replaces that connection.
     assert_eq!(balance(&stalled).await, 1);
+}
+
+#[tokio::test]
+async fn a_deposit_on_postgresql_that_is_dropped_at_any_await_leaves_no_open_transaction() {
+    let ((_mock, redlock), (database, observer)) = (connect().await, bank().await);
+    for polls in 1.. {
+        // A new connection has no prepared statements, so each round has the same awaits.
+        let (shared, before) = (pool(&database).await, balance(&observer).await);
+        let outcome = polled(deposit(&redlock, &shared, 7, 1), polls).await;
+        // The pool serves its callers in order, so a task of the deposit gets the connection first.
+        tokio::task::yield_now().await;
+        let other_request = sqlx::query("UPDATE accounts SET balance = balance + 100");
+        other_request.execute(&shared).await.unwrap();
+        let added = balance(&observer).await - before;
+        assert!(
+            added == 100 || added == 101,
+            "dropped after {polls} polls, the requests added {added}"
+        );
+        shared.close().await;
+        if let Some(outcome) = outcome {
+            outcome.unwrap();
+            assert!(added == 101 && polls > 3, "{added} after {polls} polls");
+            break;
+        }
+    }
 }

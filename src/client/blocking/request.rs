@@ -44,6 +44,8 @@ impl LockRequest<One> {
 
     /// Acquires the lock in a single attempt.
     ///
+    /// **Keep the returned lease.** `try_acquire().is_ok()` drops the lease, and so releases the lock.
+    ///
     /// # Errors
     /// As [`acquire`](Self::acquire).
     #[doc(alias = "try_lock")]
@@ -178,6 +180,8 @@ impl LockRequest<Several> {
     }
 
     /// Acquires all locks in a single attempt, or none.
+    ///
+    /// **Keep the returned lease.** `try_acquire().is_ok()` drops the lease, and so releases the locks.
     ///
     /// # Errors
     /// As `acquire`.

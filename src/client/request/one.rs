@@ -92,6 +92,9 @@ impl LockRequest<One> {
     /// Acquires the lock in a single attempt. The result normally arrives after one round trip. Split votes and slow nodes delay it as
     /// they delay the last attempt of [`within`](Self::within).
     ///
+    /// **Keep the returned lease.** `try_acquire().await.is_ok()` drops the lease, and so releases the lock
+    /// before your work begins. Write `if let Ok(_lease) = ...` instead.
+    ///
     /// # Errors
     /// As [`acquire`](Self::acquire).
     ///

@@ -82,6 +82,8 @@ impl LockRequest<Several> {
     /// On a partitioned cluster, the attempt takes the partitions one after another, so that one of two rivals wins. That costs a
     /// round trip for each partition. Names with the same hash tag, such as `{order:7}:payment` and `{order:7}:stock`, share a partition.
     ///
+    /// **Keep the returned lease.** `try_acquire().await.is_ok()` drops the lease, and so releases the locks.
+    ///
     /// # Errors
     /// As `acquire`.
     ///

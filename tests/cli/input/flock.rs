@@ -116,3 +116,20 @@ async fn connecting_may_take_the_longer_of_wait_and_connect_timeout() {
     });
     join_all(checks).await;
 }
+
+#[tokio::test]
+async fn a_file_descriptor_points_to_the_recipe_for_scripts() {
+    const RECIPE: &str = "A script that takes its own lock";
+    assert!(include_str!("../../../docs/reference/tool/recipes.md").contains(&format!("## {RECIPE}\n")));
+    for line in ["run -n 9", "run 200", "run -x -w 10 9", "run --json -n 9"] {
+        let stderr = ends(&[], &Vec::from_iter(line.split(' ')), 2).await;
+        assert!(stderr.contains(RECIPE), "{line}: {stderr}");
+    }
+    for line in ["run -n job", "run -w 9", "run -w 9 job", "show"] {
+        let stderr = ends(&[], &Vec::from_iter(line.split(' ')), 2).await;
+        assert!(!stderr.contains(RECIPE), "{line}: {stderr}");
+    }
+    // A number is still a valid name.
+    let testbed = one_node().await;
+    ends(&testbed.urls(), &["run", "-n", "9", "--", "true"], 0).await;
+}

@@ -2,11 +2,12 @@
 
 use std::fs;
 
+use quorlock::testbed::{Data, Testbed};
 use tempfile::TempDir;
 
-use super::{WORK, block, end_work, executable, sh, vacant, working};
+use super::{WORK, block, end_work, executable, exits, sh, vacant, working};
 use crate::one_node;
-use crate::support::{finish, holder, text};
+use crate::support::{Running, finish, holder, text};
 
 /// Prints the lock that the work runs under, and each of its arguments.
 const REPORT: &str = r#"printf '[%s]' "$QUORLOCK_RESOURCE" "$@""#;
@@ -17,7 +18,7 @@ fn install(work: &str) -> TempDir {
     executable(&directory, "import-files", work);
     // The file stays executable, and gets the page's own first line.
     executable(&directory, "my import", "");
-    let script = block("sh", "QUORLOCK_RESOURCE");
+    let script = block("sh", "./import-files");
     fs::write(directory.path().join("my import"), script).unwrap();
     directory
 }
@@ -45,7 +46,7 @@ async fn the_script_runs_once_with_its_arguments_however_it_is_called() {
         "'./my import'",
         "sh 'my import'",
         "PATH=$PWD:$PATH 'my import'",
-        "quorlock run import -- './my import'",
+        "quorlock run import -- env IMPORT_LOCKED=1 './my import'",
         "quorlock run other -- './my import'",
     ] {
         let testbed = one_node().await;
@@ -63,4 +64,65 @@ async fn another_lock_does_not_stand_in_for_the_scripts_lock() {
     let _holder = holder(&urls, "import").await;
     let ran = code_and_stdout(&urls, &directory, "quorlock run other -- './my import'").await;
     assert_eq!(ran, (Some(75), String::new()));
+}
+
+#[tokio::test]
+async fn the_script_waits_for_the_restart_guard() {
+    let (testbed, directory) = (Testbed::start(1).await.unwrap(), install(REPORT));
+    let line = "QUORLOCK_TTL=7s QUORLOCK_GUARD_WINDOW=7s './my import'";
+    testbed.nodes()[0].kill().await.unwrap();
+    let in_outage = code_and_stdout(&testbed.urls(), &directory, line).await;
+    assert_eq!(in_outage, (Some(69), String::new()));
+    testbed.nodes()[0].restart(Data::Keep).await.unwrap();
+    let after_restart = code_and_stdout(&testbed.urls(), &directory, line).await;
+    assert_eq!(after_restart, (Some(0), "[import]".to_owned()));
+}
+
+#[tokio::test]
+async fn a_failed_command_ends_the_script_under_sh_e() {
+    let (testbed, directory) = (one_node().await, install("exit 3"));
+    let line = "echo 'echo published' >>'my import'; sh -e 'my import'";
+    let ran = code_and_stdout(&testbed.urls(), &directory, line).await;
+    assert_eq!(ran, (Some(3), String::new()));
+}
+
+/// A daemon keeps the variables of the script or the run that has started it.
+#[tokio::test]
+async fn a_daemon_takes_the_lock_for_its_own_calls() {
+    let daemon = r#"[ ! -e started ] || exec echo unlocked
+        touch started
+        (read go <go; './my import'; echo $? >code) >daemon.log 2>&1 &"#;
+    for start in ["'./my import'", "quorlock run import -- ./import-files"] {
+        let (testbed, directory) = (one_node().await, install(daemon));
+        let urls = testbed.urls();
+        let started = code_and_stdout(&urls, &directory, &format!("mkfifo go code; {start}")).await;
+        assert_eq!(started, (Some(0), String::new()));
+        let _holder = holder(&urls, "import").await;
+        let called = code_and_stdout(&urls, &directory, "echo >go; cat code").await;
+        assert_eq!(called, (Some(0), "75\n".to_owned()), "{start}");
+    }
+}
+
+#[tokio::test]
+async fn an_entry_point_locks_only_its_migration_and_stops_if_that_fails() {
+    let (testbed, directory) = (one_node().await, tempfile::tempdir().unwrap());
+    executable(&directory, "migrate", WORK);
+    executable(&directory, "entry", &block("sh", "./migrate"));
+    let replica = || {
+        sh(
+            &testbed.urls(),
+            &directory,
+            "./entry sh -c 'echo serving; read end'",
+        )
+    };
+    let mut first = working(replica()).await;
+    let mut second = Running::start(replica());
+    assert!(second.said().await.contains("waiting"));
+    first.send_line("0").await;
+    assert_eq!(first.line().await, "serving");
+
+    assert_eq!(second.line().await, "working");
+    end_work(second, 3).await;
+    first.send_line("end").await;
+    exits(first, 0).await;
 }

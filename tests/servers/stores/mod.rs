@@ -1,6 +1,10 @@
 //! Stores that check fencing tokens: `examples/stores` on real servers.
 
 mod documented;
+mod dropped;
+#[allow(dead_code, clippy::duplicate_mod, reason = "only `settle` is called")]
+#[path = "../../../examples/stores/main.rs"]
+mod example;
 mod holds;
 mod isolation;
 #[path = "../../../examples/stores/postgres.rs"]
@@ -12,7 +16,9 @@ mod several;
 mod with_sqlx;
 
 use quorlock::FencingToken;
+use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
 use tokio_postgres::Client;
+use tokio_postgres::config::{Config, Host};
 
 use self::patterns::{SCHEMA, WriteError};
 use common::eventually;
@@ -28,6 +34,23 @@ pub(crate) async fn store() -> (Database, Client) {
     let client = database.connect().await;
     client.batch_execute(SCHEMA).await.unwrap();
     (database, client)
+}
+
+/// Returns a pool of sqlx that has room for one connection.
+pub(crate) async fn pool(database: &Database) -> PgPool {
+    let config: Config = database.address().parse().unwrap();
+    let [Host::Unix(directory)] = config.get_hosts() else {
+        unreachable!()
+    };
+    let schema = config.get_options().unwrap().rsplit('=').next().unwrap();
+    let options = PgConnectOptions::new()
+        .socket(directory)
+        .port(5432)
+        .username("quorlock")
+        .database("postgres")
+        .options([("search_path", schema)]);
+    let pool = PgPoolOptions::new().max_connections(1);
+    pool.connect_with(options).await.unwrap()
 }
 
 /// Returns whether a write was refused because a newer holder has written. Panics on other errors.

@@ -1,12 +1,9 @@
 //! One transaction under the locks of two resources, with both client libraries.
 
 use quorlock::FencingToken;
-use sqlx::ConnectOptions;
-use sqlx::postgres::PgConnectOptions;
-use tokio_postgres::config::{Config, Host};
 
 use crate::stores::patterns::{FENCE, begin, begin_all};
-use crate::stores::{blocked, is_stale, pid, store, token, with_sqlx};
+use crate::stores::{blocked, is_stale, pid, pool, store, token, with_sqlx};
 
 const GUARDS: &str = "SELECT fencing_token FROM fences ORDER BY resource";
 const NO_TOKEN: &str = "SELECT 0::BIGINT";
@@ -47,36 +44,19 @@ async fn different_resource_order_does_not_deadlock() {
 #[tokio::test]
 async fn sqlx_refuses_a_stale_token_too() {
     let (database, _client) = store().await;
-    let config: Config = database.address().parse().unwrap();
-    let [Host::Unix(folder)] = config.get_hosts() else {
-        unreachable!()
-    };
-    let schema = config.get_options().unwrap().rsplit('=').next().unwrap();
-    let options = PgConnectOptions::new()
-        .socket(folder)
-        .port(5432)
-        .username("quorlock")
-        .database("postgres");
-    let connection = &mut options
-        .options([("search_path", schema)])
-        .connect()
-        .await
-        .unwrap();
-    let first = with_sqlx::begin_all(connection, &[("a", token(5)), ("b", token(70))]).await;
+    let pool = &pool(&database).await;
+    let first = with_sqlx::begin_all(pool, &[("a", token(5)), ("b", token(70))]).await;
     first.unwrap().unwrap().commit().await.unwrap();
     assert!(
-        with_sqlx::begin_all(connection, &[("a", token(6)), ("b", token(69))])
+        with_sqlx::begin_all(pool, &[("a", token(6)), ("b", token(69))])
             .await
             .unwrap()
             .is_none()
     );
-    let guards: Vec<FencingToken> = sqlx::query_scalar(GUARDS)
-        .fetch_all(&mut *connection)
-        .await
-        .unwrap();
+    let guards: Vec<FencingToken> = sqlx::query_scalar(GUARDS).fetch_all(pool).await.unwrap();
     assert_eq!(guards, [token(5), token(70)]);
     sqlx::query_scalar::<_, FencingToken>(NO_TOKEN)
-        .fetch_one(connection)
+        .fetch_one(pool)
         .await
         .unwrap_err();
 }

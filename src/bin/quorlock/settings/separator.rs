@@ -1,5 +1,5 @@
 //! Suggests a fix for a command line in the manner of flock(1): without `--` before the child command, as in
-//! `quorlock run job echo hello`, or with an option that only flock has.
+//! `quorlock run job echo hello`, with an option that only flock has, or with a file descriptor.
 
 use std::ffi::OsString;
 
@@ -48,6 +48,20 @@ pub(super) fn tip(error: &clap::Error, argv: &[OsString], cli: &Command) -> Opti
     }
     // The option may be one of several letters (`-no`), or not the only mistake.
     unexpected.starts_with('-').then(|| advice.to_owned())
+}
+
+/// Returns a tip for `quorlock run -n 9`, where a number stands for the lock, and no command follows.
+pub(super) fn descriptor_tip(error: &clap::Error, argv: &[OsString], cli: &Command) -> Option<String> {
+    if error.kind() != ErrorKind::MissingRequiredArgument {
+        return None;
+    }
+    let with_command = argv.iter().cloned().chain(["--".into(), "true".into()]);
+    let matches = cli.clone().try_get_matches_from(with_command).ok()?;
+    let resource = matches.subcommand_matches("run")?.get_raw("resource")?.next()?;
+    resource.to_str()?.parse::<u16>().ok()?;
+    Some(
+        "a file descriptor cannot hold the lock: see 'A script that takes its own lock' in the manual".into(),
+    )
 }
 
 /// Returns whether the subcommand in `argv` runs what follows `--`.

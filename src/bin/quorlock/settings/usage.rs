@@ -17,7 +17,9 @@ use crate::output::report::{Report, escape_control_characters};
 /// Prints the `error` that `cli` returned for `argv`. With `--json`, a usage error is printed as a JSON event. In all
 /// other cases, clap prints its usual text and exits the process.
 pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -> ExitCode {
-    let tip = separator::tip(&error, argv, cli).or_else(|| confirmation_tip(&error, argv, cli));
+    let tip = separator::tip(&error, argv, cli)
+        .or_else(|| separator::descriptor_tip(&error, argv, cli))
+        .or_else(|| confirmation_tip(&error, argv, cli));
     // A tip repeats the command line.
     let pem = argv
         .iter()
