@@ -47,6 +47,7 @@ pub mod reference {
     page!(metrics, "../docs/reference/metrics.md");
     page!(moving, "../docs/reference/moving.md");
     page!(nodes, "../docs/reference/nodes.md");
+    page!(once, "../docs/reference/once.md");
     page!(redlock, "../docs/reference/redlock.md");
     page!(restarts, "../docs/reference/restarts.md");
     page!(stores, "../docs/reference/stores.md");

@@ -65,7 +65,10 @@ pub enum ConfigError {
         suffix: &'static str,
     },
     /// `lock_all` got no resources, or too many.
-    #[error("{resources} different resources were given: lock 1 to {MAX_RESOURCES} together")]
+    #[error(
+        "{resources} different resources were given: lock 1 to {MAX_RESOURCES} together{}",
+        if *.resources == 0 { "" } else { "; for more, sort the names, remove duplicates, and lock one chunk after another" }
+    )]
     ResourceCount {
         /// The number of resources, without duplicates.
         resources: usize,

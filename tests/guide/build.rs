@@ -56,7 +56,11 @@ fn main() {
             (r#"tokio::process::Command::new("pg_dump")"#, "endless_command()"),
         ],
     );
-    functions(&["docs/reference/moving.md"], "moving", &[]);
+    functions(
+        &["docs/reference/moving.md", "docs/reference/once.md"],
+        "moving",
+        &[],
+    );
     functions(
         &["docs/reference/development.md"],
         "development",

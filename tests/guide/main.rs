@@ -9,6 +9,7 @@ mod jobs;
 mod library;
 mod mishaps;
 mod moving;
+mod ports;
 mod programs;
 mod projects;
 mod samples;

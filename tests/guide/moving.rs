@@ -1,16 +1,20 @@
-//! Runs each pattern of `docs/reference/moving.md`.
+//! Runs each pattern of `docs/reference/moving.md` and `docs/reference/once.md`. `ports.rs` has the tables' rows.
 
 include!(concat!(env!("OUT_DIR"), "/moving.rs"));
+
+use std::cell::Cell;
 
 use quorlock::mock::Mock;
 use quorlock::testbed::Testbed;
 use quorlock::{Redlock, ReleaseOutcome, RunError};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
+use crate::faults::{OUTAGE, assert_recovers, crash_holder_of, outage};
 use crate::mishaps::{assert_survives, work};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_secs(30);
 
 async fn mocked() -> (Mock, Redlock) {
     let mock = Mock::new();
@@ -21,6 +25,14 @@ async fn mocked() -> (Mock, Redlock) {
 async fn work_for(time: Duration) -> anyhow::Result<()> {
     sleep(time).await;
     Ok(())
+}
+
+/// Returns the map of another process, whose client has the guard window that the page asks for.
+async fn locks_on(mock: &Mock) -> Locks {
+    Locks {
+        redlock: mock.builder().guard_window(MINUTE).connect().await.unwrap(),
+        leases: Mutex::default(),
+    }
 }
 
 /// Calls the constructor on a thread that has no runtime.
@@ -66,11 +78,11 @@ async fn a_polling_loop_outlasts_a_holder_and_a_flush_but_not_its_client() {
         mock.flush_all();
         drop(rival);
     };
-    let (lease, ()) = tokio::join!(poll_for_lock(&redlock), flush);
+    let (lease, ()) = tokio::join!(poll_for_lock(&redlock, TTL), flush);
     drop(lease.unwrap());
     assert!((40..=42).contains(&began.elapsed().as_secs()));
     redlock.drain(SECOND).await.unwrap();
-    let ended = timeout(MINUTE, poll_for_lock(&redlock)).await.unwrap();
+    let ended = timeout(MINUTE, poll_for_lock(&redlock, TTL)).await.unwrap();
     assert!(!ended.unwrap_err().is_retryable());
 }
 
@@ -88,9 +100,8 @@ async fn a_held_lock_is_skipped_and_an_outage_is_an_error() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_is_never_unlocked_ends_and_leaves_the_map() {
-    let (mock, redlock) = mocked().await;
-    let leases = Mutex::default();
-    let locks = Locks { redlock, leases };
+    let mock = Mock::new();
+    let locks = locks_on(&mock).await;
     assert!(locks.lock("forgotten").await.unwrap());
     assert!(locks.lock("wanted").await.unwrap());
     sleep(50 * SECOND).await;
@@ -106,11 +117,14 @@ async fn a_lease_that_is_never_unlocked_ends_and_leaves_the_map() {
 #[tokio::test(start_paused = true)]
 async fn work_outlasts_the_ttl_but_not_max_hold() {
     let (_mock, redlock) = mocked().await;
-    import(&redlock, sleep(170 * SECOND)).await.unwrap();
+    assert!(sweep(&redlock, work_for(590 * SECOND)).await.unwrap());
     let began = Instant::now();
-    let outcome = import(&redlock, sleep(4 * MINUTE)).await;
-    assert!(matches!(outcome, Err(RunError::Lost { .. })), "{outcome:?}");
-    assert!((175..=180).contains(&began.elapsed().as_secs()));
+    let error = sweep(&redlock, work_for(11 * MINUTE)).await.unwrap_err();
+    assert!(
+        matches!(error.downcast_ref(), Some(RunError::Lost { .. })),
+        "{error}"
+    );
+    assert!((595..=600).contains(&began.elapsed().as_secs()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,7 +147,10 @@ async fn a_cool_down_skips_at_once_during_slow_work() {
         assert!(!remind(&redlock, 7, work_for(SECOND)).await.unwrap());
         assert!(began.elapsed() < SECOND);
     };
-    let (first, ()) = tokio::join!(Box::pin(remind(&redlock, 7, work_for(MINUTE))), Box::pin(second));
+    let (first, ()) = tokio::join!(
+        Box::pin(remind(&redlock, 7, work_for(50 * SECOND))),
+        Box::pin(second)
+    );
     assert!(first.unwrap());
     mock.stop_all();
     assert!(remind(&redlock, 8, work_for(SECOND)).await.is_err());
@@ -215,7 +232,7 @@ async fn old_and_new_processes_exclude_each_other() {
 /// Blocks its thread until the server has renewed `key`, whose TTL must be within the guard window.
 #[tokio::main(flavor = "current_thread")]
 async fn block_until_renewed(url: &str, key: &str) {
-    let last_ttl = std::cell::Cell::new(i64::MAX);
+    let last_ttl = Cell::new(i64::MAX);
     common::within(2 * MINUTE, "the key is renewed", async || {
         let ttl: i64 = common::ask(url, &[b"PTTL", key.as_bytes()]).await.unwrap();
         assert!((0..=30_000).contains(&ttl), "{key} has a PTTL of {ttl}");
@@ -233,10 +250,11 @@ async fn ported_locks_are_renewed_while_work_blocks_the_only_worker() {
     let blocking_work = async {
         std::thread::scope(|threads| {
             threads.spawn(|| block_until_renewed(&url, "from-rslock"));
-            threads.spawn(|| block_until_renewed(&url, "import"));
+            threads.spawn(|| block_until_renewed(&url, "sweep"));
         });
+        Ok(())
     };
-    import(&redlock, blocking_work).await.unwrap();
+    assert!(sweep(&redlock, blocking_work).await.unwrap());
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
 }
 
@@ -251,24 +269,12 @@ async fn the_recipes_survive_each_mishap() {
         handle(redlock, "1", work()).await.is_ok()
     })
     .await;
-    assert_survives("import", async |redlock| {
-        // This recipe's work has no result, so the caller keeps the error.
-        let mut has_failed = false;
-        import(redlock, async { has_failed = work().await.is_err() })
-            .await
-            .is_ok()
-            && !has_failed
-    })
-    .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn unlock_frees_its_lock_although_a_node_has_died() {
-    let (mock, redlock) = mocked().await;
-    let locks = Locks {
-        redlock,
-        leases: Mutex::default(),
-    };
+    let mock = Mock::new();
+    let locks = locks_on(&mock).await;
     assert!(locks.lock("job").await.unwrap());
     mock.nodes()[0].stop();
     locks.unlock("job").await;
@@ -283,4 +289,151 @@ async fn an_event_is_finished_although_its_sender_hangs_up() {
         .await
         .unwrap_err();
     assert!(!handle(&redlock, "1", work_for(SECOND)).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sweep_and_a_reminder_recover_from_each_fault() {
+    assert_recovers("sweep", 10 * MINUTE, async |redlock| sweep(redlock, work()).await).await;
+    assert_recovers("reminder:7", MINUTE, async |redlock| {
+        remind(redlock, 7, work()).await
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_lease_keeps_its_whole_ttl_in_an_outage_a_restart_or_a_crash() {
+    for fault in ["outage", "flush", "crash"] {
+        let (mock, began) = (Mock::new(), Instant::now());
+        let (first, second) = (locks_on(&mock).await, locks_on(&mock).await);
+        assert!(first.lock("job").await.unwrap());
+        let strike = async {
+            match fault {
+                "outage" => outage(&mock).await,
+                "flush" => mock.flush_all(),
+                _ => _ = first.leases.lock().unwrap().remove("job").unwrap().try_detach(),
+            }
+        };
+        let rival = async {
+            while !second.lock("job").await.unwrap_or(false) {
+                sleep(SECOND).await;
+            }
+        };
+        timeout(2 * MINUTE, async { tokio::join!(strike, rival) })
+            .await
+            .unwrap();
+        assert!(
+            (60..=67).contains(&began.elapsed().as_secs()),
+            "{fault}: {:?}",
+            began.elapsed()
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_tells_an_outage_from_a_busy_lock() {
+    let mock = Mock::new();
+    let (locks, _rival) = (locks_on(&mock).await, mock.hold("job"));
+    assert!(!locks.lock("job").await.unwrap());
+    mock.stop_all();
+    assert!(locks.lock("job").await.unwrap_err().is_retryable());
+}
+
+/// Two processes that run `schedule`, of which the first begins as the leader.
+#[derive(Default)]
+struct Schedulers {
+    steps: [Cell<u32>; 2],
+    does_first_hang: Cell<bool>,
+    drop_first: tokio_util::sync::CancellationToken,
+}
+
+impl Schedulers {
+    async fn run(&self, mock: &Mock, number: usize) {
+        sleep(SECOND * number as u32).await;
+        let step = async || {
+            if number == 0 && self.does_first_hang.get() {
+                std::future::pending::<()>().await;
+            }
+            self.steps[number].set(self.steps[number].get() + 1);
+            sleep(SECOND).await;
+        };
+        let redlock = mock.connect().await.unwrap();
+        panic!("it has ended: {:?}", schedule(&redlock, TTL, step).await);
+    }
+
+    /// Returns the processes that make a step in the next two seconds.
+    async fn active(&self) -> Vec<usize> {
+        self.steps.iter().for_each(|steps| steps.set(0));
+        sleep(2 * SECOND).await;
+        (0..2).filter(|&number| self.steps[number].get() > 0).collect()
+    }
+
+    async fn beside(mock: &Mock, test: impl AsyncFnOnce(&Schedulers)) {
+        let schedulers = Schedulers::default();
+        let first = schedulers.drop_first.run_until_cancelled(schedulers.run(mock, 0));
+        tokio::select! {
+            _ = Box::pin(async { tokio::join!(first, schedulers.run(mock, 1)) }) => unreachable!(),
+            () = test(&schedulers) => {}
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_replaces_a_hung_loop_after_the_ttl() {
+    Schedulers::beside(&Mock::new(), async |schedulers| {
+        sleep(3 * TTL).await;
+        assert_eq!(schedulers.active().await, [0]);
+        schedulers.does_first_hang.set(true);
+        sleep(TTL - 3 * SECOND).await;
+        assert_eq!(schedulers.active().await, [0; 0]);
+        sleep(3 * SECOND).await;
+        assert_eq!(schedulers.active().await, [1]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_loop_leads_after_an_outage_a_restart_or_a_flush() {
+    let mock = Mock::new();
+    Schedulers::beside(&mock, async |schedulers| {
+        sleep(5 * SECOND).await;
+        mock.stop_all();
+        sleep(2 * SECOND).await;
+        mock.start_all();
+        assert_eq!(schedulers.active().await, [0]);
+        mock.restart_all();
+        assert_eq!(schedulers.active().await, [0]);
+        outage(&mock).await;
+        sleep(5 * SECOND).await;
+        assert_eq!(schedulers.active().await.len(), 1);
+        mock.flush_all();
+        sleep(OUTAGE).await;
+        assert_eq!(schedulers.active().await.len(), 1);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_leads_after_a_crashed_holder_and_after_a_dropped_one() {
+    let mock = Mock::new();
+    crash_holder_of(&mock, "scheduler").await;
+    Schedulers::beside(&mock, async |schedulers| {
+        assert_eq!(schedulers.active().await, [0; 0]);
+        sleep(TTL).await;
+        assert_eq!(schedulers.active().await.len(), 1);
+        schedulers.drop_first.cancel();
+        sleep(2 * SECOND).await;
+        assert_eq!(schedulers.active().await, [1]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_ends_the_loop_after_its_step() {
+    let (mock, redlock) = mocked().await;
+    let drain = async {
+        sleep(5 * SECOND).await;
+        redlock.drain(2 * SECOND).await.unwrap();
+    };
+    let (ended, ()) = tokio::join!(schedule(&redlock, TTL, async || sleep(SECOND).await), drain);
+    assert!(!ended.unwrap_err().is_retryable() && !mock.is_held("scheduler"));
 }

@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use super::latency::Latency;
 use super::plan::Plan;
 use super::process::{Host, ms};
-use super::run_once;
 use super::world::World;
+use super::{SharedLedger, run_once};
 
 const NODES: [usize; 3] = [0, 1, 2];
 /// By then, a client has connected, and has found out which nodes are down.
@@ -329,4 +329,31 @@ fn an_acquire_that_was_never_written_gets_no_deletion() {
         // An acquire and a release, which were on their way, and perhaps a heartbeat. Forty deletions have 4 KB.
         assert!((200..1_500).contains(&bytes), "{bytes}");
     });
+}
+
+/// The row for a TTL below a second in `docs/reference/moving.md`.
+#[test]
+fn a_ported_ttl_of_100_ms_needs_a_longer_request_timeout() {
+    const T: std::time::Duration = std::time::Duration::from_millis(100);
+    let page = include_str!("../../../docs/reference/moving.md");
+    assert!(page.contains("`ttl(T).watchdog(false).node_budget(T * 9 / 10)`"));
+    for one_way in [7, 31] {
+        let ledger = SharedLedger::default();
+        let mut world = World::new(Rng::with_seed(0), Plan::without_faults(1, 3_000), ledger.clone());
+        world.settle();
+        let client = world.start(&[0], async |host, builder| {
+            let redlock = builder.ttl(ms(3_000)).connect().await.unwrap();
+            for number in 0..10 {
+                let request = redlock.lock(format!("job {number}"));
+                let request = request.ttl(T).watchdog(false).node_budget(T * 9 / 10);
+                assert!(request.try_acquire().await.unwrap().is_held());
+            }
+            let request = redlock.lock("default timeout").ttl(T).watchdog(false);
+            assert!(request.try_acquire().await.is_err());
+            host.note("done", "");
+        });
+        client.routes.latencies = vec![Latency::Constant(one_way)];
+        world.pass_until(60_000, World::is_quiet);
+        assert!(ledger.borrow().has("done"), "{}", ledger.borrow().text());
+    }
 }

@@ -31,7 +31,7 @@ use crate::redis::wire::{
 /// | `redis://host:6379/0` | also `valkey://`; port and database may be left out; `?db=0` is the same as `/0` |
 /// | `redis://user:password@host`, `redis://:password@host` | percent-encoded where needed |
 /// | `redis://[::1]:6379` | IPv6 |
-/// | `rediss://host:6380` | TLS (feature `tls`); also `valkeys://` |
+/// | `rediss://host:6380` | TLS (feature `tls` or `tls-aws-lc`); also `valkeys://` |
 /// | `redis+unix:///run/redis.sock?db=1&username=u&password=p` | also `unix://`, and `user` and `pass` |
 /// | `redis-sentinel://a:26379?sentinelServiceName=NAME&node=b:26379` | a [Sentinel group](crate::docs::deployments#a-sentinel-group); `rediss-sentinel://` for TLS |
 /// | `redis-cluster://a:6379?node=b:6379` | a [cluster](crate::docs::deployments#a-cluster), which is a whole set; `rediss-cluster://` for TLS |

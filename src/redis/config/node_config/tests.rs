@@ -206,12 +206,9 @@ fn errors_name_offending_character() {
 #[cfg(not(any(feature = "tls", feature = "tls-aws-lc")))]
 #[test]
 fn tls_needs_feature() {
-    assert!(
-        NodeConfig::from_url("rediss://h")
-            .unwrap_err()
-            .to_string()
-            .contains("feature \"tls\"")
-    );
+    let error = NodeConfig::from_url("rediss://h").unwrap_err().to_string();
+    assert!(error.contains("feature \"tls\""), "{error}");
+    assert!(error.contains("choose \"tls-aws-lc\" if"), "{error}");
 }
 
 #[test]

@@ -12,7 +12,8 @@ use crate::redis::wire::unix;
 const SLASH_ADVICE: &str = "write %2F for a '/' in a password";
 pub(super) const DEFAULT_PORT: u16 = 6379;
 #[cfg(not(any(feature = "tls", feature = "tls-aws-lc")))]
-pub(crate) const NEEDS_TLS: &str = "TLS needs quorlock's feature \"tls\", which this build does not have";
+pub(crate) const NEEDS_TLS: &str = "TLS needs quorlock's feature \"tls\" or \"tls-aws-lc\", which this build does not have: \
+     choose \"tls-aws-lc\" if your program's rustls uses aws-lc-rs, its default provider, and otherwise \"tls\"";
 
 pub(super) fn host(url: &Url) -> Result<String, String> {
     match url.host() {

@@ -78,7 +78,7 @@ async fn requests() {
             .acquire()
     };
     advises(all(129).await, "lock 1 to 128");
-    drop(all(64).await.unwrap());
+    drop(all(128).await.unwrap());
 
     let once =
         async |request: LockRequest, period| request.run_once_per(period, |_| async { anyhow::Ok(()) }).await;
