@@ -444,8 +444,8 @@ async fn pool(database: &Database) -> PgPool {
     let variables: HashMap<_, _> = database.environment().into_iter().collect();
     let (_, schema) = variables["PGOPTIONS"].split_once('=').unwrap();
     let server = PgConnectOptions::new_without_pgpass()
-        .socket(&variables["PGHOST"])
-        .port(variables["PGPORT"].parse().unwrap())
+        .host("127.0.0.1")
+        .port(database.relay().await)
         .username(&variables["PGUSER"])
         .database(&variables["PGDATABASE"])
         .options([("search_path", schema)]);
@@ -551,9 +551,10 @@ async fn a_holder_that_is_paused_inside_its_deposit_does_not_block_the_next_hold
 
 #[tokio::test]
 async fn a_deposit_on_postgresql_that_is_dropped_at_any_await_leaves_no_open_transaction() {
-    let ((_mock, redlock), (database, observer)) = (connect().await, bank().await);
+    let (database, observer) = bank().await;
     for polls in 1.. {
-        // A new connection has no prepared statements, so each round has the same awaits.
+        // With new nodes and a new connection, each round has the same awaits.
+        let (_mock, redlock) = connect().await;
         let (shared, before) = (pool(&database).await, balance(&observer).await);
         let outcome = polled(deposit(&redlock, &shared, 7, 1), polls).await;
         // The pool serves its callers in order, so a task of the deposit gets the connection first.
@@ -568,7 +569,7 @@ async fn a_deposit_on_postgresql_that_is_dropped_at_any_await_leaves_no_open_tra
         shared.close().await;
         if let Some(outcome) = outcome {
             outcome.unwrap();
-            assert!(added == 101 && polls > 3, "{added} after {polls} polls");
+            assert!(added == 101 && polls > 8, "{added} after {polls} polls");
             break;
         }
     }

@@ -41,7 +41,7 @@ async fn begin_all_of_sqlx_leaves_no_open_transaction() {
             );
             pool.close().await;
             if let Some(is_admitted) = is_admitted {
-                assert!(is_admitted == (tokens[1].1 == token(5)) && polls > 1);
+                assert!(is_admitted == (tokens[1].1 == token(5)) && polls > tokens.len());
                 break;
             }
         }

@@ -17,8 +17,7 @@ mod with_sqlx;
 
 use quorlock::FencingToken;
 use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
-use tokio_postgres::Client;
-use tokio_postgres::config::{Config, Host};
+use tokio_postgres::{Client, Config};
 
 use self::patterns::{SCHEMA, WriteError};
 use common::eventually;
@@ -39,13 +38,10 @@ pub(crate) async fn store() -> (Database, Client) {
 /// Returns a pool of sqlx that has room for one connection.
 pub(crate) async fn pool(database: &Database) -> PgPool {
     let config: Config = database.address().parse().unwrap();
-    let [Host::Unix(directory)] = config.get_hosts() else {
-        unreachable!()
-    };
     let schema = config.get_options().unwrap().rsplit('=').next().unwrap();
     let options = PgConnectOptions::new()
-        .socket(directory)
-        .port(5432)
+        .host("127.0.0.1")
+        .port(database.relay().await)
         .username("quorlock")
         .database("postgres")
         .options([("search_path", schema)]);
