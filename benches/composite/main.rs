@@ -73,6 +73,12 @@ async fn main() -> Outcome {
         round_length: Duration::from_millis(length),
     };
     let mut report = Report::default();
+    let server = common::info::version(&testbed.nodes()[0]).await?;
+    let version = env!("CARGO_PKG_VERSION");
+    report.note(
+        "method",
+        &format!("5 masters ({server}) and all clients on one machine; quorlock {version}."),
+    );
     report.note_load("load average before");
     sharing::free(&bench, &mut report).await?;
     sharing::busy(&bench, &mut report).await?;

@@ -280,7 +280,8 @@ fn describe_no_quorum(resource: &str, attempts: u32, waited: Duration, votes: &V
     };
     let cause = match longest {
         Fault::Restarted { remaining, .. } => format!(
-            "a new, restarted or emptied node grants no locks for another {} (restart guard), as in a failover",
+            "a new, restarted or emptied node grants no locks for another {} (restart guard), and neither does \
+             a node after a failover",
             short(*remaining)
         ),
         other => other.to_string(),

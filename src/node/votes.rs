@@ -308,6 +308,20 @@ impl Votes {
             .max()
     }
 
+    /// As [`longest_remaining`](Self::longest_remaining), but ignores other owners' stale keys if a quorum names
+    /// one holder. For messages.
+    #[doc(hidden)]
+    pub fn remaining_of_holder(&self) -> Option<Duration> {
+        let Some(owner) = self.holder() else {
+            return self.longest_remaining();
+        };
+        let of_owner = self.votes.iter().filter_map(|vote| match vote.answer {
+            Some(Ok(Reply::Held { remaining, holder })) if holder == Some(owner) => remaining,
+            _ => None,
+        });
+        of_owner.max()
+    }
+
     /// Returns the nodes' faults as the beginning of a message: see [`causes`].
     pub(crate) fn causes(&self) -> String {
         causes(self.iter().filter_map(|vote| Some((&*vote.node, vote.fault()?))))
@@ -386,7 +400,7 @@ impl fmt::Display for Counts<'_> {
             write!(f, "{separator}{count} {what}")?;
             separator = ", ";
         }
-        if let Some(remaining) = votes.longest_remaining().filter(|time| time.as_millis() > 0) {
+        if let Some(remaining) = votes.remaining_of_holder().filter(|time| time.as_millis() > 0) {
             write!(f, " (expires in {} unless renewed)", short(remaining))?;
         }
         if let Some(why) = votes.group_refusal() {

@@ -10,7 +10,7 @@ use super::limits::{
 use super::suffixes::reserved_for;
 use crate::protocol::group::MAX_PERMITS;
 use crate::protocol::set::restart_guard::heartbeat_period;
-use crate::sys::text::{abridged, excerpt};
+use crate::sys::text::{abridged, excerpt, rejected};
 
 /// The `relying` of [`ConfigError::ShortenedTtl`] for a minimum hold.
 pub(super) const LONG_MIN_HOLD: &str = "a min_hold beyond the window";
@@ -55,7 +55,8 @@ pub enum ConfigError {
     /// The resource's key ends in a reserved suffix: `#fence`, `#done`, `#term`, `#node`, `#views`, `#client`, `#probe`
     /// or `#memory`.
     #[error(
-        "the key {key:?} ends in {suffix:?}, which is reserved for {}: use another resource name",
+        "the key {:?} ends in {suffix:?}, which is reserved for {}: use another resource name",
+        rejected(key),
         reserved_for(suffix)
     )]
     ReservedName {

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::period::{DoneMark, MAX_PERIOD, MIN_PERIOD, Period};
-use crate::sys::text::excerpt;
+use crate::sys::text::rejected;
 
 /// The completion marks of consecutive periods rotate through this many keys. This bounds the number of keys per job, however
 /// long the marks live.
@@ -90,7 +90,7 @@ pub enum Standing {
 #[non_exhaustive]
 pub enum OccurrenceError {
     /// The key is invalid.
-    #[error("the key {:?} {why}", excerpt(key))]
+    #[error("the key {:?} {why}", rejected(key))]
     Key {
         /// The given value.
         key: String,
@@ -101,7 +101,7 @@ pub enum OccurrenceError {
     #[error("the time to remember a key is out of bounds: use whole seconds, from 1 s to 365 days")]
     Remember(Duration),
     /// The time zone is not known.
-    #[error("the time zone {:?} is not known: use a name such as Europe/Berlin, or UTC", excerpt(.0))]
+    #[error("the time zone {:?} is not known: use a name such as Europe/Berlin, or UTC", rejected(.0))]
     Zone(String),
     /// The time is outside the supported years, 1970 to 9998.
     #[error("the time is outside the supported years, 1970 to 9998: check this host's clock")]

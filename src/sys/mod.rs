@@ -9,7 +9,7 @@
 //! * `join.rs`: awaits a list of futures.
 //! * `metrics.rs`, `spans.rs`: the library's metrics and tracing spans.
 //! * `mutex.rs`: locking that ignores poisoning.
-//! * `pem_text.rs`: keeps private keys out of messages.
+//! * `secrets.rs`: keeps private keys and passwords out of messages.
 //! * `reports.rs`: logging from destructors, also while a thread exits.
 //! * `running_calls.rs`: futures that a shutdown can cancel from outside.
 //! * `runtime.rs`: a handle to the client's tokio runtime.
@@ -27,10 +27,10 @@ pub(crate) mod host;
 pub(crate) mod join;
 pub(crate) mod metrics;
 pub(crate) mod mutex;
-pub(crate) mod pem_text;
 pub(crate) mod reports;
 pub(crate) mod running_calls;
 pub(crate) mod runtime;
+pub(crate) mod secrets;
 pub(crate) mod slabs;
 pub(crate) mod spans;
 pub(crate) mod supervisor;

@@ -8,14 +8,14 @@ use tokio::process::Command;
 
 use crate::support::{finish, text, with};
 
-async fn printed(arguments: &[&str]) -> String {
+pub(crate) async fn printed(arguments: &[&str]) -> String {
     let output = finish(with(&[], arguments)).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     text(&output.stdout)
 }
 
 /// Returns the commands in the help.
-async fn commands() -> Vec<String> {
+pub(crate) async fn commands() -> Vec<String> {
     let help = printed(&["--help"]).await;
     let (_, list) = help.split_once("Commands:\n").unwrap();
     let first = |line: &str| line.strip_prefix("  ")?.split(' ').next().map(str::to_owned);
@@ -98,8 +98,12 @@ async fn bash_offers_commands_and_options() {
 #[tokio::test]
 async fn every_shell_has_completions() {
     for shell in ["bash", "elvish", "fish", "powershell", "zsh"] {
-        let completions = printed(&["completions", shell]).await;
-        assert!(completions.contains("key-prefix"), "{shell}");
+        let output = finish(with(&["redis://:sEcReT@h".to_owned()], &["completions", shell])).await;
+        let completions = text(&output.stdout);
+        assert!(
+            output.status.success() && completions.contains("key-prefix"),
+            "{shell}"
+        );
         assert!(!completions.contains("sEcReT"));
     }
     assert_eq!(

@@ -11,8 +11,8 @@ use std::time::Duration;
 use humantime::DurationError;
 
 #[cfg(feature = "cli")]
-pub use crate::sys::pem_text::without_pem;
-pub use crate::sys::text::{abridged, excerpt, shell_quoted};
+pub use crate::sys::secrets::{is_pem, without_secrets, without_secrets as without_pem};
+pub use crate::sys::text::{abridged, excerpt, rejected, shell_quoted};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 const QUOTES: [char; 2] = ['"', '\''];

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 
 use crate::redis::wire::blocking::{on_a_thread, read_file};
-use crate::sys::pem_text::without_pem;
+use crate::sys::secrets::without_secrets;
 
 const LOG_TARGET: &str = "quorlock::redis::config::credentials";
 
@@ -192,7 +192,7 @@ impl CredentialsProvider {
 }
 
 fn read_password(path: &Path) -> ProviderResult {
-    let shown = without_pem(path).display();
+    let shown = without_secrets(path).display();
     let bytes = read_file(path, MAX_PASSWORD_FILE_MEGABYTES).map_err(|error| format!("{shown}: {error}"))?;
     let text = str::from_utf8(&bytes).map_err(|_| format!("{shown} is not UTF-8"))?;
     match text.trim_end_matches(['\r', '\n']) {

@@ -25,7 +25,7 @@ use super::fault;
 use super::verifier::{NoAuthority, Verifier, no_authority_advice};
 use crate::node::Fault;
 use crate::protocol::timeouts::PLAIN_TEXT_CHECK_DELAY;
-use crate::sys::pem_text::{is_pem, without_pem};
+use crate::sys::secrets::{is_pem, without_secrets};
 
 /// The size limit for a PEM file. A bundle of all public certificate authorities is smaller than 1 MB.
 const MAX_PEM_FILE_MEGABYTES: u64 = 16;
@@ -48,17 +48,25 @@ enum Pem {
 }
 
 impl Pem {
-    fn read(&self) -> Result<Cow<'_, [u8]>, TlsError> {
+    fn read(&self) -> Result<Vec<u8>, TlsError> {
         match self {
-            Pem::Text(text) => Ok(text.into()),
+            Pem::Text(text) => Ok(without_byte_order_marks(text)),
             Pem::File(path) => read_file(path, MAX_PEM_FILE_MEGABYTES)
-                .map(Cow::from)
+                .map(|text| without_byte_order_marks(&text))
                 .map_err(|error| TlsError::File {
-                    path: without_pem(path).to_owned(),
+                    path: without_secrets(path).to_owned(),
                     reason: error.to_string(),
                 }),
         }
     }
+}
+
+/// Removes the mark that some editors write, behind which the parser would miss a BEGIN line. Files that were
+/// joined have the mark before later lines, too.
+fn without_byte_order_marks(pem: &[u8]) -> Vec<u8> {
+    let lines = pem.split_inclusive(|byte| *byte == b'\n');
+    let lines = lines.map(|line| line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line));
+    lines.collect::<Vec<_>>().concat()
 }
 
 impl TlsOptions {
@@ -106,7 +114,7 @@ impl TlsOptions {
     pub(crate) fn checked_server_name(&self) -> Result<Option<String>, TlsError> {
         match &self.server_name {
             Some(name) if ServerName::try_from(&**name).is_err() => Err(TlsError::ServerName {
-                name: shown_name(name).to_owned(),
+                name: shown_name(name).into_owned(),
             }),
             name => Ok(name.clone()),
         }
@@ -253,7 +261,11 @@ fn unreadable_store(error: &rustls_native_certs::Error) -> String {
     match &error.kind {
         // Version 0.8.0 of that crate reports the parser's errors as I/O errors, without a code.
         ErrorKind::Io { inner, path } if inner.raw_os_error().is_some() => {
-            format!("{}: {inner} at '{}'", error.context, without_pem(path).display())
+            format!(
+                "{}: {inner} at '{}'",
+                error.context,
+                without_secrets(path).display()
+            )
         }
         ErrorKind::Os(_) => error.to_string(),
         _ => "a file is not valid PEM: its line ends may be missing".into(),
@@ -270,9 +282,12 @@ impl fmt::Debug for TlsOptions {
     }
 }
 
-/// Returns a server name as a message may quote it. A key may have been pasted into the wrong option.
-fn shown_name(name: &str) -> &str {
-    if is_pem(name) { "<PEM text>" } else { name }
+/// Returns a server name as a message may quote it. A key or a URL may have been pasted into the wrong option.
+fn shown_name(name: &str) -> Cow<'_, str> {
+    if is_pem(name) {
+        return "<PEM text>".into();
+    }
+    without_secrets(name.as_ref()).to_string_lossy()
 }
 
 fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -309,7 +324,7 @@ fn why_unparsable(pem: &[u8], error: &pem::Error) -> &'static str {
     match error {
         _ if lacks_line_ends(pem) => MISSING_LINE_ENDS,
         pem::Error::NoItemsFound if has_text_before_begin(pem) => {
-            "it is not valid PEM: remove the blanks, quotes or byte order mark before a BEGIN line"
+            "it is not valid PEM: remove the blanks or quotes before a BEGIN line"
         }
         pem::Error::NoItemsFound => "it contains no private key in PEM form",
         pem::Error::IllegalSectionStart { .. } => {

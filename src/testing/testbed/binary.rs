@@ -24,7 +24,7 @@ pub(crate) fn find(requested: Option<PathBuf>) -> Result<PathBuf, TestbedError> 
     let found = found.and_then(|server| std::path::absolute(server).ok());
     found.ok_or_else(|| TestbedError::ServerMissing {
         looked_for: match requested {
-            Some(server) => super::pem_text::without_pem(&server).display().to_string(),
+            Some(server) => super::secrets::without_secrets(&server).display().to_string(),
             None => format!("{} on the PATH", SERVERS.join(" and ")),
         },
     })

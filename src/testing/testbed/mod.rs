@@ -51,17 +51,17 @@ mod error;
 mod forward;
 mod group;
 mod node;
-#[allow(
-    clippy::duplicate_mod,
-    reason = "the testbed imports none of the client's modules"
-)]
-#[path = "../../sys/pem_text.rs"]
-mod pem_text;
 mod polling;
 mod port;
 mod proxy;
 mod reaper;
 mod resp;
+#[allow(
+    clippy::duplicate_mod,
+    reason = "the testbed imports none of the client's modules"
+)]
+#[path = "../../sys/secrets.rs"]
+mod secrets;
 mod server;
 mod slot;
 
@@ -277,7 +277,7 @@ impl TestbedBuilder {
     /// Sets the server binary: a path, or a name on the `PATH`. A script must `exec` the server. Default: the binary that
     /// `QUORLOCK_REDIS_SERVER` names, otherwise `valkey-server` or `redis-server`.
     pub fn server(mut self, server: impl Into<PathBuf>) -> Self {
-        self.server = Some(pem_text::without_pem(&server.into()).to_owned());
+        self.server = Some(secrets::without_secrets(&server.into()).to_owned());
         self
     }
 
@@ -292,7 +292,7 @@ impl TestbedBuilder {
         let mut value = value.into();
         // The server would quote a key that stands in place of a path.
         if name.starts_with("tls-") && (name.ends_with("-file") || name.ends_with("-dir")) {
-            value = pem_text::without_pem(value.as_ref()).display().to_string();
+            value = secrets::without_secrets(value.as_ref()).display().to_string();
         }
         self.settings.push((name, value));
         self
@@ -440,6 +440,6 @@ impl TestbedBuilder {
 /// that the server reports the error.
 fn absolute(path: &Path) -> PathBuf {
     // The server would quote the path in its error.
-    let path = pem_text::without_pem(path);
+    let path = secrets::without_secrets(path);
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

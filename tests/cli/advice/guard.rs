@@ -324,3 +324,31 @@ async fn first_stored_window_announces_its_pause_to_clients_with_a_shorter_one()
     let said = ends(&urls, "window 30s", 0).await;
     assert!(said.contains("shows any pause"), "{said}");
 }
+
+#[tokio::test]
+async fn each_message_names_the_causes_of_the_guard_once() {
+    let testbed = crate::one_node().await;
+    let builder = quorlock::Redlock::builder()
+        .urls(testbed.urls())
+        .key_prefix("new:");
+    let redlock = builder.connect_timeout(common::PATIENCE).connect().await.unwrap();
+    let mut messages = vec![
+        redlock.lock("job").try_acquire().await.unwrap_err().to_string(),
+        redlock
+            .ready_within(std::time::Duration::ZERO)
+            .await
+            .unwrap_err()
+            .to_string(),
+    ];
+    for line in [
+        "run -n --key-prefix new: job -- true",
+        "show --key-prefix new: job",
+    ] {
+        messages.push(crate::support::ends(&testbed.urls(), line, 69).await);
+    }
+    for message in messages {
+        for word in ["failover", "emptied", "quorlock init"] {
+            assert_eq!(message.matches(word).count(), 1, "{word}: {message}");
+        }
+    }
+}

@@ -5,6 +5,7 @@ pub(crate) mod config;
 mod flock;
 pub(crate) mod nodes;
 pub(crate) mod options;
+mod passwords;
 #[cfg(feature = "tls")]
 mod pem_text;
 pub(crate) mod settings;

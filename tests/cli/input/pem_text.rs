@@ -335,7 +335,7 @@ fn missing_line_ends_are_named() {
 #[test]
 fn text_before_the_first_line_is_named() {
     let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    for before in ["\u{feff}", "  ", "\""] {
+    for before in ["  ", "\""] {
         let key = format!("{before}{}", own.signing_key.serialize_pem());
         let options = TlsOptions::new().ca_pem(own.cert.pem());
         let options = options.client_pem(own.cert.pem(), key);
@@ -363,5 +363,38 @@ async fn a_secret_in_place_of_a_settings_name_is_hidden() {
             stderr.contains("unknown key") && !stderr.contains(SECRET),
             "{stderr}"
         );
+    }
+}
+
+#[test]
+fn a_byte_order_mark_hides_no_certificate_and_no_key() {
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let (certificate, key) = (
+        format!("\u{feff}{}", own.cert.pem()),
+        format!("\u{feff}{}", own.signing_key.serialize_pem()),
+    );
+    // Two files that were joined have a mark before each part.
+    let joined = tempfile::NamedTempFile::new().unwrap();
+    for contents in [
+        format!("{certificate}{key}"),
+        format!("{key}{certificate}").replace('\n', "\r\n"),
+    ] {
+        fs::write(&joined, contents).unwrap();
+        for options in [
+            TlsOptions::new()
+                .ca_pem(&*certificate)
+                .client_pem(&*certificate, &*key),
+            TlsOptions::new()
+                .ca_file(joined.path())
+                .client_files(joined.path(), joined.path()),
+        ] {
+            assert!(
+                NodeConfig::from_url(URL)
+                    .unwrap()
+                    .with_tls(&options)
+                    .unwrap()
+                    .uses_tls()
+            );
+        }
     }
 }

@@ -7,5 +7,6 @@ mod partitions;
 mod resharding;
 pub(crate) mod status;
 pub(crate) mod top;
+mod uncertainty;
 mod waiters;
 pub(crate) mod window;

@@ -1,4 +1,4 @@
-//! Multi-locks that take their free resources in runs, once they acquire in key order (C8). Times are in
+//! Multi-locks that take their free resources in strides, once they acquire in key order (C8). Times are in
 //! milliseconds.
 
 use std::cell::Cell;
@@ -22,7 +22,7 @@ const NODES: [usize; 3] = [0, 1, 2];
 const ROUND_TRIP: u64 = 200;
 /// Long enough for a list to be refused, and to join a queue.
 const PAUSE: u64 = 7 * ROUND_TRIP;
-const RUN_BEGAN: &str = "joint attempt in key order began resources=";
+const STRIDE_BEGAN: &str = "joint attempt in key order began resources=";
 
 type Call = JoinHandle<Result<MultiLease, AcquireError>>;
 
@@ -59,15 +59,15 @@ impl Scene {
         call
     }
 
-    /// Returns the length of each run so far.
-    fn runs(&self) -> Vec<usize> {
+    /// Returns the length of each stride so far.
+    fn strides(&self) -> Vec<usize> {
         let text = self.log.text();
-        let lengths = text.lines().filter_map(|line| line.split_once(RUN_BEGAN));
+        let lengths = text.lines().filter_map(|line| line.split_once(STRIDE_BEGAN));
         Vec::from_iter(lengths.map(|(_, length)| length.parse().unwrap()))
     }
 
-    async fn wait_for_runs(&self, count: usize) {
-        while self.runs().len() < count {
+    async fn wait_for_strides(&self, count: usize) {
+        while self.strides().len() < count {
             sleep(ms(10)).await;
         }
     }
@@ -114,39 +114,39 @@ fn run(job: impl AsyncFnOnce(Scene) + 'static) {
 }
 
 #[test]
-fn runs_double_in_length() {
+fn strides_double_in_length() {
     run(async |scene| {
         let call = scene.start_in_key_order(scene.list(64)).await;
         let began = Instant::now();
         let _lease = call.await.unwrap().unwrap();
-        assert_eq!(scene.runs(), [2, 4, 8, 16, 31]);
+        assert_eq!(scene.strides(), [2, 4, 8, 16, 31]);
         assert!(began.elapsed() <= ms(9 * ROUND_TRIP), "{:?}", began.elapsed());
         assert_eq!(scene.held(64).await.len(), 64);
     });
 }
 
 #[test]
-fn only_a_list_of_over_eight_resources_makes_runs() {
-    for (length, runs) in [(8, &[][..]), (9, &[2, 4])] {
+fn only_a_list_of_over_eight_resources_makes_strides() {
+    for (length, strides) in [(8, &[][..]), (9, &[2, 4])] {
         run(async move |scene| {
             let call = scene.start_in_key_order(scene.list(length)).await;
             assert!(call.await.unwrap().unwrap().is_held());
-            assert_eq!(scene.runs(), runs);
+            assert_eq!(scene.strides(), strides);
         });
     }
 }
 
-/// The runs together take longer than this TTL.
+/// The strides together take longer than this TTL.
 fn with_short_ttl(list: LockRequest<Several>) -> LockRequest<Several> {
     list.ttl(ms(1_000)).node_budget(ms(500))
 }
 
 #[test]
-fn earlier_leases_are_renewed_during_runs() {
+fn earlier_leases_are_renewed_during_strides() {
     run(async |scene| {
         let call = scene.start_in_key_order(with_short_ttl(scene.list(128))).await;
         let lease = call.await.unwrap().unwrap();
-        assert_eq!(scene.runs(), [2, 4, 8, 16, 32, 63]);
+        assert_eq!(scene.strides(), [2, 4, 8, 16, 32, 63]);
         assert!(lease.remaining() >= ms(333), "{:?}", lease.remaining());
         sleep(ms(2_000)).await;
         assert!(lease.is_held());
@@ -154,15 +154,15 @@ fn earlier_leases_are_renewed_during_runs() {
 }
 
 #[test]
-fn a_loss_during_a_run_starts_the_list_over() {
+fn a_loss_during_a_stride_starts_the_list_over() {
     run(async |scene| {
         let call = scene.start_in_key_order(with_short_ttl(scene.list(128))).await;
         let owner = scene.rival.inspect(name(0)).await.unwrap().owner().unwrap();
         scene.rival.break_lock(name(0), owner).await.unwrap();
         let first = scene.rival.lock(name(0)).await.unwrap();
         sleep(ms(PAUSE)).await;
-        // The list has cut its runs short, and holds nothing while it waits for the smallest key.
-        assert!((1..6).contains(&scene.runs().len()), "{:?}", scene.runs());
+        // The list has cut its strides short, and holds nothing while it waits for the smallest key.
+        assert!((1..6).contains(&scene.strides().len()), "{:?}", scene.strides());
         assert_eq!(scene.held(128).await, [0]);
         drop(first);
         assert!(call.await.unwrap().unwrap().is_held());
@@ -170,7 +170,7 @@ fn a_loss_during_a_run_starts_the_list_over() {
 }
 
 #[test]
-fn no_run_follows_a_resource_that_was_busy() {
+fn no_stride_follows_a_resource_that_was_busy() {
     run(async |scene| {
         let busy = scene.rival_holds(2..12).await;
         let call = scene.start_in_key_order(scene.list(12)).await;
@@ -179,17 +179,17 @@ fn no_run_follows_a_resource_that_was_busy() {
             drop(lease);
         }
         assert!(call.await.unwrap().unwrap().is_held());
-        assert_eq!(scene.runs(), [0; 0]);
+        assert_eq!(scene.strides(), [0; 0]);
     });
 }
 
 #[test]
-fn a_refused_run_keeps_no_resource() {
+fn a_refused_stride_keeps_no_resource() {
     run(async |scene| {
         let busy = scene.rival_holds([20]).await;
         let call = scene.start_in_key_order(scene.list(40)).await;
         sleep(ms(3 * PAUSE)).await;
-        assert_eq!(scene.runs()[..4], [2, 4, 8, 16]);
+        assert_eq!(scene.strides()[..4], [2, 4, 8, 16]);
         assert_eq!(scene.held(40).await, Vec::from_iter(0..=20));
         drop(busy);
         assert!(call.await.unwrap().unwrap().is_held());
@@ -197,13 +197,13 @@ fn a_refused_run_keeps_no_resource() {
 }
 
 #[test]
-fn a_run_stops_before_a_resource_that_a_task_of_its_client_waits_for() {
+fn a_stride_stops_before_a_resource_that_a_task_of_its_client_waits_for() {
     run(async |scene| {
         let busy = scene.rival_holds([8]).await;
         let call = scene.start_in_key_order(scene.list(16)).await;
         let waiter = tokio::spawn(scene.client.lock(name(8)).acquire());
         sleep(ms(PAUSE)).await;
-        assert_eq!(scene.runs(), [2, 3]);
+        assert_eq!(scene.strides(), [2, 3]);
         waiter.abort();
         drop(busy);
         assert!(call.await.unwrap().unwrap().is_held());
@@ -211,21 +211,21 @@ fn a_run_stops_before_a_resource_that_a_task_of_its_client_waits_for() {
 }
 
 #[test]
-fn no_run_begins_after_the_limit() {
+fn no_stride_begins_after_the_limit() {
     run(async |scene| {
         let list = scene.list(128).within(ms(2 * PAUSE + 4 * ROUND_TRIP));
         let call = scene.start_in_key_order(list).await;
         // The final attempt takes all other resources.
         assert!(call.await.unwrap().unwrap().is_held());
-        assert!((1..=3).contains(&scene.runs().len()), "{:?}", scene.runs());
+        assert!((1..=3).contains(&scene.strides().len()), "{:?}", scene.strides());
     });
 }
 
 #[test]
-fn a_call_that_is_cancelled_during_a_run_leaves_no_key() {
+fn a_call_that_is_cancelled_during_a_stride_leaves_no_key() {
     run(async |scene| {
         let call = scene.start_in_key_order(scene.list(64)).await;
-        scene.wait_for_runs(4).await;
+        scene.wait_for_strides(4).await;
         call.abort();
         sleep(ms(ROUND_TRIP)).await;
         assert_eq!(scene.held(64).await, [0; 0]);
@@ -260,13 +260,13 @@ fn many_waiting_lists_do_not_cost_their_client_another_lease() {
         let (lists, single) = join(lists, open).await;
         assert_eq!(lists.unwrap().len(), LISTS);
         assert!(single.is_held());
-        assert!(!scene.runs().is_empty());
+        assert!(!scene.strides().is_empty());
     });
 }
 
 #[test]
-fn a_run_needs_room_on_each_of_its_partitions() {
-    for (busy_tasks, runs) in [(0, &[2, 4][..]), (300, &[])] {
+fn a_stride_needs_room_on_each_of_its_partitions() {
+    for (busy_tasks, strides) in [(0, &[2, 4][..]), (300, &[])] {
         let plan = Plan {
             partitions: Some(2),
             ..Plan::without_faults(SHARDS, 30_000)
@@ -281,7 +281,7 @@ fn a_run_needs_room_on_each_of_its_partitions() {
                 tokio::spawn(async move { while request.clone().forever().await.is_ok() {} });
             }
             assert!(call.await.unwrap().unwrap().is_held());
-            assert_eq!(scene.runs(), runs);
+            assert_eq!(scene.strides(), strides);
         });
     }
 }

@@ -19,7 +19,7 @@
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
 //! | `multi_locks.rs` | directed runs with multi-locks that need several calls to a server, as on a partitioned cluster |
-//! | `long_lists.rs` | directed runs with multi-locks that take their free resources in runs |
+//! | `long_lists.rs` | directed runs with multi-locks that take their free resources in strides |
 //! | `storms.rs` | connections and subscriptions outlast a stall |
 //! | `frozen_reads.rs` | reads during and after a freeze of their process |
 //! | `admission.rs` | directed runs with calls that wait for admission |

@@ -11,7 +11,7 @@ use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Share, Votes
 use serde_json::json;
 
 use crate::args::Break;
-use crate::connect::nodes::{REPORT_CONNECT_GRACE, connect_to_all};
+use crate::connect::nodes::{self, REPORT_CONNECT_GRACE, connect_to_all};
 use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out, question, scanning};
@@ -181,7 +181,10 @@ async fn confirm_owner(
     report: &Report,
 ) -> Result<Option<OwnerToken>, Failure> {
     let lock = redlock.inspect(resource).await.map_err(Failure::usage)?;
-    let owner = match (lock.status, sole_owner(&lock)) {
+    // Keys that have been seen can be deleted during a restart guard, too, so only the output allows for the guard.
+    let status = lock.status;
+    let lock = nodes::assess(redlock, lock);
+    let owner = match (status, sole_owner(&lock)) {
         (LockStatus::Unknown, _) => {
             return Err(Failure::new(
                 exit::NO_QUORUM,

@@ -342,6 +342,12 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
     let (first, resource) = redlock.release_and_name(handle).await.map_err(Failure::usage)?;
     let mut names = vec![&*resource, handle.resource()];
     names.dedup();
+    // Only the first replies can tell: afterwards, a missing key may be one that this release has deleted.
+    let validity = match first {
+        ReleaseOutcome::Released => "valid",
+        ReleaseOutcome::AlreadyGone => "ended",
+        _ => "unknown",
+    };
     let mut releaser = Releaser::new(&redlock, report);
     // A signal ends this wait and the process, because no handler is installed yet.
     let outcome = releaser
@@ -352,12 +358,16 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
         ReleaseOutcome::AlreadyGone => exit::LOST,
         _ => exit::NO_QUORUM,
     };
+    let doubt = match (&outcome, validity) {
+        (ReleaseOutcome::Released, "unknown") => ", but it is unknown whether the lease was still valid",
+        _ => "",
+    };
     // Listen before the output, so that a script that has read the outcome cannot change the exit code with TERM or HUP.
     let mut signals = listen_for_wait(&late);
     let printed = out::print(
         report,
-        || json!({"resource": &*resource, "outcome": outcome.kind()}),
-        || format!("{}: {outcome}\n", escape_control_characters(&resource)),
+        || json!({"resource": &*resource, "outcome": outcome.kind(), "validity": validity}),
+        || format!("{}: {outcome}{doubt}\n", escape_control_characters(&resource)),
     );
     if let Some(signals) = &mut signals {
         let second_release = async {

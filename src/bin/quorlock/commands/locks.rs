@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdout};
+use std::sync::Arc;
 
 use quorlock::{ClientId, Holder, Inspection, Leak, LockStatus, ScanProgress};
 use serde_json::{Value, json};
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 use crate::args::Locks;
 use crate::connect::nodes::{self, have_quorums, observe_nodes};
 use crate::exit::{self, Failure};
+use crate::output::assessed::AssessedLock;
 use crate::output::event::{Event, EventLevel};
 use crate::output::format::counted;
 use crate::output::report::{Report, escape_control_characters};
@@ -28,9 +30,19 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
         redlock.locks(&arguments.pattern)
     };
     let mut holders = HolderCounts::default();
+    let mut uncertain = UncertainLocks::default();
     let mut found = 0_u64;
     let progress = ScanProgress::default();
     while let Some(lock) = scanning::show_part(report, &progress, locks.next()).await {
+        let lock = nodes::assess(&redlock, lock);
+        let is_in_doubt = if arguments.leaked {
+            lock.status == LockStatus::Unknown
+        } else {
+            arguments.holders && lock.is_holder_count_uncertain
+        };
+        if is_in_doubt && lock.keys() > 0 {
+            uncertain.add(&lock);
+        }
         if arguments.leaked {
             let leaks = lock.leaks(!arguments.endless_counters);
             if leaks.is_empty() {
@@ -59,6 +71,7 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
             )?;
         }
     }
+    uncertain.warn(arguments.leaked, report);
     let faults: Vec<String> = locks
         .faults()
         .map(|(node, fault)| format!("{node}: {fault}"))
@@ -102,16 +115,48 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
     Ok(exit::OK)
 }
 
-fn leak_line(lock: &Inspection, leaks: &[Leak]) -> String {
+fn leak_line(lock: &AssessedLock, leaks: &[Leak]) -> String {
     let leaks: Vec<String> = leaks.iter().map(Leak::to_string).collect();
     let line = format!("{}: {}; {}", lock.resource, leaks.join("; "), holder::line(lock));
     escape_control_characters(&line) + "\n"
 }
 
-fn leak_document(lock: &Inspection, leaks: &[Leak]) -> Value {
+fn leak_document(lock: &AssessedLock, leaks: &[Leak]) -> Value {
     let mut document = holder::lock_document(lock);
     document["leaks"] = leaks.iter().map(leak_name).collect();
     document
+}
+
+/// The locks that a list of leaks or of holders may lack.
+#[derive(Default)]
+struct UncertainLocks {
+    first: Option<Arc<str>>,
+    count: u64,
+}
+
+impl UncertainLocks {
+    fn add(&mut self, lock: &Inspection) {
+        self.first.get_or_insert_with(|| lock.resource.clone());
+        self.count += 1;
+    }
+
+    fn warn(&self, is_list_of_leaks: bool, report: &Report) {
+        let Some(first) = &self.first else {
+            return;
+        };
+        let doubt = if is_list_of_leaks {
+            "it is uncertain whether some keys are leaked or held"
+        } else {
+            "the counts are uncertain"
+        };
+        report.event(&Event::Log {
+            weight: EventLevel::Warning,
+            text: &format!(
+                "{doubt}: a node that is down or in its restart guard may decide who holds {}, such as {first:?}",
+                counted(self.count, "lock")
+            ),
+        });
+    }
 }
 
 /// The number of locks that each client holds. Memory use grows with the number of clients, not with the number of

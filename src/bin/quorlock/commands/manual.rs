@@ -31,7 +31,10 @@ pub(crate) fn man(arguments: &args::Man) -> Result<u8, Failure> {
     match &arguments.folder {
         Some(folder) => write_pages(&command, folder).map_err(|error| {
             Failure::system(
-                &format!("write into {}", quorlock::typed::without_pem(folder).display()),
+                &format!(
+                    "write into {}",
+                    quorlock::typed::without_secrets(folder).display()
+                ),
                 &error,
             )
         })?,

@@ -7,7 +7,7 @@ use quorlock::{LockStatus, Redlock, Waiter};
 use tokio::time::timeout;
 
 use crate::args::Show;
-use crate::connect::nodes::{self, observe_nodes, quorum};
+use crate::connect::nodes::{self, observe_nodes};
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
 use crate::output::{holder, out, scanning};
@@ -25,14 +25,13 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
         redlock.inspect(&arguments.resource),
         periods::read(&redlock, &arguments.resource)
     );
-    let mut lock = lock.map_err(Failure::usage)?;
+    let mut lock = nodes::assess(&redlock, lock.map_err(Failure::usage)?);
     if report.is_json() {
         let limit = LOOKUPS_TIMEOUT.max(arguments.inspected.existing.nodes.connect_timeout);
-        identify_all(&redlock, &mut lock.waiters, limit).await;
+        identify_all(&redlock, &mut lock.inspection.waiters, limit).await;
     }
     let current_periods = current_periods?;
-    let forgetful = nodes::forgetful(&redlock);
-    nodes::warn_of_lost_keys(&redlock, &forgetful, report);
+    nodes::warn_of_lost_keys(&redlock, &nodes::forgetful(&redlock), report);
     let mut document = holder::lock_document(&lock);
     document["periods"] = periods::document(&current_periods);
     let mut text = text_with_periods(&lock, &periods::done(&current_periods));
@@ -47,16 +46,8 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
     out::print(report, || document, || text)?;
     require_known_format(&lock)?;
     marks::require_all_listed(&node_marks)?;
-    // "Not held" is reliable only if a quorum of nodes replied, and none of those nodes may have lost its keys.
-    let reliable_nodes = lock
-        .nodes
-        .iter()
-        .filter(|node| node.key.is_ok() && forgetful.iter().all(|(name, _)| *name != node.node))
-        .count();
-    let is_known = reliable_nodes >= quorum(lock.nodes.len());
     Ok(match lock.status {
-        LockStatus::Held => exit::OK,
-        LockStatus::Free | LockStatus::Partial if is_known => exit::OK,
+        LockStatus::Held | LockStatus::Free | LockStatus::Partial => exit::OK,
         _ => exit::NO_QUORUM,
     })
 }

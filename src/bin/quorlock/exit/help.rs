@@ -79,7 +79,7 @@ Exit codes:
 
 pub(crate) const RELEASE: &str = "\
 Exit codes:
-    0  the lock was released
+    0  the lock was released; the output says if it is unknown whether the lease was still valid
     2  usage error: options, URLs, the handle
    69  too few nodes answered, or are known to this client; the lock ends when its TTL is over
    71  the result could not be printed

@@ -254,7 +254,7 @@ fn obstacle(error: &AcquireError) -> Option<Obstacle> {
             votes: votes.clone(),
             holder: holder.clone(),
             ahead: None,
-            remaining: votes.longest_remaining(),
+            remaining: votes.remaining_of_holder(),
         }),
         AcquireError::NoQuorum { votes, .. }
         | AcquireError::Undecided { votes, .. }
@@ -283,7 +283,7 @@ pub(crate) fn not_acquired(error: &AcquireError) -> Failure {
         failure.is_contention = true;
         failure.details = json!({
             "resource": &**resource, "holder": holder.as_ref().map(holder::document),
-            "remaining_ms": votes.longest_remaining().map(millis),
+            "remaining_ms": votes.remaining_of_holder().map(millis),
         });
     }
     failure

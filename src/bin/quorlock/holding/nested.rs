@@ -17,6 +17,7 @@ use super::reading::{are_holders_known, until_known};
 use crate::args::Wait;
 use crate::args::variables::HOLDERS;
 use crate::exit::{self, Failure};
+use crate::output::assessed::time_until_expiry;
 use crate::output::event::{Event, EventLevel};
 use crate::output::format::millis;
 use crate::output::holder;
@@ -201,7 +202,7 @@ fn held(resource: &str, lock: &Inspection, message: String) -> Failure {
         message,
         details: json!({
             "resource": resource, "holder": lock.holder.as_ref().map(holder::document),
-            "remaining_ms": lock.remaining().map(millis),
+            "remaining_ms": time_until_expiry(lock).map(millis),
         }),
     }
 }

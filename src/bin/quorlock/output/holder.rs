@@ -9,6 +9,7 @@ use quorlock::{
 };
 use serde_json::{Value, json};
 
+use super::assessed::{AssessedLock, relevant_keys, time_until_expiry};
 use super::format::{counted, millis, short, time, utc};
 
 /// Describes a holder: its name, and when it began to acquire the lock.
@@ -56,13 +57,13 @@ pub(crate) fn document(holder: &Holder) -> Value {
 }
 
 /// Describes a lock in one line: who holds it, when it expires, and how many nodes have its key.
-pub(crate) fn line(lock: &Inspection) -> String {
+pub(crate) fn line(lock: &AssessedLock) -> String {
     line_with_periods(lock, &[])
 }
 
 /// As [`line()`], and also lists `done`: the calendar periods for which the scheduled job under this lock has
 /// completed.
-pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
+pub(crate) fn line_with_periods(lock: &AssessedLock, done: &[&Occurrence]) -> String {
     let mut line = match (lock.status, &lock.holder) {
         (LockStatus::Held, _) if lock.holding_sharers().next().is_some() => {
             format!("held by {}", sharers(lock))
@@ -70,15 +71,16 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
         (LockStatus::Held, Some(holder)) => format!("held by {}", words(holder)),
         (LockStatus::Held, None) if has_wrong_type(lock) => "not usable: data that is not a lock".to_owned(),
         (LockStatus::Held, None) => "held by an unknown client (quorlock 0.1, or another library)".to_owned(),
-        (status, Some(holder)) => format!("{status}; keys of {}", words(holder)),
-        (status, None) => status.to_string(),
+        (_, Some(holder)) => format!("{}; keys of {}", lock.status_words(), words(holder)),
+        (_, None) => lock.status_words(),
     };
     if lock.keys() > 0 {
-        let end = match lock.remaining() {
+        let end = match time_until_expiry(lock) {
             Some(left) => format!("expires in {} unless renewed", short(left)),
             None => "has no expiry: never ends by itself".to_owned(),
         };
-        let _ = write!(line, ", {end}, on {} of {} nodes", lock.keys(), lock.nodes.len());
+        let keys = relevant_keys(lock).len();
+        let _ = write!(line, ", {end}, on {keys} of {} nodes", lock.nodes.len());
     }
     if let Some(counter) = lock.counter() {
         let _ = write!(line, ", {} {counter}", counter_label(lock));
@@ -126,7 +128,14 @@ fn is_counter_shared(lock: &Inspection) -> bool {
 }
 
 /// Summarises the holders of a shared lock or semaphore: `3 readers`, or `2 holders of 8 permits`.
-pub(crate) fn sharers(lock: &Inspection) -> String {
+pub(crate) fn sharers(lock: &AssessedLock) -> String {
+    if lock.is_holder_count_uncertain {
+        return format!("{} (the count is uncertain)", listed_sharers(lock));
+    }
+    listed_sharers(lock)
+}
+
+fn listed_sharers(lock: &Inspection) -> String {
     let holding = lock.holding_sharers().count() as u64;
     let limits = lock.sharers.iter().filter_map(permit_limit);
     match (limits.clone().min(), limits.max()) {
@@ -209,7 +218,7 @@ fn has_wrong_type(lock: &Inspection) -> bool {
 }
 
 /// Returns the JSON object for an inspected lock.
-pub(crate) fn lock_document(lock: &Inspection) -> Value {
+pub(crate) fn lock_document(lock: &AssessedLock) -> Value {
     let status = match lock.status {
         LockStatus::Free => "free",
         LockStatus::Held => "held",
@@ -219,8 +228,9 @@ pub(crate) fn lock_document(lock: &Inspection) -> Value {
     json!({
         "resource": &*lock.resource, "status": status, "holder": lock.holder.as_ref().map(document),
         "owner": lock.owner().map(|owner| owner.value()), "keys": lock.keys(), "note": lock.note.as_deref(),
-        "remaining_ms": lock.remaining().map(millis), "fencing_token": lock.counter(), "is_counter_shared": is_counter_shared(lock),
+        "remaining_ms": time_until_expiry(lock).map(millis), "fencing_token": lock.counter(), "is_counter_shared": is_counter_shared(lock),
         "done_until": lock.done_until().map(time), "unknown_format": lock.unknown_format().map(|fault| fault.to_string()),
+        "is_holder_count_uncertain": lock.is_holder_count_uncertain,
         "sharers": lock.sharers.iter().map(sharer_document).collect::<Vec<_>>(),
         "waiters": lock.waiters.iter().map(waiter_document).collect::<Vec<_>>(),
         "nodes": lock.nodes.iter().map(node_document).collect::<Vec<_>>(),

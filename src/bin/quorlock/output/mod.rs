@@ -11,9 +11,11 @@
 //! | `question.rs` | a yes/no confirmation prompt |
 //! | `stream.rs` | blocking I/O on standard streams that may be in non-blocking mode |
 //! | `format.rs` | formats times, durations, counts and JSON lines |
+//! | `assessed.rs` | decides what a report may claim about an inspected lock |
 //! | `holder.rs` | formats an inspected lock and its holders |
 //! | `http.rs` | a small HTTP server for metrics and health checks |
 
+pub(crate) mod assessed;
 pub(crate) mod event;
 pub(crate) mod format;
 pub(crate) mod holder;

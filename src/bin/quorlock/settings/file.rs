@@ -59,7 +59,7 @@ impl ConfigFile {
             Ok(_) => Ok(ConfigFile { path, text }),
             Err(error) => Err(Failure::usage(format!(
                 "cannot read the configuration file {}: {error} (to use no file, give --config /dev/null)",
-                typed::without_pem(&path).display()
+                typed::without_secrets(&path).display()
             ))),
         }
     }
@@ -117,12 +117,12 @@ impl ConfigFile {
         }
     }
 
-    /// Resolves a relative path against the directory of the configuration file. A key's text stays as it is, because errors would not
-    /// recognise and hide a key behind a directory.
+    /// Resolves a relative path against the directory of the configuration file. A secret stays as it is, because errors would not
+    /// recognise and hide it behind a directory.
     fn resolve(&self, given: &Path) -> Option<PathBuf> {
         let resolved = typed::path(self.path.parent()?, given);
-        let is_key = typed::without_pem(given) != given && !resolved.exists();
-        Some(if is_key { given.to_owned() } else { resolved })
+        let is_secret = typed::without_secrets(given) != given && !resolved.exists();
+        Some(if is_secret { given.to_owned() } else { resolved })
     }
 
     /// Warns if the file is world-readable and its node URLs contain passwords.

@@ -2,10 +2,11 @@
 //! `quorlock run job echo hello`, with an option that only flock has, or with a file descriptor.
 
 use std::ffi::OsString;
+use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command};
-use quorlock::typed::shell_quoted;
+use quorlock::typed::{shell_quoted, without_secrets};
 
 use crate::output::format::is_unprintable;
 
@@ -90,13 +91,14 @@ fn shell_line(argv: &[OsString]) -> Option<String> {
 
 /// Returns the `value` of `option` quoted for a shell, or a placeholder if the value may contain a password.
 fn redacted(option: &str, value: &str) -> String {
-    // Search the text instead of parsing the URL, because a malformed URL can also contain a password.
-    let is_url = value.contains("://") || matches!(option, "--node" | "--nodes");
-    if is_url && (value.contains('@') || value.to_lowercase().contains("pass")) {
-        return "YOUR_URL".to_owned();
-    }
     if option == "--credentials-command" {
         return "YOUR_COMMAND".to_owned();
+    }
+    // In a node's place, text without a scheme or a colon may have a password, too.
+    let is_url = value.contains("://") || matches!(option, "--node" | "--nodes");
+    let is_secret = without_secrets(value.as_ref()) != Path::new(value);
+    if is_secret || (is_url && (value.contains('@') || value.to_lowercase().contains("pass"))) {
+        return "YOUR_URL".to_owned();
     }
     shell_quoted(value)
 }

@@ -63,7 +63,7 @@ impl Setting<'_> {
     fn invalid_value(&self, value: &OsStr, error: &clap::Error) -> Failure {
         let Setting { option, origin, .. } = self;
         // The message omits a value that is not UTF-8, because the value may contain a password.
-        let Some(value) = value.to_str().map(typed::excerpt) else {
+        let Some(value) = value.to_str().map(typed::rejected) else {
             return Failure::usage(format!("{origin} is not UTF-8"));
         };
         let reason = match std::error::Error::source(error) {

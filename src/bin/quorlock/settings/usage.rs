@@ -1,6 +1,7 @@
 //! Reports clap errors: invalid command lines, and requests for help or the version.
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Command;
@@ -9,7 +10,6 @@ use quorlock::typed;
 
 use super::separator;
 use crate::args::Output;
-use crate::connect::nodes::contains_password;
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
@@ -20,10 +20,10 @@ pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -
     let tip = separator::tip(&error, argv, cli)
         .or_else(|| separator::descriptor_tip(&error, argv, cli))
         .or_else(|| confirmation_tip(&error, argv, cli));
-    // A tip repeats the command line.
+    // A tip repeats the command line, with placeholders for passwords, but not for the lines of a key.
     let pem = argv
         .iter()
-        .find(|word| typed::without_pem(word.as_ref()) != *word);
+        .find(|word| typed::is_pem(&word.to_string_lossy()) && !Path::new(word).exists());
     let tip = tip.as_deref().filter(|_| pem.is_none()).map(typed::abridged);
     // A shell splits a key without quotes into its lines, and the last line is too short to be recognised.
     if let Some(pem) = pem
@@ -41,6 +41,12 @@ pub(crate) fn report(mut error: clap::Error, argv: &[OsString], cli: &Command) -
         .is_some_and(|tips| tips.to_string().contains("as a value"))
     {
         error.remove(ContextKind::Suggested);
+    }
+    // clap splits a list at its commas, and a piece of a URL is not recognised.
+    if let Some(ContextValue::String(piece)) = error.get(ContextKind::InvalidValue)
+        && let Some(list) = secret_list_with(piece, argv)
+    {
+        error.insert(ContextKind::InvalidValue, ContextValue::String(list.to_owned()));
     }
     for context in [
         ContextKind::InvalidArg,
@@ -91,14 +97,22 @@ fn confirmation_tip(error: &clap::Error, argv: &[OsString], cli: &Command) -> Op
     })
 }
 
+/// Returns the argument that has a secret, and has `piece` between its commas.
+fn secret_list_with<'a>(piece: &str, argv: &'a [OsString]) -> Option<&'a str> {
+    let words = argv.iter().filter_map(|word| word.to_str());
+    let mut values = words.map(|word| match word.split_once('=') {
+        Some((option, value)) if option.starts_with("--") => value,
+        _ => word,
+    });
+    values.find(|value| {
+        value.split(',').any(|other| other == piece)
+            && typed::without_secrets(value.as_ref()) != Path::new(value)
+    })
+}
+
 /// Returns a rejected argument as an error may quote it. It may be a URL with a password, as when the user forgot `--node`.
 pub(super) fn shown(word: &str) -> String {
-    if (word.contains("://") || word.contains("password=")) && contains_password(word) {
-        return "a URL with a password".into();
-    }
-    // PEM text begins with dashes, so clap takes it for an option.
-    let word = typed::without_pem(word.as_ref()).to_string_lossy();
-    escape_control_characters(&typed::excerpt(&word))
+    escape_control_characters(&typed::rejected(word))
 }
 
 pub(super) fn is_help(error: &clap::Error) -> bool {

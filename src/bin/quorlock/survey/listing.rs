@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorlock::{Inspection, LockStatus, Redlock, Share};
+use quorlock::{LockStatus, Redlock, Share};
 use tokio::time::Instant;
 
 use super::lock_text::leak_name;
 use crate::connect::nodes;
+use crate::output::assessed::AssessedLock;
 use crate::output::holder;
 
 /// The maximum number of locks whose details a snapshot keeps for display. Further locks are only counted.
@@ -41,7 +42,7 @@ impl Listing<'_> {
     /// Reads the remaining locks. If a call is dropped, the next one continues.
     pub(super) async fn finish(&mut self) {
         while let Some(lock) = self.list.next().await {
-            self.found.add(lock);
+            self.found.add(nodes::assess(self.redlock, lock));
             self.seen_at.resize(self.found.shown.len(), Instant::now());
         }
         self.found.is_cut = false;
@@ -85,8 +86,7 @@ pub(crate) struct Locks {
     pub(crate) readers: u64,
     pub(crate) permits: u64,
     pub(crate) waiting_writers: u64,
-    /// The number of locks that have a key on some node, but for which too few nodes replied to determine
-    /// whether they are held.
+    /// The number of locks that have a key on some node, and whose status is unknown.
     pub(crate) uncertain: u64,
     /// How long the longest-held lock has been held. `None` if no lock is held, or no holder is identified.
     pub(crate) oldest: Option<Duration>,
@@ -104,7 +104,7 @@ pub(crate) struct Locks {
     /// How long the listing had run.
     pub(super) took: Duration,
     /// The first [`MAX_SHOWN_LOCKS`] locks that have a key on at least one node.
-    pub(crate) shown: Vec<Inspection>,
+    pub(crate) shown: Vec<AssessedLock>,
     /// Whether more locks have keys than fit into `shown`.
     pub(crate) has_more: bool,
 }
@@ -134,7 +134,7 @@ impl Locks {
         });
     }
 
-    fn add(&mut self, lock: Inspection) {
+    fn add(&mut self, lock: AssessedLock) {
         if lock.status == LockStatus::Held {
             self.held += 1;
             // If the holder's clock is ahead, its start time may be in the future. That counts as an age of
@@ -165,7 +165,8 @@ impl Locks {
 }
 
 /// Reduces the remaining times of the lock's keys by `time`, the time elapsed since the lock was read.
-pub(super) fn subtract_elapsed(lock: &mut Inspection, time: Duration) {
+pub(super) fn subtract_elapsed(lock: &mut AssessedLock, time: Duration) {
+    let lock = &mut lock.inspection;
     let states = lock.nodes.iter_mut().filter_map(|node| node.key.as_mut().ok());
     for remaining in states.filter_map(|state| state.remaining.as_mut()) {
         *remaining = remaining.saturating_sub(time);

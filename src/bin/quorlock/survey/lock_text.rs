@@ -5,11 +5,12 @@ use std::fmt::Write as _;
 use quorlock::{Inspection, Leak, Occurrence};
 
 use crate::exit::{self, Failure};
+use crate::output::assessed::AssessedLock;
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
 
 /// Returns one line with the lock's name, its state, its holder, and the notes of all holders.
-pub(crate) fn line(lock: &Inspection) -> String {
+pub(crate) fn line(lock: &AssessedLock) -> String {
     let notes = lock.sharers.iter().map(|sharer| sharer.note.as_deref());
     let notes: String = notes.map(holder::note_words).collect();
     titled(lock, &(holder::line(lock) + &notes))
@@ -21,13 +22,13 @@ fn titled(lock: &Inspection, line: &str) -> String {
 
 /// Returns the lock's summary line, followed by a line for each reader, permit holder or waiting writer, for the oldest
 /// waiters, and for each node.
-pub(crate) fn text(lock: &Inspection) -> String {
+pub(crate) fn text(lock: &AssessedLock) -> String {
     text_with_periods(lock, &[])
 }
 
 /// As [`text`], and also lists `done`: the calendar periods for which the scheduled job under this lock has
 /// completed.
-pub(crate) fn text_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
+pub(crate) fn text_with_periods(lock: &AssessedLock, done: &[&Occurrence]) -> String {
     let mut text = titled(lock, &holder::line_with_periods(lock, done));
     for line in lock
         .sharers

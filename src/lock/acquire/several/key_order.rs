@@ -1,6 +1,6 @@
 //! Acquires a multi-lock's resources in key order, and keeps the earlier ones meanwhile (C4, C5, C8).
 //!
-//! A busy resource is awaited in its queue. Free resources are taken in *runs*: joint attempts for the next few.
+//! A busy resource is awaited in its queue. Free resources are taken in *strides*: joint attempts for the next few.
 
 use std::collections::BTreeMap;
 
@@ -12,20 +12,20 @@ use crate::lock::acquire::LOG_TARGET;
 use crate::lock::lease::Lease;
 use crate::request::admission::Admission;
 
-/// A shorter list would save few round trips by runs, and lose one by each run that is refused.
-const MIN_PARTS_FOR_RUNS: usize = 9;
-const FIRST_RUN_LENGTH: usize = 2;
+/// A shorter list would save few round trips by strides, and lose one by each stride that is refused.
+const MIN_PARTS_FOR_STRIDES: usize = 9;
+const FIRST_STRIDE_LENGTH: usize = 2;
 
 impl AcquireAll {
     /// Acquires `part`, which is the first missing one, and then as many of the next parts as are free.
     pub(super) async fn advance_from(&mut self, part: usize) -> Result<(), AcquireError> {
         let failed_attempts = self.retry.attempts();
         self.wait_for(part).await?;
-        // After a busy resource, the next ones are probably busy, too, so a run would only cost a round trip.
+        // After a busy resource, the next ones are probably busy, too, so a stride would only cost a round trip.
         let was_free = |lease: &Lease| lease.attempts() == failed_attempts.saturating_add(1);
-        if self.parts.len() >= MIN_PARTS_FOR_RUNS && self.held.get(&part).is_some_and(was_free) {
+        if self.parts.len() >= MIN_PARTS_FOR_STRIDES && self.held.get(&part).is_some_and(was_free) {
             // Boxed, so that the future of a short list is small.
-            Box::pin(self.take_runs()).await;
+            Box::pin(self.take_strides()).await;
         }
         Ok(())
     }
@@ -54,16 +54,16 @@ impl AcquireAll {
         Ok(())
     }
 
-    /// Takes runs that double in length, until one fails. Releases all leases if one is lost meanwhile.
-    async fn take_runs(&mut self) {
-        let mut length = FIRST_RUN_LENGTH;
-        while let Some((run, admission)) = self.next_run(length) {
+    /// Takes strides that double in length, until one fails. Releases all leases if one is lost meanwhile.
+    async fn take_strides(&mut self) {
+        let mut length = FIRST_STRIDE_LENGTH;
+        while let Some((stride, admission)) = self.next_stride(length) {
             self.share_retry();
-            tracing::trace!(target: LOG_TARGET, resources = run.len(), "joint attempt in key order began");
+            tracing::trace!(target: LOG_TARGET, resources = stride.len(), "joint attempt in key order began");
             let outcome = tokio::select! {
                 biased;
                 () = renew_until_one_is_lost(&self.held) => None,
-                outcome = self.joint_attempt(&run, admission) => Some(outcome),
+                outcome = self.joint_attempt(&stride, admission) => Some(outcome),
             };
             tracing::trace!(target: LOG_TARGET, is_granted = matches!(outcome, Some(Ok(_))), "joint attempt in key order ended");
             match outcome {
@@ -76,20 +76,20 @@ impl AcquireAll {
         }
     }
 
-    /// Returns up to `length` next parts, if a run may ask for them now.
-    fn next_run(&self, length: usize) -> Option<(Vec<usize>, Admission)> {
+    /// Returns up to `length` next parts, if a stride may ask for them now.
+    fn next_stride(&self, length: usize) -> Option<(Vec<usize>, Admission)> {
         let next = self.missing().take(length);
-        let run: Vec<usize> = next.take_while(|part| !self.is_busy(*part)).collect();
-        if run.len() < FIRST_RUN_LENGTH || self.retry.deadline.has_reached_limit() {
+        let stride: Vec<usize> = next.take_while(|part| !self.is_busy(*part)).collect();
+        if stride.len() < FIRST_STRIDE_LENGTH || self.retry.deadline.has_reached_limit() {
             return None;
         }
-        // A run does not wait for room. Many waiting lists would otherwise crowd out the client's renewals.
+        // A stride does not wait for room. Many waiting lists would otherwise crowd out the client's renewals.
         let mut admission = None;
-        for parts in self.by_partition(run.iter().copied()) {
+        for parts in self.by_partition(stride.iter().copied()) {
             let control = &self.parts[parts[0]].context.admission;
             admission = Some(control.try_admit_whole(parts.len() as u16)?);
         }
-        Some((run, admission?))
+        Some((stride, admission?))
     }
 }
 

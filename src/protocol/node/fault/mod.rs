@@ -26,8 +26,8 @@ pub use unfit::Unfit;
 
 /// Advice for a possibly new node in its restart guard. A flushed server looks the same as a new one, so only the user can
 /// decide which advice applies.
-const ADVICE_IF_NEW: &str = "after a restart, a flush or a failover, wait; on new servers, run `quorlock init`; if two holders \
-                                 do no harm, add ?restart_guard=off to each URL";
+const ADVICE_IF_NEW: &str = "wait, or only on new servers, run `quorlock init`; if two holders do no harm, \
+                             add ?restart_guard=off to each URL";
 /// Advice for a previously used node in its restart guard. Skipping the wait with `quorlock init` would be unsafe,
 /// because the locks of its clients may still be held.
 const ADVICE_IF_USED: &str = "wait, because earlier locks may still be held";

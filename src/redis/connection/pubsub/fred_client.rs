@@ -1,17 +1,16 @@
 //! A [`Transport`] by the Redis client library fred. Its automatic reconnects are turned off.
 
-use std::fmt::Write as _;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fred::clients::Client;
 use fred::error::{Error, ErrorKind};
-use fred::interfaces::{ClientLike, EventInterface, PubsubInterface};
+use fred::interfaces::{AuthInterface, ClientLike, EventInterface, PubsubInterface};
 use fred::socket2::TcpKeepalive;
 use fred::types::config::{Config, ConnectionConfig, PerformanceConfig, TcpConfig};
 use fred::types::{CustomCommand, Message, RespVersion, Value};
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, join, try_join_all};
 use tokio::sync::broadcast::Receiver;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -28,12 +27,23 @@ pub(super) async fn connect(
     name: String,
     timeout: Duration,
 ) -> Result<(Arc<dyn Transport>, Running), Fault> {
+    // RESP3 allows ordinary commands on a subscribed connection. But fred would put the password into its
+    // `HELLO`, which a server without that command quotes in its error, and fred logs that error. So a
+    // connection with a password logs in by `AUTH`, and then sends a bare `HELLO`.
+    let has_password = route.config.password.is_some();
     let config = Config {
         fail_fast: true,
-        // RESP3 allows ordinary commands on a subscribed connection.
-        version: RespVersion::RESP3,
-        username: route.config.username.as_deref().map(inline),
-        password: route.config.password.as_deref().map(inline),
+        version: if has_password {
+            RespVersion::RESP2
+        } else {
+            RespVersion::RESP3
+        },
+        // Unlike `AUTH` without a user, this also succeeds if the default user has no password.
+        username: route
+            .config
+            .username
+            .clone()
+            .or(has_password.then(|| "default".to_owned())),
         // Channels belong to no database, and fred would need the permission to `SELECT` even for database 0.
         database: None,
         ..pinned(&route.config, route.peer)
@@ -47,7 +57,13 @@ pub(super) async fn connect(
     let running = start(&client).await?;
     // The error is ignored, because the Redis user may lack the permission for `CLIENT SETNAME`.
     let name = vec![Value::from_static_str("SETNAME"), Value::from(name)];
-    let _ = client.custom::<Value, Value>(command("CLIENT"), name).await;
+    let naming = client.custom::<Value, Value>(command("CLIENT"), name);
+    if has_password {
+        let (_, switched) = join(naming, client.hello(RespVersion::RESP3, None, None)).await;
+        switched.map_err(refusal)?;
+    } else {
+        let _ = naming.await;
+    }
     Ok((Arc::new(client), running))
 }
 
@@ -120,19 +136,6 @@ impl Transport for Client {
             }
         })
     }
-}
-
-/// Quotes a user name or password where necessary. fred sends `HELLO` as an inline command, and does no quoting itself.
-fn inline(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word.to_owned();
-    }
-    let mut quoted = String::from('"');
-    for byte in word.bytes() {
-        let _ = write!(quoted, "\\x{byte:02x}");
-    }
-    quoted + "\""
 }
 
 fn command(name: &'static str) -> CustomCommand {

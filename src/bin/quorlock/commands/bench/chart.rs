@@ -68,7 +68,7 @@ impl Chart {
 }
 
 fn invalid_path(path: &Path, reason: &dyn Display) -> Failure {
-    let path = quorlock::typed::without_pem(path).display();
+    let path = quorlock::typed::without_secrets(path).display();
     Failure::usage(format!("cannot write --chart {path}: {reason}"))
 }
 

@@ -4,8 +4,9 @@
 use std::fmt::Write as _;
 use std::time::SystemTime;
 
-use quorlock::{Finding, Inspection};
+use quorlock::Finding;
 
+use crate::output::assessed::AssessedLock;
 use crate::output::format::{counted, tenths, utc};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
@@ -121,7 +122,7 @@ fn node_item(line: &Line) -> String {
     )
 }
 
-fn lock_item(lock: &Inspection) -> String {
+fn lock_item(lock: &AssessedLock) -> String {
     format!(
         "<b>{}</b>: {}",
         escape_html(&lock.resource),

@@ -40,7 +40,7 @@ fn check_key(key: &str) -> Result<(), Failure> {
     };
     Err(Failure::usage(format!(
         "the key {:?} {problem}",
-        typed::excerpt(key)
+        typed::rejected(key)
     )))
 }
 

@@ -1,4 +1,4 @@
-//! Recognises PEM text where a path or a name is wanted, so that no message quotes a private key.
+//! Recognises a private key or a URL's password in a rejected value, so that no message quotes either.
 //!
 //! The testbed imports none of the client's modules, and compiles this file as a module of its own. So this
 //! file may use only `std`.
@@ -17,19 +17,47 @@ const PEM_MARKERS: [&str; 5] = [
 /// The shortest key, Ed25519's, fills exactly one line.
 const PEM_LINE_LENGTH: usize = 64;
 const PEM_PLACEHOLDER: &str = "<PEM text, where a path is wanted>";
+const URL_PLACEHOLDER: &str = "<a URL with a password>";
 
-/// Returns a path as a message may quote it. Platforms pass secrets in variables, so a "path" may be the text
-/// of a private key.
+/// Returns a rejected value, such as a path, as a message may quote it. Platforms pass secrets in variables, and
+/// users mix options up, so any value may be the text of a private key or a node's URL.
 #[allow(unreachable_pub, reason = "only the feature `cli` exports this function")]
-pub fn without_pem(path: &Path) -> &Path {
-    if is_pem(&path.to_string_lossy()) && !path.exists() {
-        return Path::new(PEM_PLACEHOLDER);
+pub fn without_secrets(value: &Path) -> &Path {
+    let text = value.to_string_lossy();
+    let placeholder = if is_pem(&text) {
+        PEM_PLACEHOLDER
+    } else if may_have_password(&text) {
+        URL_PLACEHOLDER
+    } else {
+        return value;
+    };
+    if value.exists() {
+        value
+    } else {
+        Path::new(placeholder)
     }
-    path
+}
+
+/// Returns whether the text looks like a URL or a connection string with a password. The text is searched and
+/// not parsed, because a password with a `/`, `?` or `#` makes its URL invalid, or becomes another part of it.
+fn may_have_password(text: &str) -> bool {
+    let text = text.to_lowercase();
+    if ["password=", "?pass=", "&pass="]
+        .iter()
+        .any(|name| text.contains(name))
+    {
+        return true;
+    }
+    match text.split_once(':') {
+        Some((_, rest)) if rest.starts_with('\\') => false, // a path on Windows
+        Some((_, rest)) => rest.contains('@') || rest.starts_with("//:"),
+        None => false,
+    }
 }
 
 /// Returns whether the text looks like PEM text, or like a part of it that has a key.
-pub(crate) fn is_pem(text: &str) -> bool {
+#[allow(unreachable_pub, reason = "only the feature `cli` exports this function")]
+pub fn is_pem(text: &str) -> bool {
     PEM_MARKERS.iter().any(|marker| text.contains(marker))
         || has_line_of_a_key(text)
         || is_key_body(text.trim())

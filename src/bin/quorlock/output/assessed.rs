@@ -1,0 +1,138 @@
+//! Decides what a report may claim about an inspected lock (H10 in the design).
+//!
+//! A node that has not answered, or is in its restart guard, may have any key. Such a node is no witness.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorlock::node::Fault;
+use quorlock::{Inspection, KeyState, KeyValue, LockStatus, Share};
+
+/// An inspection whose status allows for the keys that restarted nodes may have lost.
+#[derive(Clone)]
+pub(crate) struct AssessedLock {
+    pub(crate) inspection: Inspection,
+    /// Whether the lock may have holders that the inspection does not list.
+    pub(crate) is_holder_count_uncertain: bool,
+    /// Whether the status is unknown only because of nodes in their restart guard.
+    is_hidden_by_guard: bool,
+}
+
+impl AssessedLock {
+    /// `forgetful` returns the nodes that may have lost keys. It is called only if those nodes can matter.
+    pub(crate) fn new(mut lock: Inspection, forgetful: impl FnOnce() -> Vec<(Arc<str>, Fault)>) -> Self {
+        let is_uncertain = match lock.status {
+            LockStatus::Held if lock.holding_sharers().next().is_none() => false,
+            LockStatus::Unknown => true,
+            _ => may_have_unlisted_holder(&lock, &forgetful()),
+        };
+        let is_hidden_by_guard =
+            is_uncertain && matches!(lock.status, LockStatus::Free | LockStatus::Partial);
+        if is_hidden_by_guard {
+            lock.status = LockStatus::Unknown;
+        }
+        AssessedLock {
+            inspection: lock,
+            is_holder_count_uncertain: is_uncertain,
+            is_hidden_by_guard,
+        }
+    }
+
+    pub(crate) fn status_words(&self) -> String {
+        if self.is_hidden_by_guard {
+            return "unknown, because nodes in their restart guard may have lost keys".to_owned();
+        }
+        self.status.to_string()
+    }
+}
+
+impl Deref for AssessedLock {
+    type Target = Inspection;
+
+    fn deref(&self) -> &Inspection {
+        &self.inspection
+    }
+}
+
+/// Returns whether the nodes that are no witnesses could complete the quorum of an owner that lacks one.
+fn may_have_unlisted_holder(lock: &Inspection, forgetful: &[(Arc<str>, Fault)]) -> bool {
+    let witnesses: Vec<&KeyState> = lock
+        .nodes
+        .iter()
+        .filter(|node| forgetful.iter().all(|(name, _)| *name != node.node))
+        .flat_map(|node| &node.key)
+        .collect();
+    let quorum = quorum(lock);
+    if witnesses.len() < quorum {
+        return true;
+    }
+    let other_nodes = lock.nodes.len() - witnesses.len();
+    let listed = listed_holders(lock);
+    let claims: Vec<KeyValue> = witnesses.into_iter().flat_map(claims_on).collect();
+    let mut unlisted = claims.iter().filter(|claim| !listed.contains(claim));
+    unlisted.any(|claim| count(&claims, claim) + other_nodes >= quorum)
+}
+
+/// Returns the time until the lock ends unless it is renewed. `None` if there is no key, or one never expires.
+/// Unlike [`Inspection::remaining`], this ignores other owners' stale keys while the lock is held.
+pub(crate) fn time_until_expiry(lock: &Inspection) -> Option<Duration> {
+    let keys = relevant_keys(lock);
+    if keys.iter().any(|key| key.is_endless()) {
+        return None;
+    }
+    let longest = keys.iter().filter_map(|key| key.remaining).max()?;
+    // A key of readers or permits lasts as long as its last entry, which may be stale.
+    let last_holder = lock.holding_sharers().map(|sharer| sharer.remaining).max();
+    Some(last_holder.map_or(longest, |last_holder| last_holder.min(longest)))
+}
+
+/// Returns the holders' keys if the lock is held, and otherwise all keys.
+pub(crate) fn relevant_keys(lock: &Inspection) -> Vec<&KeyState> {
+    let holders = listed_holders(lock);
+    let is_relevant = |key: &&KeyState| match lock.status {
+        LockStatus::Held => claims_on(key).iter().any(|claim| holders.contains(claim)),
+        _ => key.value != KeyValue::Free,
+    };
+    lock.nodes
+        .iter()
+        .flat_map(|node| &node.key)
+        .filter(is_relevant)
+        .collect()
+}
+
+/// Returns the claims that a quorum of nodes has.
+fn listed_holders(lock: &Inspection) -> Vec<KeyValue> {
+    let sharers = lock.holding_sharers().map(|sharer| KeyValue::Owner(sharer.owner));
+    let values: Vec<KeyValue> = lock
+        .nodes
+        .iter()
+        .flat_map(|node| &node.key)
+        .map(|key| key.value.clone())
+        .collect();
+    let exclusive = values
+        .iter()
+        .filter(|value| !matches!(value, KeyValue::Free | KeyValue::Group(_)))
+        .find(|value| count(&values, value) >= quorum(lock));
+    sharers.chain(exclusive.cloned()).collect()
+}
+
+/// Returns who holds the lock on one node: the key's value, or the owner of each reader or permit.
+fn claims_on(key: &KeyState) -> Vec<KeyValue> {
+    match &key.value {
+        KeyValue::Free => Vec::new(),
+        KeyValue::Group(entries) => {
+            let holding = entries.iter().filter(|entry| entry.share != Share::WaitingWriter);
+            holding.map(|entry| KeyValue::Owner(entry.owner)).collect()
+        }
+        value => vec![value.clone()],
+    }
+}
+
+fn count(values: &[KeyValue], wanted: &KeyValue) -> usize {
+    values.iter().filter(|value| *value == wanted).count()
+}
+
+fn quorum(lock: &Inspection) -> usize {
+    lock.nodes.len() / 2 + 1
+}

@@ -1,0 +1,225 @@
+//! No error quotes the password of a URL that stands in the wrong place, and no log line has a password.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use futures_util::{StreamExt, stream};
+use quorlock::testbed::Testbed;
+
+use super::settings::set;
+use crate::manual::{commands, printed};
+use crate::support::ports::nowhere;
+use crate::support::{Running, finish, holder, text};
+
+const SECRET: &str = "sEcReT";
+/// These take any text, which stays as it is.
+const ACCEPTING: [&str; 5] = [
+    "--name",
+    "--note",
+    "--key-prefix",
+    "--credentials-command",
+    "--once-for",
+];
+
+/// Returns URLs of a closed port. A parser takes most of these passwords for another part of the URL.
+fn urls() -> Vec<String> {
+    let address = nowhere().replace("redis://", "");
+    vec![
+        format!("redis://:{SECRET}@{address}"),
+        format!("redis://:a/{SECRET}=@{address}"),
+        format!("redis://app:1#{SECRET},{SECRET}?@{address}"),
+        format!("{address}?password={SECRET}"),
+    ]
+}
+
+/// One way to give a value. `URL` stands for that value.
+#[derive(Clone, Debug, Default)]
+struct Place {
+    words: Vec<String>,
+    variable: Option<String>,
+    setting: Option<String>,
+}
+
+/// Returns a valid command line for the command with this usage line, with `extra` after the command's name.
+fn command_line(usage: &str, extra: &[&str]) -> Vec<String> {
+    let words = usage.split(' ').skip(2).filter(|word| !word.starts_with('['));
+    let (names, arguments): (Vec<_>, Vec<_>) = words.partition(|word| word.starts_with(char::is_lowercase));
+    let arguments = arguments.into_iter().map(|argument| match argument {
+        "<COMMAND>..." => "true",
+        "<DURATION>" => "30s",
+        "<SHELL>" => "bash",
+        _ if argument.starts_with('<') => "job",
+        _ => argument,
+    });
+    names
+        .into_iter()
+        .chain(extra.iter().copied())
+        .chain(arguments)
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Returns each argument of each command, and each distinct option as a flag, a variable and a setting.
+async fn places() -> Vec<Place> {
+    let mut commands = commands().await;
+    commands.extend(["change", "finish", "undo", "copy-marks"].map(|name| format!("members {name}")));
+    // An option is tried in the first command that has it, and `run` ends by itself.
+    commands.sort_by_key(|command| command != "run");
+    let (mut places, mut seen) = (Vec::new(), BTreeSet::new());
+    for command in commands {
+        let help = printed(&Vec::from_iter(command.split(' ').chain(["--help"]))).await;
+        let usage = help.lines().find(|line| line.starts_with("Usage: ")).unwrap();
+        let with = |extra: &[&str]| Place {
+            words: command_line(usage, extra),
+            ..Place::default()
+        };
+        // The URL as a surplus argument, and as each argument that takes only certain values.
+        places.push(with(&["URL", "URL", "URL"]));
+        if ["<HANDLE>", "[HANDLE]", "[DURATION]", "<SHELL>", "[COMMAND]"]
+            .iter()
+            .any(|name| usage.ends_with(name))
+        {
+            places.push(Place {
+                words: vec![command.clone(), "URL".into()],
+                ..Place::default()
+            });
+        }
+        let (mut flag, mut is_new) = ("", false);
+        for line in help.lines().skip_while(|line| *line != usage) {
+            if line.starts_with("  -") || line.starts_with("      --") {
+                flag = line
+                    .split([' ', '[', '='])
+                    .find(|word| word.starts_with("--"))
+                    .unwrap()
+                    .trim_end_matches('.');
+                is_new =
+                    flag != "--help" && !ACCEPTING.contains(&flag) && seen.insert(line.trim().to_owned());
+                if is_new {
+                    places.push(with(&[&format!("{flag}=URL")]));
+                    places.extend(line.contains('<').then(|| with(&[flag, "URL"])));
+                }
+            } else if let Some(variable) = line.trim().strip_prefix("[env: ").filter(|_| is_new) {
+                places.push(Place {
+                    variable: Some(variable.trim_end_matches(']').into()),
+                    ..with(&[])
+                });
+                places.push(Place {
+                    setting: Some(flag[2..].into()),
+                    ..with(&[])
+                });
+            }
+        }
+    }
+    for line in [
+        "URL",
+        "help URL",
+        "run job URL",
+        "run job -- URL",
+        "show URL#fence",
+        "run --once-for=${URL} job -- true",
+    ] {
+        places.push(Place {
+            words: line.split(' ').map(str::to_owned).collect(),
+            ..Place::default()
+        });
+    }
+    places.push(Place {
+        variable: Some("QUORLOCK_LOG".into()),
+        words: vec!["status".into()],
+        setting: None,
+    });
+    places
+}
+
+async fn output_with(place: &Place, url: &str) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    // The TLS options count only for an encrypted node.
+    let is_for_tls = format!("{place:?}").to_lowercase().contains("tls");
+    let node = if is_for_tls {
+        nowhere().replace("redis", "rediss")
+    } else {
+        nowhere()
+    };
+    let mut settings = vec![("node", &*node), ("connect-timeout", "100ms"), ("wait", "100ms")];
+    if let Some(setting) = &place.setting {
+        settings.retain(|(key, _)| key != setting);
+        settings.push((setting, url));
+    }
+    let settings = settings.iter().map(|(key, value)| format!("{key} = {value:?}\n"));
+    fs::write(directory.path().join("config.toml"), String::from_iter(settings)).unwrap();
+    let words = Vec::from_iter(place.words.iter().map(|word| word.replace("URL", url)));
+    let mut command = set(
+        &[],
+        &[("QUORLOCK_CONFIG", "config.toml")],
+        &Vec::from_iter(words.iter().map(|word| &**word)),
+    );
+    command
+        .env_remove("QUORLOCK_NODES")
+        .envs(place.variable.iter().map(|variable| (variable, url)));
+    command.current_dir(&directory);
+    text(&finish(command).await.stderr)
+}
+
+/// Each form is a test of its own, because each starts hundreds of processes.
+async fn assert_no_error_quotes(url: &str) {
+    let places = places().await;
+    assert!(places.len() > 150, "only {} places were found", places.len());
+    let outputs = stream::iter(&places).map(async |place| (place, output_with(place, url).await));
+    let mut outputs: Vec<_> = outputs.buffer_unordered(4).collect().await;
+    outputs.retain(|(_, stderr)| stderr.contains(SECRET));
+    assert!(outputs.is_empty(), "{outputs:#?}");
+}
+
+#[tokio::test]
+async fn no_error_quotes_a_plain_password() {
+    assert_no_error_quotes(&urls()[0]).await;
+}
+
+#[tokio::test]
+async fn no_error_quotes_a_password_in_base64() {
+    assert_no_error_quotes(&urls()[1]).await;
+}
+
+#[tokio::test]
+async fn no_error_quotes_a_password_with_separators() {
+    assert_no_error_quotes(&urls()[2]).await;
+}
+
+#[tokio::test]
+async fn no_error_quotes_a_password_in_a_parameter() {
+    assert_no_error_quotes(&urls()[3]).await;
+}
+
+#[tokio::test]
+async fn an_accepted_value_stays_as_it_is() {
+    let (testbed, name) = (crate::one_node().await, "mailto:ops@example.org");
+    let _holder = holder(&testbed.urls(), name).await;
+    let refusal = crate::support::ends(&testbed.urls(), &format!("run -n {name} -- true"), 75).await;
+    assert!(refusal.contains(name), "{refusal}");
+    let echoed = crate::support::ends(&testbed.urls(), &format!("run -q job -- echo {}", urls()[0]), 0).await;
+    assert_eq!(echoed.trim(), urls()[0]);
+}
+
+#[tokio::test]
+async fn a_server_without_hello_does_not_put_the_password_into_the_log() {
+    let builder = Testbed::builder().nodes(1).password(SECRET);
+    let testbed = builder
+        .arg("rename-command HELLO", "hidden")
+        .start()
+        .await
+        .unwrap();
+    let _holder = holder(&testbed.urls(), "job").await;
+    let mut waiter = Running::start(set(
+        &testbed.urls(),
+        &[],
+        &["run", "-vvv", "-w", "forever", "job", "--", "true"],
+    ));
+    loop {
+        let line = waiter.said().await;
+        assert!(!line.contains(SECRET), "{line}");
+        // The client's own report of the refusal comes after fred's.
+        if line.contains("unknown command") && !line.contains("fred-") {
+            break;
+        }
+    }
+}
