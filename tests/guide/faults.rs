@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use common::polled::polled;
 use quorlock::Redlock;
 use quorlock::mock::Mock;
 use tokio::time::{Instant, sleep, timeout};
@@ -41,6 +42,8 @@ pub(crate) async fn assert_recovers(
     sample: impl AsyncFn(&Redlock) -> anyhow::Result<bool>,
 ) {
     use Fault::*;
+    assert_each_drop_frees_the_lock(resource, &sample).await;
+    assert_holder_finishes_or_fails(resource, &sample).await;
     for (fault, limit) in [
         (CallerIsDropped, Duration::ZERO),
         (WorkHangs, hang_limit),
@@ -82,5 +85,54 @@ pub(crate) async fn assert_recovers(
         };
         tokio::join!(strike, repeat);
         assert!(HAS_FINISHED.get(), "{resource}, {fault:?}");
+    }
+}
+
+async fn assert_each_drop_frees_the_lock(
+    resource: &str,
+    sample: &impl AsyncFn(&Redlock) -> anyhow::Result<bool>,
+) {
+    for polls in 1.. {
+        let mock = Mock::new();
+        let redlock = mock.connect().await.unwrap();
+        let outcome = polled(Box::pin(sample(&redlock)), polls).await;
+        sleep(SECOND).await;
+        assert!(!mock.is_held(resource), "{resource}, after {polls} polls");
+        if let Some(outcome) = outcome {
+            return assert!(outcome.unwrap(), "{resource}");
+        }
+    }
+}
+
+/// The nodes restart or go away while the work runs.
+async fn assert_holder_finishes_or_fails(
+    resource: &str,
+    sample: &impl AsyncFn(&Redlock) -> anyhow::Result<bool>,
+) {
+    for is_outage in [false, true] {
+        let mock = Mock::new();
+        let redlock = mock.connect().await.unwrap();
+        HAS_FINISHED.set(false);
+        MISHAP.set(Some(Mishap::LeaseIsLost));
+        let strike = async {
+            sleep(SECOND).await;
+            if is_outage {
+                outage(&mock).await
+            } else {
+                mock.restart_all()
+            }
+        };
+        let (outcome, ()) = tokio::join!(Box::pin(sample(&redlock)), strike);
+        let has_done_work = match outcome {
+            Ok(has_done_work) => has_done_work,
+            Err(_) => {
+                sleep(OUTAGE).await;
+                Box::pin(sample(&redlock)).await.unwrap()
+            }
+        };
+        assert!(
+            has_done_work && HAS_FINISHED.get(),
+            "{resource}, outage: {is_outage}"
+        );
     }
 }

@@ -13,18 +13,22 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const SECOND: Duration = Duration::from_secs(1);
 const PAGE: &str = include_str!("../../docs/reference/moving.md");
 
-fn assert_on_page(code: &str) {
+/// Asserts that the section under this heading shows the code, before any further heading.
+fn assert_on_page(heading: &str, code: &str) {
+    let section = PAGE
+        .split("\n#")
+        .find(|section| section.trim_start_matches(['#', ' ']).starts_with(heading));
     let without_spaces = |text: &str| text.split_whitespace().collect::<String>();
     assert!(
-        without_spaces(PAGE).contains(&format!("`{}`", without_spaces(code))),
+        without_spaces(section.unwrap()).contains(&format!("`{}`", without_spaces(code))),
         "the page lacks {code}"
     );
 }
 
-/// Makes these calls, which the page must show word for word.
+/// Makes these calls, which the table of step 1 must show word for word.
 macro_rules! form {
     ($receiver:expr => $($calls:tt)+) => {{
-        assert_on_page(stringify!($($calls)+));
+        assert_on_page("Step 1", stringify!($($calls)+));
         $receiver.$($calls)+
     }};
 }
@@ -184,17 +188,47 @@ async fn a_polling_list_holds_nothing_while_it_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timeout_around_each_step_frees_a_renewed_lock() {
-    const T: Duration = Duration::from_secs(120);
+async fn run_once_per_repeats_a_failed_tick_on_each_replica() {
+    let (mock, runs) = (Mock::new(), Cell::new(0));
+    for _replica in 0..3 {
+        let job = async |_lease| -> anyhow::Result<()> {
+            runs.set(runs.get() + 1);
+            anyhow::bail!("declined")
+        };
+        let redlock = mock.connect().await.unwrap();
+        redlock
+            .lock("job")
+            .run_once_per(3600 * SECOND, job)
+            .await
+            .unwrap_err();
+    }
+    assert_eq!(runs.get(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_caller_goes_before_a_loop_that_began_to_poll_earlier() {
     let mock = Mock::new();
-    let (redlock, standby) = (mock.connect().await.unwrap(), mock.connect().await.unwrap());
-    let (lease, began) = (redlock.lock("scheduler").await.unwrap(), Instant::now());
-    let leader = async {
-        timeout(T, std::future::pending::<()>()).await.unwrap_err();
-        drop(lease);
+    let (poller, waiter) = (mock.connect().await.unwrap(), mock.connect().await.unwrap());
+    let holder = mock.hold("job");
+    let poll = async {
+        loop {
+            assert!(poller.lock("job").try_acquire().await.unwrap_err().is_held());
+            sleep(SECOND).await;
+        }
     };
-    let (next, ()) = tokio::join!(standby.lock("scheduler").within(2 * T).acquire(), leader);
-    assert!(next.is_ok() && began.elapsed().as_secs() == T.as_secs());
+    let wait = async {
+        sleep(SECOND / 2).await;
+        let release = async {
+            sleep(3 * SECOND).await;
+            drop(holder);
+        };
+        let (outcome, ()) = tokio::join!(waiter.lock("job").run(|_lease| sleep(3 * SECOND)), release);
+        outcome
+    };
+    tokio::select! {
+        () = poll => unreachable!(),
+        outcome = wait => outcome.unwrap(),
+    }
 }
 
 #[tokio::test]
@@ -206,7 +240,10 @@ async fn a_host_and_a_password_need_no_encoding() -> anyhow::Result<()> {
     std::fs::write(&file, PASSWORD)?;
     let (host, port) = (server.addr().ip(), server.addr().port());
     let provider = CredentialsProvider::file(file.path());
-    assert_on_page(r#"NodeConfig::from_url(&format!("redis://{host}:{port}"))?.with_credentials(provider)"#);
+    assert_on_page(
+        "The constructor",
+        r#"NodeConfig::from_url(&format!("redis://{host}:{port}"))?.with_credentials(provider)"#,
+    );
     let node = NodeConfig::from_url(&format!("redis://{host}:{port}"))?.with_credentials(provider);
     let redlock = Redlock::builder()
         .node(node)
