@@ -71,6 +71,8 @@ pub(crate) async fn record_payment(
 }
 
 /// A transaction in which any statements are the newest holder's. It holds back other holders' until it ends.
+///
+/// Set `idle_in_transaction_session_timeout`, or a paused holder blocks all later ones.
 pub(crate) async fn begin<'a>(
     client: &'a mut Client,
     resource: &str,

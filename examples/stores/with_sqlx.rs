@@ -8,6 +8,8 @@ use sqlx::{PgPool, PgTransaction};
 
 /// Begins a transaction for one resource or several, each with its own token. It holds back other holders' until it ends.
 ///
+/// Set `idle_in_transaction_session_timeout`, or a paused holder blocks all later ones.
+///
 /// Returns `None` if one of the resources has had a newer holder. Trying again does not help: this hold is over.
 pub(crate) async fn begin_all(
     pool: &PgPool,

@@ -42,17 +42,35 @@ pub fn without_secrets(value: &Path) -> &Path {
 /// not parsed, because a password with a `/`, `?` or `#` makes its URL invalid, or becomes another part of it.
 fn may_have_password(text: &str) -> bool {
     let text = text.to_lowercase();
-    if ["password=", "?pass=", "&pass="]
-        .iter()
-        .any(|name| text.contains(name))
+    let mut parameters = text.split(['?', '&', ',', ';']).skip(1);
+    if text.contains("password=")
+        || parameters.any(|part| part.starts_with("pass=") || part.starts_with("auth="))
     {
         return true;
     }
-    match text.split_once(':') {
-        Some((_, rest)) if rest.starts_with('\\') => false, // a path on Windows
-        Some((_, rest)) => rest.contains('@') || rest.starts_with("//:"),
-        None => false,
+    if let Some((_, rest)) = text.split_once("://") {
+        // Without its host, a URL has the password in the place of the port.
+        let hosts = rest.split(['/', '?']).next().unwrap_or_default();
+        let mut ports = hosts
+            .split(',')
+            .filter(|host| !host.starts_with('['))
+            .filter_map(|host| host.split_once(':'));
+        return rest.contains('@') || ports.any(|(name, port)| name.is_empty() || !is_number(port));
     }
+    let Some((login, address)) = text.rsplit_once('@') else {
+        return false;
+    };
+    let is_path = text.starts_with(['/', '.', '~']) || text.get(1..3) == Some(":\\");
+    let has_port = address
+        .split(['/', '?'])
+        .next()
+        .and_then(|host| host.rsplit_once(':'))
+        .is_some_and(|(_, port)| is_number(port));
+    has_port || (login.contains(':') && !is_path)
+}
+
+fn is_number(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Returns whether the text looks like PEM text, or like a part of it that has a key.

@@ -14,6 +14,7 @@ use crate::library::worker;
 
 const SECOND: Duration = Duration::from_secs(1);
 const HUNG_JOB: u64 = 100;
+const PANICKING_JOB: u64 = 102;
 const JOB_OF_50_SECONDS: u64 = 101;
 
 thread_local! {
@@ -25,6 +26,7 @@ thread_local! {
 pub(crate) async fn do_job(job: u64) -> anyhow::Result<()> {
     STARTS.with_borrow_mut(|starts| starts.push(job));
     match job {
+        PANICKING_JOB => panic!("a bad record"),
         HUNG_JOB => std::future::pending().await,
         JOB_OF_50_SECONDS => sleep(50 * SECOND).await,
         _ => sleep(SECOND).await,
@@ -137,6 +139,24 @@ async fn a_job_that_a_shutdown_cuts_off_is_reported_as_not_done() {
     sleep(SECOND).await;
     worker.stop.cancel();
     worker.task.await.unwrap().unwrap();
-    sleep(SECOND).await;
     assert_eq!(REPORTS.take(), [(JOB_OF_50_SECONDS, false)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_worker_frees_its_job_and_begins_no_other() {
+    let mock = Mock::new();
+    let worker = Worker::start(&mock, [JOB_OF_50_SECONDS, 1]).await;
+    sleep(SECOND).await;
+    worker.task.abort();
+    sleep(SECOND).await;
+    assert!(!mock.is_held(&format!("job:{JOB_OF_50_SECONDS}")));
+    sleep(60 * SECOND).await;
+    assert_eq!((STARTS.take(), REPORTS.take()), (vec![JOB_OF_50_SECONDS], vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_of_a_job_reaches_the_caller() {
+    let worker = Worker::start(&Mock::new(), [PANICKING_JOB]).await;
+    let ended = tokio::time::timeout(SECOND, worker.task).await;
+    assert!(ended.unwrap().unwrap_err().is_panic());
 }

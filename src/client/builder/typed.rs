@@ -11,7 +11,10 @@ use std::time::Duration;
 use humantime::DurationError;
 
 #[cfg(feature = "cli")]
-pub use crate::sys::secrets::{is_pem, without_secrets, without_secrets as without_pem};
+pub use crate::sys::secrets::{is_pem, without_secrets};
+// Released programs may use this name.
+#[cfg(feature = "cli")]
+pub use crate::sys::secrets::without_secrets as without_pem;
 pub use crate::sys::text::{abridged, excerpt, rejected, shell_quoted};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';

@@ -241,6 +241,7 @@ fn system_roots() -> Result<RootCertStore, TlsError> {
     let native = rustls_native_certs::load_native_certs();
     // A system's store often has a few broken files. Skip those, and fail only if no certificate could be loaded.
     store.add_parsable_certificates(native.certs);
+    store.add_parsable_certificates(marked_system_certificates().unwrap_or_default());
     match (store.is_empty(), native.errors.first()) {
         (true, Some(error)) => Err(TlsError::System {
             reason: format!(
@@ -251,6 +252,21 @@ fn system_roots() -> Result<RootCertStore, TlsError> {
         }),
         _ => Ok(store),
     }
+}
+
+/// Returns the certificates of `SSL_CERT_FILE` if that file has a byte-order mark, behind which the system's
+/// loader skips a certificate.
+fn marked_system_certificates() -> Option<Vec<CertificateDer<'static>>> {
+    // A pipe cannot be read a second time.
+    let path = std::env::var_os("SSL_CERT_FILE")
+        .map(PathBuf::from)
+        .filter(|path| path.is_file())?;
+    let pem = read_file(&path, MAX_PEM_FILE_MEGABYTES).ok()?;
+    let unmarked = without_byte_order_marks(&pem);
+    if unmarked.len() == pem.len() {
+        return None;
+    }
+    certificates(&unmarked, "certificate authority").ok()
 }
 
 /// Describes why the system's store cannot be read. The parser's error is left out, because the error can

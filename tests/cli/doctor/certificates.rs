@@ -150,3 +150,23 @@ async fn unknown_issuer_with_a_trusted_name_is_named() {
     let report = finds(words, &server.urls, &options, 69, &["0 tls", "all too_few_nodes"]).await;
     assert!(report.to_string().contains(words), "{report}");
 }
+
+#[tokio::test]
+async fn an_authority_with_a_byte_order_mark_is_trusted() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let (certificate, key, marked) = (path("certificate"), path("key"), path("marked"));
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let other = rcgen::generate_simple_self_signed(["other".to_owned()]).unwrap();
+    fs::write(&certificate, own.cert.pem()).unwrap();
+    fs::write(&key, own.signing_key.serialize_pem()).unwrap();
+    fs::write(&marked, format!("\u{feff}{}{}", own.cert.pem(), other.cert.pem())).unwrap();
+    let builder = Testbed::builder().nodes(1).tls(&certificate, &key, &certificate);
+    let testbed = builder.arg("tls-auth-clients", "no").start().await.unwrap();
+    for variable in ["QUORLOCK_TLS_CA", "SSL_CERT_FILE"] {
+        let mut show = with(&[testbed.nodes()[0].tls_url().unwrap()], &["show", "job"]);
+        show.env(variable, &marked);
+        let output = finish(show).await;
+        assert!(output.status.success(), "{variable}: {}", text(&output.stderr));
+    }
+}

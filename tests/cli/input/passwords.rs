@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::{Arc, Mutex};
 
+use common::forwarder::{Forwarder, unchanged};
 use futures_util::{StreamExt, stream};
 use quorlock::testbed::Testbed;
 
-use super::settings::set;
+use super::settings::{ends, set};
 use crate::manual::{commands, printed};
 use crate::support::ports::nowhere;
-use crate::support::{Running, finish, holder, text};
+use crate::support::{Running, eventually, finish, holder, text};
 
 const SECRET: &str = "sEcReT";
 /// These take any text, which stays as it is.
@@ -42,6 +44,7 @@ struct Place {
 
 /// Returns a valid command line for the command with this usage line, with `extra` after the command's name.
 fn command_line(usage: &str, extra: &[&str]) -> Vec<String> {
+    let usage = usage.replace("[-- <COMMAND>...]", "-- <COMMAND>...");
     let words = usage.split(' ').skip(2).filter(|word| !word.starts_with('['));
     let (names, arguments): (Vec<_>, Vec<_>) = words.partition(|word| word.starts_with(char::is_lowercase));
     let arguments = arguments.into_iter().map(|argument| match argument {
@@ -166,6 +169,16 @@ async fn assert_no_error_quotes(url: &str) {
     assert!(places.len() > 150, "only {} places were found", places.len());
     let outputs = stream::iter(&places).map(async |place| (place, output_with(place, url).await));
     let mut outputs: Vec<_> = outputs.buffer_unordered(4).collect().await;
+    // A command line that fails for another reason would prove nothing.
+    let hidden = outputs
+        .iter()
+        .filter(|(_, stderr)| stderr.contains("<a URL with a password>"))
+        .count();
+    assert!(
+        hidden > places.len() * 3 / 4,
+        "only {hidden} of {} errors name the URL",
+        places.len()
+    );
     outputs.retain(|(_, stderr)| stderr.contains(SECRET));
     assert!(outputs.is_empty(), "{outputs:#?}");
 }
@@ -198,28 +211,60 @@ async fn an_accepted_value_stays_as_it_is() {
     assert!(refusal.contains(name), "{refusal}");
     let echoed = crate::support::ends(&testbed.urls(), &format!("run -q job -- echo {}", urls()[0]), 0).await;
     assert_eq!(echoed.trim(), urls()[0]);
+    let tip = crate::support::ends(&[], &format!("run {name} docker run image:1@sha256:0"), 2).await;
+    assert!(
+        tip.contains(&format!("{name} -- docker run image:1@sha256:0")),
+        "{tip}"
+    );
 }
 
 #[tokio::test]
-async fn a_server_without_hello_does_not_put_the_password_into_the_log() {
+async fn only_a_value_that_may_have_a_password_is_hidden() {
+    for (value, is_hidden) in [
+        ("sEcReT@host:6379", true),
+        (":sEcReT@host", true),
+        (":\\sEcReT@host", true),
+        ("app:a/sEcReT@host", true),
+        ("redis://app:sEcReT", true),
+        ("redis://:1234", true),
+        ("redis://host?auth=sEcReT", true),
+        ("host:6379,pass=sEcReT", true),
+        ("redis://host:6379/0?restart_guard=off", false),
+        ("redis://[::1]:6379", false),
+        ("redis-cluster://a:7001,b:7002", false),
+        ("ops@example.org", false),
+        ("/run/a:1/app@1/file", false),
+        ("C:\\app@1\\file", false),
+    ] {
+        let stderr = ends(set(&[], &[], &["doctor", value]), 2).await;
+        assert_eq!(stderr.contains(value), !is_hidden, "{stderr}");
+        let with_tip = ends(set(&[], &[], &["run", "job", value]), 2).await;
+        assert_eq!(with_tip.contains(value), !is_hidden, "{with_tip}");
+    }
+}
+
+/// Such a server quotes the command in its error, and fred logs that error.
+#[tokio::test]
+async fn a_server_without_hello_never_echoes_the_password() {
     let builder = Testbed::builder().nodes(1).password(SECRET);
     let testbed = builder
         .arg("rename-command HELLO", "hidden")
         .start()
         .await
         .unwrap();
-    let _holder = holder(&testbed.urls(), "job").await;
-    let mut waiter = Running::start(set(
-        &testbed.urls(),
-        &[],
-        &["run", "-vvv", "-w", "forever", "job", "--", "true"],
-    ));
-    loop {
-        let line = waiter.said().await;
-        assert!(!line.contains(SECRET), "{line}");
-        // The client's own report of the refusal comes after fred's.
-        if line.contains("unknown command") && !line.contains("fred-") {
-            break;
-        }
-    }
+    let replies = Arc::new(Mutex::new(String::new()));
+    let recorded = replies.clone();
+    let record = move |arrived: &mut Vec<u8>| {
+        recorded.lock().unwrap().push_str(&text(arrived));
+        unchanged(arrived)
+    };
+    let forwarder = Forwarder::start(testbed.nodes()[0].addr(), move || (unchanged, record.clone())).await;
+    let urls = [forwarder.url().replace("//", &format!("//:{SECRET}@"))];
+    let _holder = holder(&urls, "job").await;
+    let _waiter = Running::start(set(&urls, &[], &["run", "-w", "forever", "job", "--", "true"]));
+    eventually("the server refuses HELLO", async || {
+        replies.lock().unwrap().contains("unknown command")
+    })
+    .await;
+    assert!(!replies.lock().unwrap().contains(SECRET));
 }

@@ -162,6 +162,14 @@ async fn counts_beside_a_dead_node_are_uncertain_only_if_a_holder_may_be_missing
             "{output}"
         );
     }
+    let owner = show(&testbed, "pool").await.1["sharers"][0]["owner"].take();
+    let broken = ends(
+        &urls,
+        &format!("break --now --owner {} pool", owner.as_str().unwrap()),
+        0,
+    )
+    .await;
+    assert!(broken.contains("other holders may go on"), "{broken}");
 }
 
 #[tokio::test]

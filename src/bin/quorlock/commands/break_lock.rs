@@ -11,10 +11,11 @@ use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Share, Votes
 use serde_json::json;
 
 use crate::args::Break;
-use crate::connect::nodes::{self, REPORT_CONNECT_GRACE, connect_to_all};
+use crate::connect::nodes::{REPORT_CONNECT_GRACE, connect_to_all};
 use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out, question, scanning};
+use crate::survey::assessor::Assessor;
 use crate::survey::breaking::{Outcome, STOP_ACK_TIMEOUT, sole_owner, stop_and_break};
 use crate::survey::lock_text::text;
 use crate::survey::marks;
@@ -27,10 +28,10 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
         return break_mark(&redlock, resource, mark, report).await;
     }
     let (owner, other_holders) = match given_owner {
-        Some(owner) => (owner, count_other_holders(&redlock, resource, owner).await?),
+        Some(owner) => (owner, describe_other_holders(&redlock, resource, owner).await?),
         None if arguments.counter => return break_counter(&redlock, resource, report).await,
         None => match confirm_owner(&redlock, resource, report).await? {
-            Some(owner) => (owner, 0),
+            Some(owner) => (owner, String::new()),
             None => return Ok(exit::OK),
         },
     };
@@ -42,11 +43,7 @@ pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, 
     let (outcome, votes) = stop_and_break(&redlock, resource, owner, patience)
         .await
         .map_err(Failure::usage)?;
-    let summary = match other_holders {
-        0 => outcome.words(&votes),
-        1 => format!("{}; 1 other holder goes on", outcome.words(&votes)),
-        others => format!("{}; {others} other holders go on", outcome.words(&votes)),
-    };
+    let summary = outcome.words(&votes) + &other_holders;
     print(resource, Some(owner), outcome, &summary, &votes, "no key", report)
 }
 
@@ -151,9 +148,13 @@ fn print(
     Ok(outcome.code())
 }
 
-/// Returns how many readers or permit holders other than `owner` hold the lock. Fails if `owner` is only a waiting
+/// Returns a clause on the readers or permit holders other than `owner`, if there may be any. Fails if `owner` is only a waiting
 /// writer: breaking its reservation is pointless, because the writer would immediately create a new one.
-async fn count_other_holders(redlock: &Redlock, resource: &str, owner: OwnerToken) -> Result<usize, Failure> {
+async fn describe_other_holders(
+    redlock: &Redlock,
+    resource: &str,
+    owner: OwnerToken,
+) -> Result<String, Failure> {
     let lock = redlock.inspect(resource).await.map_err(Failure::usage)?;
     let entry = lock.sharers.iter().find(|sharer| sharer.owner == owner);
     if entry.is_some_and(|sharer| sharer.share == Share::WaitingWriter) {
@@ -161,10 +162,18 @@ async fn count_other_holders(redlock: &Redlock, resource: &str, owner: OwnerToke
             "this owner does not hold {resource:?}, it only waits to write: end its process to let new readers in"
         )));
     }
-    Ok(lock
+    let lock = Assessor::new(redlock).assess(lock);
+    let is_uncertain = lock.is_holder_count_uncertain && has_shared_entries(&lock);
+    let others = lock
         .holding_sharers()
         .filter(|sharer| sharer.owner != owner)
-        .count())
+        .count();
+    Ok(match others {
+        _ if is_uncertain => "; other holders may go on, but their count is uncertain".to_owned(),
+        0 => String::new(),
+        1 => "; 1 other holder goes on".to_owned(),
+        others => format!("; {others} other holders go on"),
+    })
 }
 
 fn parse_owner(text: &str) -> Result<OwnerToken, Failure> {
@@ -183,7 +192,7 @@ async fn confirm_owner(
     let lock = redlock.inspect(resource).await.map_err(Failure::usage)?;
     // Keys that have been seen can be deleted during a restart guard, too, so only the output allows for the guard.
     let status = lock.status;
-    let lock = nodes::assess(redlock, lock);
+    let lock = Assessor::new(redlock).assess(lock);
     let owner = match (status, sole_owner(&lock)) {
         (LockStatus::Unknown, _) => {
             return Err(Failure::new(

@@ -17,6 +17,7 @@ use crate::output::event::{Event, EventLevel};
 use crate::output::format::counted;
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out, scanning};
+use crate::survey::assessor::Assessor;
 use crate::survey::lock_text::{leak_name, line};
 
 /// The label for holders that cannot be identified, because their owner tokens contain no client ID.
@@ -30,17 +31,14 @@ pub(crate) async fn locks(arguments: Locks, report: &Report) -> Result<u8, Failu
         redlock.locks(&arguments.pattern)
     };
     let mut holders = HolderCounts::default();
+    let mut assessor = Assessor::new(&redlock);
     let mut uncertain = UncertainLocks::default();
     let mut found = 0_u64;
     let progress = ScanProgress::default();
     while let Some(lock) = scanning::show_part(report, &progress, locks.next()).await {
-        let lock = nodes::assess(&redlock, lock);
-        let is_in_doubt = if arguments.leaked {
-            lock.status == LockStatus::Unknown
-        } else {
-            arguments.holders && lock.is_holder_count_uncertain
-        };
-        if is_in_doubt && lock.keys() > 0 {
+        let lock = assessor.assess(lock);
+        let does_doubt_matter = arguments.holders || (arguments.leaked && lock.status != LockStatus::Held);
+        if does_doubt_matter && lock.is_holder_count_uncertain && lock.keys() > 0 {
             uncertain.add(&lock);
         }
         if arguments.leaked {

@@ -11,6 +11,7 @@ use crate::connect::nodes::{self, observe_nodes};
 use crate::exit::{self, Failure};
 use crate::output::report::Report;
 use crate::output::{holder, out, scanning};
+use crate::survey::assessor::Assessor;
 use crate::survey::lock_text::{require_known_format, text_with_periods};
 use crate::survey::{marks, periods};
 
@@ -25,7 +26,7 @@ pub(crate) async fn show(arguments: Show, report: &Report) -> Result<u8, Failure
         redlock.inspect(&arguments.resource),
         periods::read(&redlock, &arguments.resource)
     );
-    let mut lock = nodes::assess(&redlock, lock.map_err(Failure::usage)?);
+    let mut lock = Assessor::new(&redlock).assess(lock.map_err(Failure::usage)?);
     if report.is_json() {
         let limit = LOOKUPS_TIMEOUT.max(arguments.inspected.existing.nodes.connect_timeout);
         identify_all(&redlock, &mut lock.inspection.waiters, limit).await;

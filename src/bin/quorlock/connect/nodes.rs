@@ -10,7 +10,7 @@ use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
 use quorlock::typed::bare;
 use quorlock::{
-    AddressMap, ConfigError, ConnectError, CredentialsProvider, Inspection, NodeConfig, NodeStatus, Redlock,
+    AddressMap, ConfigError, ConnectError, CredentialsProvider, NodeConfig, NodeStatus, Redlock,
     RedlockBuilder, causes, split_urls,
 };
 use tokio::time::timeout;
@@ -22,7 +22,6 @@ use crate::args::variables::{
 use crate::args::{Existing, Inspected, Nodes};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
-use crate::output::assessed::AssessedLock;
 use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
@@ -286,11 +285,6 @@ pub(crate) fn forgetful(redlock: &Redlock) -> Vec<(Arc<str>, Fault)> {
         .into_iter()
         .filter_map(|node| Some((node.name, node.left_out.filter(may_have_lost_keys)?)))
         .collect()
-}
-
-/// Prepares an inspection of this client for a report.
-pub(crate) fn assess(redlock: &Redlock, lock: Inspection) -> AssessedLock {
-    AssessedLock::new(lock, || forgetful(redlock))
 }
 
 /// Returns whether the fault means that the node may have lost keys: through a restart, eviction or

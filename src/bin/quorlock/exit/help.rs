@@ -124,7 +124,7 @@ Exit codes:
 
 pub(crate) const SHOW: &str = "\
 Exit codes:
-    0  a quorum of nodes answered; the output says whether the lock is held
+    0  the output says whether the lock is held
     2  usage error: options, URLs, the lock's name
    69  too many nodes are unreachable, or excluded by the restart guard; or the lock has a counter,
        mark or term of an unknown format; with --marks, a node has not listed its marks

@@ -1,12 +1,12 @@
 //! Decides what a report may claim about an inspected lock (H10 in the design).
 //!
-//! A node that has not answered, or is in its restart guard, may have any key. Such a node is no witness.
+//! A node that has not answered, is in its restart guard or is joining the set may have any key. Such a node is
+//! no witness.
 
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorlock::node::Fault;
 use quorlock::{Inspection, KeyState, KeyValue, LockStatus, Share};
 
 /// An inspection whose status allows for the keys that restarted nodes may have lost.
@@ -15,33 +15,30 @@ pub(crate) struct AssessedLock {
     pub(crate) inspection: Inspection,
     /// Whether the lock may have holders that the inspection does not list.
     pub(crate) is_holder_count_uncertain: bool,
-    /// Whether the status is unknown only because of nodes in their restart guard.
-    is_hidden_by_guard: bool,
+    /// Whether the status is unknown although enough nodes have answered.
+    is_status_hidden: bool,
 }
 
 impl AssessedLock {
-    /// `forgetful` returns the nodes that may have lost keys. It is called only if those nodes can matter.
-    pub(crate) fn new(mut lock: Inspection, forgetful: impl FnOnce() -> Vec<(Arc<str>, Fault)>) -> Self {
-        let is_uncertain = match lock.status {
-            LockStatus::Held if lock.holding_sharers().next().is_none() => false,
-            LockStatus::Unknown => true,
-            _ => may_have_unlisted_holder(&lock, &forgetful()),
-        };
-        let is_hidden_by_guard =
-            is_uncertain && matches!(lock.status, LockStatus::Free | LockStatus::Partial);
-        if is_hidden_by_guard {
+    /// `doubtful` names the nodes that may lack a holder's key although they answer.
+    pub(crate) fn new(mut lock: Inspection, doubtful: &[Arc<str>]) -> Self {
+        let has_one_holder = lock.status == LockStatus::Held && lock.holding_sharers().next().is_none();
+        let is_uncertain = !has_one_holder && may_have_unlisted_holder(&lock, doubtful);
+        let is_status_hidden = is_uncertain && matches!(lock.status, LockStatus::Free | LockStatus::Partial);
+        if is_status_hidden {
             lock.status = LockStatus::Unknown;
         }
         AssessedLock {
             inspection: lock,
             is_holder_count_uncertain: is_uncertain,
-            is_hidden_by_guard,
+            is_status_hidden,
         }
     }
 
     pub(crate) fn status_words(&self) -> String {
-        if self.is_hidden_by_guard {
-            return "unknown, because nodes in their restart guard may have lost keys".to_owned();
+        if self.is_status_hidden {
+            return "unknown, because nodes in their restart guard or joining the set may lack keys"
+                .to_owned();
         }
         self.status.to_string()
     }
@@ -56,11 +53,11 @@ impl Deref for AssessedLock {
 }
 
 /// Returns whether the nodes that are no witnesses could complete the quorum of an owner that lacks one.
-fn may_have_unlisted_holder(lock: &Inspection, forgetful: &[(Arc<str>, Fault)]) -> bool {
+fn may_have_unlisted_holder(lock: &Inspection, doubtful: &[Arc<str>]) -> bool {
     let witnesses: Vec<&KeyState> = lock
         .nodes
         .iter()
-        .filter(|node| forgetful.iter().all(|(name, _)| *name != node.node))
+        .filter(|node| !doubtful.contains(&node.node))
         .flat_map(|node| &node.key)
         .collect();
     let quorum = quorum(lock);

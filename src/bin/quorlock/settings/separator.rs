@@ -41,7 +41,9 @@ pub(super) fn tip(error: &clap::Error, argv: &[OsString], cli: &Command) -> Opti
         let mut corrected = argv.to_vec();
         corrected.splice(index..=index, replacement.iter().map(OsString::from));
         if cli.clone().try_get_matches_from(&corrected).is_ok() {
-            return Some(match shell_line(&corrected) {
+            // The tip must not repeat a word that the error hides.
+            let is_quotable = without_secrets(unexpected.as_ref()) == Path::new(unexpected);
+            return Some(match shell_line(&corrected).filter(|_| is_quotable) {
                 Some(line) => format!("{advice}: {line}"),
                 None => advice.to_owned(),
             });
@@ -91,14 +93,14 @@ fn shell_line(argv: &[OsString]) -> Option<String> {
 
 /// Returns the `value` of `option` quoted for a shell, or a placeholder if the value may contain a password.
 fn redacted(option: &str, value: &str) -> String {
+    // Search the text instead of parsing the URL, because a malformed URL can also contain a password.
+    let is_url =
+        value.contains("://") || value.contains("password=") || matches!(option, "--node" | "--nodes");
+    if is_url && (value.contains('@') || value.to_lowercase().contains("pass")) {
+        return "YOUR_URL".to_owned();
+    }
     if option == "--credentials-command" {
         return "YOUR_COMMAND".to_owned();
-    }
-    // In a node's place, text without a scheme or a colon may have a password, too.
-    let is_url = value.contains("://") || matches!(option, "--node" | "--nodes");
-    let is_secret = without_secrets(value.as_ref()) != Path::new(value);
-    if is_secret || (is_url && (value.contains('@') || value.to_lowercase().contains("pass"))) {
-        return "YOUR_URL".to_owned();
     }
     shell_quoted(value)
 }

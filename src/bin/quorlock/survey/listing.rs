@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorlock::{LockStatus, Redlock, Share};
 use tokio::time::Instant;
 
+use super::assessor::Assessor;
 use super::lock_text::leak_name;
 use crate::connect::nodes;
 use crate::output::assessed::AssessedLock;
@@ -41,8 +42,9 @@ impl Listing<'_> {
 
     /// Reads the remaining locks. If a call is dropped, the next one continues.
     pub(super) async fn finish(&mut self) {
+        let mut assessor = Assessor::new(self.redlock);
         while let Some(lock) = self.list.next().await {
-            self.found.add(nodes::assess(self.redlock, lock));
+            self.found.add(assessor.assess(lock));
             self.seen_at.resize(self.found.shown.len(), Instant::now());
         }
         self.found.is_cut = false;

@@ -26,7 +26,7 @@ pub use unfit::Unfit;
 
 /// Advice for a possibly new node in its restart guard. A flushed server looks the same as a new one, so only the user can
 /// decide which advice applies.
-const ADVICE_IF_NEW: &str = "wait, or only on new servers, run `quorlock init`; if two holders do no harm, \
+const ADVICE_IF_NEW: &str = "wait; if the servers are new, run `quorlock init` instead; if two holders do no harm, \
                              add ?restart_guard=off to each URL";
 /// Advice for a previously used node in its restart guard. Skipping the wait with `quorlock init` would be unsafe,
 /// because the locks of its clients may still be held.

@@ -14,7 +14,7 @@ use ratatui::widgets::{Cell, Paragraph, Row, Table, TableState};
 
 use super::fit;
 use super::state::{LATENCY_HISTORY_LEN, Mode, State, break_prompt};
-use crate::output::assessed::{AssessedLock, time_until_expiry};
+use crate::output::assessed::{AssessedLock, relevant_keys, time_until_expiry};
 use crate::output::format::{counted, tenths};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
@@ -172,7 +172,7 @@ fn draw_locks(frame: &mut Frame<'_>, area: Rect, state: &State, locks: &[&Assess
                 fit::shorten(name, name_width.into()),
                 held_for.map_or_else(String::new, whole_seconds),
                 expiry(lock, age),
-                format!("{}/{}", lock.keys(), lock.nodes.len()),
+                format!("{}/{}", relevant_keys(lock).len(), lock.nodes.len()),
                 fit::shorten(holder, holder_width.into()),
             ])
         });

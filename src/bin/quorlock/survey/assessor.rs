@@ -1,0 +1,47 @@
+//! Prepares inspections for reports, with the nodes' present states.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorlock::node::Fault;
+use quorlock::{Inspection, Redlock};
+
+use crate::connect::nodes::may_have_lost_keys;
+use crate::output::assessed::AssessedLock;
+
+/// How long a listing reuses the nodes' states. Reading them for each lock would be slow on many partitions.
+const MAX_AGE: Duration = Duration::from_millis(10);
+
+pub(crate) struct Assessor<'a> {
+    redlock: &'a Redlock,
+    doubtful_nodes: Vec<Arc<str>>,
+    read_at: Option<Instant>,
+}
+
+impl<'a> Assessor<'a> {
+    pub(crate) fn new(redlock: &'a Redlock) -> Self {
+        Assessor {
+            redlock,
+            doubtful_nodes: Vec::new(),
+            read_at: None,
+        }
+    }
+
+    pub(crate) fn assess(&mut self, lock: Inspection) -> AssessedLock {
+        if self.read_at.is_none_or(|read_at| read_at.elapsed() > MAX_AGE) {
+            let nodes = self.redlock.nodes().into_iter();
+            let doubtful = nodes.filter(|node| node.left_out.as_ref().is_some_and(may_lack_keys));
+            self.doubtful_nodes = doubtful.map(|node| node.name).collect();
+            self.read_at = Some(Instant::now());
+        }
+        AssessedLock::new(lock, &self.doubtful_nodes)
+    }
+}
+
+fn may_lack_keys(fault: &Fault) -> bool {
+    match fault {
+        // With the new list of an unfinished change, this fault hides the restart guard of the joining nodes.
+        Fault::OtherNodes(conflict) => conflict.ends_with_change(),
+        fault => may_have_lost_keys(fault),
+    }
+}
