@@ -374,22 +374,6 @@ async fn note_and_watcher_follow_a_change() {
 }
 
 #[tokio::test]
-async fn joining_nodes_are_no_witnesses_against_a_lease() {
-    let testbed = Testbed::start(5).await.unwrap();
-    let urls = testbed.urls();
-    let (old, new) = (&urls[..3], &urls[2..]);
-    succeed(old, &["change", "--to", &new.join(","), "--no-finish", "--yes"]).await;
-    // The keys of a lease that has not reached the joining nodes.
-    for node in &testbed.nodes()[..3] {
-        common::tell(node, &["SET", "quorlock:r", "owner", "PX", "600000"]).await;
-    }
-    for (urls, code, status) in [(old, 0, "held"), (new, 69, "unknown")] {
-        let shown = crate::support::ends(urls, "show --json r", code).await;
-        assert!(shown.contains(&format!(r#""status":"{status}""#)), "{shown}");
-    }
-}
-
-#[tokio::test]
 async fn client_with_outdated_list_finds_node_set() {
     let testbed = Testbed::start(5).await.unwrap();
     let urls = testbed.urls();

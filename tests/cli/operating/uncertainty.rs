@@ -251,3 +251,19 @@ async fn release_says_whether_it_knows_that_the_lease_was_valid() {
         "whole: released\n"
     );
 }
+
+/// An operator has such a list while a change of the set waits for its new nodes.
+#[tokio::test]
+async fn nodes_outside_the_list_in_use_are_no_witnesses_against_a_lease() {
+    let testbed = Testbed::start(5).await.unwrap();
+    let urls = testbed.urls();
+    let builder = Redlock::builder()
+        .urls(&urls[..3])
+        .connect_timeout(common::PATIENCE);
+    let redlock = builder.own_thread(true).connect().await.unwrap();
+    let _lease = common::acquire_on_all(&redlock, "job").await;
+    for (urls, code, status) in [(&urls[..3], 0, "held"), (&urls[2..], 69, "unknown")] {
+        let shown = ends(urls, "show --json job", code).await;
+        assert!(shown.contains(&format!(r#""status":"{status}""#)), "{shown}");
+    }
+}

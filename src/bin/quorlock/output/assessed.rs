@@ -1,7 +1,7 @@
 //! Decides what a report may claim about an inspected lock (H10 in the design).
 //!
-//! A node that has not answered, is in its restart guard or is joining the set may have any key. Such a node is
-//! no witness.
+//! A node that has not answered, or is in its restart guard, may have any key. Such a node is no witness, and
+//! neither is a node that the list in use lacks.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl AssessedLock {
 
     pub(crate) fn status_words(&self) -> String {
         if self.is_status_hidden {
-            return "unknown, because nodes in their restart guard or joining the set may lack keys"
+            return "unknown, because nodes in their restart guard or outside the list in use may lack keys"
                 .to_owned();
         }
         self.status.to_string()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorlock::node::Fault;
-use quorlock::{Inspection, Redlock};
+use quorlock::{Inspection, NodeStatus, Redlock};
 
 use crate::connect::nodes::may_have_lost_keys;
 use crate::output::assessed::AssessedLock;
@@ -30,7 +30,7 @@ impl<'a> Assessor<'a> {
     pub(crate) fn assess(&mut self, lock: Inspection) -> AssessedLock {
         if self.read_at.is_none_or(|read_at| read_at.elapsed() > MAX_AGE) {
             let nodes = self.redlock.nodes().into_iter();
-            let doubtful = nodes.filter(|node| node.left_out.as_ref().is_some_and(may_lack_keys));
+            let doubtful = nodes.filter(may_lack_keys);
             self.doubtful_nodes = doubtful.map(|node| node.name).collect();
             self.read_at = Some(Instant::now());
         }
@@ -38,10 +38,14 @@ impl<'a> Assessor<'a> {
     }
 }
 
-fn may_lack_keys(fault: &Fault) -> bool {
-    match fault {
-        // With the new list of an unfinished change, this fault hides the restart guard of the joining nodes.
-        Fault::OtherNodes(conflict) => conflict.ends_with_change(),
-        fault => may_have_lost_keys(fault),
+fn may_lack_keys(node: &NodeStatus) -> bool {
+    match &node.left_out {
+        // Holders do not use a node that their list lacks. This fault also hides the restart guard of a node
+        // that is about to join the set.
+        Some(Fault::OtherNodes(conflict)) => {
+            conflict.agreed.is_none() && !conflict.theirs.contains(&node.name)
+        }
+        Some(fault) => may_have_lost_keys(fault),
+        None => false,
     }
 }

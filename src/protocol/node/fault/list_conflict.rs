@@ -46,8 +46,7 @@ impl ListConflict {
 
     /// Returns whether the node set is being changed to nodes that this client is configured with, so that the conflict
     /// will end by itself.
-    #[doc(hidden)]
-    pub fn ends_with_change(&self) -> bool {
+    pub(crate) fn ends_with_change(&self) -> bool {
         let target = self.agreed.as_ref().and_then(|view| view.target());
         target.is_some_and(|target| target.iter().all(|address| self.ours.contains(address)))
     }

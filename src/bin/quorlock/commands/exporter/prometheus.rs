@@ -133,7 +133,7 @@ fn write_lock_metrics(text: &mut MetricsText, survey: &Survey) {
     );
     text.gauge(
         "locks_uncertain",
-        "Locks with keys that may be held, because nodes are down or in their restart guard.",
+        "Locks with keys of which too few nodes answered to say whether they are held.",
         unlabelled(locks.uncertain as f64),
     );
     // The age of the oldest lock is 0 only if certainly no lock is held. If locks are held but their age is unknown, the metric
