@@ -97,8 +97,8 @@ impl Worker {
     }
 
     /// Returns the first job that no other worker has claimed, with its lock. It begins after `last_failed`, so that a job
-    /// that always fails does not block the later ones. The scan suits a few workers: dozens would each try all
-    /// the jobs that the others have claimed.
+    /// that always fails does not block the later ones. The scan suits a few workers: dozens would each try
+    /// all the jobs that the others have claimed.
     async fn claim(&self, last_failed: Option<&String>) -> Result<Option<(String, Lease)>> {
         let jobs = self.store.list()?.into_iter();
         for job in jobs.filter(|job| Some(job) > last_failed) {

@@ -52,8 +52,8 @@ async fn main() -> anyhow::Result<()> {
 
 /// Pays one instalment of the invoice, unless the invoice is paid.
 ///
-/// A call that is dropped or fails may still have committed. Its retry then pays the next instalment, but never
-/// more than the invoice. To pay each instalment only once, store a unique ID with the payment.
+/// A call that is dropped or fails may still have committed. Its retry then pays the next instalment, but
+/// never more than the invoice. To pay each instalment only once, store a unique ID with the payment.
 pub(crate) async fn settle(client: &mut Client, token: FencingToken) -> Result<(), WriteError> {
     if status_to_change(client, token, INVOICE).await? == "paid" {
         return Ok(());

@@ -1,7 +1,7 @@
 //! Transactions of sqlx in which only the newest holder of each lock reads and writes.
 //!
-//! Copy this module with `fence.sql`, and the table `fences` of `schema.sql`. It needs quorlock's feature `sqlx`,
-//! `tokio` and `anyhow`.
+//! Copy this module with `fence.sql`, and the table `fences` of `schema.sql`. It needs quorlock's feature
+//! `sqlx`, `tokio` and `anyhow`.
 
 use quorlock::FencingToken;
 use sqlx::{PgPool, PgTransaction};

@@ -308,8 +308,8 @@ impl Votes {
             .max()
     }
 
-    /// As [`longest_remaining`](Self::longest_remaining), but ignores other owners' stale keys if a quorum names
-    /// one holder. For messages.
+    /// As [`longest_remaining`](Self::longest_remaining), but ignores other owners' stale keys if a quorum
+    /// names one holder. For messages.
     #[doc(hidden)]
     pub fn remaining_of_holder(&self) -> Option<Duration> {
         let Some(owner) = self.holder() else {

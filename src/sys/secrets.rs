@@ -19,8 +19,8 @@ const PEM_LINE_LENGTH: usize = 64;
 const PEM_PLACEHOLDER: &str = "<PEM text, where a path is wanted>";
 const URL_PLACEHOLDER: &str = "<a URL with a password>";
 
-/// Returns a rejected value, such as a path, as a message may quote it. Platforms pass secrets in variables, and
-/// users mix options up, so any value may be the text of a private key or a node's URL.
+/// Returns a rejected value, such as a path, as a message may quote it. Platforms pass secrets in variables,
+/// and users mix options up, so any value may be the text of a private key or a node's URL.
 #[allow(unreachable_pub, reason = "only the feature `cli` exports this function")]
 pub fn without_secrets(value: &Path) -> &Path {
     let text = value.to_string_lossy();
@@ -39,7 +39,8 @@ pub fn without_secrets(value: &Path) -> &Path {
 }
 
 /// Returns whether the text looks like a URL or a connection string with a password. The text is searched and
-/// not parsed, because a password with a `/`, `?` or `#` makes its URL invalid, or becomes another part of it.
+/// not parsed, because a password with a `/`, `?` or `#` makes its URL invalid, or becomes another part of
+/// it.
 fn may_have_password(text: &str) -> bool {
     let text = text.to_lowercase();
     let mut parameters = text.split(['?', '&', ',', ';']).skip(1);

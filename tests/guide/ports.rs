@@ -1,5 +1,5 @@
-//! The rows of the tables in `docs/reference/moving.md`. A row of step 1 keeps the old lock's behaviour, and a
-//! row of step 2 has the price that the page names.
+//! The rows of the tables in `docs/reference/moving.md`. A row of step 1 keeps the old lock's behaviour, and
+//! a row of step 2 has the price that the page names.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -213,8 +213,8 @@ impl RedlockBuilder {
         self
     }
 
-    /// Sets the delays before a retry after a split vote or an outage. Default 10 ms to 500 ms. Behind a holder,
-    /// a call queues instead, and the release wakes it.
+    /// Sets the delays before a retry after a split vote or an outage. Default 10 ms to 500 ms. Behind a
+    /// holder, a call queues instead, and the release wakes it.
     pub fn backoff(mut self, backoff: Backoff) -> Self {
         self.defaults.backoff = backoff;
         self
@@ -320,8 +320,9 @@ impl RedlockBuilder {
     /// A few milliseconds let a short-lived client start without waiting for a distant or hung node. That node then counts as
     /// down for the first calls. So `connect` does not report if that node is misconfigured,
     /// [`run_once`](crate::LockRequest::run_once) does not see its [completion marks](crate::docs::glossary), and it gets a
-    /// lock's key only with the first [renewal](crate::LeaseHandle::extend). While two nodes are still connecting,
-    /// another node's stale entry can make a single attempt take a semaphore's last free permit for held.
+    /// lock's key only with the first [renewal](crate::LeaseHandle::extend). While two nodes are still
+    /// connecting, another node's stale entry can make a single attempt take a semaphore's last free permit
+    /// for held.
     pub fn connect_grace(mut self, grace: Duration) -> Self {
         self.connect_grace = grace;
         self

@@ -71,8 +71,8 @@ pub struct NodeInspection {
 pub enum LockStatus {
     /// A quorum of nodes answered without a key, and no node has one.
     ///
-    /// A node in its [restart guard](crate::docs::glossary) may have lost a valid holder's key, so the lock may
-    /// still be held, here and under [`Partial`](Self::Partial).
+    /// A node in its [restart guard](crate::docs::glossary) may have lost a valid holder's key, so the lock
+    /// may still be held, here and under [`Partial`](Self::Partial).
     /// [`wait_for_release`](crate::LockRequest::wait_for_release) allows for that.
     Free,
     /// A quorum of nodes has the same value under the key, or the same reader or permit.

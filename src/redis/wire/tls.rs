@@ -298,7 +298,8 @@ impl fmt::Debug for TlsOptions {
     }
 }
 
-/// Returns a server name as a message may quote it. A key or a URL may have been pasted into the wrong option.
+/// Returns a server name as a message may quote it. A key or a URL may have been pasted into the wrong
+/// option.
 fn shown_name(name: &str) -> Cow<'_, str> {
     if is_pem(name) {
         return "<PEM text>".into();

@@ -148,8 +148,9 @@ fn print(
     Ok(outcome.code())
 }
 
-/// Returns a clause on the readers or permit holders other than `owner`, if there may be any. Fails if `owner` is only a waiting
-/// writer: breaking its reservation is pointless, because the writer would immediately create a new one.
+/// Returns a clause on the readers or permit holders other than `owner`, if there may be any. Fails if
+/// `owner` is only a waiting writer: breaking its reservation is pointless, because the writer would
+/// immediately create a new one.
 async fn describe_other_holders(
     redlock: &Redlock,
     resource: &str,
@@ -190,7 +191,8 @@ async fn confirm_owner(
     report: &Report,
 ) -> Result<Option<OwnerToken>, Failure> {
     let lock = redlock.inspect(resource).await.map_err(Failure::usage)?;
-    // Keys that have been seen can be deleted during a restart guard, too, so only the output allows for the guard.
+    // Keys that have been seen can be deleted during a restart guard, too, so only the output allows for the
+    // guard.
     let status = lock.status;
     let lock = Assessor::new(redlock).assess(lock);
     let owner = match (status, sole_owner(&lock)) {

@@ -71,8 +71,8 @@ fn may_have_unlisted_holder(lock: &Inspection, doubtful: &[Arc<str>]) -> bool {
     unlisted.any(|claim| count(&claims, claim) + other_nodes >= quorum)
 }
 
-/// Returns the time until the lock ends unless it is renewed. `None` if there is no key, or one never expires.
-/// Unlike [`Inspection::remaining`], this ignores other owners' stale keys while the lock is held.
+/// Returns the time until the lock ends unless it is renewed. `None` if there is no key, or one never
+/// expires. Unlike [`Inspection::remaining`], this ignores other owners' stale keys while the lock is held.
 pub(crate) fn time_until_expiry(lock: &Inspection) -> Option<Duration> {
     let keys = relevant_keys(lock);
     if keys.iter().any(|key| key.is_endless()) {

@@ -117,8 +117,8 @@ impl ConfigFile {
         }
     }
 
-    /// Resolves a relative path against the directory of the configuration file. A secret stays as it is, because errors would not
-    /// recognise and hide it behind a directory.
+    /// Resolves a relative path against the directory of the configuration file. A secret stays as it is,
+    /// because errors would not recognise and hide it behind a directory.
     fn resolve(&self, given: &Path) -> Option<PathBuf> {
         let resolved = typed::path(self.path.parent()?, given);
         let is_secret = typed::without_secrets(given) != given && !resolved.exists();

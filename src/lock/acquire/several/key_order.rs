@@ -1,6 +1,7 @@
 //! Acquires a multi-lock's resources in key order, and keeps the earlier ones meanwhile (C4, C5, C8).
 //!
-//! A busy resource is awaited in its queue. Free resources are taken in *strides*: joint attempts for the next few.
+//! A busy resource is awaited in its queue. Free resources are taken in *strides*: joint attempts for the
+//! next few.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ impl AcquireAll {
     pub(super) async fn advance_from(&mut self, part: usize) -> Result<(), AcquireError> {
         let failed_attempts = self.retry.attempts();
         self.wait_for(part).await?;
-        // After a busy resource, the next ones are probably busy, too, so a stride would only cost a round trip.
+        // After a busy resource, the next ones are probably busy, too, so a stride would only cost a round
+        // trip.
         let was_free = |lease: &Lease| lease.attempts() == failed_attempts.saturating_add(1);
         if self.parts.len() >= MIN_PARTS_FOR_STRIDES && self.held.get(&part).is_some_and(was_free) {
             // Boxed, so that the future of a short list is small.
@@ -83,7 +85,8 @@ impl AcquireAll {
         if stride.len() < FIRST_STRIDE_LENGTH || self.retry.deadline.has_reached_limit() {
             return None;
         }
-        // A stride does not wait for room. Many waiting lists would otherwise crowd out the client's renewals.
+        // A stride does not wait for room. Many waiting lists would otherwise crowd out the client's
+        // renewals.
         let mut admission = None;
         for parts in self.by_partition(stride.iter().copied()) {
             let control = &self.parts[parts[0]].context.admission;
