@@ -107,7 +107,8 @@ impl KeyValue {
     }
 
     /// Returns a value for each holder. A reader or a permit is given as its owner token.
-    pub(crate) fn holders(&self) -> Vec<KeyValue> {
+    #[doc(hidden)]
+    pub fn holders(&self) -> Vec<KeyValue> {
         match self {
             KeyValue::Free => Vec::new(),
             KeyValue::Group(entries) => {

@@ -27,6 +27,8 @@ pub(crate) mod votes;
 pub use crate::protocol::node::fault::guard_advice;
 pub use crate::protocol::node::fault::{Fault, ListConflict, Unfit};
 pub use crate::protocol::node::machine::NodeState;
+#[doc(hidden)]
+pub use crate::protocol::quorum::quorum;
 pub(crate) use admin::Admin;
 pub(crate) use advice::DEFAULT_KEY_PREFIX;
 #[doc(hidden)]

@@ -48,7 +48,7 @@ pub(crate) enum HoldVerdict {
 }
 
 /// Returns the size of a majority, N/2 + 1 of N nodes. Any two majorities share at least one node.
-pub(crate) const fn quorum(nodes: usize) -> usize {
+pub const fn quorum(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 

@@ -12,6 +12,7 @@ pub mod postgres;
 pub mod program;
 pub mod route;
 pub mod server;
+pub mod sqlx_pool;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};

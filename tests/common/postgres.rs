@@ -12,7 +12,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 use std::{env, fs};
 
-use tokio::net::{TcpListener, UnixStream};
 use tokio_postgres::{Client, Config, NoTls};
 
 /// Arguments: the folder of the binaries, a folder for temporary files. Prints the server's folder once the server is up. The
@@ -90,22 +89,6 @@ impl Database {
             ("PGDATABASE", "postgres".to_owned()),
             ("PGOPTIONS", self.config.get_options().unwrap().to_owned()),
         ]
-    }
-
-    /// Returns a loopback port that leads to the server through a task of this runtime. On a runtime with one
-    /// thread, no reply can then arrive within the poll that has sent its request, so each await is reached.
-    pub async fn relay(&self) -> u16 {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        tokio::spawn(async move {
-            while let Ok((mut client, _)) = listener.accept().await {
-                client.set_nodelay(true).unwrap();
-                let socket = server().folder.join(".s.PGSQL.5432");
-                let mut server = UnixStream::connect(socket).await.unwrap();
-                tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
-            }
-        });
-        port
     }
 
     pub async fn connect(&self) -> Client {

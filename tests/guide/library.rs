@@ -4,7 +4,6 @@
 include!(concat!(env!("OUT_DIR"), "/library.rs"));
 
 use std::cell::Cell;
-use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -12,10 +11,11 @@ use axum::body::Body;
 use axum::extract::State;
 use common::polled::polled;
 use common::postgres::Database;
+use common::sqlx_pool::pool;
 use quorlock::mock::Mock;
 use quorlock::testbed::Testbed;
 use quorlock::{LockStatus, ReleaseOutcome};
-use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
+use sqlx::PgPool;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -437,21 +437,6 @@ async fn the_classic_calls_extend_and_release_as_the_example_does() {
         .split_once("async fn classic")
         .unwrap();
     assert!(include_str!("../../docs/library.md").contains(function));
-}
-
-/// Returns a pool that has room for one connection.
-async fn pool(database: &Database) -> PgPool {
-    let variables: HashMap<_, _> = database.environment().into_iter().collect();
-    let (_, schema) = variables["PGOPTIONS"].split_once('=').unwrap();
-    let server = PgConnectOptions::new_without_pgpass()
-        .host("127.0.0.1")
-        .port(database.relay().await)
-        .username(&variables["PGUSER"])
-        .database(&variables["PGDATABASE"])
-        .options([("search_path", schema)]);
-    let pool = PgPoolOptions::new().max_connections(1);
-    let pool = pool.acquire_timeout(common::PATIENCE);
-    pool.connect_with(server).await.unwrap()
 }
 
 /// Returns a database that has the account 7, and a pool for it.

@@ -1,10 +1,11 @@
 //! The examples' functions are dropped at each await, as at a timeout, a hangup or the loss of a lease.
 
 use common::polled::polled;
+use common::sqlx_pool::pool;
 use tokio_postgres::Client;
 
 use crate::stores::example::settle;
-use crate::stores::{patterns, pool, store, token, with_sqlx};
+use crate::stores::{patterns, store, token, with_sqlx};
 
 const OTHER_REQUEST: &str = "INSERT INTO payments (invoice, cents, fencing_token) VALUES (1, 1, 1)";
 

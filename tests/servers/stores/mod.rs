@@ -16,8 +16,7 @@ mod several;
 mod with_sqlx;
 
 use quorlock::FencingToken;
-use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
-use tokio_postgres::{Client, Config};
+use tokio_postgres::Client;
 
 use self::patterns::{SCHEMA, WriteError};
 use common::eventually;
@@ -33,20 +32,6 @@ pub(crate) async fn store() -> (Database, Client) {
     let client = database.connect().await;
     client.batch_execute(SCHEMA).await.unwrap();
     (database, client)
-}
-
-/// Returns a pool of sqlx that has room for one connection.
-pub(crate) async fn pool(database: &Database) -> PgPool {
-    let config: Config = database.address().parse().unwrap();
-    let schema = config.get_options().unwrap().rsplit('=').next().unwrap();
-    let options = PgConnectOptions::new()
-        .host("127.0.0.1")
-        .port(database.relay().await)
-        .username("quorlock")
-        .database("postgres")
-        .options([("search_path", schema)]);
-    let pool = PgPoolOptions::new().max_connections(1);
-    pool.connect_with(options).await.unwrap()
 }
 
 /// Returns whether a write was refused because a newer holder has written. Panics on other errors.

@@ -1,9 +1,10 @@
 //! One transaction under the locks of two resources, with both client libraries.
 
+use common::sqlx_pool::pool;
 use quorlock::FencingToken;
 
 use crate::stores::patterns::{FENCE, begin, begin_all};
-use crate::stores::{blocked, is_stale, pid, pool, store, token, with_sqlx};
+use crate::stores::{blocked, is_stale, pid, store, token, with_sqlx};
 
 const GUARDS: &str = "SELECT fencing_token FROM fences ORDER BY resource";
 const NO_TOKEN: &str = "SELECT 0::BIGINT";

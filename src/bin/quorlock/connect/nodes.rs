@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use quorlock::node::quorum;
 use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
 use quorlock::typed::bare;
@@ -85,11 +86,6 @@ fn has_password(url: &url::Url) -> bool {
         || url
             .query_pairs()
             .any(|(name, _)| matches!(&*name, "password" | "pass" | "sentinelPassword"))
-}
-
-/// Returns the quorum for this number of nodes: the majority that must grant a lock.
-pub(crate) fn quorum(nodes: usize) -> usize {
-    nodes / 2 + 1
 }
 
 /// Returns whether the nodes that satisfy `is_counted` form a quorum in every partition.

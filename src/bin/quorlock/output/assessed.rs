@@ -7,7 +7,8 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorlock::{Inspection, KeyState, KeyValue, LockStatus, Share};
+use quorlock::node::quorum;
+use quorlock::{Inspection, KeyState, KeyValue, LockStatus};
 
 /// An inspection whose status allows for the keys that restarted nodes may have lost.
 #[derive(Clone)]
@@ -60,13 +61,13 @@ fn may_have_unlisted_holder(lock: &Inspection, doubtful: &[Arc<str>]) -> bool {
         .filter(|node| !doubtful.contains(&node.node))
         .flat_map(|node| &node.key)
         .collect();
-    let quorum = quorum(lock);
+    let quorum = quorum(lock.nodes.len());
     if witnesses.len() < quorum {
         return true;
     }
     let other_nodes = lock.nodes.len() - witnesses.len();
     let listed = listed_holders(lock);
-    let claims: Vec<KeyValue> = witnesses.into_iter().flat_map(claims_on).collect();
+    let claims: Vec<KeyValue> = witnesses.iter().flat_map(|key| key.value.holders()).collect();
     let mut unlisted = claims.iter().filter(|claim| !listed.contains(claim));
     unlisted.any(|claim| count(&claims, claim) + other_nodes >= quorum)
 }
@@ -88,7 +89,7 @@ pub(crate) fn time_until_expiry(lock: &Inspection) -> Option<Duration> {
 pub(crate) fn relevant_keys(lock: &Inspection) -> Vec<&KeyState> {
     let holders = listed_holders(lock);
     let is_relevant = |key: &&KeyState| match lock.status {
-        LockStatus::Held => claims_on(key).iter().any(|claim| holders.contains(claim)),
+        LockStatus::Held => key.value.holders().iter().any(|claim| holders.contains(claim)),
         _ => key.value != KeyValue::Free,
     };
     lock.nodes
@@ -98,38 +99,16 @@ pub(crate) fn relevant_keys(lock: &Inspection) -> Vec<&KeyState> {
         .collect()
 }
 
-/// Returns the claims that a quorum of nodes has.
+/// Returns the holders that a quorum of nodes has, in the form of [`KeyValue::holders`].
 fn listed_holders(lock: &Inspection) -> Vec<KeyValue> {
     let sharers = lock.holding_sharers().map(|sharer| KeyValue::Owner(sharer.owner));
-    let values: Vec<KeyValue> = lock
-        .nodes
-        .iter()
-        .flat_map(|node| &node.key)
-        .map(|key| key.value.clone())
-        .collect();
-    let exclusive = values
-        .iter()
+    let values = || lock.nodes.iter().flat_map(|node| &node.key).map(|key| &key.value);
+    let exclusive = values()
         .filter(|value| !matches!(value, KeyValue::Free | KeyValue::Group(_)))
-        .find(|value| count(&values, value) >= quorum(lock));
+        .find(|value| count(values(), value) >= quorum(lock.nodes.len()));
     sharers.chain(exclusive.cloned()).collect()
 }
 
-/// Returns who holds the lock on one node: the key's value, or the owner of each reader or permit.
-fn claims_on(key: &KeyState) -> Vec<KeyValue> {
-    match &key.value {
-        KeyValue::Free => Vec::new(),
-        KeyValue::Group(entries) => {
-            let holding = entries.iter().filter(|entry| entry.share != Share::WaitingWriter);
-            holding.map(|entry| KeyValue::Owner(entry.owner)).collect()
-        }
-        value => vec![value.clone()],
-    }
-}
-
-fn count(values: &[KeyValue], wanted: &KeyValue) -> usize {
-    values.iter().filter(|value| *value == wanted).count()
-}
-
-fn quorum(lock: &Inspection) -> usize {
-    lock.nodes.len() / 2 + 1
+fn count<'a>(values: impl IntoIterator<Item = &'a KeyValue>, wanted: &KeyValue) -> usize {
+    values.into_iter().filter(|value| *value == wanted).count()
 }
