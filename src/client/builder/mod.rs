@@ -321,8 +321,8 @@ impl RedlockBuilder {
     /// down for the first calls. So `connect` does not report if that node is misconfigured,
     /// [`run_once`](crate::LockRequest::run_once) does not see its [completion marks](crate::docs::glossary), and it gets a
     /// lock's key only with the first [renewal](crate::LeaseHandle::extend). While two nodes are still
-    /// connecting, another node's stale entry can make a single attempt take a semaphore's last free permit
-    /// for held.
+    /// connecting, a stale entry on another node can make a single attempt report that a semaphore is full,
+    /// although its last permit is free.
     pub fn connect_grace(mut self, grace: Duration) -> Self {
         self.connect_grace = grace;
         self
