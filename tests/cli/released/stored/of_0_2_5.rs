@@ -1,4 +1,4 @@
-//! The data of 0.2.5 to 0.2.14, which store the same.
+//! The data of 0.2.5 to 0.2.15, which store the same.
 
 use quorlock::testbed::Testbed;
 
