@@ -38,7 +38,12 @@ fn main() {
                 "() = tokio::time::sleep(Duration::from_secs(1)) => Ok(())",
                 "outcome = crate::daily::report() => outcome",
             ),
-            ("trait Cache", "pub(crate) trait Cache"),
+            ("struct Cache;", "use crate::cache::CountingCache as Cache;"),
+            (r#"todo!("read the value")"#, "self.read()"),
+            (
+                r#"todo!("read the value, or compute and store it")"#,
+                "self.fill().await",
+            ),
             ("async fn cached", "pub(crate) async fn cached"),
             ("async fn worker", "pub(crate) async fn worker"),
             (
@@ -59,7 +64,48 @@ fn main() {
     functions(
         &["docs/reference/moving.md", "docs/reference/once.md"],
         "moving",
-        &[],
+        &[
+            (
+                "new_client(url: &str)",
+                "new_client(url: &str, longest: Duration)",
+            ),
+            (".ttl(LONGEST)", ".ttl(longest)"),
+            (
+                "sleep(Duration::from_secs(1)).await, // one round",
+                "SCHEDULER.get().step().await, //",
+            ),
+        ],
+    );
+    // The builder of a port for any nodes. A thread of its own would not follow the paused clock.
+    write(
+        "port",
+        block_with("docs/reference/moving.md", "fn new_client"),
+        &[
+            ("const LONGEST", "// const LONGEST"),
+            (
+                "new_client(url: &str)",
+                "new_client(nodes: quorlock::RedlockBuilder, longest: Duration, has_guard: bool)",
+            ),
+            ("quorlock::Redlock::builder()", "nodes"),
+            (".urls([url])", ""),
+            (".own_thread(true)", ""),
+            (".ttl(LONGEST)", ".ttl(longest)"),
+            (".restart_guard(false)", ".restart_guard(has_guard)"),
+            ("/// Covers", "// Covers"),
+        ],
+    );
+    // Two samples, joined as the page says.
+    write(
+        "leader",
+        block_with("docs/library.md", "async fn lead(") + &block_with("docs/library.md", "fn begin_term"),
+        &[
+            (
+                "async |leadership| {",
+                "async |leadership| { begin_term(&leadership);",
+            ),
+            ("async fn lead(", "pub(super) async fn lead("),
+            ("fn is_leader", "pub(super) fn is_leader"),
+        ],
     );
     functions(
         &["docs/reference/development.md"],
@@ -161,6 +207,11 @@ fn blocks(page: &str, tag: &str) -> Vec<String> {
         .filter(|(tags, _)| tags.ends_with(tag))
         .map(|(_, code)| code.to_owned())
         .collect()
+}
+
+fn block_with(page: &str, text: &str) -> String {
+    let block = blocks(page, "rust").into_iter().find(|code| code.contains(text));
+    block.unwrap_or_else(|| panic!("{page} has no sample with {text}"))
 }
 
 fn functions(pages: &[&str], name: &str, replacements: &[Replacement]) {

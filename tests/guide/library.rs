@@ -5,7 +5,6 @@ include!(concat!(env!("OUT_DIR"), "/library.rs"));
 
 use std::cell::Cell;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::State;
@@ -21,8 +20,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::faults::{OUTAGE, assert_recovers, outage};
+use crate::faults::{OUTAGE, assert_recovers, crash_holder_of, outage};
 use crate::mishaps::{HAS_FINISHED, MISHAP, Mishap, assert_survives, endless_task, running_tasks, work};
+use crate::spawning::assert_spawnable;
+
+/// A second process, which has its own `TERM`, and whose `lead` calls `begin_term`.
+mod other_process {
+    include!(concat!(env!("OUT_DIR"), "/leader.rs"));
+}
 
 const SECOND: Duration = Duration::from_secs(1);
 const ACCOUNTS: &str =
@@ -33,6 +38,37 @@ async fn connect() -> (Mock, Redlock) {
     let mock = Mock::new();
     let redlock = mock.connect().await.unwrap();
     (mock, redlock)
+}
+
+#[test]
+fn the_functions_compile_in_a_task_whose_work_borrows() {
+    // Never called, because the tasks are only compiled.
+    fn unused<T>() -> T {
+        unreachable!()
+    }
+    assert_spawnable! { service =>
+        classic([service.name.as_str(); 5]),
+        refresh(&service.redlock),
+        update(&service.redlock),
+        back_up(&service.redlock),
+        deposit(&service.redlock, &unused::<PgPool>(), 7, 1),
+        once(&service.redlock),
+        report_daily(service.redlock.clone()),
+        serve(&service.redlock),
+        render(&service.redlock, || ()),
+        kinds(&service.redlock),
+        lead(service.redlock.clone()),
+        other_process::lead(service.redlock.clone()),
+        cooperate(&service.redlock),
+        cached(&service.redlock, &Cache::default()),
+        edit(&service.redlock, async { service.work().await.map_err(|_| StatusCode::GONE) }),
+        worker(service.redlock.clone(), unused(), CancellationToken::new()),
+        charge_on_main(&service.redlock, &Handle::current(), work()),
+        shut_down(&service.redlock, service.work(), SECOND),
+        import_status(&service.redlock),
+        begin_import(&service.redlock),
+        end_import(&service.redlock, &service.name),
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,18 +216,20 @@ async fn is_ok_releases_the_lock_at_once_and_a_named_lease_keeps_it() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_present_leader_says_that_it_leads() {
-    let (mock, terms) = (Mock::new(), [(); 2].map(|()| Arc::new(Term::default())));
-    let mut replicas = Vec::new();
-    for term in terms.clone() {
-        let redlock = mock.connect().await.unwrap();
-        let leading = redlock.election("scheduler").lead(move |leadership| {
-            begin_term(&term, &leadership);
-            schedule(leadership)
-        });
-        replicas.push(tokio::spawn(leading));
-        sleep(SECOND).await;
-    }
-    let leaders = || Vec::from_iter((0..2).filter(|&replica| is_leader(&terms[replica])));
+    let (mock, redlock) = connect().await;
+    let answers = [is_leader, other_process::is_leader];
+    let leaders = || Vec::from_iter((0..2).filter(|&replica| answers[replica]()));
+    crash_holder_of(&mock, "scheduler").await;
+    let first = tokio::spawn(redlock.election("scheduler").lead(async |leadership| {
+        begin_term(&leadership);
+        schedule(leadership).await
+    }));
+    sleep(SECOND).await;
+    let second = tokio::spawn(other_process::lead(mock.connect().await.unwrap()));
+    let replicas = [first.abort_handle(), second.abort_handle()];
+    sleep(25 * SECOND).await;
+    assert_eq!(leaders(), [0; 0]);
+    sleep(10 * SECOND).await;
     assert_eq!(leaders(), [0]);
     mock.restart_all();
     sleep(OUTAGE).await;
@@ -466,6 +504,32 @@ async fn a_deposit_that_waits_for_its_lock_leaves_the_pool_to_other_requests() {
     drop(rival);
     waiting.await.unwrap();
     assert_eq!(balance(&pool).await, 1);
+}
+
+#[tokio::test]
+async fn a_deposit_on_postgresql_whose_caller_has_hung_up_leaves_the_queue_of_the_pool() {
+    const READ_PID: &str = "SELECT pg_backend_pid()";
+    let ((mock, redlock), (database, pool)) = (connect().await, bank().await);
+    let mut busy = pool.acquire().await.unwrap();
+    let pid: i32 = sqlx::query_scalar(READ_PID).fetch_one(&mut *busy).await.unwrap();
+    let hang_up = async {
+        common::eventually("the deposit has its lock", async || mock.is_held("account:7")).await;
+        sleep(common::MOMENT).await;
+    };
+    tokio::select! {
+        outcome = deposit(&redlock, &pool, 7, 1) => panic!("the deposit has not waited: {outcome:?}"),
+        () = hang_up => {}
+    }
+    drop(busy);
+
+    // The pool serves its callers in order, so a deposit that was still queued has had the connection by now.
+    let _next = pool.acquire().await.unwrap();
+    let (observer, read) = (
+        database.connect().await,
+        "SELECT query FROM pg_stat_activity WHERE pid = $1",
+    );
+    let last_statement: String = observer.query_one(read, &[&pid]).await.unwrap().get(0);
+    assert_eq!(last_statement, READ_PID);
 }
 
 #[tokio::test]

@@ -13,4 +13,5 @@ mod ports;
 mod programs;
 mod projects;
 mod samples;
+mod spawning;
 mod workers;

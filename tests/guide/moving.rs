@@ -4,14 +4,31 @@
 include!(concat!(env!("OUT_DIR"), "/moving.rs"));
 
 use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use quorlock::mock::Mock;
-use quorlock::testbed::Testbed;
+use quorlock::testbed::{Data, Testbed};
 use quorlock::{Redlock, ReleaseOutcome, RunError};
 use tokio::time::{Instant, timeout};
 
 use crate::faults::{OUTAGE, assert_recovers, crash_holder_of, outage};
 use crate::mishaps::{assert_survives, work};
+use crate::spawning::assert_spawnable;
+
+/// The builder of step 1, with the nodes and the restart guard as parameters.
+mod port {
+    include!(concat!(env!("OUT_DIR"), "/port.rs"));
+
+    pub(super) fn client(
+        nodes: quorlock::RedlockBuilder,
+        longest: Duration,
+        has_guard: bool,
+    ) -> quorlock::Redlock {
+        new_client(nodes, longest, has_guard).unwrap()
+    }
+}
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -28,25 +45,136 @@ async fn work_for(time: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the map of another process, whose client has the guard window that the page asks for.
+/// Returns the map of another process, whose client has the restart guard.
 async fn locks_on(mock: &Mock) -> Locks {
     Locks {
-        redlock: mock.builder().guard_window(MINUTE).connect().await.unwrap(),
+        redlock: mock.builder().ttl(LONGEST).connect().await.unwrap(),
         leases: Mutex::default(),
     }
 }
 
 /// Calls the constructor on a thread that has no runtime.
-fn construct(url: &str, prefix: &str) -> Redlock {
-    std::thread::scope(|threads| threads.spawn(|| new_client(url, prefix)).join())
+fn construct(url: &str, longest: Duration) -> Redlock {
+    std::thread::scope(|threads| threads.spawn(|| new_client(url, longest)).join())
         .unwrap()
         .unwrap()
 }
 
+#[test]
+fn the_recipes_compile_in_a_task_whose_work_borrows() {
+    let locks = |redlock: &Redlock| Locks {
+        redlock: redlock.clone(),
+        leases: Mutex::default(),
+    };
+    assert_spawnable! { service =>
+        schedule(&service.redlock, TTL),
+        locks(&service.redlock).lock(&service.name),
+        locks(&service.redlock).unlock(&service.name),
+        sweep(&service.redlock, service.work()),
+        remind(&service.redlock, 7, service.work()),
+        handle(&service.redlock, &service.name, work()),
+    }
+}
+
+/// Polls as a ported program does, and returns how long it took to get the lock.
+async fn time_to_lock(redlock: &Redlock, resource: &str, ttl: Duration) -> Duration {
+    let began = Instant::now();
+    while let Err(error) = redlock
+        .lock(resource)
+        .ttl(ttl)
+        .watchdog(false)
+        .try_acquire()
+        .await
+    {
+        assert!(error.is_retryable() && began.elapsed() < 10 * MINUTE, "{error}");
+        sleep(SECOND / 10).await;
+    }
+    began.elapsed()
+}
+
 #[tokio::test]
-async fn a_new_prefix_grants_no_locks_at_first() {
+async fn the_builder_of_a_port_meets_no_restart_guard_on_a_real_server() {
+    for ttl in [10 * SECOND, 5 * MINUTE] {
+        let testbed = Testbed::start(1).await.unwrap();
+        let server = &testbed.nodes()[0];
+        common::tell(server, &["FLUSHALL"]).await;
+        let redlock = construct(&testbed.urls()[0], ttl);
+        let lock = |resource| {
+            redlock
+                .lock(resource)
+                .ttl(ttl)
+                .watchdog(false)
+                .node_budget(ttl * 9 / 10)
+        };
+        common::all_up(&redlock).await;
+        drop(lock("first").try_acquire().await.unwrap());
+        for (resource, data) in [("kept", Data::Keep), ("wiped", Data::Wipe)] {
+            server.restart(data).await.unwrap();
+            common::eventually("the client has reconnected and locks", async || {
+                let error = lock(resource).try_acquire().await.err();
+                assert!(
+                    error.iter().all(|error| !error.to_string().contains("guard")),
+                    "{error:?}"
+                );
+                error.is_none()
+            })
+            .await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_port_locks_at_the_first_start_and_within_two_seconds_of_a_restart_or_an_outage() {
+    for ttl in [10 * SECOND, 5 * MINUTE] {
+        let mock = Mock::new();
+        mock.flush_all();
+        let redlock = port::client(mock.builder(), ttl, false);
+        assert!(time_to_lock(&redlock, "first", ttl).await < SECOND / 10);
+        for fault in ["restart", "flush", "outage"] {
+            match fault {
+                "restart" => mock.restart_all(),
+                "flush" => mock.flush_all(),
+                _ => outage(&mock).await,
+            }
+            let pause = time_to_lock(&redlock, fault, ttl).await;
+            assert!(pause < 2 * SECOND, "{ttl:?}, {fault}: {pause:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ported_holder_blocks_its_lock_for_the_ttl_unless_it_is_dropped() {
+    for ttl in [10 * SECOND, 5 * MINUTE] {
+        let mock = Mock::new();
+        let [holder, rival] = [(); 2].map(|()| port::client(mock.builder(), ttl, false));
+        let lock = |resource| holder.lock(resource).ttl(ttl).watchdog(false);
+        drop(lock("dropped").await.unwrap());
+        assert!(time_to_lock(&rival, "dropped", ttl).await < SECOND);
+        let _hung = lock("hung").await.unwrap();
+        assert_eq!(time_to_lock(&rival, "hung", ttl).await.as_secs(), ttl.as_secs());
+        let _handle = lock("crashed").await.unwrap().try_detach().unwrap();
+        assert_eq!(
+            time_to_lock(&rival, "crashed", ttl).await.as_secs(),
+            ttl.as_secs()
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_the_guard_a_port_pauses_for_its_longest_ttl() {
+    for (ttl, seconds) in [(10 * SECOND, 35), (5 * MINUTE, 305)] {
+        let mock = Mock::new();
+        let redlock = port::client(mock.builder(), ttl, true);
+        time_to_lock(&redlock, "first", ttl).await;
+        mock.restart_all();
+        assert_eq!(time_to_lock(&redlock, "job", ttl).await.as_secs(), seconds);
+    }
+}
+
+#[tokio::test]
+async fn with_the_guard_a_new_prefix_grants_no_locks_at_first() {
     let testbed = Testbed::start(1).await.unwrap();
-    let redlock = construct(&testbed.urls()[0], "new:");
+    let redlock = port::client(Redlock::builder().urls(testbed.urls()), LONGEST, true);
     common::all_up(&redlock).await;
     let error = redlock.lock("job").try_acquire().await.unwrap_err();
     assert!(error.is_retryable() && !error.is_held(), "{error}");
@@ -57,7 +185,7 @@ async fn a_new_prefix_grants_no_locks_at_first() {
 async fn a_ported_test_passes_its_lock_on_and_leaves_only_the_keys_of_quorlock() {
     let testbed = Testbed::start(1).await.unwrap();
     let url = format!("{}?restart_guard=off", testbed.urls()[0]);
-    let clients = [construct(&url, "new:"), construct(&url, "new:")];
+    let clients = [construct(&url, TTL), construct(&url, TTL)];
     for redlock in &clients {
         common::all_up(redlock).await;
     }
@@ -66,8 +194,11 @@ async fn a_ported_test_passes_its_lock_on_and_leaves_only_the_keys_of_quorlock()
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
     }
     let url = testbed.nodes()[0].direct_url();
-    let keys: Vec<String> = common::ask(&url, &[b"KEYS", b"new:*"]).await.unwrap();
-    assert!(!keys.is_empty() && !keys.contains(&"new:job".into()), "{keys:?}");
+    let keys: Vec<String> = common::ask(&url, &[b"KEYS", b"*"]).await.unwrap();
+    assert!(
+        keys.iter().any(|key| key.starts_with('#')) && !keys.contains(&"job".into()),
+        "{keys:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -219,8 +350,9 @@ async fn an_event_with_any_id_succeeds_once() {
 #[tokio::test]
 async fn old_and_new_processes_exclude_each_other() {
     let testbed = Testbed::start(1).await.unwrap();
-    let url = format!("{}?protocol=resp3&restart_guard=off", testbed.urls()[0]);
-    let redlock = connect(&url).await.unwrap();
+    let url = format!("{}?protocol=resp3", testbed.urls()[0]);
+    let redlock = construct(&url, TTL);
+    common::all_up(&redlock).await;
     let server = &testbed.nodes()[0];
     let old_lock = ["SET", "sweep", "old", "NX", "PX", "180000"];
     let lease = redlock.lock("sweep").await.unwrap();
@@ -246,7 +378,8 @@ async fn block_until_renewed(url: &str, key: &str) {
 async fn ported_locks_are_renewed_while_work_blocks_the_only_worker() {
     let testbed = Testbed::start(1).await.unwrap();
     let url = testbed.nodes()[0].direct_url();
-    let redlock = connect(&format!("{url}?restart_guard=off")).await.unwrap();
+    let redlock = construct(&url, TTL);
+    common::all_up(&redlock).await;
     let lease = redlock.lock("from-rslock").ttl(3 * MINUTE).await.unwrap();
     let blocking_work = async {
         std::thread::scope(|threads| {
@@ -339,33 +472,49 @@ async fn lock_tells_an_outage_from_a_busy_lock() {
     assert!(locks.lock("job").await.unwrap_err().is_retryable());
 }
 
-/// Two processes that run `schedule`, of which the first begins as the leader.
+/// One process that runs `schedule`.
+#[derive(Default)]
+struct Scheduler {
+    steps: AtomicU32,
+    does_hang: AtomicBool,
+}
+
+tokio::task_local! {
+    static SCHEDULER: Arc<Scheduler>;
+}
+
+impl Scheduler {
+    /// `build.rs` makes this the round of the sample's loop.
+    async fn step(&self) {
+        if self.does_hang.load(Relaxed) {
+            std::future::pending::<()>().await;
+        }
+        self.steps.fetch_add(1, Relaxed);
+        sleep(SECOND).await;
+    }
+}
+
+/// Two processes, of which the first begins as the leader.
 #[derive(Default)]
 struct Schedulers {
-    steps: [Cell<u32>; 2],
-    does_first_hang: Cell<bool>,
+    processes: [Arc<Scheduler>; 2],
     drop_first: tokio_util::sync::CancellationToken,
 }
 
 impl Schedulers {
     async fn run(&self, mock: &Mock, number: usize) {
         sleep(SECOND * number as u32).await;
-        let step = async || {
-            if number == 0 && self.does_first_hang.get() {
-                std::future::pending::<()>().await;
-            }
-            self.steps[number].set(self.steps[number].get() + 1);
-            sleep(SECOND).await;
-        };
         let redlock = mock.connect().await.unwrap();
-        panic!("it has ended: {:?}", schedule(&redlock, TTL, step).await);
+        let process = SCHEDULER.scope(self.processes[number].clone(), schedule(&redlock, TTL));
+        panic!("it has ended: {:?}", process.await);
     }
 
     /// Returns the processes that make a step in the next two seconds.
     async fn active(&self) -> Vec<usize> {
-        self.steps.iter().for_each(|steps| steps.set(0));
+        let steps = |number: usize| self.processes[number].steps.load(Relaxed);
+        let before = [0, 1].map(steps);
         sleep(2 * SECOND).await;
-        (0..2).filter(|&number| self.steps[number].get() > 0).collect()
+        (0..2).filter(|&number| steps(number) > before[number]).collect()
     }
 
     async fn beside(mock: &Mock, test: impl AsyncFnOnce(&Schedulers)) {
@@ -383,7 +532,7 @@ async fn a_standby_replaces_a_hung_loop_after_the_ttl() {
     Schedulers::beside(&Mock::new(), async |schedulers| {
         sleep(3 * TTL).await;
         assert_eq!(schedulers.active().await, [0]);
-        schedulers.does_first_hang.set(true);
+        schedulers.processes[0].does_hang.store(true, Relaxed);
         sleep(TTL - 3 * SECOND).await;
         assert_eq!(schedulers.active().await, [0; 0]);
         sleep(3 * SECOND).await;
@@ -435,6 +584,6 @@ async fn drain_ends_the_loop_after_its_step() {
         sleep(5 * SECOND).await;
         redlock.drain(2 * SECOND).await.unwrap();
     };
-    let (ended, ()) = tokio::join!(schedule(&redlock, TTL, async || sleep(SECOND).await), drain);
+    let (ended, ()) = tokio::join!(SCHEDULER.scope(Arc::default(), schedule(&redlock, TTL)), drain);
     assert!(!ended.unwrap_err().is_retryable() && !mock.is_held("scheduler"));
 }
