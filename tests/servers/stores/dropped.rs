@@ -50,6 +50,31 @@ async fn begin_all_of_sqlx_leaves_no_open_transaction() {
 }
 
 #[tokio::test]
+async fn begin_all_of_sqlx_leaves_the_queue_of_the_pool() {
+    const READ_PID: &str = "SELECT pg_backend_pid()";
+    let (database, observer) = store().await;
+    let pool = pool(&database).await;
+    let mut busy = pool.acquire().await.unwrap();
+    let pid: i32 = sqlx::query_scalar(READ_PID).fetch_one(&mut *busy).await.unwrap();
+    // The task also shows that the call can be spawned.
+    let shared = pool.clone();
+    let caller = tokio::spawn(async move {
+        let resource = String::from("a");
+        let tokens = [(resource.as_str(), token(5))];
+        let call = with_sqlx::begin_all(&shared, &tokens);
+        tokio::time::timeout(common::MOMENT, call).await.is_err()
+    });
+    assert!(caller.await.unwrap(), "the call has not waited");
+    drop(busy);
+
+    // The pool serves its callers in order, so a call that was still queued has had the connection by now.
+    let _next = pool.acquire().await.unwrap();
+    let read = "SELECT query FROM pg_stat_activity WHERE pid = $1";
+    let last_statement: String = observer.query_one(read, &[&pid]).await.unwrap().get(0);
+    assert_eq!(last_statement, READ_PID);
+}
+
+#[tokio::test]
 async fn begin_all_of_tokio_postgres_leaves_no_open_transaction() {
     let (database, observer) = store().await;
     let (mut client, tokens) = (database.connect().await, [("a", token(5)), ("b", token(5))]);
