@@ -331,7 +331,7 @@ fn an_acquire_that_was_never_written_gets_no_deletion() {
     });
 }
 
-/// The row for a TTL below a second in `docs/reference/moving.md`.
+/// The row for a slow server in `docs/reference/moving.md`.
 #[test]
 fn a_ported_ttl_of_100_ms_needs_a_longer_request_timeout() {
     const T: std::time::Duration = std::time::Duration::from_millis(100);
@@ -355,5 +355,42 @@ fn a_ported_ttl_of_100_ms_needs_a_longer_request_timeout() {
         client.routes.latencies = vec![Latency::Constant(one_way)];
         world.pass_until(60_000, World::is_quiet);
         assert!(ledger.borrow().has("done"), "{}", ledger.borrow().text());
+    }
+}
+
+/// The same row, for a server that stalls.
+#[test]
+fn a_ported_request_timeout_outlasts_a_stall_of_up_to_five_seconds() {
+    const T: std::time::Duration = std::time::Duration::from_secs(10);
+    for (timeout, stall, outcome) in [
+        (None, 2_000, "refused"),
+        (Some(T * 9 / 10), 2_000, "granted"),
+        (Some(T * 9 / 10), 4_000, "granted"),
+        (Some(T * 9 / 10), 7_000, "refused"),
+    ] {
+        let ledger = SharedLedger::default();
+        let mut world = World::new(Rng::with_seed(0), Plan::without_faults(1, 30_000), ledger.clone());
+        world.settle();
+        let asks_at = world.now + 3_000;
+        world.start(&[0], async move |host, builder| {
+            let redlock = builder.ttl(T).restart_guard(false).connect().await.unwrap();
+            sleep_until(&host, asks_at).await;
+            let mut request = redlock.lock("job").ttl(T).watchdog(false);
+            if let Some(timeout) = timeout {
+                request = request.node_budget(timeout);
+            }
+            let is_granted = request.try_acquire().await.is_ok();
+            host.note(if is_granted { "granted" } else { "refused" }, "");
+        });
+        world.pass(2_900);
+        world.nodes[0].is_hung = true;
+        world.pass(stall);
+        world.nodes[0].is_hung = false;
+        world.pass_until(60_000, World::is_quiet);
+        assert!(
+            ledger.borrow().has(outcome),
+            "{stall} ms: {}",
+            ledger.borrow().text()
+        );
     }
 }
