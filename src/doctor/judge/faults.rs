@@ -16,7 +16,9 @@ const UPGRADE_ADVICE: &str = "upgrade this client, or give all clients another k
 const REPLICA_ADVICE: &str = "give all clients the URL of its master, or of its Sentinel group. Promote the replica only if no client can \
                                use its master for these locks";
 const SLOW_ADVICE: &str = "the server accepts connections, but is slow or hangs: look for a slow disk (LATENCY LATEST), for slow commands \
-                            (SLOWLOG) and for a stopped process, and repeat the check with a longer --connect-timeout";
+                            (SLOWLOG) and for a stopped process, and repeat the check with a longer --connect-timeout. \
+                            If redis-cli gets an answer to PING but not to INFO, the network loses large packets: \
+                            check the MTU of any tunnel or VPN";
 pub(crate) const DISK_ADVICE: &str = "repair the server's disk, or free space on it; its log has the reason";
 
 /// Returns the finding for a node with this `fault`. It is a warning if the node only waits or loads after a restart,

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
-use common::forwarder::Forwarder;
+use common::forwarder::{Chunk, Forwarder, unchanged};
 use quorlock::testbed::Testbed;
 
 use super::{examine, set, tell};
@@ -87,6 +87,48 @@ async fn server_without_resp3_is_named_as_the_cause_of_polling() {
     let (code, found, told) = examine(&testbed.urls(), &[]).await;
     assert!(code == Some(0) && found.contains("0 no_wake_up"), "{told:#}");
     assert!(told["findings"].to_string().contains("RESP3"), "{told:#}");
+}
+
+#[tokio::test]
+async fn wake_ups_pass_a_proxy_whose_auth_takes_only_a_password() {
+    let testbed = crate::secured(1, "sesame").await;
+    let refuse_user = |words: &[String]| (words[0] == "AUTH" && words.len() > 2).then(|| vec!["AUTH".into()]);
+    let proxy = Forwarder::rewriting(testbed.nodes()[0].addr(), refuse_user).await;
+    let (code, found, told) = examine(&[format!("redis://:sesame@{}", proxy.addr())], &[]).await;
+    assert!(code == Some(0) && !found.contains("0 no_wake_up"), "{told:#}");
+}
+
+#[tokio::test]
+async fn wake_ups_log_in_as_the_user_of_the_url() {
+    let testbed = one_node().await;
+    let node = &testbed.nodes()[0];
+    tell(node, &["ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all"]).await;
+    // The default user has no password, so it accepts any, but only together with its name.
+    for login in ["app:pw", "default:any"] {
+        let (code, found, told) = examine(&[format!("redis://{login}@{}", node.addr())], &[]).await;
+        assert!(code == Some(0) && !found.contains("0 no_wake_up"), "{told:#}");
+    }
+}
+
+#[tokio::test]
+async fn a_tunnel_that_loses_large_packets_is_among_the_advice() {
+    const MTU: usize = 1_400;
+    let testbed = one_node().await;
+    let stall_at_large_reply = || {
+        let mut carried = 0;
+        move |arrived: &mut Vec<u8>| {
+            // Counts all replies, because a large one may arrive in pieces.
+            carried += arrived.len();
+            let reply = std::mem::take(arrived);
+            Some(Chunk::new(if carried > MTU { Vec::new() } else { reply }))
+        }
+    };
+    let tunnel = Forwarder::start(testbed.nodes()[0].addr(), move || {
+        (unchanged, stall_at_large_reply())
+    })
+    .await;
+    let (_, _, told) = examine(&[tunnel.url()], &[]).await;
+    assert!(told["findings"].to_string().contains("check the MTU"), "{told:#}");
 }
 
 #[tokio::test]
