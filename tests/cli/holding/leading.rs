@@ -1,10 +1,14 @@
 //! `quorlock lead` and `quorlock leader`.
 
+use std::fs;
+use std::path::Path;
+
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::operating::exporter::get;
-use crate::support::{Running, alive, eventually, finish, json, text, with};
+use crate::support::ports::nowhere;
+use crate::support::{Running, alive, at_least, eventually, finish, holder, json, numbers, text, with};
 use crate::testbed;
 
 /// Starts a candidate. Its command prints the term and its pid, and exits with 7 at the end of its input.
@@ -189,4 +193,55 @@ async fn leader_route_follows_the_lease() {
     });
     says(&mut second, "lost").await;
     assert_eq!(status(&second_url).await, 503);
+}
+
+/// Starts a quiet candidate whose credentials command adds a line to `calls`, and then runs `script`.
+fn quiet_candidate(url: String, calls: &Path, script: &str) -> Running {
+    let credentials = format!(r#"echo 1 >>"$CALLS"; {script}"#);
+    let lead = ["lead", "-q", "--credentials-command", &credentials];
+    let mut command = with(&[url], &[&lead[..], &["cron", "--", "true"]].concat());
+    command.env("CALLS", calls);
+    Running::start(command)
+}
+
+#[tokio::test]
+async fn a_quiet_candidate_names_a_failing_credentials_command_once_for_each_outage() {
+    let testbed = crate::secured(1, "sesame").await;
+    let (node, directory) = (&testbed.nodes()[0], tempfile::tempdir().unwrap());
+    let (calls, token) = (
+        directory.path().join("calls"),
+        directory.path().join("calls.token"),
+    );
+    let script = r#"cat "$CALLS.token" 2>/dev/null || { echo "request $$ is denied" >&2; exit 1; }"#;
+    let _holder = holder(&testbed.urls(), "cron").await;
+    let mut candidate = quiet_candidate(format!("redis://{}", node.addr()), &calls, script);
+    let mut assert_is_named = async || {
+        let line = candidate.said().await;
+        assert!(line.contains("is denied; correct the command"), "{line}");
+        at_least(numbers(&calls).len() + 6, &calls).await;
+    };
+    assert_is_named().await;
+
+    fs::write(&token, "sesame").unwrap();
+    eventually("the candidate waits for the lock", async || {
+        !common::inboxes(node).await.is_empty()
+    })
+    .await;
+    fs::remove_file(&token).unwrap();
+    node.kill().await.unwrap();
+    assert_is_named().await;
+
+    candidate.signal(Signal::TERM);
+    assert_eq!(candidate.end().await.1, "");
+}
+
+#[tokio::test]
+async fn a_quiet_candidate_with_a_working_credentials_command_says_nothing_of_an_outage() {
+    let directory = tempfile::tempdir().unwrap();
+    let calls = directory.path().join("calls");
+    let candidate = quiet_candidate(nowhere(), &calls, "echo sesame");
+    // These attempts outlast the second after which a candidate names a cause.
+    at_least(12, &calls).await;
+    candidate.signal(Signal::TERM);
+    assert_eq!(candidate.end().await.1, "");
 }
