@@ -5,7 +5,7 @@ use quorlock::Redlock;
 use quorlock::testbed::{Data, TestNode, Testbed};
 use serde_json::Value;
 
-use crate::support::{AWAIT_ALL_NODES, ends, eventually, finish, json, text, with};
+use crate::support::{AWAIT_ALL_NODES, ends, eventually, finish, json, text, tool, with};
 use crate::{behind_proxies, testbed};
 
 enum Kind {
@@ -266,4 +266,90 @@ async fn nodes_outside_the_list_in_use_are_no_witnesses_against_a_lease() {
         let shown = ends(urls, "show --json job", code).await;
         assert!(shown.contains(&format!(r#""status":"{status}""#)), "{shown}");
     }
+}
+
+#[tokio::test]
+async fn a_report_names_the_other_list_that_makes_it_uncertain() {
+    let testbed = testbed().await;
+    let urls = testbed.urls();
+    let builder = Redlock::builder()
+        .urls(&urls[..1])
+        .connect_timeout(common::PATIENCE);
+    let stray = builder.own_thread(true).connect().await.unwrap();
+    let _lease = common::acquire_on_all(&stray, "job").await;
+    for line in [
+        "show free",
+        "show job",
+        "locks",
+        "locks --leaked",
+        "locks --holders",
+    ] {
+        let (_, output) = tool(&urls, line).await;
+        assert!(
+            output.contains("another list of nodes is in use"),
+            "{line}: {output}"
+        );
+    }
+    let shown = ends(&urls[..1], "show job", 0).await;
+    assert!(!shown.contains("may lack"), "{shown}");
+}
+
+#[tokio::test]
+async fn an_emptied_node_of_a_pinned_set_is_no_witness_against_a_lease() {
+    let testbed = testbed().await;
+    let (urls, nodes) = (testbed.urls(), testbed.nodes());
+    ends(&urls, "members change --yes --pin", 0).await;
+    let builder = Redlock::builder().urls(&urls).connect_timeout(common::PATIENCE);
+    let redlock = builder.own_thread(true).connect().await.unwrap();
+    for name in ["job", "held"] {
+        common::acquire_on_all(&redlock, name).await.detach().unwrap();
+    }
+    redlock.shutdown().await;
+    delete_on(&nodes[2], "job").await;
+    restart_empty(&nodes[0]).await;
+
+    let shown = ends(&urls, "show job", 69).await;
+    assert!(shown.starts_with("job: unknown"), "{shown}");
+    let leaked = ends(&urls, "locks --leaked", 0).await;
+    assert!(!leaked.contains("keys on too few"), "{leaked}");
+    for output in [shown, leaked, ends(&urls, "locks", 0).await] {
+        assert!(
+            output.contains("has lost the data that it had when it joined"),
+            "{output}"
+        );
+    }
+    // The other two nodes still decide what they agree on.
+    for (name, status) in [("held", "held"), ("unused", "free")] {
+        let shown = ends(&urls, &format!("show --json {name}"), 0).await;
+        assert!(shown.contains(&format!(r#""status":"{status}""#)), "{shown}");
+        assert!(!shown.contains("may lack"), "{shown}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_command_that_can_accept_eviction_advises_it() {
+    let testbed = crate::one_node().await;
+    let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
+    ends(&urls, "run job -- true", 0).await;
+    common::tell(node, &["SET", "cached", "x", "EX", "600"]).await;
+    common::tell(node, &["CONFIG", "SET", "maxmemory-policy", "volatile-ttl"]).await;
+    common::tell(node, &["CONFIG", "SET", "maxmemory", "1"]).await;
+    eventually("a key is evicted", async || {
+        common::tell(node, &["EXISTS", "cached"]).await.as_int() == Some(0)
+    })
+    .await;
+    common::tell(node, &["CONFIG", "SET", "maxmemory", "1gb"]).await;
+
+    // The window keeps the guard running on a slow machine.
+    for line in ["show job", "show --json job", "locks", "wait -n job"] {
+        let output = ends(&urls, &format!("{line} --guard-window 10m"), 69).await;
+        assert!(
+            output.contains("noeviction") && !output.contains("accept"),
+            "{line}: {output}"
+        );
+    }
+    let leader = ends(&urls, "leader job --guard-window 10m", 69).await;
+    assert!(!leader.contains("accept"), "{leader}");
+    let refusal = ends(&urls, "run -n --guard-window 10m job -- true", 69).await;
+    assert!(refusal.contains("--accept-eviction"), "{refusal}");
 }
