@@ -277,8 +277,25 @@ async fn process_outputs(
 /// The test starts itself again with this variable, because `from_env` reads the process's environment.
 const AS_LIBRARY: &str = "AS_LIBRARY";
 
-#[tokio::test]
-async fn no_tls_option_reveals_any_form_of_a_key() {
+/// The forms are dealt out to several tests, because each form starts dozens of processes.
+mod no_tls_option_reveals_any_form_of_a_key {
+    macro_rules! parts {
+        ($($name:ident),*) => {
+            const PARTS: &[&str] = &[$(stringify!($name)),*];
+            $(
+                #[tokio::test]
+                async fn $name() {
+                    let part = PARTS.iter().position(|name| *name == stringify!($name));
+                    super::assert_no_option_reveals(part.unwrap(), PARTS.len()).await;
+                }
+            )*
+        };
+    }
+
+    parts!(part_1, part_2, part_3, part_4, part_5, part_6);
+}
+
+async fn assert_no_option_reveals(part: usize, parts: usize) {
     if env::var_os(AS_LIBRARY).is_some() {
         let builder = RedlockBuilder::from_env();
         let shown = format!("{builder:?}");
@@ -296,7 +313,7 @@ async fn no_tls_option_reveals_any_form_of_a_key() {
     let own_key = file("key", &own.signing_key.serialize_pem());
     let key = KeyPair::generate().unwrap();
     let mut leaks = Vec::new();
-    for (form, value) in forms(&key) {
+    for (form, value) in forms(&key).into_iter().skip(part).step_by(parts) {
         let path = file("given", &value);
         for (place, given) in [("value", &value), ("file", &path)] {
             let mut outputs = library_outputs(given, &certificate, &own_key).await;
@@ -328,6 +345,26 @@ fn missing_line_ends_are_named() {
         ] {
             let error = NodeConfig::from_url(URL).unwrap().with_tls(&options).unwrap_err();
             assert!(error.to_string().contains("its line ends are missing"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn utf_16_is_named() {
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let (certificate, key) = (own.cert.pem(), own.signing_key.serialize_pem());
+    for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+        for mark in ["\u{feff}", ""] {
+            let saved = |pem: &str| Vec::from_iter(format!("{mark}{pem}").encode_utf16().flat_map(to_bytes));
+            let trusting = || TlsOptions::new().ca_pem(&*certificate);
+            for options in [
+                TlsOptions::new().ca_pem(saved(&certificate)),
+                trusting().client_pem(saved(&certificate), &*key),
+                trusting().client_pem(&*certificate, saved(&key)),
+            ] {
+                let error = NodeConfig::from_url(URL).unwrap().with_tls(&options).unwrap_err();
+                assert!(error.to_string().contains("it is saved as UTF-16"), "{error}");
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use common::log::Log;
 use fastrand::Rng;
 use futures_util::future::{join, join_all, try_join_all};
 use quorlock::{AcquireError, Lease, LockRequest, MultiLease, Redlock, Several};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{SHARDS, name_in, url};
@@ -276,9 +276,11 @@ fn a_stride_needs_room_on_each_of_its_partitions() {
         world.nodes[1].slowness.micros_per_request = 2_000;
         run_in(world, 2, async move |scene| {
             let call = scene.start_in_key_order(scene.list(9)).await;
+            // The load ends with the job, because the world runs on for a while.
+            let mut load = JoinSet::new();
             for task in 0..busy_tasks {
                 let request = scene.client.lock(name_in(&format!("task {task}"), 1, 2));
-                tokio::spawn(async move { while request.clone().forever().await.is_ok() {} });
+                load.spawn(async move { while request.clone().forever().await.is_ok() {} });
             }
             assert!(call.await.unwrap().unwrap().is_held());
             assert_eq!(scene.strides(), strides);
