@@ -5,6 +5,7 @@ use std::path::Path;
 
 use rustix::process::Signal;
 use serde_json::Value;
+use tokio::process::Command;
 
 use crate::operating::exporter::get;
 use crate::support::ports::nowhere;
@@ -195,13 +196,13 @@ async fn leader_route_follows_the_lease() {
     assert_eq!(status(&second_url).await, 503);
 }
 
-/// Starts a quiet candidate whose credentials command adds a line to `calls`, and then runs `script`.
-fn quiet_candidate(url: String, calls: &Path, script: &str) -> Running {
+/// Returns a quiet candidate whose credentials command adds a line to `calls`, and then runs `script`.
+fn quiet_candidate(url: String, calls: &Path, script: &str) -> Command {
     let credentials = format!(r#"echo 1 >>"$CALLS"; {script}"#);
     let lead = ["lead", "-q", "--credentials-command", &credentials];
     let mut command = with(&[url], &[&lead[..], &["cron", "--", "true"]].concat());
     command.env("CALLS", calls);
-    Running::start(command)
+    command
 }
 
 #[tokio::test]
@@ -214,7 +215,11 @@ async fn a_quiet_candidate_names_a_failing_credentials_command_once_for_each_out
     );
     let script = r#"cat "$CALLS.token" 2>/dev/null || { echo "request $$ is denied" >&2; exit 1; }"#;
     let _holder = holder(&testbed.urls(), "cron").await;
-    let mut candidate = quiet_candidate(format!("redis://{}", node.addr()), &calls, script);
+    let mut candidate = Running::start(quiet_candidate(
+        format!("redis://{}", node.addr()),
+        &calls,
+        script,
+    ));
     let mut assert_is_named = async || {
         let line = candidate.said().await;
         assert!(line.contains("is denied; correct the command"), "{line}");
@@ -239,9 +244,11 @@ async fn a_quiet_candidate_names_a_failing_credentials_command_once_for_each_out
 async fn a_quiet_candidate_with_a_working_credentials_command_says_nothing_of_an_outage() {
     let directory = tempfile::tempdir().unwrap();
     let calls = directory.path().join("calls");
-    let candidate = quiet_candidate(nowhere(), &calls, "echo sesame");
-    // These attempts outlast the second after which a candidate names a cause.
-    at_least(12, &calls).await;
+    let mut command = quiet_candidate(nowhere(), &calls, "echo sesame");
+    command.env("QUORLOCK_CONNECT_TIMEOUT", "1s");
+    let candidate = Running::start(command);
+    // These attempts outlast the connect timeout, and the further second after which a cause is named.
+    at_least(24, &calls).await;
     candidate.signal(Signal::TERM);
     assert_eq!(candidate.end().await.1, "");
 }
