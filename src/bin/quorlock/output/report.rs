@@ -79,8 +79,8 @@ impl Report {
         }
     }
 
-    /// Leaves out the advice to accept eviction if `command` only inspects locks. Such a command has no setting
-    /// for that, because it would then call an evicted lock free while its holder runs.
+    /// Leaves out the advice to accept eviction if `command` only inspects locks. Such a command has no
+    /// setting for that, because it would then call an evicted lock free while its holder runs.
     pub(crate) fn for_command(mut self, command: &Command) -> Report {
         if matches!(
             command,
