@@ -7,6 +7,10 @@ QUICK_SUITES := --lib --bins --example service --test guide --test simulated --t
 # These tests share servers, and so a process: starting servers takes longer than most of them.
 SHARING := ::n1 ::n3 ::n4 ::n5 stores::
 ONE_PROCESS := QUORLOCK_ONE_PROCESS=1 scripts/test
+# These tests run a second time, with locks through fred: the five steps, lost replies, a failover, a cluster and TLS.
+THROUGH_FRED := step_ transport::requests:: a_lease_outlives_its_master the_loss_of_a_shard survive_slot_migration tls:: \
+	--skip behaviour::
+WITH_FRED := QUORLOCK_TEST_THROUGH_FRED=1
 
 # An incremental build is slower the first time, so these targets use one only after `make quick` or scripts/test has begun it.
 ifeq ($(wildcard $(or $(CARGO_TARGET_DIR),target)/debug/incremental/quorlock_common-*),)
@@ -45,6 +49,7 @@ test: ## those, and every behaviour on real servers
 	scripts/progress scripts/test $(QUICK_SUITES) --test five_steps --test servers --test cli -- --skip thorough:: $(addprefix --skip ,$(SHARING)) \
 		|| failed="$$failed, the main suites"; \
 	$(ONE_PROCESS) --test servers -- --skip thorough:: $(SHARING) || failed="$$failed, the tests that share servers"; \
+	$(WITH_FRED) scripts/test --test five_steps --test servers -- $(THROUGH_FRED) || failed="$$failed, the tests through fred"; \
 	$(ONE_PROCESS) --doc || failed="$$failed, the documentation tests"; \
 	[ -z "$$failed" ] || { echo "failed: $${failed#, }" >&2; exit 1; }
 
@@ -55,6 +60,8 @@ thorough: ## what CI adds to `make test`: more seeds and worlds, the models, and
 	QUORLOCK_THOROUGH=1 $(ONE_PROCESS) --test servers -- ::thorough::n
 	QUORLOCK_CHAOS_SECONDS=15 scripts/test --test long --test cli --test-threads 1 \
 		--filterset 'binary(long) & test(/locks_survive|commands_never_overlap/)'
+	$(WITH_FRED) scripts/test --test servers -- two_holders:: data_loss:: sentinel:: cluster::
+	$(WITH_FRED) QUORLOCK_CHAOS_SECONDS=15 scripts/test --test long --test-threads 1 -- locks_survive reconnects_through_fred
 
 ROUNDS ?= 5
 

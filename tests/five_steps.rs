@@ -114,6 +114,7 @@ async fn step_5_tokens_rise_across_changing_majorities() {
 }
 
 /// Starts five masters that log each command, and connects a client that does not renew its leases.
+/// `make test` runs the steps a second time, through fred.
 async fn five_masters() -> (Testbed, Redlock) {
     let servers = Testbed::builder().nodes(5).proxies(true);
     let servers = servers
@@ -121,6 +122,7 @@ async fn five_masters() -> (Testbed, Redlock) {
         .arg("slowlog-max-len", "10000");
     let testbed = servers.start().await.unwrap();
     let client = Redlock::builder().urls(testbed.urls()).ttl(TTL).watchdog(false);
+    let client = client.through_fred(std::env::var_os("QUORLOCK_TEST_THROUGH_FRED").is_some());
     let client = client.connect_timeout(PATIENCE).connect_grace(PATIENCE);
     (testbed, client.connect().await.unwrap())
 }

@@ -623,3 +623,18 @@ async fn a_deposit_on_postgresql_that_is_dropped_at_any_await_leaves_no_open_tra
         }
     }
 }
+
+#[tokio::test]
+async fn a_client_of_fred_lends_its_settings() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let config = quorlock::fred::prelude::Config::from_url(&format!("{}/0", testbed.urls()[0])).unwrap();
+    let redlock = connect_beside(&Client::new(config, None, None, None))
+        .await
+        .unwrap();
+    let lease = redlock.lock("job").acquire().await.unwrap();
+    assert_eq!(
+        redlock.nodes()[0].name.to_string(),
+        testbed.nodes()[0].addr().to_string()
+    );
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+}

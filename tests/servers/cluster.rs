@@ -6,14 +6,14 @@ use common::cluster::{Cluster, SLOTS};
 use common::{PATIENCE, acquire_on_all, eventually, tell, unguarded};
 use quorlock::node::{Fault, NodeState, Unfit};
 use quorlock::testbed::Testbed;
-use quorlock::{AcquireError, ConnectError, LockStatus, NodeConfig, Redlock, RedlockBuilder, ReleaseOutcome};
+use quorlock::{AcquireError, ConnectError, LockStatus, NodeConfig, RedlockBuilder, ReleaseOutcome};
 use tokio::time::timeout;
 
 /// The heartbeat period is then a second.
 const WINDOW: Duration = Duration::from_secs(6);
 
 fn guarded(url: &str) -> RedlockBuilder {
-    Redlock::builder()
+    common::builder()
         .urls([url])
         .connect_timeout(PATIENCE)
         .ttl(WINDOW)
@@ -205,20 +205,20 @@ async fn config_errors_are_reported_at_once() {
     };
     let (cluster, plain) = (Cluster::start(1, 0).await, Testbed::start(1).await.unwrap());
     let (url, seed) = (cluster.url(), &cluster.0.nodes()[0]);
-    let error = refusal(Redlock::builder().urls([plain.urls()[0].replace("redis:", "redis-cluster:")])).await;
+    let error = refusal(common::builder().urls([plain.urls()[0].replace("redis:", "redis-cluster:")])).await;
     assert!(is_unfit(&error, Unfit::NoCluster), "{error}");
-    let error = refusal(Redlock::builder().urls([seed.url()])).await;
+    let error = refusal(common::builder().urls([seed.url()])).await;
     assert!(error.to_string().contains("redis-cluster://"), "{error}");
-    let error = refusal(Redlock::builder().urls([&url, &plain.urls()[0]])).await;
+    let error = refusal(common::builder().urls([&url, &plain.urls()[0]])).await;
     assert!(error.to_string().contains("a cluster is a whole set"), "{error}");
-    let error = refusal(Redlock::builder().urls([&url]).key_prefix("{app}:")).await;
+    let error = refusal(common::builder().urls([&url]).key_prefix("{app}:")).await;
     assert!(error.to_string().contains("cannot contain '{'"), "{error}");
 
     tell(seed, &["CLUSTER", "DELSLOTS", "2730"]).await;
     let redlock = unguarded([&url]).connect().await.unwrap();
     assert!(redlock.lock("job").acquire().await.unwrap().is_held());
     tell(seed, &["CLUSTER", "DELSLOTS", "8192"]).await;
-    let error = refusal(Redlock::builder().urls([&url])).await;
+    let error = refusal(common::builder().urls([&url])).await;
     assert!(is_unfit(&error, Unfit::UncoveredSlot), "{error}");
 }
 

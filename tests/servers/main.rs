@@ -21,6 +21,7 @@ mod service;
 mod stores;
 mod testbed;
 mod threads;
+mod through_fred;
 mod tls;
 mod transport;
 mod two_holders;

@@ -80,6 +80,7 @@ pub struct RedlockBuilder {
     name: Option<String>,
     is_anonymous: bool,
     has_own_thread: bool,
+    is_through_fred: bool,
     owners: Option<crate::request::context::Owners>,
     /// If set, the client uses the in-memory nodes of a mock, and `nodes` is ignored.
     pub(crate) in_memory: Option<InMemory>,
@@ -172,6 +173,7 @@ impl RedlockBuilder {
             name: None,
             is_anonymous: false,
             has_own_thread: false,
+            is_through_fred: false,
             owners: None,
             in_memory: None,
         }
@@ -363,6 +365,36 @@ impl RedlockBuilder {
     /// block all of the runtime's workers. The thread ends with the last clone and lease. It does not follow a paused tokio clock.
     pub fn own_thread(mut self, on: bool) -> Self {
         self.has_own_thread = on;
+        self
+    }
+
+    /// Sets whether clients of the crate [fred] carry the connections for locks: acquires, renewals, releases and
+    /// heartbeats. Off by default, because quorlock's own connections are faster, and send a release at once.
+    ///
+    /// The setting applies to every deployment, and to nodes that join later. Connections for discovery and for `WAIT`
+    /// stay quorlock's own, and a mock ignores the setting. Clients with and without it can share locks.
+    ///
+    /// quorlock creates and owns the clients of fred, because a client of your program would hide its reconnects and
+    /// retries from the safety rules. [`NodeConfig::from_fred`] reuses the settings of such a client.
+    ///
+    /// ```no_run
+    /// # async fn example(urls: Vec<String>) -> Result<(), quorlock::ConnectError> {
+    /// let redlock = quorlock::Redlock::builder().urls(urls).through_fred(true).connect().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The promises on exclusion and tokens hold through fred, too. These are the prices:
+    ///
+    /// * Locks are slower. With 64 tasks, a client completes about 60 % as many locks a second, by
+    ///   [the benchmark](crate::docs::reference::benchmarks::uncontended#pairs-a-second).
+    /// * Nothing is sent while fred's task cannot run, as on a runtime that is blocked or ending. So call
+    ///   [`drain`](Redlock::drain), or await [`release`](crate::Lease::release), before the process exits. **Otherwise the
+    ///   lock stays blocked for its TTL.**
+    /// * fred limits neither the size nor the nesting of a reply. So another program's large value under a lock's name
+    ///   is read whole, and a hostile server can abort the process.
+    /// * fred accepts a password for a server that has none, which quorlock's own connections report as an error.
+    pub fn through_fred(mut self, on: bool) -> Self {
+        self.is_through_fred = on;
         self
     }
 

@@ -268,7 +268,10 @@ async fn with_timeout<T>(
 }
 
 /// Decodes the reply of `lists.lua` for `key`: each node list, and the time until its registration expires.
-pub(super) fn parse_lists(key: &str, entries: &[Value]) -> Result<Vec<(View, Duration)>, Fault> {
+pub(super) fn parse_lists(key: &str, reply: &[Value]) -> Result<Vec<(View, Duration)>, Fault> {
+    let [Value::Integer(_), entries @ ..] = reply else {
+        return Err(malformed_reply());
+    };
     let parse = |entry: &[Value]| {
         let remaining = Duration::from_millis(entry.get(1)?.as_str()?.parse().ok()?);
         Some((entry[0].as_str()?.parse().ok()?, remaining))

@@ -82,6 +82,7 @@ impl Cluster {
         server: Server,
         route: &Route,
         client_name: &str,
+        is_through_fred: bool,
         retry_delay: Duration,
     ) -> Result<Connection, Fault> {
         Stage::Connecting.enter();
@@ -91,7 +92,7 @@ impl Cluster {
             old => {
                 let replies_before = old.as_ref().map(|old| old.replies_received());
                 let dial = || async {
-                    let mut connection = route.dial(client_name).await?;
+                    let mut connection = route.dial_for_locks(client_name, is_through_fred).await?;
                     if old.is_some() {
                         // Spend one more round trip on the new connection. If the server was only slow, the old connection
                         // has received a reply by then, and is kept.

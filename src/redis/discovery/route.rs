@@ -22,6 +22,7 @@ use crate::redis::wire::address::Addresses;
 use crate::redis::wire::pool::Server;
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::Stage;
+use crate::redis::wire::through_fred;
 use crate::sys::mutex::lock;
 
 /// Everything needed to connect to a node: one address, and the current credentials and certificates.
@@ -158,6 +159,19 @@ impl Route {
     /// Opens an unshared connection, and authenticates.
     pub(crate) async fn dial(&self, client_name: &str) -> Result<Connection, Fault> {
         let opened = Connection::open(&self.config, self.peer, client_name).await;
+        opened.map_err(|fault| self.explain(fault))
+    }
+
+    /// As [`dial`](Self::dial), for lock requests and heartbeats, which a client may send through fred (T15).
+    pub(crate) async fn dial_for_locks(
+        &self,
+        client_name: &str,
+        is_through_fred: bool,
+    ) -> Result<Connection, Fault> {
+        if !is_through_fred {
+            return self.dial(client_name).await;
+        }
+        let opened = through_fred::open(&self.config, self.peer, client_name).await;
         opened.map_err(|fault| self.explain(fault))
     }
 

@@ -5,6 +5,7 @@
 //! | `node_url/` | parses a node's URL, and explains mistakes without showing passwords |
 //! | `address.rs` | resolves a host name, chooses one address, and detects when the name moves |
 //! | `socket.rs` | opens a connection, authenticates, writes commands and reads replies |
+//! | `through_fred.rs` | the same for locks, through a client of fred |
 //! | `unix.rs` | Unix socket addresses, on the systems that have them |
 //! | `tls.rs` | TLS options, and the handshake |
 //! | `verifier.rs` | accepts pinned certificates, and the URL's name in the certificate of an announced server |
@@ -38,6 +39,7 @@ pub(crate) mod shared_connection;
 pub(crate) mod socket;
 mod socket_error;
 pub(crate) mod stage;
+pub(crate) mod through_fred;
 #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 pub(crate) mod tls;
 pub(crate) mod unix;

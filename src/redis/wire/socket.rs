@@ -1,8 +1,8 @@
 //! Opens a connection to a server, writes commands, and reads the replies in order.
 //!
 //! A `Connection` sends one batch of commands at a time, which suits authentication, probing and polls. For pipelined
-//! lock requests it is split into a [`Reader`] and a [`Writer`]. Underneath is either a socket, or a channel in a
-//! connection that several hash slots share.
+//! lock requests it is split into a [`Reader`] and a [`Writer`]. Underneath is a socket, a channel in a
+//! connection that several hash slots share, or a client of fred.
 
 use std::future::poll_fn;
 use std::io;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use fred::types::config::{Config, Server, ServerConfig};
 use futures_util::future::BoxFuture;
-use futures_util::stream::Stream;
+use futures_util::stream::{BoxStream, Stream};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
@@ -48,7 +48,8 @@ thread_local! {
     pub(crate) static DIAL: std::cell::RefCell<Option<Dial>> = const { std::cell::RefCell::new(None) };
 }
 
-/// The sending side of a channel on a socket that several hash slots share (`shared_connection.rs`).
+/// The sending side of a channel on a socket that several hash slots share (`shared_connection.rs`), or of a
+/// client of fred (`through_fred.rs`).
 pub(crate) trait Channel: Send {
     /// Sends `bytes`, which must hold exactly `commands` complete commands.
     fn send(&self, bytes: &[u8], commands: usize) -> Result<(), Fault>;
@@ -67,6 +68,7 @@ pub(crate) struct Reader {
 enum Source {
     Socket(FramedRead<ReadHalf<BoxSocket>, ReplyDecoder>),
     Channel(UnboundedReceiver<Result<Value, Fault>>),
+    Fred(BoxStream<'static, Result<Value, Fault>>),
 }
 
 /// The sending half of a connection. It buffers commands until `poll_flush`.
@@ -130,6 +132,7 @@ impl Reader {
                 ready!(Pin::new(frames).poll_next(cx)).map(|reply| reply.map_err(|ReadError(fault)| fault))
             }
             Source::Channel(replies) => ready!(replies.poll_recv(cx)),
+            Source::Fred(replies) => ready!(replies.as_mut().poll_next(cx)),
         };
         Poll::Ready(reply.unwrap_or_else(|| Err(closed())))
     }
@@ -245,6 +248,14 @@ impl Connection {
         replies: UnboundedReceiver<Result<Value, Fault>>,
     ) -> Connection {
         Connection::new(Source::Channel(replies), Sink::Channel(channel))
+    }
+
+    /// Wraps a client of fred.
+    pub(super) fn from_stream(
+        channel: Box<dyn Channel>,
+        replies: BoxStream<'static, Result<Value, Fault>>,
+    ) -> Connection {
+        Connection::new(Source::Fred(replies), Sink::Channel(channel))
     }
 
     fn new(source: Source, sink: Sink) -> Connection {

@@ -102,7 +102,7 @@ pub(crate) async fn intrude(task: Task) -> ExitCode {
 }
 
 fn builder(task: &Task) -> RedlockBuilder {
-    Redlock::builder()
+    common::builder()
         .urls(task.nodes.split(','))
         .ttl(if task.workload == Workload::Transfers {
             transfers::TTL

@@ -11,6 +11,7 @@ mod leases;
 mod listening;
 mod listing;
 mod measure;
+mod reconnects;
 mod waiters;
 
 use std::env;
@@ -31,13 +32,14 @@ const AT_A_TIME: usize = 256;
 /// Suffices on a busy machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-const TRIALS: [&str; 6] = [
+const TRIALS: [&str; 7] = [
     "many_leases_are_renewed_while_a_node_hangs",
     "many_wait_for_one_resource",
     "many_wait_for_many_resources",
     "leftovers_of_a_node_that_is_away",
     "many_clients_listen",
     "all_locks_are_listed_in_bounded_memory",
+    "reconnects_through_fred_leave_nothing",
 ];
 
 /// Runs one trial, if this process was started for it.
@@ -70,6 +72,7 @@ fn run(trial: &str) {
         "leftovers_of_a_node_that_is_away" => runtime.block_on(away::leftovers(count)),
         "many_clients_listen" => runtime.block_on(listening::listen()),
         "all_locks_are_listed_in_bounded_memory" => runtime.block_on(listing::list(10 * count)),
+        "reconnects_through_fred_leave_nothing" => runtime.block_on(reconnects::through_fred()),
         other => panic!("no trial {other}"),
     }
 }

@@ -1,6 +1,6 @@
 //! Turns each behaviour into a module with one test for each world.
 //!
-//! `make test` runs four worlds. The others are in the submodule `thorough`, which `make thorough` runs. Clusters are among
+//! `make test` runs five worlds. The others are in the submodule `thorough`, which `make thorough` runs. Clusters are among
 //! those: their nodes stop voting when heartbeats are late, as they are on a very busy machine.
 
 use std::collections::BTreeMap;
@@ -89,7 +89,7 @@ macro_rules! in_worlds {
 macro_rules! behaviours {
     ($($name:ident),* $(,)?) => {
         $($crate::behaviour::suite::in_worlds!(
-            run_shared $name; n1, n3, n5_two_dead, n3_mock; external;
+            run_shared $name; n1, n3, n5_two_dead, n3_mock, n3_fred; external;
             n1_sentinel, n1_replicated, n3_cluster, n3_partitions, n3_plain_set, n3_threads, n4, n5, n5_two_silent
         );)*
     };
@@ -99,7 +99,7 @@ macro_rules! behaviours {
 macro_rules! basic_behaviours {
     ($($name:ident),* $(,)?) => {
         $($crate::behaviour::suite::in_worlds!(
-            run_shared $name; n1, n3, n5_two_dead, n3_mock,
+            run_shared $name; n1, n3, n5_two_dead, n3_mock, n3_fred,
             n1_sentinel, n1_replicated, n3_cluster, n3_partitions, n3_plain_set, n3_threads, n4, n5, n5_two_silent; external
         );)*
     };
@@ -109,7 +109,7 @@ macro_rules! basic_behaviours {
 macro_rules! on_own_nodes {
     ($($name:ident),* $(,)?) => {
         $($crate::behaviour::suite::in_worlds!(
-            run_alone $name; n1, n3, n3_threads, n5_two_dead;;
+            run_alone $name; n1, n3, n3_threads, n5_two_dead, n3_fred;;
             n1_sentinel, n3_cluster, n3_partitions, n3_plain_set, n4, n5, n5_two_silent
         );)*
     };

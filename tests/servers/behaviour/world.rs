@@ -42,6 +42,8 @@ pub(super) struct Spec {
     replicated: bool,
     /// The nodes are a mock's.
     in_memory: bool,
+    /// Clients send their locks through fred.
+    through_fred: bool,
 }
 
 const ALL_UP: Spec = Spec {
@@ -55,6 +57,7 @@ const ALL_UP: Spec = Spec {
     threads: false,
     replicated: false,
     in_memory: false,
+    through_fred: false,
 };
 
 /// Returns the world of this name.
@@ -73,6 +76,7 @@ pub(super) fn spec(name: &str) -> Spec {
         "n5_two_silent" => Spec { nodes: 5, missing: 2, silent: true, ..ALL_UP },
         "n3_plain_set" => Spec { plain: true, ..ALL_UP },
         "n3_threads" => Spec { threads: true, ..ALL_UP },
+        "n3_fred" => Spec { through_fred: true, ..ALL_UP },
         "n3_mock" => Spec { in_memory: true, ..ALL_UP },
         other => panic!("no world {other}"),
     }
@@ -87,6 +91,7 @@ pub(crate) struct World {
     has_silent_nodes: bool,
     is_cluster: bool,
     is_replicated: bool,
+    is_through_fred: bool,
     partitions: usize,
     bed: Option<Testbed>,
     mock: Option<Mock>,
@@ -177,6 +182,7 @@ impl World {
             plain: spec.plain,
             has_silent_nodes: spec.silent,
             is_cluster: spec.shards > 0,
+            is_through_fred: spec.through_fred,
             partitions: spec.partitions,
             bed: Some(bed),
             ..World::without_testbed(urls, spec.missing)
@@ -207,6 +213,7 @@ impl World {
             has_silent_nodes: missing > 0,
             is_cluster: false,
             is_replicated: false,
+            is_through_fred: false,
             partitions: 1,
             bed: None,
             mock: None,
@@ -316,6 +323,7 @@ impl World {
             false => builder.connect_timeout(PATIENCE),
         };
         builder
+            .through_fred(self.is_through_fred)
             .fencing(!self.plain)
             // No TTL may be longer than the guard window.
             .guard_window(MAX_TTL)

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorlock::node::Fault;
 use quorlock::testbed::{Data, Testbed};
-use quorlock::{LockRequest, LossReason, Redlock};
+use quorlock::{LockRequest, LossReason};
 use tokio::time::timeout;
 
 use crate::data_loss::{LONG, WINDOW, all_up, flush, grant, lease, masters, records, settled, unguarded};
@@ -154,7 +154,7 @@ async fn backward_clock_jump_does_not_prolong_guard() {
     let bad = ShiftedServer::start().await;
     bad.set(3_600).await;
     let builder = || {
-        let builder = Redlock::builder().urls(bad.testbed.urls()).guard_window(WINDOW);
+        let builder = common::builder().urls(bad.testbed.urls()).guard_window(WINDOW);
         builder.ttl(WINDOW).node_budget(WINDOW / 2)
     };
     let before = builder().connect().await.unwrap();
@@ -179,7 +179,7 @@ async fn backward_clock_jump_does_not_prolong_guard() {
 async fn backward_jump_while_connected_keeps_guard_length() {
     let bad = ShiftedServer::start().await;
     bad.set(3_600).await;
-    let builder = Redlock::builder().urls(bad.testbed.urls()).guard_window(WINDOW);
+    let builder = common::builder().urls(bad.testbed.urls()).guard_window(WINDOW);
     let redlock = builder
         .ttl(WINDOW)
         .node_budget(WINDOW / 2)

@@ -187,7 +187,7 @@ async fn everysec_nodes_are_guarded_after_restart() {
 async fn emptied_node_votes_again_after_guard() {
     let testbed = durable(1).await;
     for (ttl, window, look_millis) in [(3, 6, 1_000), (6, 3, 500)] {
-        let builder = Redlock::builder()
+        let builder = common::builder()
             .urls(testbed.urls())
             .ttl(Duration::from_secs(ttl))
             .node_budget(Duration::from_secs(ttl) / 2)
@@ -297,7 +297,7 @@ async fn errors_name_the_ttl_only_if_it_lengthens_the_guard() {
     const HOUR: Duration = Duration::from_secs(3_600);
     let guarded = Testbed::builder().nodes(1).arg("appendfsync", "no");
     let testbed = guarded.start().await.unwrap();
-    let builder = || Redlock::builder().urls(testbed.urls()).ttl(HOUR);
+    let builder = || common::builder().urls(testbed.urls()).ttl(HOUR);
     for (builder, is_named) in [(builder(), true), (builder().guard_window(HOUR), false)] {
         let redlock = builder.connect_timeout(PATIENCE).connect().await.unwrap();
         let not_ready = redlock.ready_within(LONG).await.unwrap_err();
@@ -326,7 +326,7 @@ async fn guard_ends_only_by_node_clock() {
     let guarded = Testbed::builder().nodes(1).arg("appendfsync", "no");
     let (testbed, is_clear) = (guarded.start().await.unwrap(), CancellationToken::new());
     let url = congested(testbed.nodes()[0].addr(), is_clear.clone()).await;
-    let builder = Redlock::builder().urls([url]).connect_timeout(PATIENCE);
+    let builder = common::builder().urls([url]).connect_timeout(PATIENCE);
     let redlock = builder.ttl(2 * WINDOW).guard_window(2 * WINDOW);
     let redlock = redlock.connect().await.unwrap();
     let is_ready = async {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use common::{PATIENCE, all_up, eventually};
 use quorlock::testbed::Testbed;
-use quorlock::{ConfigError, ExtendError, Redlock};
+use quorlock::{ConfigError, ExtendError};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -12,7 +12,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 async fn the_present_window_limits_a_longer_ttl() {
     let testbed = Testbed::start(3).await.unwrap();
     // The client's own window is longer than each stored one, and only lengthens its guard.
-    let builder = Redlock::builder().urls(testbed.urls()).guard_window(10 * MINUTE);
+    let builder = common::builder().urls(testbed.urls()).guard_window(10 * MINUTE);
     let redlock = builder.connect_timeout(PATIENCE).connect().await.unwrap();
     all_up(&redlock).await;
     let store = async |window| {

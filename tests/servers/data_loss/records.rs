@@ -181,7 +181,7 @@ async fn client_without_config_right_keeps_record() {
     ];
     assert_eq!(node.command(&rule).await.unwrap().as_str(), Some("OK"));
     let as_user = || {
-        let builder = Redlock::builder().url(format!("redis://app:pw@{}", node.addr()));
+        let builder = common::builder().url(format!("redis://app:pw@{}", node.addr()));
         builder.ttl(LONG).guard_window(WINDOW)
     };
     let known = parts(node, KEY).await;

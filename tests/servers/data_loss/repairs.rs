@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorlock::node::NodeState;
 use quorlock::testbed::{Data, Testbed};
-use quorlock::{LossReason, Redlock, ReleaseOutcome};
+use quorlock::{LossReason, ReleaseOutcome};
 
 use crate::data_loss::{all_up, flush, holding, masters};
 use common::{acquire_on_all, eventually};
@@ -23,7 +23,7 @@ async fn lease_survives_rolling_restart_without_data() {
     // With so short a TTL, a busy disk would end the lease.
     let testbed = masters(5).await;
     let ttl = Duration::from_secs(4);
-    let builder = Redlock::builder().urls(testbed.urls()).ttl(ttl).guard_window(ttl);
+    let builder = common::builder().urls(testbed.urls()).ttl(ttl).guard_window(ttl);
     let redlock = builder.node_budget(ttl / 3).connect().await.unwrap();
     let lease = acquire_on_all(&redlock, "job").await;
     eventually("all five nodes have the key", async || {
@@ -68,7 +68,7 @@ async fn lease_survives_rolling_restart_without_data() {
 #[tokio::test]
 async fn lease_lost_by_quorum_is_not_revived() {
     let testbed = Testbed::start(5).await.unwrap();
-    let redlock = Redlock::connect(testbed.urls()).await.unwrap();
+    let redlock = common::builder().urls(testbed.urls()).connect().await.unwrap();
     all_up(&redlock, &testbed).await;
     let lease = redlock
         .lock("job")

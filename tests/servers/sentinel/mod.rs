@@ -14,7 +14,7 @@ use quorlock::{Redlock, RedlockBuilder};
 const WINDOW: Duration = Duration::from_secs(6);
 
 fn builder(url: &str) -> RedlockBuilder {
-    let builder = Redlock::builder().urls([url]).connect_timeout(PATIENCE);
+    let builder = common::builder().urls([url]).connect_timeout(PATIENCE);
     builder.ttl(WINDOW).guard_window(WINDOW)
 }
 

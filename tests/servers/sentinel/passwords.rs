@@ -27,7 +27,7 @@ async fn sentinel_password_file_is_read_for_each_connection() {
     );
     let node = NodeConfig::from_url(&url).unwrap();
     let node = node.with_sentinel_credentials(CredentialsProvider::file(&file));
-    let builder = Redlock::builder().node(node).connect_timeout(PATIENCE);
+    let builder = common::builder().node(node).connect_timeout(PATIENCE);
     let redlock = builder.connect().await.unwrap();
 
     rotate("second").await;

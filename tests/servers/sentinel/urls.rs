@@ -3,7 +3,7 @@
 use common::PATIENCE;
 use quorlock::node::{Fault, Unfit};
 use quorlock::testbed::Testbed;
-use quorlock::{ConnectError, NodeConfig, Redlock};
+use quorlock::{ConnectError, NodeConfig};
 use tokio::time::timeout;
 
 #[test]
@@ -78,7 +78,7 @@ fn invalid_url_gives_hint_without_password() {
 
 /// Connects with a time-out that no test waits for. Returns the node's fault.
 async fn refusal(url: &str) -> Fault {
-    let connecting = Redlock::builder()
+    let connecting = common::builder()
         .urls([url])
         .connect_timeout(10 * PATIENCE)
         .connect();
@@ -96,7 +96,7 @@ async fn config_errors_are_reported_at_once() {
     let testbed = builder.start().await.unwrap();
     let url = testbed.urls().remove(0).replace("%2B", "+");
     let (master, sentinel) = (&testbed.nodes()[0], &testbed.sentinels()[0]);
-    let redlock = Redlock::builder()
+    let redlock = common::builder()
         .urls([&url])
         .connect_timeout(PATIENCE)
         .connect()
@@ -129,7 +129,7 @@ async fn sentinels_of_two_groups_confirm_no_master() {
     let start = || Testbed::builder().nodes(1).sentinels(1).start();
     let (one, other) = (start().await.unwrap(), start().await.unwrap());
     let url = format!("{}&node={}", one.urls()[0], other.sentinels()[0].addr());
-    let (redlock, _) = Redlock::builder()
+    let (redlock, _) = common::builder()
         .urls([url])
         .connect_without_quorum()
         .await

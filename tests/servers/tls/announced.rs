@@ -1,7 +1,7 @@
 //! Which certificates are accepted: the names of announced servers, and pins beside an expired issuer.
 
 use quorlock::testbed::Testbed;
-use quorlock::{NodeConfig, Redlock, TlsOptions};
+use quorlock::{NodeConfig, TlsOptions};
 use rcgen::{BasicConstraints, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
 
 use super::forwarded::tls_port;
@@ -35,7 +35,7 @@ async fn announced_server_may_show_name_in_url() {
         .with_tls(&tls())
         .unwrap()
         .with_address_map(map.parse().unwrap());
-    let builder = Redlock::builder().node(node).connect_timeout(common::PATIENCE);
+    let builder = common::builder().node(node).connect_timeout(common::PATIENCE);
     works(&builder.connect().await.unwrap()).await;
 }
 

@@ -111,7 +111,7 @@ impl Forwarded {
 }
 
 async fn connect(node: NodeConfig) -> Redlock {
-    let builder = Redlock::builder().node(node).restart_guard(false);
+    let builder = common::builder().node(node).restart_guard(false);
     builder.connect_timeout(PATIENCE).connect().await.unwrap()
 }
 

@@ -112,7 +112,7 @@ impl Encrypted {
 
 /// Connects with a time-out that no test waits for: a refusal must come at once.
 async fn connect(urls: impl IntoIterator<Item = String>, tls: &TlsOptions) -> Result<Redlock, ConnectError> {
-    let mut builder = Redlock::builder().connect_timeout(10 * PATIENCE);
+    let mut builder = common::builder().connect_timeout(10 * PATIENCE);
     for url in urls {
         let node = NodeConfig::from_url(&url).unwrap();
         assert!(node.uses_tls());
@@ -169,7 +169,7 @@ async fn server_without_session_cache_accepts_further_connections() {
         .with_tls(&tls)
         .unwrap();
     for _ in 0..3 {
-        works(&Redlock::builder().node(node.clone()).connect().await.unwrap()).await;
+        works(&common::builder().node(node.clone()).connect().await.unwrap()).await;
     }
     // The client would retry, so only the server shows a failed handshake.
     let log = fs::read_to_string(encrypted.testbed.nodes()[0].folder().join("server.log")).unwrap();
@@ -425,7 +425,7 @@ async fn a_plain_connection_to_a_tls_port_fails_in_time() {
         .urls()
         .into_iter()
         .map(|url| url.replace("rediss", "redis"));
-    let builder = Redlock::builder().urls(urls);
+    let builder = common::builder().urls(urls);
     let error = builder
         .connect_timeout(Duration::from_secs(5))
         .connect()
@@ -460,7 +460,7 @@ async fn a_client_follows_a_change_with_its_certificates() {
             .with_tls(&tls)
             .unwrap()
     };
-    let builder = || Redlock::builder().node(node(0)).follow_changes(true);
+    let builder = || common::builder().node(node(0)).follow_changes(true);
     let mut proposer = builder().guard_window(Duration::from_secs(1)).proposer().unwrap();
     let plan = proposer.plan([node(1).name().clone()]).await.unwrap();
     proposer.carry_out(&plan).await.unwrap();

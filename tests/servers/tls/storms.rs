@@ -73,7 +73,7 @@ async fn connect_through(door: &Arc<Door>, connect_timeout: Duration) -> (Encryp
     let url = servers.urls()[0].replace(&port.to_string(), &forwarder.addr().port().to_string());
     let tls = TlsOptions::new().ca_pem(servers.authority.pem());
     let node = NodeConfig::from_url(&url).unwrap().with_tls(&tls).unwrap();
-    let builder = Redlock::builder().node(node).connect_timeout(connect_timeout);
+    let builder = common::builder().node(node).connect_timeout(connect_timeout);
     (servers, builder.connect_lazy().unwrap())
 }
 

@@ -261,7 +261,7 @@ async fn a_second_round_survives_scripts_being_flushed() {
 #[tokio::test]
 async fn flushed_nodes_do_not_report_vacant_election() {
     let testbed = testbed(3, false).await;
-    let builder = quorlock::Redlock::builder().urls(testbed.urls());
+    let builder = common::builder().urls(testbed.urls());
     let election = builder
         .connect_timeout(PATIENCE)
         .connect()

@@ -166,13 +166,13 @@ impl<'a> Client<'a> {
 
 /// Short windows. Leases are renewed.
 pub(crate) fn short<U: AsRef<str>>(urls: &[U]) -> RedlockBuilder {
-    let builder = Redlock::builder().urls(urls).ttl(WINDOW).guard_window(WINDOW);
+    let builder = common::builder().urls(urls).ttl(WINDOW).guard_window(WINDOW);
     builder.node_budget(WINDOW / 3).connect_timeout(PATIENCE)
 }
 
 /// Wide windows. Without renewals, no node that lost its key is repaired.
 pub(crate) fn wide<U: AsRef<str>>(urls: &[U]) -> RedlockBuilder {
-    let builder = Redlock::builder().urls(urls).ttl(WIDE).guard_window(WIDE);
+    let builder = common::builder().urls(urls).ttl(WIDE).guard_window(WIDE);
     builder.watchdog(false).connect_timeout(PATIENCE)
 }
 

@@ -53,6 +53,9 @@ pub(crate) enum Stage {
     Connecting,
     Tls,
     Reply,
+    /// fred does not tell when the server has accepted the connection, so these two count as the later stage (T15).
+    ConnectingOrTls,
+    ConnectingOrReply,
 }
 
 impl Stage {
@@ -64,6 +67,8 @@ impl Stage {
             Stage::Connecting => "connecting",
             Stage::Tls => "waiting for the TLS handshake",
             Stage::Reply => "waiting for the reply to the first commands",
+            Stage::ConnectingOrTls => "connecting, or waiting for the TLS handshake",
+            Stage::ConnectingOrReply => "connecting, or waiting for the reply to the first commands",
         }
     }
 }

@@ -70,6 +70,14 @@ fn plain_faults() -> Vec<(Fault, Causes)> {
             &[ConnectTimeout, TimeoutAfterAccept],
         ),
         (
+            Fault::timed_out(Stage::ConnectingOrTls),
+            &[ConnectTimeout, TimeoutAfterAccept],
+        ),
+        (
+            Fault::timed_out(Stage::ConnectingOrReply),
+            &[ConnectTimeout, TimeoutAfterAccept, SlowReply],
+        ),
+        (
             Fault::timed_out(Stage::Reply),
             &[ConnectTimeout, TimeoutAfterAccept, SlowReply],
         ),

@@ -110,6 +110,8 @@ impl NodeConfig {
     /// for instance the version of the protocol. A connector of native-tls is refused when connecting. Sentinels get their
     /// password from [`with_sentinel_credentials`](Self::with_sentinel_credentials).
     ///
+    /// Locks use fred itself only with [`through_fred`](crate::RedlockBuilder::through_fred).
+    ///
     /// # Errors
     /// [`ConfigError::Url`] if it names no server.
     pub fn from_fred(config: Config) -> Result<Self, ConfigError> {

@@ -52,6 +52,8 @@ pub(crate) struct Endpoint {
     pub(crate) common_prefix: Arc<str>,
     /// The connect timeout that the user configured.
     pub(crate) timeout: Duration,
+    /// Whether a client of fred carries the connection for locks (T15).
+    pub(crate) is_through_fred: bool,
     /// Repeats an unusually slow attempt to open the connection for locks.
     pub(crate) lock_hedge: ConnectHedge,
     /// The same for the pub/sub connection, which takes another number of round trips to open.
@@ -144,11 +146,22 @@ impl Endpoint {
     pub(super) async fn dial(&self, route: &Route) -> Result<Connection, Fault> {
         let dialled = match self.cluster.as_ref().zip(route.shared_server()) {
             Some((cluster, server)) => {
+                let retry_delay = self.lock_hedge.delay();
                 cluster
-                    .open_channel(server, route, &self.client_name, self.lock_hedge.delay())
+                    .open_channel(
+                        server,
+                        route,
+                        &self.client_name,
+                        self.is_through_fred,
+                        retry_delay,
+                    )
                     .await
             }
-            None => route.dial(&self.client_name).await,
+            None => {
+                route
+                    .dial_for_locks(&self.client_name, self.is_through_fred)
+                    .await
+            }
         };
         if dialled
             .as_ref()

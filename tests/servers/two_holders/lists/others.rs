@@ -72,7 +72,7 @@ async fn client_with_wrong_list_does_not_register() {
 #[tokio::test]
 async fn long_registration_ends_unless_lease_remains() {
     let testbed = Testbed::start(3).await.unwrap();
-    let builder = || Redlock::builder().urls(testbed.urls()).connect_timeout(PATIENCE);
+    let builder = || common::builder().urls(testbed.urls()).connect_timeout(PATIENCE);
     let _usual = builder().connect().await.unwrap();
     for detaches in [false, true] {
         let redlock = builder().ttl(MONTHS).connect().await.unwrap();

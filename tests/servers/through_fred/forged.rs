@@ -1,0 +1,158 @@
+//! Another program stores words that would make fred take a reply for a published message (T17).
+
+use std::mem::discriminant;
+use std::time::Duration;
+
+use common::cluster::{Cluster, SLOTS};
+use common::{calls, route, set_up, tell, unique};
+use futures_util::future::join_all;
+use quorlock::node::Fault;
+use quorlock::testbed::{TestNode, Testbed};
+use quorlock::{AcquireError, RedlockBuilder};
+
+use super::fred_log::FredLog;
+use crate::own_process::has_passed_alone;
+
+/// fred looks for these words in the first item of a list, and after `pubsub` in the second item.
+const WORDS: [&str; 9] = [
+    "message",
+    "pmessage",
+    "smessage",
+    "subscribe",
+    "psubscribe",
+    "unsubscribe",
+    "punsubscribe",
+    "sunsubscribe",
+    "pubsub",
+];
+
+/// The resources of a batch of acquires, and whether those have tokens. The `MGET`s have three, four and five keys.
+const BATCHES: [(&[&str], bool); 3] = [(&["a"], true), (&["a", "b", "c"], false), (&["a", "b"], true)];
+
+/// A client's nodes: each has a server, and on a cluster a hash tag.
+struct Nodes<'a> {
+    url: String,
+    servers: Vec<(&'a TestNode, &'a str)>,
+}
+
+impl Nodes<'_> {
+    /// Returns an unused key prefix, and a builder whose client sends plain commands under that prefix.
+    async fn builder(&self, is_through_fred: bool) -> (String, RedlockBuilder) {
+        let prefix = unique(":");
+        for (server, tag) in &self.servers {
+            route::skip_first_second(server, &format!("{prefix}{tag}")).await;
+        }
+        let builder = common::unguarded([&self.url]).through_fred(is_through_fred);
+        let builder = builder.key_prefix(&prefix).connect_grace(common::PATIENCE);
+        (prefix, builder.ttl(Duration::from_secs(60)))
+    }
+
+    async fn store(&self, prefix: &str, name: &str, value: &str) {
+        for (server, tag) in &self.servers {
+            tell(server, &["SET", &format!("{prefix}{tag}{name}"), value]).await;
+        }
+    }
+
+    async fn mgets(&self) -> u64 {
+        calls(self.servers[0].0, "mget").await
+    }
+
+    /// Stores `word` as the incarnation record of a connected client, and returns the errors of a batch of acquires.
+    async fn acquire_after(&self, word: &str, resources: &[&str], has_tokens: bool) -> Vec<AcquireError> {
+        set_up(
+            "the batch is sent before a heartbeat finds the word",
+            async || {
+                let (prefix, builder) = self.builder(true).await;
+                let redlock = builder.fencing(has_tokens).connect().await.unwrap();
+                let acquire = |name: &&str| redlock.lock(*name).try_acquire();
+                // After a batch of several requests, the next requests share a batch, too (T2).
+                let _leases = join_all(["w", "x", "y", "z"].iter().map(acquire)).await;
+                // The first lock's value is the reply's second item. The words for four and for five items differ.
+                if word == "pubsub" {
+                    self.store(&prefix, "a", if has_tokens { "pmessage" } else { "message" })
+                        .await;
+                }
+                self.store(&prefix, "#node", word).await;
+                let mgets_before = self.mgets().await;
+                let outcomes = join_all(resources.iter().map(acquire)).await;
+                let errors = outcomes.into_iter().map(Result::unwrap_err).collect();
+                (self.mgets().await > mgets_before).then_some(errors)
+            },
+        )
+        .await
+    }
+
+    /// Registers `word` as the first of two lists, and returns the fault that a connected proposer then reads.
+    async fn survey_after(&self, word: &str, is_through_fred: bool) -> Fault {
+        let (prefix, builder) = self.builder(is_through_fred).await;
+        let mut proposer = builder.proposer().unwrap();
+        assert!(
+            proposer
+                .survey()
+                .await
+                .nodes()
+                .iter()
+                .all(|node| node.fault.is_none())
+        );
+        let line = |list: &str| format!("1 1 1 9999999999999 - {list}");
+        self.store(&prefix, "#views", &[line(word), line("other")].join("\n"))
+            .await;
+        proposer.survey().await.nodes()[0].fault.clone().unwrap()
+    }
+
+    async fn assert_each_call_gets_its_reply(&self) {
+        let log = FredLog::start();
+        for word in WORDS {
+            for (resources, has_tokens) in BATCHES {
+                let errors = self.acquire_after(word, resources, has_tokens).await;
+                assert_eq!(log.swallowed_replies(), 0, "{word} in #node, {resources:?}");
+                for error in errors {
+                    assert!(is_answered(&error), "{word} in #node, {resources:?}: {error}");
+                }
+            }
+            let fault = self.survey_after(word, true).await;
+            assert_eq!(log.swallowed_replies(), 0, "{word} in #views");
+            let expected = self.survey_after(word, false).await;
+            assert_eq!(
+                discriminant(&fault),
+                discriminant(&expected),
+                "{word} in #views: {fault}"
+            );
+        }
+    }
+}
+
+/// Returns whether an acquire has failed for what the nodes said, and not for lack of a reply.
+fn is_answered(error: &AcquireError) -> bool {
+    let AcquireError::NoQuorum { votes, .. } = error else {
+        return false;
+    };
+    let mut answers = votes.iter().map(|vote| &vote.answer);
+    !answers.any(|answer| matches!(answer, Some(Err(Fault::Timeout { .. }))))
+}
+
+#[tokio::test]
+async fn no_stored_word_costs_a_reply_of_a_master() {
+    if has_passed_alone() {
+        return;
+    }
+    let testbed = Testbed::start(1).await.unwrap();
+    let nodes = Nodes {
+        url: testbed.nodes()[0].url(),
+        servers: vec![(&testbed.nodes()[0], "")],
+    };
+    nodes.assert_each_call_gets_its_reply().await;
+}
+
+#[tokio::test]
+async fn no_stored_word_costs_a_reply_of_a_cluster() {
+    if has_passed_alone() {
+        return;
+    }
+    let cluster = Cluster::start(3, 0).await;
+    let nodes = Nodes {
+        url: cluster.url(),
+        servers: cluster.0.nodes().iter().zip(SLOTS.map(|(_, tag)| tag)).collect(),
+    };
+    nodes.assert_each_call_gets_its_reply().await;
+}
