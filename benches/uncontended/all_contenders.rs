@@ -11,7 +11,6 @@ use crate::common::report::Report;
 use crate::contender::{self, Quorlock, Rslock};
 use crate::floor::Floor;
 use crate::measure::{Pace, one_by_one, pause};
-use crate::on_fred::OnFred;
 use crate::plan::Plan;
 use crate::servers::urls;
 use crate::tables::Series;
@@ -19,7 +18,7 @@ use crate::tables::Series;
 /// All contenders, each with its own connections.
 pub(crate) struct AllContenders {
     pub(crate) floor: Floor,
-    pub(crate) on_fred: OnFred,
+    through_fred: Quorlock,
     rslock: Rslock,
     quorlock: Quorlock,
 }
@@ -29,7 +28,7 @@ impl AllContenders {
         let urls = urls(addresses);
         let all_contenders = AllContenders {
             floor: Floor::connect(addresses)?,
-            on_fred: OnFred::connect(&urls).await?,
+            through_fred: Quorlock::connect(Quorlock::defaults(&urls).through_fred(true)).await?,
             rslock: Rslock::new(&urls, 1)?,
             quorlock: Quorlock::connect(Quorlock::defaults(&urls)).await?,
         };
@@ -39,10 +38,10 @@ impl AllContenders {
         Ok(all_contenders)
     }
 
-    /// Lets quorlock, rslock, the lock on fred and the floor take turns, and returns their series in that order.
+    /// Lets quorlock, rslock, quorlock through fred and the floor take turns, and returns their series in that order.
     pub(crate) async fn latency(&self, rounds: usize, pace: Pace, turn: Duration) -> Outcome<[Series; 4]> {
-        let [mut quorlock, mut rslock, mut on_fred, mut floor] =
-            ["quorlock", "rslock", "on fred", "floor"].map(Series::new);
+        let [mut quorlock, mut rslock, mut through_fred, mut floor] =
+            ["quorlock", "rslock", "through fred", "floor"].map(Series::new);
         for _ in 0..rounds {
             quorlock
                 .rounds
@@ -50,12 +49,14 @@ impl AllContenders {
             pause().await;
             rslock.rounds.push(one_by_one(&self.rslock, pace, turn).await?);
             pause().await;
-            on_fred.rounds.push(one_by_one(&self.on_fred, pace, turn).await?);
+            through_fred
+                .rounds
+                .push(one_by_one(&self.through_fred, pace, turn).await?);
             pause().await;
             floor.rounds.push(one_by_one(&self.floor, pace, turn).await?);
             pause().await;
         }
-        Ok([quorlock, rslock, on_fred, floor])
+        Ok([quorlock, rslock, through_fred, floor])
     }
 
     /// Measures with nodes that are stopped, and so do not answer.
@@ -121,7 +122,7 @@ impl AllContenders {
     /// Waits until all contenders have all nodes again, and clean-ups have ended.
     async fn recovered(&self) -> Outcome<()> {
         let started = Instant::now();
-        while self.quorlock.up() < 5 {
+        while self.quorlock.up() < 5 || self.through_fred.up() < 5 {
             if started.elapsed() > Duration::from_secs(10) {
                 return Err("the nodes were resumed, but not all are up again after 10 s".into());
             }

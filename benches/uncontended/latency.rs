@@ -76,7 +76,6 @@ pub(crate) async fn run(
                 .await?,
         ));
         testbed.nodes()[ODD_NODE].resume()?;
-        contenders.on_fred.quit().await?;
         if let Some(testbed) = syncing {
             testbed.shutdown().await;
         }

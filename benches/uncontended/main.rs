@@ -1,4 +1,4 @@
-//! Speed without contention: quorlock beside a raw floor, `rslock` and a Redlock on fred, on five local masters.
+//! Speed without contention: quorlock, also through fred, beside a raw floor and `rslock`, on five local masters.
 //!
 //! `cargo bench -p quorlock-benches --bench uncontended -- [--quick] [--only PART] [--server PROGRAM]... [--json FILE]`
 //!
@@ -13,7 +13,6 @@ mod contender;
 mod floor;
 mod latency;
 mod measure;
-mod on_fred;
 mod peer;
 mod plan;
 mod servers;

@@ -35,7 +35,7 @@ fn millis(micros: f64) -> String {
 }
 
 impl Report {
-    /// Adds a table for each call. A row has the series of quorlock, of rslock, of the lock on fred and of the floor.
+    /// Adds a table for each call. A row has the series of quorlock, of rslock, of quorlock through fred and of the floor.
     pub(crate) fn latency(&mut self, all: &[(&str, [Series; 4])]) {
         for (call, percentile) in CALLS {
             let mut rows = Vec::new();
@@ -68,7 +68,7 @@ impl Report {
         }
     }
 
-    /// Adds a row for each number of tasks. A row has the series of quorlock, of rslock and of the lock on fred.
+    /// Adds a row for each number of tasks. A row has the series of quorlock, of rslock and of quorlock through fred.
     pub(crate) fn throughput(&mut self, all: &[(usize, [Series; 3])]) {
         let mut rows = Vec::new();
         for (tasks, contenders) in all {
@@ -78,10 +78,10 @@ impl Report {
                 row.show(series.name, series.name, rate, 0);
                 self.failures(&format!("{tasks} tasks"), series);
             }
-            let [quorlock, rslock, on_fred] = contenders;
+            let [quorlock, rslock, through_fred] = contenders;
             for (head, key, base) in [
                 ("x rslock", "x_rslock", rslock),
-                ("x on fred", "x_on_fred", on_fred),
+                ("x through fred", "x_through_fred", through_fred),
             ] {
                 row.show(head, key, quorlock.ratio(base, Sample::pairs_per_second), 2);
             }

@@ -6,7 +6,6 @@ use crate::Outcome;
 use crate::common::report::Report;
 use crate::contender::{Quorlock, Rslock};
 use crate::measure::{pause, side_by_side};
-use crate::on_fred::OnFred;
 use crate::plan::Plan;
 use crate::servers::urls;
 use crate::tables::Series;
@@ -16,12 +15,12 @@ const TASKS: [usize; 4] = [1, 8, 64, 512];
 pub(crate) async fn run(addresses: &[SocketAddr], plan: &Plan, report: &mut Report) -> Outcome<()> {
     let urls = urls(addresses);
     let quorlock = Quorlock::connect(Quorlock::defaults(&urls)).await?;
-    let on_fred = OnFred::connect(&urls).await?;
+    let through_fred = Quorlock::connect(Quorlock::defaults(&urls).through_fred(true)).await?;
     let mut rows = Vec::new();
     for tasks in TASKS {
         eprintln!("measuring: {tasks} tasks");
         let rslock = Rslock::new(&urls, tasks)?;
-        let mut series = ["quorlock", "rslock", "on fred"].map(Series::new);
+        let mut series = ["quorlock", "rslock", "through fred"].map(Series::new);
         for _ in 0..plan.rounds {
             series[0]
                 .rounds
@@ -33,12 +32,11 @@ pub(crate) async fn run(addresses: &[SocketAddr], plan: &Plan, report: &mut Repo
             pause().await;
             series[2]
                 .rounds
-                .push(side_by_side(&on_fred, tasks, plan.window).await);
-            on_fred.catch_up().await?;
+                .push(side_by_side(&through_fred, tasks, plan.window).await);
             pause().await;
         }
         rows.push((tasks, series));
     }
     report.throughput(&rows);
-    on_fred.quit().await
+    Ok(())
 }
