@@ -336,7 +336,9 @@ fn connect_fault(error: &Error) -> Fault {
     match error.kind() {
         // fred also reports this kind if the server closes the connection during the login.
         ErrorKind::Protocol => Fault::disconnected("no valid reply to the first commands"),
-        ErrorKind::IO | ErrorKind::Canceled | ErrorKind::Tls => loss(error).into_disconnected(),
+        ErrorKind::IO | ErrorKind::Canceled => loss(error).into_disconnected(),
+        #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
+        ErrorKind::Tls => loss(error).into_disconnected(),
         _ => fault::from_message(error.details()),
     }
 }
