@@ -91,6 +91,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Patienc
             return None;
         }
         let patience = self.second_highest_age();
+        // The admission and a queue of readers know no holds, and so get the largest margin.
         let margin = self
             .holds
             .iter()
@@ -150,6 +151,8 @@ impl Estimate {
         T: Copy + Ord + Add<Duration, Output = T>,
     {
         let resembles_cancelled = (self.shortest_within..=self.longest_within).contains(&within);
+        // Calls that are nearly as old as the head are passed over with it, because each new head costs a
+        // request.
         let from = since + (self.last_chance() - self.margin / 2);
         // A patient call needs some time at the front after its return.
         let delay = (within.saturating_sub(self.patience) / 2).min(self.patience / 4);
@@ -158,7 +161,8 @@ impl Estimate {
     }
 }
 
-/// The calls that a queue passes over, by their places `P` in that queue.
+/// The calls that a queue passes over, by their places `P` in that queue. They leave the line, so that no
+/// event searches through them.
 pub(crate) struct PassedOver<T, P, C> {
     calls: BTreeMap<P, (T, C)>,
     /// When each call gets its place back. That order can differ from the order of places, because the estimate changes.

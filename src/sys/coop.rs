@@ -49,7 +49,8 @@ impl<F: Future> Future for Cooperative<F> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
         if let Some(outcome) = this.outcome.take() {
-            // A combinator may poll again before the task has yielded. Dropping the unit gives it back.
+            // A combinator such as `for_each_concurrent` may poll again before the task has yielded, and
+            // would never return to its caller without this check. Dropping the unit gives it back.
             if *this.yields < MAX_YIELDS && poll_proceed(cx).is_pending() {
                 *this.outcome = Some(outcome);
                 *this.yields += 1;

@@ -12,7 +12,8 @@ const AVERAGING_WINDOW: u8 = 16;
 const MAX_PENDING_COLLISIONS: u8 = 32;
 const MAX_BUSY_LOCKS: usize = 8;
 /// The script's extra cost for a free lock, compared with plain commands. Expressed as a time, so that it can be weighed against a round
-/// trip.
+/// trip. A higher value saves the nodes CPU time where locks seldom collide, but each collision then costs
+/// more round trips, which lengthens the longest waits.
 const SCRIPT_OVERHEAD: Duration = Duration::from_micros(300);
 /// From this collision rate on, refused plain commands cost the nodes more than needless script calls would, whatever the latency.
 const BREAK_EVEN_RATE: f32 = 0.75;
@@ -32,6 +33,7 @@ pub(super) struct Contention {
     /// those waiters.
     busy_locks: Vec<Arc<str>>,
     /// The round-trip time to a quorum, as of the last refusal, or else the first grant. `None` until enough nodes have a measurement.
+    /// It rests on the shortest recent round trips, so that a busy host does not look distant.
     pub(super) round_trip: Option<Duration>,
 }
 

@@ -77,7 +77,9 @@ pub(super) async fn may_dial_again(peer: Option<SocketAddr>) -> bool {
     }
 }
 
-/// Returns whether a TLS server rejects plain text at once, which takes no cryptography.
+/// Returns whether a TLS server rejects plain text at once, which takes no cryptography. The server may log
+/// an error. A nearby proxy hides the latency of a server that has never replied, so that server can look
+/// busy, and a first handshake that dies there may cost the whole `HANDSHAKE_LIMIT`.
 async fn is_idle(server: SocketAddr, known_round_trip: Duration) -> io::Result<bool> {
     let started = Instant::now();
     let mut stream = TcpStream::connect(server).await?;

@@ -32,6 +32,7 @@ struct Guard<'a>(&'a BatchMutex);
 impl BatchMutex {
     /// Runs `send`, and batches its requests into one script call for each node.
     pub(crate) fn in_one_call<T>(&self, sets: &[Nodes], send: impl FnOnce() -> T) -> T {
+        // A logger runs under the mutex and may use multi-locks, so a thread takes no second mutex.
         // A logger's requests join the open batches. The end of an inner batch would send half of the outer one.
         if HOLDS_A_MUTEX.get() {
             return send();
