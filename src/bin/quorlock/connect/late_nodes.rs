@@ -13,6 +13,9 @@ use quorlock::{NodeStatus, Redlock};
 use crate::args::Wait;
 
 /// Long enough to connect to a node in another region. A hung node delays each command by up to this time.
+/// It covers round trips of up to about 140 ms. `acquire` can miss a more distant node, and also misses a
+/// node whose restart guard ends after the grant. A shorter `--connect-timeout` limits the wait, but must
+/// stay well above 0.1 s, because a slow node can delay the first quorum by that time.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns how long `acquire` waits. That time counts against `--wait`, so half of the remaining wait is kept for the attempts.

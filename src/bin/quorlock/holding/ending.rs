@@ -1,6 +1,7 @@
 //! Decides what follows the end of a command or of its lease. It does no input or output, and reads no clock.
 //!
-//! `docs/reference/tool/running.md` has the same table, and `docs/design/leases.md` lists the exit codes.
+//! `docs/reference/tool/running.md` has the same table, and lists the exit codes. A signal or a loss also
+//! counts if it comes while the release waits for leftover processes.
 
 use std::time::Duration;
 
@@ -13,6 +14,8 @@ use crate::process::signals::STOP;
 /// The exit code with which `timeout` reports that the time is up.
 pub(super) const TIMED_OUT: i32 = 124;
 /// All codes with which `timeout` reports that. 137 follows its KILL, and 143 its TERM under `--preserve-status`.
+/// With that option, other codes are possible, such as 15 with `-k` in uutils. No code proves that the time
+/// was up, because the command may only have passed the code on.
 const ALL_TIMED_OUT_CODES: [i32; 3] = [TIMED_OUT, 137, 143];
 
 /// The subcommand that runs the command.

@@ -133,6 +133,8 @@ impl ProcessTree {
     ///
     /// A scan of thousands of threads can outlast the lease, but a process that is killed before the scan takes the only link to its
     /// children with it. So each process first gets SIGSTOP, after which it neither works nor loses its children.
+    /// Processes outside the command's group are stopped one by one. With thousands of those on a busy host,
+    /// that takes seconds, and some can outlast the lease.
     pub(crate) fn kill(&mut self) {
         let stop = |process: &Process| {
             process.signal(Signal::STOP);
@@ -312,7 +314,8 @@ impl ProcessTree {
 
     /// Returns whether `process` is an orphan of the command that `quorlock` has adopted. The other children
     /// of `quorlock` are excluded: testbed servers are older than the command, and `--credentials-command`
-    /// runs in the process group of `quorlock` itself.
+    /// runs in the process group of `quorlock` itself. As a container's first process, `quorlock` adopts all
+    /// orphans, so one from `docker exec` counts, too, if it is younger than the command.
     fn is_adopted(&self, process: &Process) -> bool {
         self.parent
             .is_some_and(|parent| process.parent == parent.pid && process.group != parent.group)

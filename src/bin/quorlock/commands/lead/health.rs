@@ -2,6 +2,8 @@
 //!
 //! * `/healthz`, for a service manager: whether this process reaches a quorum of nodes, as the leader or as a standby.
 //! * `/leader`, for a load balancer: whether this process leads.
+//!
+//! Probes get no reply until the first connection attempt has ended, including any wait for a master.
 
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};

@@ -52,6 +52,7 @@ impl Systemd {
         // `sd_notify` cannot reach an abstract socket.
         let is_managed = env::var_os(NOTIFY_SOCKET).is_some_and(|socket| Path::new(&socket).is_absolute());
         // The relay cannot pass file descriptors on, so a unit that stores them keeps systemd's socket.
+        // The relay then misses the command's `READY=1`, and feeds the watchdog for the whole start time.
         let bound = (is_managed && env::var_os("FDSTORE").is_none()).then(Socket::bind);
         let bound = bound.transpose().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot create a socket in the temporary directory, so systemd may ignore the command's notifications: set RuntimeDirectory or NotifyAccess=all");
