@@ -81,7 +81,8 @@ local function merged(registrations, by_owner)
 end
 
 -- Returns whether merged owners with at least this lifetime still confirm a shared line. Clients with short windows confirm the same
--- line, but do not move its end.
+-- line, but do not move its end. Any merge can meet both conditions, also that of a detached lease. The
+-- merged owners then confirm the line until the fleet is within the lower limit.
 local function has_merged_owners(registrations, lifetime, now)
   for _, line in ipairs(registrations) do
     if not line.owner and line.fresh_until > now then
@@ -147,6 +148,8 @@ local function write(key, registrations, now)
 end
 
 -- Rewrites a bloated key, for a caller that has nothing to store. That caller must not fail if the node refuses writes.
+-- Observers and new clients would otherwise parse the bloated key in each heartbeat, which can take all of
+-- a slow server's time.
 local function shrink(key, registrations, line_count, now)
   if line_count < NEEDLESS_LINES then return end
   limit_owners(registrations, now)
