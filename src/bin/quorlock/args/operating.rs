@@ -40,7 +40,8 @@ pub(crate) struct Doctor {
     pub(crate) existing: Existing,
     #[command(flatten)]
     pub(crate) times: LockTimes,
-    /// Exit with 1 for any finding except a missing +bitfield, counter_ahead, long_ttl, many_foreign_keys and marks_missing: also for warnings, and for what could not be checked
+    /// Exit with 1 for any finding except a missing +bitfield, cluster_links_unlimited, counter_ahead,
+    /// long_ttl, many_foreign_keys and marks_missing: also for warnings, and for what could not be checked
     #[arg(long)]
     pub(crate) strict: bool,
 }
