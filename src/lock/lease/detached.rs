@@ -53,6 +53,7 @@ const LINE_ENDS: [char; 2] = ['\r', '\n'];
 /// the name is percent-encoded.
 ///
 /// After its maximum hold, the lease cannot be attached. Its lock stays held until it is released, or its last TTL is over.
+/// A lock that was released before the end of its minimum hold keeps its keys, and can still be extended.
 #[derive(Clone, Eq)]
 pub struct DetachedLease {
     pub(crate) resource: Arc<str>,

@@ -30,6 +30,8 @@ use crate::output::{holder, out};
 use crate::process::signals::{END, Signals};
 
 /// How far this machine's clock may lag behind the clock of the machine that acquired the lock.
+/// With a larger lag, `extend` can take the handle's TTL for altered and exit with 2, unless `--guard-window`
+/// covers that TTL or the nodes store a window.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
 const ENDED_BEFORE_EXTENSION: &str =
     "the lease expired or was lost before it could be extended: stop the work, and acquire the lock again";
