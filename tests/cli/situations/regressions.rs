@@ -1,4 +1,8 @@
 //! The trial `regressions`: an old and a new tool meet the same situations. `docs/design/testing.md` has its settings.
+//!
+//! A situation is `BROKEN` if one of the new tool's jobs had two holders or an unexpected exit code. It is
+//! `WORSE` if two jobs have a worse [`Grade`] than the old tool's worst job, and `SLOWER` if two jobs took
+//! much longer than the old tool's slowest job.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

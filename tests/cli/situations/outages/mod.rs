@@ -1,5 +1,8 @@
 //! One job meets a short outage of all nodes. If the same servers return with their data, the outage may only delay the job.
 //!
+//! The outage begins when the job opens its first connection, joins the queue, or sends its phase's request.
+//! The job runs with the restart guard, so after a restart of a quorum its wait must also outlast the guard.
+//!
 //! `examples.rs` shows how a test plays one situation.
 
 mod caller;

@@ -1,4 +1,9 @@
 //! The outages of the trial `regressions`. Each job is judged by the promise, and the tool's job also beside the old tool's.
+//!
+//! `BROKEN` means that the promise was broken, and `exception` that the guarantees allow the outcome. `WORSE`
+//! means that an exception applies although the old tool kept the promise, and `SLOWER` that the job took
+//! much longer than the old tool's. These two count only if they happen twice in a row. `SET-UP FAILED` means
+//! that the situation could not be played, for example because the job never reached its phase.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
