@@ -1,50 +1,90 @@
-//! A user who searches the manual for a warning or an error of the log finds it.
+//! The manual quotes only messages that the log can have.
 
 use std::fs;
+use std::path::Path;
 
 use crate::documents::files;
 use crate::root;
 
-const OPENING_WORDS: usize = 5;
+/// Stands for the variable part of a quoted message.
+const PLACEHOLDER: &str = "..";
 
-/// Returns the message among a log call's arguments: the first string that is not the target.
-fn message(arguments: &str) -> &str {
-    let mut strings = arguments.split('"').skip(1).step_by(2);
-    strings.find(|text| !text.starts_with("quorlock::")).unwrap()
+/// Returns the text in backticks in the first column of the page's tables.
+fn quotes(page: &str) -> Vec<&str> {
+    let rows = page.lines().filter_map(|line| line.strip_prefix('|'));
+    rows.filter_map(|row| row.split('|').next())
+        .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+        .collect()
 }
 
-/// Returns the first words of a message's fixed text, within one clause. A message that has only placeholders has none.
-fn opening(message: &str) -> Option<String> {
-    let fixed_parts = message.split(['{', '}']).step_by(2);
-    let mut clauses = fixed_parts.flat_map(|part| part.split([':', ',', ';']));
-    let clause = clauses.find(|clause| clause.contains(char::is_alphabetic))?;
-    let words: Vec<_> = clause.split_whitespace().take(OPENING_WORDS).collect();
-    Some(words.join(" ").trim_start_matches('(').to_owned())
+/// Returns each line of code from its first string on, with continued strings joined. Comments and unit
+/// tests are left out, because they can repeat a message that the code has lost.
+fn strings(source: &str) -> Vec<String> {
+    let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let lines: Vec<_> = code.lines().map(str::trim_start).collect();
+    let joined = lines.join("\n").replace("\\\n", "");
+    joined
+        .lines()
+        .filter_map(|line| line.split_once('"'))
+        .filter(|(before, _)| !before.contains("//"))
+        .map(|(_, string)| string.to_owned())
+        .collect()
+}
+
+fn is_test_file(file: &Path) -> bool {
+    let in_crate = file.strip_prefix(root()).unwrap().with_extension("");
+    in_crate
+        .iter()
+        .any(|name| name.to_string_lossy().ends_with("tests"))
+}
+
+/// Returns whether the string has the quote's fixed parts, in their order.
+fn has_quote(string: &str, quote: &str) -> bool {
+    quote
+        .split(PLACEHOLDER)
+        .try_fold(string, |rest, part| Some(rest.split_once(part)?.1))
+        .is_some()
+}
+
+fn missing_quotes<'a>(page: &'a str, strings: &[String]) -> Vec<&'a str> {
+    let mut quotes = quotes(page);
+    quotes.retain(|quote| !strings.iter().any(|string| has_quote(string, quote)));
+    quotes
 }
 
 #[test]
-fn an_opening_has_no_target_and_no_placeholder() {
-    let arguments = r#"target: "quorlock::lease", node, "{causes}no locks for {time}: wait");"#;
-    assert_eq!(opening(message(arguments)).as_deref(), Some("no locks for"));
-    assert_eq!(opening("{warning}: {fault}"), None);
+fn a_quote_is_missing_unless_a_string_of_the_code_has_it() {
+    let source = [
+        r#"// Logs "in a comment"."#,
+        r#"warn!("no locks for {time}, so \"#,
+        r#"       wait");"#,
+        "#[cfg(test)]",
+        "mod tests {",
+        r#"    const TEXT: &str = "in a test";"#,
+        "}",
+    ];
+    let page = "| `no locks for .., so wait`, `reworded` | See `reason`. |\n\
+                | `wait..no locks` | |\n\
+                | `in a comment`, `in a test` | |";
+    assert_eq!(
+        missing_quotes(page, &strings(&source.join("\n"))),
+        ["reworded", "wait..no locks", "in a comment", "in a test"]
+    );
 }
 
 #[test]
-fn the_manual_has_every_warning_and_error_of_the_log() {
+fn each_log_message_that_the_manual_quotes_is_in_the_source() {
     let page = fs::read_to_string(root().join("docs/reference/logging.md")).unwrap();
-    let mut openings = Vec::new();
-    for file in files(&root().join("src"), "rs") {
-        let text = fs::read_to_string(file).unwrap();
-        let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-        let code: String = lines.collect();
-        for call in ["tracing::warn!(", "tracing::error!("] {
-            openings.extend(code.split(call).skip(1).map(message).filter_map(opening));
-        }
-    }
-    assert!(openings.len() > 40, "only {openings:#?} were found");
-    openings.retain(|words| !page.contains(words.as_str()));
+    let strings: Vec<_> = files(&root().join("src"), "rs")
+        .iter()
+        .filter(|file| !is_test_file(file))
+        .flat_map(|file| strings(&fs::read_to_string(file).unwrap()))
+        .collect();
+    let found = quotes(&page);
+    assert!(found.len() > 20, "only {found:#?} were found");
+    let missing = missing_quotes(&page, &strings);
     assert!(
-        openings.is_empty(),
-        "docs/reference/logging.md lacks {openings:#?}"
+        missing.is_empty(),
+        "docs/reference/logging.md quotes {missing:#?}, which the source lacks"
     );
 }
