@@ -16,6 +16,7 @@ impl Redlock {
 
     /// Returns a request for one of the `permits` of a semaphore: 1 to [`MAX_PERMITS`](crate::MAX_PERMITS). A permit is a lease like
     /// any other, with a [number](crate::LeaseHandle::permit) that no other holder has.
+    /// The numbers are granted in any order.
     ///
     /// ```no_run
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), quorlock::RunError> {

@@ -81,6 +81,25 @@ impl Redlock {
     /// If an attempt got no reply, as during a stall, the deletion of its keys is final only after a request timeout. So let `limit`
     /// allow for a tenth of the longest TTL, or for the [`node_budget`](crate::RedlockBuilder::node_budget) that you have chosen.
     ///
+    /// This program keeps two leases for as long as it runs:
+    ///
+    /// ```rust
+    /// async fn serve(redlock: &quorlock::Redlock) -> anyhow::Result<()> {
+    ///     let instance = redlock.lock("instance").await?;
+    ///     let shard = redlock.lock("shard:3").await?;
+    ///     tokio::spawn(async move {
+    ///         shard.cancellation_token().cancelled().await; // meanwhile, work on the shard
+    ///         drop(shard);
+    ///     });
+    ///     let stop = instance.cancellation_token();
+    ///     let served = stop.run_until_cancelled(async { /* serve until a signal */ }).await;
+    ///     drop(instance);
+    ///     redlock.drain(std::time::Duration::from_secs(5)).await?;
+    ///     // `served` is `None` if a loss of the lease or `quorlock break` has cancelled the token first.
+    ///     served.ok_or_else(|| anyhow::anyhow!("the lock was lost or broken"))
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// [`NotDrained`] names the leases that remain at the limit. It names none if all holders have stopped, but no quorum has confirmed
     /// their releases, as in an outage.

@@ -30,13 +30,15 @@ pub enum CalendarUnit {
 /// A period is identified by its date, so processes in different zones do the work of one date only once. But one moment can be on two
 /// dates, so give all processes the same zone. Processes whose zones differ get a [`Doubt::Zone`](crate::Doubt::Zone).
 ///
-/// ```no_run
-/// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
-/// use quorlock::{Calendar, CalendarUnit};
-/// let today = Calendar::new(CalendarUnit::Day, "America/Chicago")?.containing(std::time::SystemTime::now())?;
-/// let report = async |_lease| Ok::<_, Box<dyn std::error::Error>>(());
-/// redlock.lock("nightly").forever().run_once(today, report).await?;
-/// # Ok(()) }
+/// ```rust
+/// use quorlock::{Calendar, CalendarUnit}; // feature `calendar`
+///
+/// async fn once(redlock: &quorlock::Redlock) -> anyhow::Result<()> {
+///     let days = Calendar::new(CalendarUnit::Day, "Europe/Berlin")?;
+///     let today = days.containing(std::time::SystemTime::now())?;
+///     redlock.lock("billing").run_once(today, async |_| anyhow::Ok(())).await?;
+///     Ok(())
+/// }
 /// ```
 #[derive(Clone, Debug)]
 pub struct Calendar {

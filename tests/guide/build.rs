@@ -1,4 +1,4 @@
-//! Copies the pages' programs and functions into files that the tests include. rustdoc compiles them, but runs none.
+//! Copies the samples of the pages, the rustdoc and the examples into files that the tests include and run.
 //!
 //! Only addresses, the time and the work are replaced.
 
@@ -19,6 +19,9 @@ fn main() {
             "docs/library.md",
             "docs/reference/cooperating.md",
             "docs/reference/library-details.md",
+            "src/client/request/one.rs",
+            "src/client/shutdown.rs",
+            "src/schedule/calendar.rs",
         ],
         "library",
         &[
@@ -107,6 +110,24 @@ fn main() {
             ("fn is_leader", "pub(super) fn is_leader"),
         ],
     );
+    // The daily loop with the blocking work in the place of its own, as the page says.
+    let daily = block_with("docs/library.md", "async fn report_daily");
+    let (daily_loop, _) = daily.split_once("async fn report(").unwrap();
+    write(
+        "nightly",
+        daily_loop.to_owned() + &blocks("docs/reference/once.md", "ignore").concat(),
+        &[
+            ("eprintln!", "println!"),
+            // Only a request to stop ends the steps.
+            ("0..100", "0..u32::MAX"),
+            (
+                "std::thread::sleep(Duration::from_secs(1))",
+                "super::blocking_step(step)?",
+            ),
+            ("Duration::from_secs(600)", "Duration::from_secs(1)"),
+            ("Duration::from_secs(25)", "Duration::from_secs(600)"),
+        ],
+    );
     functions(
         &["docs/reference/development.md"],
         "development",
@@ -166,14 +187,13 @@ fn main() {
         ("Duration::from_secs(10)", "Duration::from_secs(600)"),
         ("Duration::from_secs(15)", "Duration::from_secs(900)"),
     ];
+    let example_service = example_code("service");
+    let (without_tests, _) = example_service.split_once("\n/// `cargo test").unwrap();
+    write("service", without_tests.to_owned(), &service);
     let blocking = [(PRINTS_TOKEN, "|_| super::blocking_work().unwrap()")];
     programs(
         "docs/library.md",
-        &[
-            ("first_lock", &first_lock),
-            ("service", &service),
-            ("blocking", &blocking),
-        ],
+        &[("first_lock", &first_lock), ("blocking", &blocking)],
     );
     programs(
         "docs/one-server.md",
@@ -188,19 +208,32 @@ fn path_of(file: &str) -> PathBuf {
     fs::canonicalize(format!("../../{file}")).unwrap()
 }
 
-fn example(name: &str, replacements: &[(&str, &str)]) {
+fn example_code(name: &str) -> String {
     let path = path_of(&format!("examples/{name}.rs"));
     println!("cargo::rerun-if-changed={}", path.display());
     // An included file cannot have a module's documentation.
-    let code = fs::read_to_string(path).unwrap().replace("//!", "//");
-    write(name, code, replacements);
+    fs::read_to_string(path).unwrap().replace("//!", "//")
+}
+
+fn example(name: &str, replacements: &[(&str, &str)]) {
+    write(name, example_code(name), replacements);
+}
+
+/// Returns the rustdoc of a source file as Markdown.
+fn rustdoc(source: &str) -> String {
+    let lines = source.lines().map(str::trim_start);
+    let lines = lines.filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+    Vec::from_iter(lines.map(|line| line.strip_prefix(' ').unwrap_or(line))).join("\n")
 }
 
 /// Returns the code blocks whose opening fence ends with `tag`.
 fn blocks(page: &str, tag: &str) -> Vec<String> {
     let path = format!("../../{page}");
     println!("cargo::rerun-if-changed={path}");
-    let text = fs::read_to_string(path).unwrap().replace("//! ", "");
+    let mut text = fs::read_to_string(path).unwrap();
+    if Path::new(page).extension().is_some_and(|kind| kind == "rs") {
+        text = rustdoc(&text);
+    }
     let blocks = text.split("```").skip(1).step_by(2);
     blocks
         .filter_map(|block| block.split_once('\n'))

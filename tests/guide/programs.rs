@@ -26,6 +26,7 @@ const README: Sample = ("readme", 5, "quorlock:invoice:42");
 const RUSTDOC: Sample = ("rustdoc", 5, "quorlock:invoice:42");
 const BLOCKING: Sample = ("blocking", 5, "quorlock:nightly");
 const SERVICE: Sample = ("service", 5, "quorlock:invoice:7");
+const NIGHTLY: Sample = ("nightly", 5, "quorlock:report");
 const ON_ONE_SERVER: [Sample; 3] = [
     ("first_lock", 1, "quorlock:invoice:42"),
     ("saves_work", 1, "quorlock:refresh-prices"),
@@ -281,12 +282,31 @@ fn the_service_finishes_its_charge_after_a_signal() {
 }
 
 #[test]
-fn the_guide_shows_the_whole_example_service() {
+fn the_guide_shows_the_whole_main_of_the_example_service() {
     let example = include_str!("../../examples/service.rs");
-    let (_, code) = example.split_once("\n\n").unwrap();
-    let (code, _) = code.split_once("\n/// `cargo test").unwrap();
-    let block = format!("```rust,no_run\n{code}```");
+    let item = |start: &str, end: &str| {
+        let (_, rest) = example.split_once(start).unwrap();
+        format!("{start}{}{end}", rest.split_once(end).unwrap().0)
+    };
+    let timeout = item("/// Longer than a whole call", ";\n");
+    let main = item("#[tokio::main]", "\n}\n");
+    let block = format!("```rust,ignore\n{timeout}\n{main}```");
     assert!(include_str!("../../docs/library.md").contains(&block));
+}
+
+#[test]
+fn a_blocking_job_outlives_a_panic_and_keeps_its_lock_until_it_stops_after_a_signal() {
+    for_each(&[NIGHTLY], async |mut job| {
+        job.let_work("panic").await;
+        job.said("panicked").await;
+        job.said("the work has begun").await;
+        job.terminate();
+        tokio::time::sleep(common::MOMENT).await;
+        assert!(job.keys(job.testbed.nodes()).await >= 3);
+        job.let_work("finish").await;
+        job.end().await.unwrap();
+        assert!(job.keys(job.testbed.nodes()).await <= 2);
+    });
 }
 
 #[test]

@@ -29,6 +29,7 @@ programs![
     rustdoc,
     first_lock,
     service,
+    nightly,
     blocking,
     saves_work,
     protects_data
@@ -59,6 +60,15 @@ fn end_work(ending: &str) -> io::Result<()> {
 
 fn blocking_work() -> io::Result<()> {
     end_work(&read_ending())
+}
+
+/// The first step lasts as long as the work of the other programs, and each later step a moment.
+fn blocking_step(step: u32) -> io::Result<()> {
+    if step == 0 {
+        return blocking_work();
+    }
+    thread::sleep(common::MOMENT);
+    Ok(())
 }
 
 async fn work() -> io::Result<()> {

@@ -172,10 +172,9 @@ impl LockRequest<One> {
     ///
     /// Each `?` converts an error, so the compiler cannot infer the work's error type (E0282, E0283). Name it in the last line of the work:
     ///
-    /// ```no_run
-    /// # async fn save() -> std::io::Result<()> { Ok(()) }
-    /// #[derive(Debug, thiserror::Error)]
-    /// enum MyError {
+    /// ```rust
+    /// #[derive(Debug, thiserror::Error)] // cargo add thiserror
+    /// enum AppError {
     ///     #[error(transparent)]
     ///     Lock(#[from] quorlock::Error),
     ///     #[error(transparent)]
@@ -183,17 +182,18 @@ impl LockRequest<One> {
     /// }
     ///
     /// // Without it, the compiler reports E0277. A variant with `#[from] quorlock::RunError` needs none.
-    /// impl From<quorlock::RunError> for MyError {
-    ///     fn from(error: quorlock::RunError) -> Self { MyError::Lock(error.into()) }
+    /// impl From<quorlock::RunError> for AppError {
+    ///     fn from(error: quorlock::RunError) -> Self { AppError::Lock(error.into()) }
     /// }
     ///
-    /// # async fn example(redlock: quorlock::Redlock) -> Result<(), MyError> {
-    /// redlock.ready().await.map_err(quorlock::Error::from)?; // `?` converts only once
-    /// redlock.lock("nightly").try_run(async |_lease| {
-    ///     save().await?;
-    ///     Ok::<_, MyError>(()) // or anyhow::Ok(()), or Ok::<_, Box<dyn std::error::Error>>(())
-    /// }).await?;
-    /// # Ok(()) }
+    /// async fn update(redlock: &quorlock::Redlock) -> Result<(), AppError> {
+    ///     // `?` converts only once.
+    ///     let _account = redlock.lock("account:7").await.map_err(quorlock::Error::from)?;
+    ///     redlock.lock("profile:7").try_run(async |_lease| {
+    ///         std::fs::metadata(".")?;
+    ///         Ok::<_, AppError>(()) // or anyhow::Ok(()), or Ok::<_, Box<dyn std::error::Error>>(())
+    ///     }).await
+    /// }
     /// ```
     ///
     /// # Errors

@@ -66,6 +66,8 @@ impl<R> LockRequest<R> {
     /// each renewal tries again. A lease that a [`Scope`](crate::Scope) reuses keeps its first note. A detached lease keeps its note, too,
     /// unless no node returns the note within half a second, or a client of version 0.2.3 extends the lease.
     ///
+    /// A note cannot be changed, and costs each renewal one more request. Each reader and permit has its own.
+    ///
     /// The notes of a lock's readers or permits may have 64 KB in all. Each acquire or release with a note rewrites them all, also in the
     /// AOF and on the replicas: 40 bytes and the text for each holder. So ten times as many busy holders write up to a hundred times the
     /// bytes. A renewal rewrites no notes.
@@ -144,7 +146,8 @@ impl<R> LockRequest<R> {
     /// holder, and does not lengthen the wait's limit.
     ///
     /// The queue stores only the earlier time, so an inspection cannot tell when such a waiter really arrived. The tool of version 0.2.3
-    /// shows the earlier time as the arrival.
+    /// shows the earlier time as the arrival. `quorlock run` does not report how many waiters are ahead of a
+    /// waiter with a head start.
     pub fn head_start(mut self, time: Duration) -> Self {
         self.options.head_start = time;
         self

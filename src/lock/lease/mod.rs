@@ -221,6 +221,10 @@ impl LeaseHandle {
     }
 
     /// Returns the value of the lock's keys on the nodes. A client that knows it can delete them.
+    ///
+    /// For an exclusive lock on a single server, a script of yours can compare the key with this value. With
+    /// several nodes, any one node may lack a valid holder's key, so check the
+    /// [fencing token](Self::fencing_token) instead.
     pub fn owner(&self) -> OwnerToken {
         self.shared.owner
     }
