@@ -385,14 +385,17 @@ impl RedlockBuilder {
     ///
     /// The promises on exclusion and tokens hold through fred, too. These are the prices:
     ///
-    /// * Locks are slower. With 64 tasks, a client completes about 60 % as many locks a second, by
+    /// * Locks are slower. fred writes each command on its own, so with 64 tasks, a client completes about a quarter as
+    ///   many locks a second, by
     ///   [the benchmark](crate::docs::reference::benchmarks::uncontended#pairs-a-second).
     /// * Nothing is sent while fred's task cannot run, as on a runtime that is blocked or ending. So call
     ///   [`drain`](Redlock::drain), or await [`release`](crate::Lease::release), before the process exits. **Otherwise the
     ///   lock stays blocked for its TTL.**
     /// * fred limits neither the size nor the nesting of a reply. So another program's large value under a lock's name
     ///   is read whole, and a hostile server can abort the process.
-    /// * fred accepts a password for a server that has none, which quorlock's own connections report as an error.
+    /// * Opening a connection takes three more round trips, and a free thread of tokio's blocking pool. If your program can
+    ///   fill that pool, also set [`own_thread`](Self::own_thread), or a lost connection can cost leases.
+    /// * fred accepts a password for a server that has none. Without a password, it needs the permission `+ping`.
     pub fn through_fred(mut self, on: bool) -> Self {
         self.is_through_fred = on;
         self

@@ -308,6 +308,10 @@ fn value(frame: Resp3Frame) -> Result<Value, Fault> {
         }
         Resp3Frame::SimpleError { data, .. } => Value::Error(data.to_string()),
         Resp3Frame::Array { data, .. } => Value::List(data.into_iter().map(value).collect::<Result<_, _>>()?),
+        // A nested list that looks like a published message, with fred's own first item (T17).
+        Resp3Frame::Push { data, .. } => {
+            Value::List(data.into_iter().skip(1).map(value).collect::<Result<_, _>>()?)
+        }
         _ => return Err(not_redis()),
     })
 }

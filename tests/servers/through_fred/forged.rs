@@ -1,12 +1,13 @@
 //! Another program stores words that would make fred take a reply for a published message (T17).
 
+use std::cell::RefCell;
 use std::mem::discriminant;
 use std::time::Duration;
 
 use common::cluster::{Cluster, SLOTS};
-use common::{calls, route, set_up, tell, unique};
+use common::{calls, eventually, route, set_up, tell, unique};
 use futures_util::future::join_all;
-use quorlock::node::Fault;
+use quorlock::node::{Fault, NodeState};
 use quorlock::testbed::{TestNode, Testbed};
 use quorlock::{AcquireError, RedlockBuilder};
 
@@ -94,10 +95,33 @@ impl Nodes<'_> {
                 .iter()
                 .all(|node| node.fault.is_none())
         );
-        let line = |list: &str| format!("1 1 1 9999999999999 - {list}");
-        self.store(&prefix, "#views", &[line(word), line("other")].join("\n"))
+        self.store(&prefix, "#views", &[word, "other"].map(registration).join("\n"))
             .await;
         proposer.survey().await.nodes()[0].fault.clone().unwrap()
+    }
+
+    /// Registers `word` as another list, and returns the fault that the heartbeat of a connected client then reports.
+    async fn heartbeat_after(&self, word: &str, is_through_fred: bool) -> Fault {
+        let (prefix, builder) = self.builder(is_through_fred).await;
+        // The shortest window gives the most frequent heartbeats.
+        let window = Duration::from_secs(3);
+        let redlock = builder.ttl(window).guard_window(window).connect().await.unwrap();
+        self.store(&prefix, "#views", &registration(word)).await;
+        let found = RefCell::new(None);
+        eventually("a heartbeat has read the list", async || {
+            let node = redlock.nodes().swap_remove(0);
+            let fault = match node.state {
+                NodeState::Down(fault) => Some(fault),
+                _ => node.left_out,
+            };
+            // A busy machine can add faults of its own.
+            let is_of_reply =
+                |fault: &Fault| matches!(fault, Fault::Protocol { .. } | Fault::UnknownFormat { .. });
+            *found.borrow_mut() = fault.filter(is_of_reply);
+            found.borrow().is_some()
+        })
+        .await;
+        found.take().unwrap()
     }
 
     async fn assert_each_call_gets_its_reply(&self) {
@@ -119,7 +143,16 @@ impl Nodes<'_> {
                 "{word} in #views: {fault}"
             );
         }
+        // The heartbeat's reply has a list of four items within it, which fred changes if it begins with this word.
+        let fault = self.heartbeat_after("pmessage", true).await;
+        let expected = self.heartbeat_after("pmessage", false).await;
+        assert_eq!(discriminant(&fault), discriminant(&expected), "{fault}");
     }
+}
+
+/// Returns a line of `#views` that never expires.
+fn registration(list: &str) -> String {
+    format!("1 1 1 9999999999999 - {list}")
 }
 
 /// Returns whether an acquire has failed for what the nodes said, and not for lack of a reply.

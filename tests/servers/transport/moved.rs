@@ -52,6 +52,30 @@ async fn silent_connection_is_closed_once_the_address_leads_to_a_replica() {
     assert!(!is_up(&redlock, 0));
 }
 
+/// Such a replica answers `INFO`, but not the `PING` with which fred begins.
+#[tokio::test]
+async fn silent_connection_is_closed_once_the_address_leads_to_a_stale_replica() {
+    let testbed = testbed(2, true).await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    let silent_master = listen_apart().await;
+    let address = silent_master.local_addr().unwrap();
+    let (host, port) = (address.ip().to_string(), address.port().to_string());
+    tell(replica, &["CONFIG", "SET", "replica-serve-stale-data", "no"]).await;
+    tell(replica, &["REPLICAOF", &host, &port]).await;
+    let redlock = unguarded([master.url()]).connect().await.unwrap();
+    master.proxy().unwrap().lead_to(replica.direct_addr());
+    master.stop().unwrap();
+    until_down(&redlock).await;
+    master.resume().unwrap();
+    eventually("the client has left the old master", async || {
+        !has_client(master).await
+    })
+    .await;
+    assert!(!is_up(&redlock, 0));
+}
+
 #[tokio::test]
 async fn silent_connection_is_closed_once_the_address_refuses_connections() {
     let testbed = testbed(1, false).await;

@@ -163,13 +163,19 @@ impl Endpoint {
                     .await
             }
         };
-        if dialled
-            .as_ref()
-            .is_err_and(|fault| fault.has_cause(Cause::Refused))
-        {
+        if dialled.as_ref().is_err_and(|fault| self.is_sign_of_move(fault)) {
             self.signs_of_move.add();
         }
         dialled
+    }
+
+    /// Returns whether a failure to connect may mean that the server has left the address (T12).
+    fn is_sign_of_move(&self, fault: &Fault) -> bool {
+        match fault {
+            // These reject fred's `PING`. quorlock's own connection gets as far as `INFO`, which names the server.
+            Fault::Loading | Fault::MasterDown | Fault::CannotPersist => self.is_through_fred,
+            _ => fault.has_cause(Cause::Refused),
+        }
     }
 
     /// Fails if the node's address leads to several servers. A sentinel or a cluster names one server, so only a fixed address is checked.
