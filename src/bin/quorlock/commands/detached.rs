@@ -325,6 +325,8 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
     )))
 }
 
+/// Releases the handle's lock. During a change of the set, distant joining nodes can keep their keys until
+/// those keys expire.
 pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, Failure> {
     let handle = &arguments.lease()?;
     // Connect as an observer, which does not register. A registration protects clients that acquire locks, and this client only

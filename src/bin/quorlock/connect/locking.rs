@@ -38,6 +38,8 @@ pub(crate) fn builder(
         Wait::Within(limit) => limit,
         Wait::Forever => builder.outage_limit(lock.times.ttl),
     };
+    // If addresses lead to replicas, and the other nodes are no quorum, the library waits this long for a
+    // master, but a minute at most. The exit code is then 78.
     let master_within = match wait(lock).wait {
         None => Duration::ZERO,
         Some(wait) => wait.limit().max(nodes.connect_timeout),

@@ -30,7 +30,8 @@ pub(super) struct Process {
 pub(super) enum Procfs {
     /// `/proc` is missing, or shows another pid namespace.
     Unusable,
-    /// The kernel was built without `CONFIG_PROC_CHILDREN`.
+    /// The kernel was built without `CONFIG_PROC_CHILDREN`. Each scan then reads all processes of the host, so
+    /// a host with thousands of processes needs a long TTL.
     WithoutChildrenFiles,
     WithChildrenFiles,
 }
