@@ -83,6 +83,9 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A charge is short, so it ignores a request to stop. `quorlock break --now` does not ask, and can make two
+/// charges overlap. A client that sends its request slowly can use up `SHUTDOWN_TIMEOUT`, and its charge may
+/// then be cut off.
 async fn charge(State(app): State<App>, Path(id): Path<u64>) -> StatusCode {
     let call = async move {
         let request = app.redlock.lock(format!("invoice:{id}"));

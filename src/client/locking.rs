@@ -48,6 +48,7 @@ impl Redlock {
     ///
     /// The [promises](crate::docs::guarantees#the-promises) of a lock hold for each resource. The request does not deadlock,
     /// unless the caller holds other locks. While the request waits, it may hold some of its resources.
+    /// So it can time out beside a task that nests the same locks in another order.
     ///
     /// On a cluster with [partitions](crate::docs::reference::deployments#partitions), a single or last attempt locks one partition after
     /// another, so the first resources are held for longer. One more round trip follows if their leases must be renewed, for a long

@@ -62,6 +62,9 @@ pub use request::{LockRequest, One, Several};
 ///
 /// If your program calls `fork`, do so before it creates its first client, even a client that it drops again. Otherwise the child's
 /// timers can hang.
+///
+/// Inside a task of tokio, another executor's `block_on` hangs on a call once the task's cooperative budget
+/// is spent, as it does on tokio's own calls. Move such code into `spawn_blocking` or `block_in_place`.
 #[derive(Clone)]
 pub struct Redlock {
     inner: Arc<Inner>,

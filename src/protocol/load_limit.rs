@@ -31,6 +31,8 @@ pub(crate) struct RequestCounts {
 }
 
 /// The concurrency limit for one node. There is no limit until the first late reply under load.
+/// Until then, only the batch window limits a burst, so at a starved node the renewals of a TTL of about a
+/// second can come too late.
 #[derive(Debug)]
 pub(crate) struct LoadLimit {
     limit: usize,

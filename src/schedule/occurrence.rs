@@ -211,6 +211,7 @@ impl Occurrence {
 
     /// Lets the work begin at most `most` times, across all processes. An attempt is counted on a quorum of nodes before it begins, so
     /// with 1 the work is done at most once. Processes without a limit neither count nor heed attempts.
+    /// A crash, a hang or a shutdown during the work uses an attempt, too.
     #[must_use]
     pub fn attempts(mut self, most: NonZeroU8) -> Occurrence {
         self.attempts = Some(most);

@@ -34,6 +34,16 @@ impl<R> LockRequest<R> {
     /// one [request timeout](Self::node_budget) at most. A multi-lock's last attempt takes a round trip for each partition of a cluster.
     ///
     /// In the first two seconds of a [burst](crate::docs::guarantees#under-overload), a call may wait for admission beyond its limit.
+    ///
+    /// # Under an outer timeout
+    /// Keep this limit at no more than half of an
+    /// [outer timeout](crate::docs::reference::library_details#under-an-outer-timeout). If nodes hang, an
+    /// attempt in flight can outlast the limit by a request timeout, and the release can add another.
+    ///
+    /// With a longer limit, the timeout keeps cancelling the waiting calls of an overloaded lock. If they use
+    /// `run`, the client then warns, and passes over the calls that have too little time left, which helps
+    /// [under some conditions](crate::docs::design::overload#cancelled-callers). Callers that take a `Lease`
+    /// get no warning, and are not passed over.
     pub fn within(mut self, limit: Duration) -> Self {
         self.options.wait = Wait::Within(limit);
         self.asks_to_wait = !limit.is_zero();

@@ -66,6 +66,9 @@ impl Leadership {
     }
 
     /// Returns a handle to the lease, for other tasks.
+    ///
+    /// To learn whether this process leads, ask the handle. A flag that a drop guard clears is too late while
+    /// the runtime is blocked. The handle stays held while the work stops after a drain.
     pub fn handle(&self) -> LeaseHandle {
         self.handle.clone()
     }

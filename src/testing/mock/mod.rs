@@ -25,6 +25,8 @@
 //! [restart guard](crate::docs::glossary), as with real servers. New nodes skip that wait. The periods of
 //! [`run_once_per`](crate::LockRequest::run_once_per) go by [the mock's clock](Mock::now), so a test can sleep through days.
 //! Calls that change the node set or its [guard window](crate::docs::glossary) fail.
+//!
+//! The mock runs the same Lua as Redis, so it conflicts with mlua's features for versions other than `lua51`.
 
 #[doc(hidden)]
 mod keyspace;
@@ -194,6 +196,7 @@ impl Mock {
     ///
     /// A lease that is renewed automatically is lost within about a second of tokio's clock. Any other lease detects the loss at
     /// its next extension, its release, or its deadline.
+    /// So `run` can still return `Ok` for work that ends within that second.
     pub fn lose(&self, resource: &str) {
         for key in self.keys(resource) {
             self.replace(&key, None);

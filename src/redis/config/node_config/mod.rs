@@ -112,6 +112,10 @@ impl NodeConfig {
     ///
     /// Locks use fred itself only with [`through_fred`](crate::RedlockBuilder::through_fred).
     ///
+    /// With fred's feature `credential-provider`, the configuration's provider serves only the connections
+    /// for notifications. If it has a `refresh_interval`, each closed connection leaves a task that calls the
+    /// provider for ever. Use [`with_credentials`](Self::with_credentials) instead.
+    ///
     /// # Errors
     /// [`ConfigError::Url`] if it names no server.
     pub fn from_fred(config: Config) -> Result<Self, ConfigError> {
