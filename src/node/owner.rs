@@ -2,6 +2,9 @@
 //!
 //! A token is a version 7 UUID. Besides random bits, it encodes when the attempt began and the client's ID, so that an operator can
 //! identify the holder of a lock (H1).
+//!
+//! `uuid` gives only the format, because any crate in a program can switch `uuid` to a generator inside the
+//! process, which `fork` and a VM snapshot copy (H1).
 
 use std::cmp::Ordering;
 use std::fmt;

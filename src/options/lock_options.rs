@@ -274,6 +274,7 @@ impl LockOptions {
     }
 
     /// Validates another TTL for a lease with these `settings`, under the guard window that the nodes store now (E9).
+    /// The lease keeps its own settings for drift and retention.
     pub(crate) fn lengthened(
         settings: &LockSettings,
         ttl: Duration,

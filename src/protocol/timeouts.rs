@@ -67,6 +67,7 @@ pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const FAIL_OVER_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The longest wait of `connect` while a standalone address leads to a replica (R1). A proxy or DNS follows a failover by then, and a
 /// wrong address must be reported in the end.
+/// `connect` waits only if the other nodes are too few, and within its own limit. It names the cause.
 pub(crate) const MAX_WAIT_FOR_MASTER: Duration = Duration::from_secs(60);
 /// The same while the address leads to several servers, as a proxy's may until its next health checks.
 pub(crate) const MAX_WAIT_FOR_ONE_SERVER: Duration = Duration::from_secs(5);

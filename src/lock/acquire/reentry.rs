@@ -44,6 +44,7 @@ struct CrossPartitionAttempt {
     /// Cancelled when the attempt is refused, or its call has ended.
     ended: CancellationToken,
     /// Nobody waits for the attempt beyond this time, because its future may not be polled any more.
+    /// The bound is like the extra time (D2) for each partition.
     due: Instant,
 }
 

@@ -92,6 +92,8 @@ impl AcquireCall {
     }
 
     /// Returns when the missing replies count as late. Nodes that were recently marked as unresponsive are not waited for.
+    /// The wait is brief even for a node that could decide the vote, because all contenders would otherwise
+    /// wait for one hung node.
     fn replies_are_late_at(&self, round: &Round) -> Instant {
         let nodes = round.nodes();
         let late_at = |number: usize| {

@@ -1,4 +1,7 @@
 //! Waits until the present holders of a lock are gone, without taking the lock (H8).
+//!
+//! A client's watchers share their reads, which follow announcements and expiries. Watchers also subscribe to
+//! a second channel, so that a release can tell them from waiters that need a gap (W8).
 
 use std::sync::Arc;
 use std::time::Duration;

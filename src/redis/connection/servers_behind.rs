@@ -1,6 +1,9 @@
 //! Finds out whether a node's address leads to more than one server, as a load balancer or a Kubernetes Service may.
 //!
 //! Each client keeps one connection, and so sees one server. Clients on different masters would each get the same lock.
+//!
+//! `doctor` and `init` compare the servers. A client does so only if replicas keep it from connecting,
+//! because a fleet would flood the servers (R1).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -2,6 +2,10 @@
 //!
 //! A handshake costs a server as much as hundreds of requests, even if the client abandons it. The record is a task-local value for the
 //! same reason as the stage (`stage.rs`).
+//!
+//! A node's next attempt or replacement waits for the running one, and T10's second attempt starts only if
+//! the server is idle. Connections for polls and for `WAIT` start no second handshake either, but end with
+//! their query's timeout.
 
 use std::io;
 use std::net::SocketAddr;

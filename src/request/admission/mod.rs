@@ -33,6 +33,7 @@ use room::Room;
 /// How many requests are admitted after one look at the nodes, and so by how many the nodes' limits may be exceeded.
 const TOLERANCE: isize = MIN_LIMIT as isize;
 /// For how long room is kept at least for a call that was woken. Its future may not be polled any more.
+/// A call that misses its offer loses the room, but keeps its place (O3).
 const OFFER_LIFE: Duration = Duration::from_millis(10);
 /// The bounds of the time between two looks at the nodes, by a call whose time is up.
 const MIN_VERDICT_DELAY: Duration = Duration::from_millis(10);
@@ -283,6 +284,8 @@ impl WaitingCall<'_> {
             return Ok(());
         }
         // Only a further reply tells busy nodes from nodes that hang (O4).
+        // The call is shed if a quorum replies once more, and still leaves no room. If the nodes go down,
+        // stay silent for a request timeout, or grant no locks, the call reports that outage.
         let time_up = Instant::now();
         loop {
             let delay = (time_up.elapsed() / 2).clamp(MIN_VERDICT_DELAY, MAX_VERDICT_DELAY);

@@ -21,6 +21,8 @@ thread_local! {
 }
 
 /// Lets one thread at a time fill a client's batches. The standard mutex has no wait with a time limit.
+/// A thread holds the mutex only while it queues requests, never while it awaits replies. Single locks do not
+/// take it.
 #[derive(Default)]
 pub(crate) struct BatchMutex {
     is_locked: Mutex<bool>,

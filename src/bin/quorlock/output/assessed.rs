@@ -2,6 +2,12 @@
 //!
 //! A node that has not answered, or is in its restart guard, may have any key. Such a node is no witness, and
 //! neither is a node that the list in use lacks.
+//!
+//! `locks --leaked` warns of a lock that is `unknown`, and does not list it as a key on too few nodes.
+//! `locks --holders` warns if a holder may be missing.
+//!
+//! `extend` and `release` report the fate of a lease, which has ended once a quorum lacks its key (E3), even
+//! if a restart has lost that key. The library's `LockStatus` counts each answer as it stands.
 
 use std::ops::Deref;
 use std::sync::Arc;

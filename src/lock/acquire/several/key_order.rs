@@ -79,6 +79,10 @@ impl AcquireAll {
     }
 
     /// Returns up to `length` next parts, if a stride may ask for them now.
+    ///
+    /// A stride stops before a resource that this client's tasks hold or wait for (C3), and never begins
+    /// after the call's limit. It needs room at once for all of its requests (O2). Without room, the list
+    /// takes its next resource singly, so a stride never causes `Overloaded`.
     fn next_stride(&self, length: usize) -> Option<(Vec<usize>, Admission)> {
         let next = self.missing().take(length);
         let stride: Vec<usize> = next.take_while(|part| !self.is_busy(*part)).collect();

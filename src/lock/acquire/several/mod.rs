@@ -201,6 +201,8 @@ impl AcquireAll {
     }
 
     /// Makes one attempt for all missing resources. If the time is up, a split vote must not be the result (W3).
+    /// The earlier attempts of a call that waits ask all partitions at once. If such an attempt is refused
+    /// after the call's limit, a final attempt follows (C7).
     async fn attempt(&mut self) -> Result<(), PartFailure> {
         self.share_retry();
         let mut admission = self.admit().await?;
@@ -223,6 +225,8 @@ impl AcquireAll {
     }
 
     /// Takes one partition after another, so that two multi-locks cannot each win one and refuse the other (C7).
+    /// All partitions have admitted the attempt before its first request (O1), and they share the call's
+    /// extra time (D2). The leases of the earlier partitions are renewed meanwhile (C5).
     async fn take_partitions_in_order(&mut self, _: Admission) -> Result<(), PartFailure> {
         // Many distant partitions can take longer than a TTL.
         let mut renewals: FuturesUnordered<_> = self.held.values().map(keep_renewed).collect();
@@ -339,6 +343,7 @@ impl AcquireAll {
 
     /// Checks that all leases are still valid. First renews the leases from earlier attempts that would end sooner than the caller
     /// expects (C6).
+    /// That is before the minimum hold or, without a watchdog, before the last attempt's leases.
     async fn complete(&self) -> Result<(), PartFailure> {
         let leases: Vec<&Lease> = self.held.values().collect();
         let Some(last) = latest(&leases) else {

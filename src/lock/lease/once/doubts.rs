@@ -83,6 +83,7 @@ impl LeaseHandle {
 
     /// Compares this host's time zone with the previous holder's. If they differ, stores this host's zone on the nodes, so that the
     /// other host warns, too.
+    /// The note expires, so a host notices another host's zone only from runs in about the last two periods.
     async fn compare_zones(&self, occurrence: &Occurrence) -> Option<Doubt> {
         let own = occurrence.zone_note()?;
         let stored = self.read_note(&own).await;

@@ -49,6 +49,8 @@ impl LeaseHandle {
         self.retry(|| self.finish(occurrence), should_stop).await
     }
 
+    /// During a drain, a write is not repeated if every quorum needs a node that is full or denies a
+    /// permission. The lock would otherwise stay blocked for its TTL.
     /// Unlike an outage, such a refusal is likely to outlast the drain, and those nodes would accept the release.
     fn is_refused_during_drain(&self, votes: &Votes) -> bool {
         let is_refusal = |fault: &Fault| matches!(fault, Fault::NoPermission { .. } | Fault::OutOfMemory);

@@ -655,6 +655,8 @@ impl LocalQueue {
     }
 
     /// A turn belongs to the task whose entry the nodes have woken (W1).
+    /// So a head that has been woken, or is asking, is not passed over. A new head's entry has its own
+    /// arrival, because with an older task's arrival it would starve other clients' patient callers.
     fn may_change_head(&self) -> bool {
         matches!(self.head, HeadState::Asleep) && !self.schedule.is_woken()
     }

@@ -2,6 +2,9 @@
 //!
 //! Such a holder keeps the lock among its own tasks unless it hears that another process waits. Such a waiter has no entry, and so
 //! needs a gap.
+//!
+//! A process that is stopped while it is subscribed to the lock's channel looks like such a waiter, so a busy
+//! lock keeps pausing for it.
 
 use std::time::Duration;
 

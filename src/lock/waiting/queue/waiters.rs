@@ -112,6 +112,8 @@ impl Waiters {
     }
 
     /// Gives their places back to the tasks that have outlived the callers' patience, and passes over those that are about to be cancelled.
+    /// A task is passed over only for a task with at least its head start (W11). A multi-lock keeps its place
+    /// while it holds other resources (C4).
     pub(super) fn reorder(&mut self, patience: &Patience<Instant>, now: Instant) {
         let estimate = patience.estimate(now);
         while let Some(position) = self.passed_over.due(estimate, now) {

@@ -208,6 +208,8 @@ impl Pipeline {
     }
 
     /// Runs a script over the current connection: with `EVAL` the first time, and with `EVALSHA` afterwards (T13).
+    /// That serves reads, notes, marks and changes, and saves the round trip of loading the script. All calls
+    /// of a user who may not load the lock script carry the text.
     ///
     /// After `NOSCRIPT`, the call is repeated with `EVAL`, so commands that were sent in the meantime overtake it. A caller that depends on
     /// the order must await or drop this future before its next command.
@@ -239,6 +241,7 @@ impl Pipeline {
     }
 
     /// Returns how many requests may be queued or in flight.
+    /// That is at most the batches that the node's latency allows in flight, and two batches more (O6).
     pub(crate) fn capacity(&self) -> usize {
         self.capacity.load(SeqCst)
     }

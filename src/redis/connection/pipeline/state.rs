@@ -153,6 +153,7 @@ impl State {
 
     /// Returns whether a request may bypass the queue. One single request may be in flight, so that a release need not wait for a
     /// slow node's reply to the acquire.
+    /// The caller's own task then writes the request, but not behind a batch of several requests (T2).
     pub(super) fn is_idle(&self) -> bool {
         !self.is_batching
             && self.queue.is_empty()

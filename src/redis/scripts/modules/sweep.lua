@@ -1,8 +1,13 @@
 -- Drops the entries of dead clients from the queue of a held lock (W12). Wake-ups drop them too, but a long hold has no wake-ups.
+--
+-- A client that had subscribed is dead if nobody receives an empty message in its inbox. Where that proves
+-- nothing, as in a cluster, its description (H2) must have expired, too, which takes as long as the restart
+-- guard.
 
 local call, queues = require('call'), require('queue')
 
 -- Returns the client's description, false if it has expired, or an error. No request can declare this key, so a server may refuse it.
+-- Such a server sweeps only the clients whose subscriptions it counts.
 local function description(client) return redis.pcall('GET', call.prefix .. client .. SUFFIX_CLIENT) end
 
 local function is_dead(request, entry)
