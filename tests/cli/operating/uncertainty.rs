@@ -327,6 +327,28 @@ async fn an_emptied_node_of_a_pinned_set_is_no_witness_against_a_lease() {
 }
 
 #[tokio::test]
+async fn no_list_is_complete_if_most_of_a_pinned_set_is_emptied() {
+    let testbed = testbed().await;
+    let (urls, nodes) = (testbed.urls(), testbed.nodes());
+    ends(&urls, "members change --yes --pin", 0).await;
+    restart_empty(&nodes[0]).await;
+    assert!(ends(&urls, "locks", 0).await.contains("no locks"));
+
+    restart_empty(&nodes[1]).await;
+    for line in ["locks", "locks --leaked"] {
+        let output = ends(&urls, line, 69).await;
+        assert!(
+            output.contains("has lost the data that it had when it joined"),
+            "{output}"
+        );
+        assert!(
+            !output.contains("no locks") && !output.contains("no leaked"),
+            "{output}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn only_a_command_that_can_accept_eviction_advises_it() {
     let testbed = crate::one_node().await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);

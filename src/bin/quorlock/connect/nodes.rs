@@ -274,7 +274,7 @@ pub(crate) fn merge_slot_warnings<'a>(warnings: impl Iterator<Item = &'a String>
 }
 
 /// Returns the nodes that may have lost lock keys, each with the reason. These nodes grant no locks until the
-/// lost keys would have expired.
+/// lost keys would have expired, or until they are admitted to a pinned set.
 pub(crate) fn forgetful(redlock: &Redlock) -> Vec<(Arc<str>, Fault)> {
     redlock
         .nodes()
@@ -284,11 +284,11 @@ pub(crate) fn forgetful(redlock: &Redlock) -> Vec<(Arc<str>, Fault)> {
 }
 
 /// Returns whether the fault means that the node may have lost keys: through a restart, eviction or
-/// replacement.
+/// replacement. In a pinned set, `NoMember` hides the restart guard of an emptied node.
 pub(crate) fn may_have_lost_keys(fault: &Fault) -> bool {
     matches!(
         fault,
-        Fault::Restarted { .. } | Fault::Evicted { .. } | Fault::Replaced { .. }
+        Fault::Restarted { .. } | Fault::Evicted { .. } | Fault::Replaced { .. } | Fault::NoMember
     )
 }
 

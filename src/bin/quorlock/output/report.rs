@@ -79,12 +79,21 @@ impl Report {
         }
     }
 
-    /// Leaves out the advice to accept eviction if `command` only inspects locks. Such a command has no
-    /// setting for that, because it would then call an evicted lock free while its holder runs.
+    /// Leaves out the advice to accept eviction if `command` has no setting for that. A command that
+    /// inspects locks has none, because it would then call an evicted lock free while its holder runs.
     pub(crate) fn for_command(mut self, command: &Command) -> Report {
         if matches!(
             command,
-            Command::Show(_) | Command::Locks(_) | Command::Leader(_) | Command::Wait(_)
+            Command::Show(_)
+                | Command::Locks(_)
+                | Command::Leader(_)
+                | Command::Wait(_)
+                | Command::Extend(_)
+                | Command::Release(_)
+                | Command::Break(_)
+                | Command::Members(_)
+                | Command::Window(_)
+                | Command::Init(_)
         ) {
             self.omitted_advice = &ADVICE_TO_ACCEPT_EVICTION;
         }

@@ -88,6 +88,14 @@ async fn other_products_are_refused_by_their_info() {
     send(server, "CONFIG SET maxmemory-policy volatile-lru").await;
     let said = refusal(&urls, "", "--accept-eviction").await;
     assert_locks(&urls, "--accept-eviction").await;
+    // These commands have no such option.
+    for line in ["break job", "window", "init --yes"] {
+        let output = crate::support::ends(&urls, line, 78).await;
+        assert!(
+            output.contains("noeviction") && !output.contains("accept"),
+            "{line}: {output}"
+        );
+    }
     send(
         server,
         &format!("CONFIG SET {}", between(&said, "evict: set ", ",")),
