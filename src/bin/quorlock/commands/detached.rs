@@ -253,7 +253,8 @@ fn listen_for_wait(late: &[Arc<str>]) -> Option<Signals> {
 }
 
 /// Returns how the command ends. TERM or HUP in the wait does not change the exit code. After INT or QUIT, a shell
-/// would go on with its script unless the command dies of that signal.
+/// would go on with its script unless the command dies of that signal. bash ignores QUIT itself, so a bash
+/// script then needs `set -e` to end.
 fn end_after_wait(code: u8, signals: Option<Signals>) -> End {
     let Some(mut signals) = signals else {
         return End::Code(code);

@@ -19,6 +19,7 @@ use crate::args::Wait;
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns how long `acquire` waits. That time counts against `--wait`, so half of the remaining wait is kept for the attempts.
+/// With `--no-wait` or `--wait 0s`, `wait` is `None`, and the whole limit applies.
 pub(crate) fn limit_before_acquire(wait: Option<Wait>, connect_timeout: Duration) -> Duration {
     let limit = MAX_WAIT.min(connect_timeout);
     wait.map_or(limit, |wait| limit.min(wait.limit() / 2))
