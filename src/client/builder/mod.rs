@@ -385,8 +385,8 @@ impl RedlockBuilder {
     ///
     /// The promises on exclusion and tokens hold through fred, too. These are the prices:
     ///
-    /// * Locks are slower. fred writes each command on its own, so with 64 tasks, a client completes about a quarter as
-    ///   many locks a second, by
+    /// * Locks are slower. fred writes each command on its own, so with 64 tasks, a client completes
+    ///   about a quarter as many locks a second, by
     ///   [the benchmark](crate::docs::reference::benchmarks::uncontended#pairs-a-second).
     /// * Nothing is sent while fred's task cannot run, as on a runtime that is blocked or ending. So call
     ///   [`drain`](Redlock::drain), or await [`release`](crate::Lease::release), before the process exits. **Otherwise the

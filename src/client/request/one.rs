@@ -91,7 +91,7 @@ impl LockRequest<One> {
 
     /// Acquires the lock in a single attempt. The result normally arrives after one round trip. Split votes and slow nodes delay it as
     /// they delay the last attempt of [`within`](Self::within).
-    /// Under overload, the call may first wait for admission, for one request timeout.
+    /// Under overload, the call may first wait for admission, for one request timeout at most.
     ///
     /// **Keep the returned lease.** `try_acquire().await.is_ok()` drops the lease, and so releases the lock
     /// before your work begins. Write `if let Ok(_lease) = ...` instead.
