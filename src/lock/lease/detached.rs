@@ -107,7 +107,7 @@ impl DetachedLease {
         }
     }
 
-    /// Returns the handle to try second, if this handle's text ended in a line end (H6). Public for the tool.
+    /// Returns the handle to try second, if this handle's text ended in a line end. Public for the tool.
     #[doc(hidden)]
     pub fn without_line_end(&self) -> Option<DetachedLease> {
         let name = self.resource.trim_end_matches(LINE_ENDS);

@@ -13,9 +13,9 @@ use crate::process::signals::STOP;
 
 /// The exit code with which `timeout` reports that the time is up.
 pub(super) const TIMED_OUT: i32 = 124;
-/// All codes with which `timeout` reports that. 137 follows its KILL, and 143 its TERM under `--preserve-status`.
-/// With that option, other codes are possible, such as 15 with `-k` in uutils. No code proves that the time
-/// was up, because the command may only have passed the code on.
+/// The usual codes with which `timeout` reports that. 137 follows its KILL, and 143 its TERM under
+/// `--preserve-status`. With that option, other codes are possible, such as 130 after `-s INT`, or 15 with
+/// `-k` in uutils. No code proves that the time was up, because the command may only have passed the code on.
 const ALL_TIMED_OUT_CODES: [i32; 3] = [TIMED_OUT, 137, 143];
 
 /// The subcommand that runs the command.
