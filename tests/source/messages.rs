@@ -1,4 +1,4 @@
-//! The manual quotes only messages that the log can have.
+//! Each message that heads a row of `docs/reference/logging.md` occurs in a string of the source.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn quotes(page: &str) -> Vec<&str> {
 /// Returns each line of code from its first string on, with continued strings joined. Comments and unit
 /// tests are left out, because they can repeat a message that the code has lost.
 fn strings(source: &str) -> Vec<String> {
-    let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let code = source.split("mod tests {").next().unwrap();
     let lines: Vec<_> = code.lines().map(str::trim_start).collect();
     let joined = lines.join("\n").replace("\\\n", "");
     joined
@@ -58,8 +58,8 @@ fn a_quote_is_missing_unless_a_string_of_the_code_has_it() {
         r#"// Logs "in a comment"."#,
         r#"warn!("no locks for {time}, so \"#,
         r#"       wait");"#,
-        "#[cfg(test)]",
-        "mod tests {",
+        "#[cfg(all(test, unix))]",
+        "pub(crate) mod tests {",
         r#"    const TEXT: &str = "in a test";"#,
         "}",
     ];
