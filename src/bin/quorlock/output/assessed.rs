@@ -44,7 +44,8 @@ impl AssessedLock {
 
     pub(crate) fn status_words(&self) -> String {
         if self.is_status_hidden {
-            return "unknown, because nodes in their restart guard or outside the list in use may lack keys"
+            return "unknown, because nodes in their restart guard, emptied nodes or nodes outside the list in use \
+                    may lack keys"
                 .to_owned();
         }
         self.status.to_string()
