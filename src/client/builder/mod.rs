@@ -389,8 +389,8 @@ impl RedlockBuilder {
     ///   about a quarter as many locks a second, by
     ///   [the benchmark](crate::docs::reference::benchmarks::uncontended#pairs-a-second).
     /// * Nothing is sent while fred's task cannot run, as on a runtime that is blocked or ending. So call
-    ///   [`drain`](Redlock::drain), or await [`release`](crate::Lease::release), before the process exits. **Otherwise the
-    ///   lock stays blocked for its TTL.**
+    ///   [`drain`](Redlock::drain), or await [`release`](crate::Lease::release), before the process exits, even
+    ///   with `own_thread`. **Otherwise the lock stays blocked for its TTL.**
     /// * fred limits neither the size nor the nesting of a reply. So another program's large value under a lock's name
     ///   is read whole, and a hostile server can abort the process.
     /// * Opening a connection takes three more round trips, and a free thread of tokio's blocking pool. If your program can

@@ -114,7 +114,7 @@ async fn connect(config: &Config, peer: Option<SocketAddr>, client_name: &str) -
 }
 
 /// Returns a configuration with only the server, the login and the TLS connector of `config` (T18).
-fn allowed_fields(config: Config) -> Result<Config, Fault> {
+pub(crate) fn allowed_fields(config: Config) -> Result<Config, Fault> {
     let needs_tls = match config.server {
         ServerConfig::Centralized { .. } => config.uses_tls(),
         #[cfg(unix)]

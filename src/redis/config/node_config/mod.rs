@@ -110,11 +110,13 @@ impl NodeConfig {
     /// for instance the version of the protocol. A connector of native-tls is refused when connecting. Sentinels get their
     /// password from [`with_sentinel_credentials`](Self::with_sentinel_credentials).
     ///
-    /// Locks use fred itself only with [`through_fred`](crate::RedlockBuilder::through_fred).
+    /// Locks do not use fred's `credential-provider`, so give such credentials to
+    /// [`with_credentials`](Self::with_credentials). fred also drops a URL's `restart_guard=off`, so use
+    /// [the builder's setting](crate::RedlockBuilder::restart_guard).
     ///
-    /// With fred's feature `credential-provider`, the configuration's provider serves only the connections
-    /// for notifications. If it has a `refresh_interval`, each closed connection leaves a task that calls the
-    /// provider for ever. Use [`with_credentials`](Self::with_credentials) instead.
+    /// Locks use fred itself only with [`through_fred`](crate::RedlockBuilder::through_fred). Without that setting,
+    /// the configuration's `mocks` and provider apply to the connections for notifications. If the provider has
+    /// a `refresh_interval`, each closed connection then leaves a task that calls the provider for ever.
     ///
     /// # Errors
     /// [`ConfigError::Url`] if it names no server.

@@ -33,6 +33,7 @@ use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault::{missing_rule, within};
 use crate::redis::wire::stage::Progress;
+use crate::redis::wire::through_fred::allowed_fields;
 
 const LOG_TARGET: &str = "quorlock::redis::pubsub::announcements";
 
@@ -212,7 +213,7 @@ impl Session {
         // On a cluster, the probe of the connection for locks has found out whether the server supports sharded pub/sub.
         let is_sharded =
             endpoint.node.is_on_cluster() && pipeline.connected()?.target().dialect.has_sharded_channels();
-        let route = match endpoint.addresses.current() {
+        let mut route = match endpoint.addresses.current() {
             None => endpoint.route().await?,
             current => {
                 let master = endpoint.discovery.as_ref().and_then(DiscoveryPeers::last_master);
@@ -222,6 +223,9 @@ impl Session {
         // Only the connection for locks can check that the last address still has the same server (T8).
         if let Some(fallback) = &route.fallback {
             return Err(Fault::disconnected(format!("{fallback} is not confirmed yet")));
+        }
+        if endpoint.is_through_fred {
+            route.config = allowed_fields(route.config)?;
         }
         let started = Instant::now();
         let subscriber = tokio::select! {
