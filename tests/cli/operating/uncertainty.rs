@@ -313,7 +313,7 @@ async fn an_emptied_node_of_a_pinned_set_is_no_witness_against_a_lease() {
     let leaked = ends(&urls, "locks --leaked", 0).await;
     assert!(!leaked.contains("keys on too few"), "{leaked}");
     for output in [shown, leaked, ends(&urls, "locks", 0).await] {
-        assert!(output.contains("emptied"), "{output}");
+        assert!(output.contains("outside the set"), "{output}");
         assert!(
             output.contains("has lost the data that it had when it joined"),
             "{output}"

@@ -44,7 +44,7 @@ impl AssessedLock {
 
     pub(crate) fn status_words(&self) -> String {
         if self.is_status_hidden {
-            return "unknown, because nodes in their restart guard, emptied nodes or nodes outside the list in use \
+            return "unknown, because nodes in their restart guard, or outside the set or the list in use, \
                     may lack keys"
                 .to_owned();
         }
