@@ -67,6 +67,9 @@ async fn bad_server_settings_are_reported() {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn bad_server_states_are_reported() {
+    /// The counter of the doctor's trial lock lives for a millisecond, and for as long as it is ahead of its
+    /// node's clock. That lead is a second at most, on a new node.
+    const COUNTER_EXPIRY: std::time::Duration = std::time::Duration::from_millis(1_010);
     let testbed = recommended(3).await;
     let (urls, node) = (testbed.urls(), &testbed.nodes()[0]);
 
@@ -142,6 +145,9 @@ async fn bad_server_states_are_reported() {
     })
     .await;
     finds("a wrong clock", &urls, &[], 0, &["0 clock_off", ON_ONE_HOST]).await;
+    // `SCAN` deletes the trial's expired counter, which would otherwise live again once the clock is set back.
+    tokio::time::sleep(COUNTER_EXPIRY).await;
+    node.command(&["SCAN", "0", "COUNT", "1000"]).await.unwrap();
     shift(node, 0);
 
     tell(node, &["SET", "quorlock:stuck", "x"]).await;
@@ -192,6 +198,7 @@ async fn bad_server_states_are_reported() {
     .await;
     tell(node, &["SET", "quorlock:#node", &record]).await;
     finds("after all", &urls, &[], 0, &[ON_ONE_HOST]).await;
+    tokio::time::sleep(COUNTER_EXPIRY).await;
     for node in testbed.nodes() {
         let keys = tell(
             node,
