@@ -171,7 +171,8 @@ impl Route {
         if !is_through_fred {
             return self.dial(client_name).await;
         }
-        let opened = through_fred::open(&self.config, self.peer, client_name).await;
+        let peer = self.peer.or_else(|| self.configured_address());
+        let opened = through_fred::open(&self.config, peer, client_name).await;
         opened.map_err(|fault| self.explain(fault))
     }
 

@@ -6,7 +6,6 @@
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ const MESSAGE_LENGTHS: std::ops::Range<usize> = 3..6;
 
 type Reply = BoxFuture<'static, Result<Resp3Frame, Error>>;
 
-/// As [`Connection::open`].
+/// As [`Connection::open`], but `peer` is `None` only for a Unix socket.
 #[inline(never)]
 pub(crate) fn open<'a>(
     config: &'a Config,
@@ -75,10 +74,7 @@ async fn connect(config: &Config, peer: Option<SocketAddr>, client_name: &str) -
     stage.enter();
     // Zero means no timeout: the callers enforce the timeouts (T3), and a slow attempt may go on (T10).
     let client = Client::new(allowed, None, Some(settings(Duration::ZERO)), None);
-    let mut connected = pin!(client.wait_for_connect());
-    // Poll once before the task starts, because only the first poll subscribes to the result of connecting.
-    let _ = futures_util::poll!(connected.as_mut());
-    let task = client.connect();
+    let (task, connected) = start_connecting(&client);
     let socket = Arc::new(Socket {
         client: client.clone(),
         task: task.abort_handle(),
@@ -111,6 +107,15 @@ async fn connect(config: &Config, peer: Option<SocketAddr>, client_name: &str) -
     };
     connection.introduce(&logged_in, client_name).await?;
     Ok(connection)
+}
+
+/// Starts the task of a client of fred. Returns that task, which owns the socket, and the result of
+/// connecting. fred's `init` does not serve, because it leaves the task running if its future is dropped.
+pub(crate) fn start_connecting(client: &Client) -> (ConnectHandle, BoxFuture<'_, Result<(), Error>>) {
+    let mut connected = client.wait_for_connect().boxed();
+    // Poll once before the task starts, because only the first poll subscribes to the result of connecting.
+    let _ = connected.as_mut().now_or_never();
+    (client.connect(), connected)
 }
 
 /// Returns a configuration with only the server, the login and the TLS connector of `config` (T18).
@@ -168,8 +173,7 @@ pub(crate) fn settings(timeout: Duration) -> ConnectionConfig {
 async fn watch_handshake(config: &Config, peer: Option<SocketAddr>) -> Fault {
     #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     if config.uses_tls()
-        && let ServerConfig::Centralized { server } = &config.server
-        && let Some(address) = peer.or_else(|| Some(SocketAddr::new(server.host.parse().ok()?, server.port)))
+        && let Some(address) = peer
     {
         return super::tls::watch_handshake(address).await;
     }

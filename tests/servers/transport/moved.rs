@@ -33,12 +33,8 @@ async fn has_client(node: &TestNode) -> bool {
     list.as_str().unwrap().contains("name=quorlock")
 }
 
-#[tokio::test]
-async fn silent_connection_is_closed_once_the_address_leads_to_a_replica() {
-    let testbed = master_with_replica(Testbed::builder().proxies(true)).await;
-    let [master, replica] = testbed.nodes() else {
-        unreachable!()
-    };
+/// Asserts that a client leaves a silent master, whose address meanwhile leads to `replica`.
+async fn assert_client_leaves(master: &TestNode, replica: &TestNode) {
     let redlock = unguarded([master.url()]).connect().await.unwrap();
     assert!(has_client(master).await);
     master.proxy().unwrap().lead_to(replica.direct_addr());
@@ -50,6 +46,15 @@ async fn silent_connection_is_closed_once_the_address_leads_to_a_replica() {
     })
     .await;
     assert!(!is_up(&redlock, 0));
+}
+
+#[tokio::test]
+async fn silent_connection_is_closed_once_the_address_leads_to_a_replica() {
+    let testbed = master_with_replica(Testbed::builder().proxies(true)).await;
+    let [master, replica] = testbed.nodes() else {
+        unreachable!()
+    };
+    assert_client_leaves(master, replica).await;
 }
 
 /// Such a replica answers `INFO`, but not the `PING` with which fred begins.
@@ -64,16 +69,7 @@ async fn silent_connection_is_closed_once_the_address_leads_to_a_stale_replica()
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     tell(replica, &["CONFIG", "SET", "replica-serve-stale-data", "no"]).await;
     tell(replica, &["REPLICAOF", &host, &port]).await;
-    let redlock = unguarded([master.url()]).connect().await.unwrap();
-    master.proxy().unwrap().lead_to(replica.direct_addr());
-    master.stop().unwrap();
-    until_down(&redlock).await;
-    master.resume().unwrap();
-    eventually("the client has left the old master", async || {
-        !has_client(master).await
-    })
-    .await;
-    assert!(!is_up(&redlock, 0));
+    assert_client_leaves(master, replica).await;
 }
 
 #[tokio::test]
