@@ -1,4 +1,7 @@
-"""The service in the trial's units. It needs START_SECONDS to start, prints what it does, hangs after USR1, and crashes after USR2."""
+"""The service in the trial's units.
+
+It needs START_SECONDS to start and STOP_SECONDS to stop, prints what it does, hangs after USR1, and crashes after USR2.
+"""
 
 import os
 import signal
@@ -19,7 +22,7 @@ def notify(message: str) -> None:
 def end(number: int, _frame: object) -> None:
     say(signal.Signals(number).name)
     # A lock that is released too early lets the next service start in this time.
-    time.sleep(0.5)
+    time.sleep(float(os.environ.get("STOP_SECONDS", "0.5")))
     say("ended")
     signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
@@ -27,6 +30,7 @@ def end(number: int, _frame: object) -> None:
 
 signal.signal(signal.SIGTERM, end)
 signal.signal(signal.SIGABRT, end)
+signal.signal(signal.SIGHUP, lambda *_: say("reloaded"))
 signal.signal(signal.SIGUSR1, lambda *_: time.sleep(3600))
 signal.signal(signal.SIGUSR2, lambda *_: signal.raise_signal(signal.SIGKILL))
 if "HAS_HUNG_WORKER" in os.environ and os.fork() == 0:

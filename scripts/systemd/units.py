@@ -60,6 +60,7 @@ def install(name: str, recipe: str, *settings: str, notifies: bool = True, waits
     if notifies:
         assert "#Type=notify\n#WatchdogSec=30s" in text, "the recipe has changed"
         text = text.replace("#Type=notify\n#WatchdogSec=30s", f"Type=notify\nWatchdogSec={WATCHDOG_SECONDS}")
+    text = text.replace("#ExecReload=", "ExecReload=")
     if waits:
         text = text.replace("--no-wait", "--wait forever")
     lines = [text, "[Service]", f"StandardOutput=append:{LOG}", "LimitCORE=0", "TimeoutStopSec=10", *settings, ""]
@@ -172,6 +173,29 @@ def stop() -> None:
         run(TOOL, "run", "-q", "--no-wait", "scheduler", "--", "true")
 
 
+def script() -> None:
+    """The service runs behind a shell, and its stop outlasts the watchdog's period and the default of --kill-after."""
+    shell = f"""sh -c 'cd / && "{sys.executable}" "{HERE}/service.py"; exit'"""
+    command = f'ExecStart="{TOOL}" lead --ttl 15s scheduler -- {shell}'
+    start("first", "scheduler", "ExecStart=", command, f"Environment=STOP_SECONDS={BEYOND_WATCHDOG}")
+    expect_events(*STARTED)
+    start("second", "scheduler")
+    systemctl("stop", "first")
+    expect_state("first", "inactive")
+    expect_events(*STARTED, *TERMINATED, *STARTED)
+
+
+def reload() -> None:
+    start("first", "scheduler")
+    expect_events(*STARTED)
+    start("second", "scheduler")
+    systemctl("reload", "first", "second")
+    expect_events(*STARTED, "reloaded")
+    systemctl("stop", "first")
+    expect_events(*STARTED, "reloaded", *TERMINATED, *STARTED)
+    expect_state("second", "active")
+
+
 def child() -> None:
     start("first", "sync", "Environment=HAS_CHILD=1")
     time.sleep(1)
@@ -201,7 +225,8 @@ def passes(name: str, scenario: Callable[[], None]) -> bool:
 
 
 def main() -> int:
-    scenarios = {each.__name__.replace("_", "-"): each for each in (slow_start, hang, crash, skip, wait, take_over, stop, child, strict)}
+    functions = slow_start, hang, crash, skip, wait, take_over, stop, script, reload, child, strict
+    scenarios = {each.__name__.replace("_", "-"): each for each in functions}
     names = sys.argv[2:] or list(scenarios)
     if not set(names) <= set(scenarios):
         print("the scenarios are:", *scenarios, file=sys.stderr)

@@ -3,13 +3,18 @@
 use std::fs;
 use std::path::Path;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use tokio::net::TcpListener;
 use tokio::process::Command;
+use tokio::time::timeout;
 
 use crate::operating::exporter::get;
 use crate::support::ports::nowhere;
-use crate::support::{Running, alive, at_least, eventually, finish, holder, json, numbers, text, with};
+use crate::support::terminal::Terminal;
+use crate::support::{
+    PATIENCE, Running, alive, at_least, eventually, finish, holder, json, numbers, program, text, with,
+};
 use crate::testbed;
 
 /// Starts a candidate. Its command prints the term and its pid, and exits with 7 at the end of its input.
@@ -98,6 +103,64 @@ async fn command_stops_with_term_and_restarts_in_next() {
     assert_eq!(leader.event("lost").await["reason"], "gone");
     assert!(term_and_pid(&mut leader).await.0 > term);
     assert!(!alive(pid));
+}
+
+/// Starts a candidate without a terminal, as a service manager does. Its command prints "leads".
+fn managed_candidate(urls: &[String]) -> Running {
+    let mut setsid = program("setsid", urls);
+    setsid.args([env!("CARGO_BIN_EXE_quorlock"), "lead", "cron", "--"]);
+    setsid.args(["sh", "-c", "echo leads; exec cat"]);
+    Running::start(setsid)
+}
+
+fn reload(candidate: &Running) {
+    for signal in [Signal::HUP, Signal::USR1, Signal::USR2] {
+        candidate.signal(signal);
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn a_standby_ignores_a_reload_but_passes_it_on_once_it_leads() {
+    let testbed = crate::one_node().await;
+    let mut leader = candidate(&testbed.urls(), "first");
+    term_and_pid(&mut leader).await;
+    let mut standby = managed_candidate(&testbed.urls());
+    says(&mut standby, "standing by").await;
+    reload(&standby);
+    leader.close_input();
+    assert_eq!(standby.line().await, "leads");
+    standby.signal(Signal::HUP);
+    assert_eq!(standby.end().await.0, Some(129));
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn a_candidate_that_still_connects_ignores_a_reload() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut candidate = managed_candidate(&[format!("redis://{}", silent.local_addr().unwrap())]);
+    let _connection = timeout(PATIENCE, silent.accept()).await.unwrap().unwrap();
+    reload(&candidate);
+    says(&mut candidate, "is unknown").await;
+    candidate.signal(Signal::TERM);
+    assert_eq!(candidate.end().await.0, Some(143));
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn hup_ends_a_standby_in_a_terminal() {
+    let testbed = crate::one_node().await;
+    let mut leader = candidate(&testbed.urls(), "first");
+    term_and_pid(&mut leader).await;
+    let lead = [env!("CARGO_BIN_EXE_quorlock"), "lead", "cron", "--", "true"];
+    let mut terminal = Terminal::start(&lead, |command| {
+        command.env("QUORLOCK_NODES", testbed.urls().join(","));
+    });
+    terminal.shows("standing by").await;
+    for signal in [Signal::USR1, Signal::HUP] {
+        kill_process(Pid::from_raw(terminal.pid()).unwrap(), signal).unwrap();
+    }
+    assert_eq!(terminal.end().await.0.code(), Some(129));
 }
 
 #[tokio::test]

@@ -138,7 +138,7 @@ impl<'a> Job<'a> {
 
     async fn assert_lock_is_kept(&mut self) {
         assert_eq!(self.tool.line().await, "TERM");
-        while !self.tool.said().await.contains("--max-hold") {}
+        while !self.tool.said().await.contains("stays locked") {}
         let keys = tell(&self.testbed.nodes()[0], &["EXISTS", &self.key]).await;
         assert_eq!(keys.as_int(), Some(1));
         assert!(self.pids.iter().copied().all(alive));
@@ -181,6 +181,7 @@ async fn assert_cell(testbed: &Testbed, subcommand: &str, ending: Ending, cell: 
         assert_eq!(job.tool.line().await, "TERM", "{what}");
     }
     let code = match ending {
+        Ending::Code(0) | Ending::CodeOfTimeout(0) if subcommand == "lead" && cell.is_some() => 70,
         Ending::Code(code) | Ending::CodeOfTimeout(code) => code,
         Ending::Killed => 137,
         Ending::ToolGotTerm => 143,
@@ -287,15 +288,48 @@ async fn processes_that_outlast_a_timeouts_code_are_named_once() {
 #[tokio::test]
 async fn a_leader_names_the_processes_that_it_ends() {
     let testbed = one_node().await;
-    for (code, leftover) in [(0, DAEMON), (1, WORKER)] {
+    for (code, leftover, expected) in [(0, DAEMON, 70), (1, WORKER, 1)] {
         let mut job = Job::start_with(&testbed, "lead", "-q -- sh", &[leftover]).await;
         job.cause(Ending::Code(code)).await;
         let (exit_code, stderr) = job.tool.end().await;
-        assert_eq!((exit_code, stderr.lines().count()), (Some(code), 1), "{stderr}");
+        assert_eq!(
+            (exit_code, stderr.lines().count()),
+            (Some(expected), 1),
+            "{stderr}"
+        );
         assert!(stderr.contains(&job.pids[0].to_string()), "{stderr}");
         assert_eq!(
             stderr.contains("must stay in the foreground"),
             code == 0,
+            "{stderr}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_leader_whose_command_exits_with_0_on_term_succeeds_despite_a_leftover() {
+    let testbed = one_node().await;
+    let mut job = Job::start(&testbed, "lead", &[DAEMON]).await;
+    let script = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.02; done";
+    job.tool.send_line(script).await;
+    assert_eq!(job.tool.line().await, "ready");
+    job.cause(Ending::ToolGotTerm).await;
+    assert_eq!(job.tool.end().await.0, Some(0));
+    assert!(!alive(job.pids[0]));
+}
+
+#[tokio::test]
+async fn the_notice_of_run_advises_setsid_only_where_it_spares_a_process() {
+    let testbed = one_node().await;
+    for (ending, advice, wrong_advice) in [
+        (Ending::Code(1), "setsid", "--max-hold"),
+        (Ending::Killed, "--max-hold", "setsid"),
+    ] {
+        let mut job = Job::start_with(&testbed, "run", "-q -- sh", &[("nohup", "exit")]).await;
+        job.cause(ending).await;
+        let (_, stderr) = job.tool.end().await;
+        assert!(
+            stderr.contains(advice) && !stderr.contains(wrong_advice),
             "{stderr}"
         );
     }

@@ -10,6 +10,8 @@ pub(crate) mod losing;
 pub(crate) mod overlapping;
 mod reports;
 pub(crate) mod signals;
+#[cfg(target_os = "linux")]
+mod start_scripts;
 mod streams;
 pub(crate) mod suspending;
 mod systemd;

@@ -65,13 +65,15 @@ pub(crate) struct Run {
 /// The child command of `run` and `lead`, and the options for supervising it.
 #[derive(Debug, Args)]
 pub(crate) struct Supervised {
-    /// Time between TERM and KILL when the lease is lost, and for the processes that lead's command leaves [default: 5s, at most a quarter of the TTL or of run's --max-hold]
+    /// Time between TERM and KILL when the lease is lost, and for the processes that lead's command leaves.
+    /// If that command has died of a forwarded TERM, INT or QUIT, they get KILL only if this option is given
+    /// [default: 5s, at most a quarter of the TTL or of run's --max-hold]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) kill_after: Option<Duration>,
     /// Which processes get the signals that are sent to quorlock. A prefork server (gunicorn, Celery, PostgreSQL) needs
     /// "command", because it ends its workers itself. A script that traps TERM without passing it on needs "group"
-    #[arg(long, value_name = "TO", value_enum, default_value_t = Recipient::Group)]
-    pub(crate) signal: Recipient,
+    #[arg(long, value_name = "TO", value_enum, default_value = "group")]
+    pub(crate) signal: Option<Recipient>,
     /// Remove QUORLOCK_NODES and QUORLOCK_CREDENTIALS_COMMAND, and so the nodes' passwords, from the command's environment
     #[arg(long)]
     pub(crate) hide_nodes: bool,
@@ -80,6 +82,11 @@ pub(crate) struct Supervised {
     pub(crate) command: Vec<OsString>,
 }
 
+/// The help of `lead --signal`. Its default is [`Recipient::Service`], which has no name on the command line.
+const SIGNAL_OF_LEAD: &str = "Which processes get the signals that are sent to quorlock. By default the command, \
+    and for INT and QUIT also the children of a shell. runuser, and a script that traps TERM without passing it \
+    on, need \"group\"";
+
 /// Run a service on one of several hosts at a time
 ///
 /// Stands by until this process leads, also through outages. Then runs the command as `quorlock run` does. QUORLOCK_FENCING_TOKEN
@@ -87,9 +94,14 @@ pub(crate) struct Supervised {
 ///
 /// If the lease is lost, the command is ended before another host can lead. quorlock then stands by again, and starts the command
 /// anew in its next term. If the command ends by itself or after a signal, quorlock ends its remaining processes, resigns,
-/// and exits with the command's code. So the service must stay in the foreground. Signals go to the command alone.
+/// and exits with the command's code. So the service must stay in the foreground.
+///
+/// Signals go to the command, and not to its workers. If the command is a shell, INT and QUIT also go to its
+/// children. If the command dies of a forwarded TERM, INT or QUIT, as a start script does, its children get
+/// TERM, and quorlock leads until they have stopped. A standby ignores HUP, USR1 and USR2, but HUP ends one
+/// that was started in a terminal.
 #[derive(Debug, Args)]
-#[command(after_help = exit::help::LEAD, mut_arg("signal", |signal| signal.default_value("command")))]
+#[command(after_help = exit::help::LEAD, mut_arg("signal", |signal| signal.default_value(None).help(SIGNAL_OF_LEAD)))]
 pub(crate) struct Lead {
     /// The election's name
     pub(crate) election: String,
@@ -204,4 +216,7 @@ pub(crate) enum Recipient {
     Group,
     /// The command alone. A lost lease still ends all processes
     Command,
+    /// The command. INT and QUIT also go to the children of a shell, and on through further shells.
+    #[value(skip)]
+    Service,
 }

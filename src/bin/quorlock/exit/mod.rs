@@ -22,6 +22,9 @@ pub(crate) const NO_MARK: u8 = 1;
 pub(crate) const USAGE: u8 = 2;
 /// Too few nodes are available. `EX_UNAVAILABLE` in `sysexits.h`.
 pub(crate) const NO_QUORUM: u8 = 69;
+/// The command of `quorlock lead` exited with 0 by itself, but left processes that had to be ended.
+/// `EX_SOFTWARE` in `sysexits.h`.
+pub(crate) const IN_BACKGROUND: u8 = 70;
 /// An operating system call failed. `EX_OSERR` in `sysexits.h`.
 pub(crate) const SYSTEM: u8 = 71;
 /// Another client holds the lock, so a later retry may succeed. `EX_TEMPFAIL` in `sysexits.h`.

@@ -21,6 +21,10 @@ const ALL_TIMED_OUT_CODES: [i32; 3] = [TIMED_OUT, 137, 143];
 /// output exits just after the command, and SIGTERM would lose the last lines, which explain a crash.
 const EXIT_DELAY: Duration = Duration::from_millis(200);
 
+/// The signals that ask a service for an orderly stop. ABRT is not among them: a watchdog sends it to a
+/// service that hangs.
+const ORDERLY_STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
+
 /// The subcommand that runs the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subcommand {
@@ -51,6 +55,8 @@ pub(super) enum LeaseState {
 pub(super) struct Facts<'a> {
     pub(super) subcommand: Subcommand,
     pub(super) kill_after: Duration,
+    /// Whether the user has chosen `kill_after`.
+    pub(super) is_kill_after_given: bool,
     pub(super) command: CommandState,
     /// Whether the command itself is `timeout`, by its file name.
     pub(super) is_command_timeout: bool,
@@ -78,6 +84,12 @@ pub(super) enum Decision {
 pub(super) struct LeftoverPlan {
     /// Which processes are signalled and awaited.
     pub(super) reach: Reach,
+    /// Whether the command's children take its place, and stop their workers themselves.
+    pub(super) spares_workers: bool,
+    /// Whether the tool fails if it has to end a process.
+    pub(super) fails_if_terminated: bool,
+    /// When the user is told of the processes.
+    pub(super) notice_after: Duration,
     pub(super) terminate_after: Duration,
     /// `None`: the processes get no SIGKILL while the lease lasts.
     pub(super) kill_after: Option<Duration>,
@@ -114,13 +126,26 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
     if facts.lease == LeaseState::Expiring {
         return Decision::StopAll;
     }
+    // A start script dies of the signal at once, and its service has yet to begin an orderly stop.
+    let spares_workers = is_leader && has_died_of_orderly_stop(ended, facts.signals);
+    let is_killed = is_leader && (!spares_workers || facts.is_kill_after_given);
     Decision::AwaitLeftovers(LeftoverPlan {
         reach,
+        spares_workers,
+        // The service has put itself into the background. The exit code 0 would hide that no host serves.
+        fails_if_terminated: ended == Ended::Code(0) && !is_told_to_stop,
+        notice_after: if is_killed { terminate_after } else { grace },
         terminate_after,
-        kill_after: is_leader.then_some(terminate_after + grace),
+        kill_after: is_killed.then_some(terminate_after + grace),
         // An orderly stop has its own limit. After a crash, only the watchdog ends a process that hangs.
         feed_for: (!is_told_to_stop).then_some(terminate_after + grace),
     })
+}
+
+/// Returns whether the command has died of a forwarded signal that asks for an orderly stop.
+fn has_died_of_orderly_stop(ended: Ended, forwarded: &[Signal]) -> bool {
+    let is_cause = |signal: &Signal| ended == Ended::Signal(signal.as_raw()) && forwarded.contains(signal);
+    ORDERLY_STOP.iter().any(is_cause) && !forwarded.contains(&Signal::ABORT)
 }
 
 #[cfg(test)]
@@ -131,6 +156,7 @@ mod tests {
         Facts {
             subcommand: Subcommand::Run,
             kill_after: Duration::from_secs(5),
+            is_kill_after_given: false,
             command: CommandState::Ended(ended),
             is_command_timeout: false,
             signals,
@@ -152,12 +178,69 @@ mod tests {
         ] {
             let plan = LeftoverPlan {
                 reach,
+                spares_workers: false,
+                fails_if_terminated: false,
+                notice_after: Duration::from_secs(5),
                 terminate_after: Duration::from_secs(terminate_after),
                 kill_after: None,
                 feed_for: feed_for.map(Duration::from_secs),
             };
             let facts = after(ended, signals);
             assert_eq!(decide(facts), Decision::AwaitLeftovers(plan), "{facts:?}");
+        }
+    }
+
+    fn plan_of_leader(facts: Facts<'_>) -> LeftoverPlan {
+        let subcommand = Subcommand::Lead;
+        match decide(Facts { subcommand, ..facts }) {
+            Decision::AwaitLeftovers(plan) => plan,
+            other => panic!("{other:?} for {facts:?}"),
+        }
+    }
+
+    #[test]
+    fn only_a_death_of_a_forwarded_stop_spares_a_leaders_processes() {
+        for (ended, signals, is_spared) in [
+            (Ended::Signal(15), &[Signal::TERM][..], true),
+            (Ended::Signal(2), &[Signal::HUP, Signal::INT], true),
+            (Ended::Signal(3), &[Signal::QUIT], true),
+            (Ended::Signal(15), &[], false),
+            (Ended::Signal(9), &[Signal::TERM], false),
+            (Ended::Code(143), &[Signal::TERM], false),
+            (Ended::Signal(1), &[Signal::HUP], false),
+            (Ended::Signal(6), &[Signal::ABORT], false),
+            (Ended::Signal(15), &[Signal::TERM, Signal::ABORT], false),
+        ] {
+            for is_kill_after_given in [false, true] {
+                let facts = Facts {
+                    is_kill_after_given,
+                    ..after(ended, signals)
+                };
+                let plan = plan_of_leader(facts);
+                assert_eq!(plan.spares_workers, is_spared, "{facts:?}");
+                assert_eq!(
+                    plan.kill_after.is_some(),
+                    is_kill_after_given || !is_spared,
+                    "{facts:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_leader_fails_only_for_a_command_that_has_exited_with_0_by_itself() {
+        for (code, signals, has_seen_ctrl_c, fails) in [
+            (0, &[][..], false, true),
+            (0, &[Signal::HUP], false, true),
+            (0, &[Signal::TERM], false, false),
+            (0, &[], true, false),
+            (1, &[], false, false),
+        ] {
+            let facts = Facts {
+                has_seen_ctrl_c,
+                ..after(Ended::Code(code), signals)
+            };
+            assert_eq!(plan_of_leader(facts).fails_if_terminated, fails, "{facts:?}");
         }
     }
 

@@ -1,7 +1,5 @@
 //! Carries out a [`LeftoverPlan`], each step at its time. A signal may change the plan meanwhile.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 
 use super::ending::{LeftoverPlan, Subcommand, TIMED_OUT};
@@ -18,16 +16,23 @@ const TIMEOUT_CODES: [i32; 4] = [TIMED_OUT, 130, 137, 143];
 /// The wait for the processes that a command has left behind.
 pub(super) struct LeftoverWait {
     began: Instant,
-    /// When to tell the user of the processes. `None` once that is done.
-    notice_after: Option<Duration>,
+    is_notice_printed: bool,
+    has_failed: bool,
 }
 
 impl LeftoverWait {
-    pub(super) fn begin(notice_after: Duration) -> LeftoverWait {
+    pub(super) fn begin() -> LeftoverWait {
         LeftoverWait {
             began: Instant::now(),
-            notice_after: Some(notice_after),
+            is_notice_printed: false,
+            has_failed: false,
         }
+    }
+
+    /// Returns whether processes had to be ended under a plan that [fails](LeftoverPlan::fails_if_terminated)
+    /// then.
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// Takes the steps that are due, and returns the time of the next step. `notify` gets the pids for the notice.
@@ -38,12 +43,16 @@ impl LeftoverWait {
         systemd: &Systemd,
         notify: impl FnOnce(&[i32]),
     ) -> Option<Instant> {
-        job.processes().set_reach(plan.reach);
+        select_recipients(plan, job);
         let waited = self.began.elapsed();
-        if self.notice_after.take_if(|time| *time <= waited).is_some() {
+        if plan.notice_after <= waited && !self.is_notice_printed {
+            self.is_notice_printed = true;
             notify(&job.processes().running());
         }
         if plan.terminate_after <= waited {
+            if plan.fails_if_terminated && !self.has_failed {
+                self.has_failed = job.processes().is_running(&|| true);
+            }
             job.terminate_rest();
         }
         if plan.kill_after.is_some_and(|time| time <= waited) {
@@ -52,7 +61,7 @@ impl LeftoverWait {
         let is_fed = plan.feed_for.is_none_or(|time| waited < time);
         systemd.enter(if is_fed { Phase::Busy } else { Phase::Hung });
         let steps = [
-            self.notice_after,
+            Some(plan.notice_after),
             Some(plan.terminate_after),
             plan.kill_after,
             plan.feed_for,
@@ -62,10 +71,17 @@ impl LeftoverWait {
     }
 }
 
-/// Names the processes that the release waits for. Prints also with `--quiet`, because under `run` they may
-/// block the lock for ever, and under `lead` they show a faulty service.
+/// Tells `job` which of its leftover processes get signals.
+pub(super) fn select_recipients(plan: LeftoverPlan, job: &mut Job) {
+    job.processes().set_reach(plan.reach);
+    job.spare_workers(plan.spares_workers);
+}
+
+/// Names the processes that the release waits for. Prints also with `--quiet`, because they may block the
+/// lock for ever, or show a faulty service.
 pub(super) fn print_notice(
     pids: &[i32],
+    plan: LeftoverPlan,
     ended: Option<Ended>,
     resource: &str,
     subcommand: Subcommand,
@@ -78,9 +94,17 @@ pub(super) fn print_notice(
         format!(": pids {pids:?}")
     };
     let text = match subcommand {
+        Subcommand::Run if plan.reach == Reach::Session => format!(
+            "the command has failed, so its other processes get TERM, and {resource} stays locked until they have \
+             exited{pids}; start a service with `setsid` to spare it"
+        ),
         Subcommand::Run => format!(
             "the command has ended, but {resource} stays locked until its other processes have exited on TERM{pids}; \
              --max-hold limits that time"
+        ),
+        Subcommand::Lead if plan.kill_after.is_none() => format!(
+            "the command has ended, but {resource} stays locked until its other processes have stopped{pids}; \
+             --kill-after limits that time, and a script that traps TERM without passing it on needs --signal group"
         ),
         Subcommand::Lead => format!(
             "the command has ended, so its other processes get TERM, and KILL after --kill-after, before another host \

@@ -4,7 +4,6 @@
 //! SIGTERM and then SIGKILL, both before the lease's deadline (see [`Times`]). The reaper sends these signals if this process is
 //! killed or stalls. `ending.rs` decides what follows the end of the command or of the lease.
 
-use std::ffi::OsString;
 use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
@@ -14,13 +13,13 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ending::{CommandState, Decision, Facts, LeaseState, LeftoverPlan, Subcommand, decide};
-use super::leftovers::{LeftoverWait, name_survivors, print_notice};
+use super::leftovers::{LeftoverWait, name_survivors, print_notice, select_recipients};
 use super::nested;
 use super::times::Times;
-use crate::args::Supervised;
 use crate::args::variables::{
     CREDENTIALS_COMMAND, FENCING_TOKEN, HOLDERS, NODES, PERMIT, READ_TOKEN, RESOURCE,
 };
+use crate::args::{Recipient, Supervised};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, StopCause};
@@ -76,7 +75,8 @@ pub(crate) async fn start(
     still_held(lease, times).await?;
     orphans::adopt();
     let command = systemd::with_sockets(&job.command);
-    let job = Job::start(&command, &environment, job.signal, reaper).await?;
+    let recipient = job.signal.unwrap_or(Recipient::Service);
+    let job = Job::start(&command, &environment, recipient, reaper).await?;
     systemd.enter(Phase::Running { pid: job.pid() });
     // Send the times for SIGTERM and SIGKILL to the reaper immediately. Until it has them, it would not stop the command if this
     // process were suspended.
@@ -107,8 +107,8 @@ pub(crate) async fn still_held(lease: &LeaseHandle, times: Times) -> Result<(), 
 #[derive(Clone, Copy)]
 pub(crate) struct Supervision<'a> {
     pub(crate) subcommand: Subcommand,
-    /// The command and its arguments, as the user has given them.
-    pub(crate) command_line: &'a [OsString],
+    /// The command line and its options, as the user has given them.
+    pub(crate) supervised: &'a Supervised,
     pub(crate) lease: &'a LeaseHandle,
     pub(crate) times: Times,
     pub(crate) systemd: &'a Systemd,
@@ -135,7 +135,7 @@ impl Supervision<'_> {
         let mut deadline = DeadlineWatch::start(job, times, lease);
         let mut asked_to_stop = pin!(lease.asked_to_stop());
         let mut command = CommandState::Running;
-        let mut leftovers = None;
+        let mut leftovers: Option<LeftoverWait> = None;
         let mut next_step = None;
         loop {
             let next_check = deadline.next_check();
@@ -155,9 +155,9 @@ impl Supervision<'_> {
             match wakeup {
                 Wakeup::Job(Change::Resumed) => job.resume(),
                 Wakeup::Signal(signal) => {
-                    // The signal itself may widen the set of processes that get it.
+                    // The signal itself may change the set of processes that get it.
                     if let Decision::AwaitLeftovers(plan) = self.decide(command, &wakeup, job, signals) {
-                        job.processes().set_reach(plan.reach);
+                        select_recipients(plan, job);
                     }
                     job.forward(signal);
                 }
@@ -195,17 +195,16 @@ impl Supervision<'_> {
                 Decision::Release(ended) => {
                     let end = job.finish(ended);
                     name_survivors(job, ended, lease.resource(), self.report);
+                    if leftovers.is_some_and(|wait| wait.has_failed()) {
+                        return Outcome::Ended(End::Code(exit::IN_BACKGROUND));
+                    }
                     return Outcome::Ended(end);
                 }
                 Decision::AwaitLeftovers(plan) => {
-                    let notice_after = match self.subcommand {
-                        Subcommand::Run => times.kill_after,
-                        Subcommand::Lead => plan.terminate_after,
-                    };
-                    let wait = leftovers.get_or_insert_with(|| LeftoverWait::begin(notice_after));
+                    let wait = leftovers.get_or_insert_with(LeftoverWait::begin);
                     let ended = job.reaped_status();
                     let notify = |pids: &[i32]| {
-                        print_notice(pids, ended, lease.resource(), self.subcommand, self.report)
+                        print_notice(pids, plan, ended, lease.resource(), self.subcommand, self.report)
                     };
                     next_step = wait.advance(plan, job, self.systemd, notify);
                 }
@@ -219,10 +218,11 @@ impl Supervision<'_> {
     }
 
     fn decide(self, command: CommandState, wakeup: &Wakeup, job: &Job, signals: &Signals) -> Decision {
-        let program = self.command_line.first().map(Path::new);
+        let program = self.supervised.command.first().map(Path::new);
         decide(Facts {
             subcommand: self.subcommand,
             kill_after: self.times.kill_after,
+            is_kill_after_given: self.supervised.kill_after.is_some(),
             command,
             is_command_timeout: program.is_some_and(|path| path.ends_with("timeout")),
             signals: signals.received(),

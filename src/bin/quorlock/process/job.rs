@@ -3,6 +3,7 @@
 //! The command runs in its own process group, gets the terminal's foreground if there is a terminal, and is
 //! watched by a reaper process. Like a shell, [`Job`] forwards signals and handles suspend and resume.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::ctrl_c::CtrlCDetector;
 use super::group::ProcessTree;
 use super::orphans::{self, Awaited};
+use super::procfs::ProcessId;
 use super::reaper::Reaper;
 use super::signals::Signals;
 use super::terminal::Terminal;
@@ -46,6 +48,10 @@ pub(crate) struct Job {
     is_terminating: bool,
     /// Whether those processes get SIGKILL.
     is_killing: bool,
+    /// See [`Job::spare_workers`].
+    spares_workers: bool,
+    /// The command's [successors](ProcessTree::successors) that have been sent SIGTERM.
+    terminated_successors: BTreeSet<ProcessId>,
     has_group_had_term: bool,
     has_forwarded_interrupt: bool,
     /// SIGCHLD: a child process has exited or stopped.
@@ -110,6 +116,8 @@ impl Job {
             has_seen_ctrl_c: false,
             is_terminating: false,
             is_killing: false,
+            spares_workers: false,
+            terminated_successors: BTreeSet::new(),
             has_group_had_term: false,
             has_forwarded_interrupt: false,
             recipient,
@@ -145,19 +153,53 @@ impl Job {
             // Drop SIGTSTP once the command has exited: nothing would resume the processes that it left
             // behind.
             _ if self.is_reaped() && signal == Signal::TSTP => true,
+            _ if self.is_reaped() && self.spares_workers => self.forward_to_successors(signal),
             _ if self.is_reaped() => {
                 self.processes.signal_orphans(signal);
                 self.signal(signal)
             }
             // SIGTSTP (Ctrl-Z) goes to the whole group in any case.
-            Recipient::Command if signal != Signal::TSTP => {
-                kill_process(self.group, signal) != Err(Errno::PERM)
+            Recipient::Command | Recipient::Service if signal != Signal::TSTP => {
+                self.forward_to(self.group, signal)
             }
             _ => self.signal(signal),
         };
         if !is_permitted {
             tracing::warn!("a signal cannot be passed on to the command: {OTHER_USER_ADVICE}");
         }
+    }
+
+    /// Forwards `signal` to the command, or to a process in its place. Returns `false` if a recipient belongs
+    /// to another user.
+    fn forward_to(&self, pid: Pid, signal: Signal) -> bool {
+        // A shell expects that the terminal has sent these signals to its children too, and goes on waiting.
+        let passes_shells =
+            self.recipient == Recipient::Service && matches!(signal, Signal::INT | Signal::QUIT);
+        // List the children first, because they get another parent if the shell dies.
+        let children = if passes_shells {
+            self.processes.behind_shells(pid.as_raw_pid())
+        } else {
+            Vec::new()
+        };
+        // Signal the shell first, or it would go on with its script when a child ends.
+        let mut results = vec![kill_process(pid, signal)];
+        results.extend(children.iter().filter_map(|child| child.signal(signal)));
+        !results.contains(&Err(Errno::PERM))
+    }
+
+    fn forward_to_successors(&mut self, signal: Signal) -> bool {
+        let successors = self.processes.successors();
+        if successors.is_empty() {
+            return self.signal(signal);
+        }
+        let mut is_permitted = true;
+        for successor in successors {
+            if signal == Signal::TERM {
+                self.terminated_successors.insert(successor.id());
+            }
+            is_permitted &= Pid::from_raw(successor.pid).is_none_or(|pid| self.forward_to(pid, signal));
+        }
+        is_permitted
     }
 
     /// Sends `signal` to the whole group. Returns `false` if all its processes belong to another user.
@@ -178,14 +220,17 @@ impl Job {
         self.has_seen_ctrl_c
     }
 
+    /// Sets whether the reaped command's children take its place. They then get SIGTERM and the forwarded
+    /// signals, and their workers get none while their parent runs. `--signal group` spares no process.
+    pub(crate) fn spare_workers(&mut self, spares_workers: bool) {
+        self.spares_workers = spares_workers && self.recipient != Recipient::Group;
+    }
+
     /// Sends SIGTERM to the processes that the reaped command left behind, unless they were already sent
     /// SIGTERM.
     pub(crate) fn terminate_rest(&mut self) {
         if self.is_terminating {
             return;
-        }
-        if !self.has_group_had_term {
-            self.signal(Signal::TERM);
         }
         self.is_terminating = true;
         self.terminate_new_orphans();
@@ -199,8 +244,34 @@ impl Job {
     }
 
     fn terminate_new_orphans(&mut self) {
+        if self.spares_workers {
+            return self.terminate_new_successors();
+        }
+        self.terminate_group();
         self.processes
             .terminate_new_orphans(&|| !self.reaper.is_killing());
+    }
+
+    fn terminate_new_successors(&mut self) {
+        let successors = self.processes.successors();
+        // Without `/proc`, a service cannot be told from its workers.
+        if successors.is_empty() {
+            self.terminate_group();
+        }
+        for successor in successors {
+            if self.terminated_successors.insert(successor.id()) {
+                successor.signal(Signal::TERM);
+                if !self.reaper.is_killing() {
+                    successor.signal(Signal::CONT);
+                }
+            }
+        }
+    }
+
+    fn terminate_group(&mut self) {
+        if !self.has_group_had_term {
+            self.signal(Signal::TERM);
+        }
     }
 
     /// Resumes the processes that have just been sent SIGTERM, because a suspended process cannot handle that signal.

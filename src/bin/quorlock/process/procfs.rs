@@ -7,6 +7,11 @@ use std::path::Path;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
+/// The names under which shells run.
+const SHELLS: &[&str] = &[
+    "sh", "ash", "bash", "csh", "dash", "fish", "ksh", "ksh93", "mksh", "rbash", "tcsh", "yash", "zsh",
+];
+
 /// A pid and a start time.
 pub(super) type ProcessId = (i32, u64);
 
@@ -89,6 +94,23 @@ pub(super) fn all_pids() -> impl Iterator<Item = i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
+/// Returns whether the process is a shell at this moment. After `exec`, it is the program that it has
+/// started.
+pub(super) fn is_shell(pid: i32) -> bool {
+    // `comm` would name the script instead of its interpreter, and `exe` is the same for all of BusyBox.
+    let command_line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    starts_shell(&String::from_utf8_lossy(&command_line))
+}
+
+fn starts_shell(command_line: &str) -> bool {
+    let mut names = command_line
+        .split('\0')
+        .filter_map(|word| word.rsplit('/').next());
+    let program = names.find(|name| *name != "busybox");
+    // A login shell has a hyphen before its name.
+    program.is_some_and(|name| SHELLS.contains(&name.trim_start_matches('-')))
+}
+
 /// Returns whether `id` names a thread other than the first thread of its process.
 fn is_secondary_thread(id: i32) -> bool {
     let status = fs::read(format!("/proc/{id}/status")).unwrap_or_default();
@@ -149,6 +171,22 @@ mod tests {
         assert_eq!((process.parent, process.group, process.start_time), (1, 77, 4711));
         assert!(!process.is_zombie);
         assert_eq!(Process::parse(9, "nonsense"), None);
+    }
+
+    #[test]
+    fn a_shell_is_known_by_its_program_and_not_by_its_arguments() {
+        for (command_line, is_shell) in [
+            ("sh\0-c\0cd /app && serve\0", true),
+            ("/bin/bash\0./start\0", true),
+            ("-zsh\0", true),
+            ("/bin/busybox\0sh\0start\0", true),
+            ("busybox\0httpd\0-f\0", false),
+            ("python3\0/opt/sh\0", false),
+            ("ssh\0host\0", false),
+            ("", false),
+        ] {
+            assert_eq!(starts_shell(command_line), is_shell, "{command_line:?}");
+        }
     }
 
     #[test]

@@ -167,12 +167,22 @@ impl Signals {
     /// Runs `work` until it completes or a signal arrives. A signal cancels `work` and is returned as the
     /// error. Ctrl-Z is the exception: it suspends this process, and `work` continues afterwards.
     pub(crate) async fn or<W: Future>(&mut self, work: W) -> Result<W::Output, Signal> {
+        self.or_ignoring(&[], work).await
+    }
+
+    /// As [`Signals::or`], but the `ignored` signals do not cancel `work`.
+    pub(crate) async fn or_ignoring<W: Future>(
+        &mut self,
+        ignored: &[Signal],
+        work: W,
+    ) -> Result<W::Output, Signal> {
         let mut work = pin!(work);
         loop {
             tokio::select! {
                 biased;
                 signal = self.next() => match signal {
                     Signal::TSTP => suspension::suspend(),
+                    signal if ignored.contains(&signal) => {}
                     signal => return Err(signal),
                 },
                 done = &mut work => return Ok(done),

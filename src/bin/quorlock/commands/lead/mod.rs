@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorlock::cli::BuilderExt;
 use quorlock::{Election, ElectionState, Leadership, LeaseHandle, Redlock};
+use rustix::process::Signal;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -34,6 +35,7 @@ use crate::process::command;
 use crate::process::reaper::Reaper;
 use crate::process::signals::{STOP, Signals};
 use crate::process::systemd::{Phase, Systemd};
+use crate::process::terminal::Terminal;
 use crate::survey::election;
 use health::Health;
 use rejection::Rejection;
@@ -64,10 +66,12 @@ pub(crate) async fn lead(arguments: Lead, late_files: &LateFiles, report: &Repor
         Some(address) => Some(http::listen(address).await?),
         None => None,
     };
+    let ignored_by_standby = ignored_by_standby();
     let mut signals = Signals::for_command()?;
     let rejection = Rejection::new(&arguments.existing.nodes);
     let systemd = Systemd::start(true, rejection.beside(late_files.obstacles()));
-    let redlock = match signals.or(nodes::connect_to_any(builder)).await {
+    let connect = nodes::connect_to_any(builder);
+    let redlock = match signals.or_ignoring(ignored_by_standby, connect).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
@@ -85,6 +89,7 @@ pub(crate) async fn lead(arguments: Lead, late_files: &LateFiles, report: &Repor
         job,
         lock_times: &arguments.times,
         times,
+        ignored_by_standby,
         systemd,
         rejection,
         report,
@@ -110,6 +115,18 @@ pub(crate) async fn lead(arguments: Lead, late_files: &LateFiles, report: &Repor
     Ok(signals.interrupt().map_or(end?, End::by))
 }
 
+/// Returns the signals that ask a service to reload or to reopen its logs. Operators send them on all hosts,
+/// but a standby has no service. Call this at the start, because a terminal cannot be opened after it has
+/// hung up.
+fn ignored_by_standby() -> &'static [Signal] {
+    if Terminal::open().is_some() {
+        // HUP may mean that the user has closed the terminal.
+        &[Signal::USR1, Signal::USR2]
+    } else {
+        &[Signal::HUP, Signal::USR1, Signal::USR2]
+    }
+}
+
 /// This process as a participant in the election.
 struct Candidate<'a> {
     redlock: &'a Redlock,
@@ -120,6 +137,7 @@ struct Candidate<'a> {
     job: &'a Supervised,
     lock_times: &'a LockTimes,
     times: Times,
+    ignored_by_standby: &'static [Signal],
     systemd: Systemd,
     rejection: Rejection,
     report: &'a Report,
@@ -132,17 +150,15 @@ impl Candidate<'_> {
         loop {
             // Start the reaper now, so that its start-up overlaps with the campaign.
             let reaper = Reaper::start(self.times.kill_after)?;
-            let leadership = match signals
-                .or(nested::refuse(
-                    self.redlock,
-                    self.name,
-                    nested::Wanted::default(),
-                    Some(Wait::Forever),
-                    self.report,
-                    self.stand_by(),
-                ))
-                .await
-            {
+            let campaign = nested::refuse(
+                self.redlock,
+                self.name,
+                nested::Wanted::default(),
+                Some(Wait::Forever),
+                self.report,
+                self.stand_by(),
+            );
+            let leadership = match signals.or_ignoring(self.ignored_by_standby, campaign).await {
                 Ok(leadership) => leadership?,
                 Err(signal) => return Ok(End::by(signal)),
             };
@@ -165,7 +181,7 @@ impl Candidate<'_> {
             self.report.event(&Event::Started { pid: job.pid() });
             let supervision = Supervision {
                 subcommand: Subcommand::Lead,
-                command_line: &self.job.command,
+                supervised: self.job,
                 lease,
                 times,
                 systemd: &self.systemd,
@@ -179,7 +195,11 @@ impl Candidate<'_> {
                 Outcome::Lost { is_stopped: true } if !signals.has_received(&STOP) => {
                     let was_asked_to_stop = lease.is_held();
                     drop(leadership);
-                    if was_asked_to_stop && let Err(signal) = signals.or(sleep(YIELD_DELAY)).await {
+                    if was_asked_to_stop
+                        && let Err(signal) = signals
+                            .or_ignoring(self.ignored_by_standby, sleep(YIELD_DELAY))
+                            .await
+                    {
                         return Ok(End::by(signal));
                     }
                 }

@@ -289,7 +289,7 @@ impl HeldLock<'_> {
         self.report.event(&Event::Started { pid: job.pid() });
         let supervision = Supervision {
             subcommand: Subcommand::Run,
-            command_line: &arguments.job.command,
+            supervised: &arguments.job,
             lease,
             times: self.times,
             systemd: self.systemd,
