@@ -4,9 +4,51 @@ use std::fs;
 
 use quorlock::testbed::{Data, Testbed};
 
-use super::{PRODUCTION, block_in, fail_minority, sh};
+use super::{PRODUCTION, block_in, exits, fail_minority, sh};
 use crate::one_node;
-use crate::support::{Running, finish, text};
+use crate::support::{Running, finish, json, text};
+
+/// Runs the script with `start`, and restarts each node when the script asks for that.
+async fn restart_all(testbed: &Testbed, data: Data, start: impl Fn(&str) -> Running) {
+    let restart = "exec 3>&1 >&2; restart() { echo \"$1\" >&3; read answer; }\n";
+    let script = block_in(PRODUCTION, "sh", "# rolling-restart");
+    let mut rolling = start(&format!("{restart}{script}echo done >&3"));
+    for node in testbed.nodes() {
+        assert_eq!(rolling.line().await, node.url());
+        node.kill().await.unwrap();
+        node.restart(data).await.unwrap();
+        rolling.send_line("done").await;
+    }
+    assert_eq!(rolling.line().await, "done");
+}
+
+#[tokio::test]
+async fn finished_jobs_outlast_a_rolling_restart_without_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let testbed = Testbed::start(3).await.unwrap();
+    let start = |script: &str| {
+        let mut command = sh(&testbed.urls(), &folder, script);
+        // Each restart costs a guard window.
+        command.envs([
+            ("QUORLOCK_TTL", "7s"),
+            ("QUORLOCK_GUARD_WINDOW", "7s"),
+            ("RENEWAL_SECONDS", "0"),
+        ]);
+        Running::start(command)
+    };
+    let run_job = async || {
+        let mut job = start("quorlock run --wait 1m --once-for release-7 job -- echo ran");
+        let stdout = job.rest().await;
+        exits(job, 0).await;
+        stdout
+    };
+    assert_eq!(run_job().await, "ran\n");
+    restart_all(&testbed, Data::Wipe, start).await;
+    let marks = json(&testbed.urls(), &["members", "copy-marks"]).await;
+    let nodes = marks["nodes"].as_array().unwrap();
+    assert!(nodes.iter().all(|node| node["copied"] == 0), "{marks}");
+    assert_eq!(run_job().await, "");
+}
 
 /// A lock is held all the time.
 #[tokio::test]
@@ -23,19 +65,7 @@ async fn nodes_are_restarted_one_at_a_time() {
     };
     let mut holder = start("exec quorlock run job -- sh -c 'echo held; cat'");
     assert_eq!(holder.line().await, "held");
-    let restart = "restart() { echo \"$1\"; read answer; }\n";
-    let script = format!(
-        "{restart}{}echo done",
-        block_in(PRODUCTION, "sh", "# rolling-restart")
-    );
-    let mut rolling = start(&script);
-    for node in testbed.nodes() {
-        assert_eq!(rolling.line().await, node.url());
-        node.kill().await.unwrap();
-        node.restart(Data::Keep).await.unwrap();
-        rolling.send_line("done").await;
-    }
-    assert_eq!(rolling.line().await, "done");
+    restart_all(&testbed, Data::Keep, start).await;
     holder.close_input();
     let (code, said) = holder.end().await;
     assert_eq!(code, Some(0), "{said}");
@@ -75,7 +105,7 @@ async fn each_restart_waits_for_renewals_and_checks_the_nodes_again() {
     let testbed = Testbed::start(3).await.unwrap();
     let functions =
         "exec 3>&1; quorlock() { echo $1 >&3; }; restart() { echo restart; }; sleep() { echo sleep $1; }";
-    let steps = "status\nsleep 15\nstatus\nrestart\n".repeat(3) + "status\n";
+    let steps = "status\nmembers\nsleep 15\nstatus\nrestart\n".repeat(3) + "status\nmembers\n";
     assert_eq!(roll(&testbed, functions).await, (Some(0), steps));
 }
 
@@ -84,7 +114,7 @@ async fn a_failed_restart_spares_the_other_nodes() {
     let testbed = Testbed::start(3).await.unwrap();
     let ended = roll(
         &testbed,
-        "RENEWAL_SECONDS=0; restart() { echo restarting; return 4; }",
+        "RENEWAL_SECONDS=0; exec 3>&1 >&2; restart() { echo restarting >&3; return 4; }",
     )
     .await;
     assert_eq!(ended, (Some(4), "restarting\n".to_owned()));
