@@ -16,7 +16,7 @@ use crate::error::{PeriodError, ReleaseOutcome};
 use crate::lock::inspect::Inspector;
 use crate::lock::lease::{DetachedLease, LeaseHandle};
 use crate::node::votes::Votes;
-use crate::node::{Fault, KeyValue};
+use crate::node::{Fault, GuardAdvice, KeyValue};
 use crate::options::{self, ConfigError};
 use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::quorum::quorum;
@@ -31,6 +31,12 @@ pub trait RedlockExt {
 
     /// Returns whether the nodes are known to have been in use, as opposed to new.
     fn were_nodes_used(&self) -> bool;
+
+    /// Returns what to do about the nodes that are in their restart guard. `None` if no node is.
+    fn current_guard_advice(&self) -> Option<GuardAdvice>;
+
+    /// Returns whether every node is known to lose all of its data in a restart.
+    async fn lacks_persistence(&self) -> bool;
 
     /// Waits, for `limit` at most, until `condition` holds for [`nodes`](Redlock::nodes). The condition is
     /// checked whenever the nodes' health changes.
@@ -75,6 +81,17 @@ impl RedlockExt for Redlock {
 
     fn were_nodes_used(&self) -> bool {
         Redlock::were_nodes_used(self)
+    }
+
+    fn current_guard_advice(&self) -> Option<GuardAdvice> {
+        let nodes = self.nodes().into_iter();
+        self.guard_advice(&Vec::from_iter(
+            nodes.filter_map(|node| Some((node.name, node.left_out?))),
+        ))
+    }
+
+    async fn lacks_persistence(&self) -> bool {
+        self.do_all_nodes_lack_persistence().boxed().await
     }
 
     async fn wait_for_nodes(&self, limit: Duration, mut condition: impl FnMut(&[NodeStatus]) -> bool) {

@@ -195,7 +195,7 @@ impl Redlock {
         }))
     }
 
-    fn guard_advice(&self, faults: &[(Arc<str>, Fault)]) -> Option<GuardAdvice> {
+    pub(super) fn guard_advice(&self, faults: &[(Arc<str>, Fault)]) -> Option<GuardAdvice> {
         let stored_window = self.inner.context.set.connector.window();
         let follows_ttl = self.inner.defaults().under(stored_window).guard_follows_ttl();
         let faults = faults.iter().map(|(_, fault)| fault);

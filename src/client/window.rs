@@ -69,6 +69,9 @@ impl Redlock {
     /// excludes restarted nodes for that long, and refuses longer TTLs. For operators: use a client that
     /// [observes](crate::RedlockBuilder::observe).
     ///
+    /// Nodes without persistence forget the window when they all restart, and a long lease can then get a
+    /// second holder. On such nodes, give every client that [`guard_window`](crate::RedlockBuilder::guard_window).
+    ///
     /// # Errors
     /// [`WindowError`] if a node does not answer, or a client may hold locks for longer than `window`.
     ///
@@ -89,6 +92,19 @@ impl Redlock {
     /// As for [`set_guard_window`](Self::set_guard_window).
     pub async fn force_guard_window(&self, window: Duration) -> Result<(), WindowError> {
         cooperative(self.store_window(window, true)).boxed().await
+    }
+
+    /// Returns whether every node is known to have no persistence. As in
+    /// [`store_window`](Self::store_window), a closed connection is no answer, so the nodes are asked again.
+    #[cfg(feature = "cli")]
+    pub(super) async fn do_all_nodes_lack_persistence(&self) -> bool {
+        let ask = || self.ask_all_nodes(|node| node.admin().lacks_persistence());
+        let mut answers = ask().await;
+        if matches!(&answers, Err((_, fault)) if fault.is_connection_closed()) {
+            self.wait_for_reconnects(ADMIN_TIMEOUT).await;
+            answers = ask().await;
+        }
+        answers.is_ok_and(|lacks| !lacks.contains(&false))
     }
 
     /// Starts over once if a connection closes. That happens on healthy nodes, too: storing the window starts a heartbeat, and

@@ -71,6 +71,13 @@ pub trait Admin: Send + Sync {
         ready(Ok(())).boxed()
     }
 
+    /// Returns whether the node is known to lose all of its data in a restart.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    fn lacks_persistence(&self) -> BoxFuture<'static, Result<bool, Fault>> {
+        unsupported()
+    }
+
     /// Stores the guard window (M8).
     fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
         let _ = window;

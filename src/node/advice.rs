@@ -59,8 +59,8 @@ impl fmt::Display for GuardAdvice {
         if self.follows_ttl {
             // A shorter TTL also shortens a running guard, so the advice has a condition.
             f.write_str(
-                "this client's long TTL lengthens the guard (leases are renewed, so the default TTL suits work \
-                 of any length; shorten the TTL only while no lock has the long TTL); ",
+                "this client's long TTL (--ttl) lengthens the guard: leases are renewed, so the default TTL suits \
+                 work of any length, but shorten the TTL only while no lock has the long TTL; ",
             )?;
         }
         match &self.remedy {

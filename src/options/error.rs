@@ -27,19 +27,21 @@ fn cost_of_window(window: Duration) -> String {
 }
 
 /// Advises on a TTL above the guard window. Most leases are renewed, so the advice to raise the window comes second.
-fn advice_on_long_ttl(ttl: Duration, is_window_stored: bool) -> String {
-    let window = humantime::format_duration(ttl).to_string().replace(' ', "");
-    let set =
-        format!("give every client of this key prefix a guard_window of {ttl:?} (--guard-window {window})");
-    let store = format!("run `quorlock window {window}` for this key prefix");
-    let remedy = if is_window_stored {
-        format!("{store}, and on nodes without persistence also {set}")
-    } else {
-        format!("{set}, or on nodes with persistence {store}")
-    };
+fn advice_on_long_ttl(ttl: Duration) -> String {
     format!(
-        "A lease that the watchdog renews does not need a longer TTL. If you need this TTL, {remedy}. {}",
-        cost_of_window(ttl)
+        "A lease that the watchdog renews does not need a longer TTL. If you need this TTL, {}",
+        advice_on_longer_window(ttl)
+    )
+}
+
+/// Advises how to raise the guard window. Storing the window is not enough, because nodes without persistence
+/// forget it in the very restart that it is for.
+fn advice_on_longer_window(window: Duration) -> String {
+    let word = humantime::format_duration(window).to_string().replace(' ', "");
+    format!(
+        "give every client of this key prefix a guard_window of {window:?} (QUORLOCK_GUARD_WINDOW={word}). If the \
+         nodes store a window, also run `quorlock window {word}` for this key prefix. {}",
+        cost_of_window(window)
     )
 }
 
@@ -111,7 +113,7 @@ pub enum ConfigError {
     #[error(
         "a TTL of {ttl:?} is longer than the guard window of {window:?} (how long a restarted node waits before it \
          grants locks), so a restarted node could give the lock to a second holder. {}",
-        advice_on_long_ttl(*ttl, false)
+        advice_on_long_ttl(*ttl)
     )]
     TtlBeyondGuard {
         /// The given value.
@@ -123,7 +125,7 @@ pub enum ConfigError {
     #[error(
         "a TTL of {ttl:?} is longer than the set's guard window of {window:?} (how long a restarted node waits before \
          it grants locks). {}",
-        advice_on_long_ttl(*ttl, true)
+        advice_on_long_ttl(*ttl)
     )]
     #[non_exhaustive]
     TtlBeyondSet {
@@ -135,10 +137,9 @@ pub enum ConfigError {
     /// A TTL was shortened to the [guard window](crate::docs::glossary), but the call relies on the full TTL.
     #[error(
         "{relying} relies on the TTL of {ttl:?}, which was shortened to {window:?}, because no TTL may exceed the \
-         guard window (how long a restarted node waits before it grants locks): {}set a window of {ttl:?} for all \
-         clients of these nodes and this key prefix (quorlock window). {}",
+         guard window (how long a restarted node waits before it grants locks): {}{}",
         if *relying == LONG_MIN_HOLD { COOL_DOWN_ADVICE } else { "" },
-        cost_of_window(*ttl)
+        advice_on_longer_window(*ttl)
     )]
     #[non_exhaustive]
     ShortenedTtl {

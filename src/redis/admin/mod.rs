@@ -12,6 +12,7 @@
 //! | `marks.rs` | lists and deletes the completion marks of scheduled jobs |
 //! | `registrations.rs` | reads which node lists the running clients use |
 //! | `change.rs` | reads and writes a node's state during a change of the node set |
+//! | `persistence.rs` | tells whether a server loses all data in a restart |
 //! | `write_probe.rs` | tests whether a node accepts writes |
 
 pub(crate) mod bulk;
@@ -22,6 +23,8 @@ pub(crate) mod handle;
 pub(crate) mod inspection;
 pub(crate) mod marks;
 pub(crate) mod notes;
+#[cfg(feature = "cli")]
+pub(crate) mod persistence;
 pub(crate) mod queues;
 pub(crate) mod registrations;
 pub(crate) mod write_probe;

@@ -283,6 +283,12 @@ impl Admin for RedisNode {
         async { check.await.unwrap_or_else(|_| Err(Fault::connection_ended())) }.boxed()
     }
 
+    #[cfg(feature = "cli")]
+    fn lacks_persistence(&self) -> BoxFuture<'static, Result<bool, Fault>> {
+        let pipeline = self.handle.pipeline.clone();
+        async move { crate::redis::admin::persistence::is_off(&pipeline).await }.boxed()
+    }
+
     fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {
         self.heartbeat
             .clone()

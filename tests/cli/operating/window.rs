@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use common::{eventually, tell};
 use futures_util::future::join_all;
-use quorlock::testbed::{Data, TestNode};
+use quorlock::testbed::{Data, TestNode, Testbed};
 use quorlock::{AcquireError, ConfigError, Redlock};
 use serde_json::json;
 
-use crate::support::{PATIENCE, ends, finish, json, outcome, text, with};
+use crate::support::{PATIENCE, ends, finish, json, on_all, outcome, text, with};
 use crate::testbed;
 
 const MINUTES: Duration = Duration::from_secs(300);
@@ -234,4 +234,54 @@ async fn short_window_caps_default_ttl() {
     assert_eq!(outcome(&urls, &["acquire", "--ttl", "30s", "job"]).await.0, 2);
     let (code, output) = outcome(&urls, &["bench", "--duration", "200ms", "--tasks", "1"]).await;
     assert_eq!(code, 0, "{output}");
+}
+
+async fn without_persistence() -> Testbed {
+    let testbed = Testbed::builder().nodes(3).arg("appendonly", "no");
+    testbed.start().await.unwrap()
+}
+
+#[tokio::test]
+async fn first_long_window_is_refused_without_persistence() {
+    let testbed = without_persistence().await;
+    let urls = testbed.urls();
+    for line in ["window 5m", "window -q --force 5m"] {
+        let stderr = ends(&urls, line, 78).await;
+        assert!(
+            stderr.contains("QUORLOCK_GUARD_WINDOW=5m") && stderr.contains("--accept-no-persistence"),
+            "{stderr}"
+        );
+    }
+    assert_eq!(json(&urls, &["window"]).await["window_ms"], json!(null));
+    let output = ends(&urls, "window --accept-no-persistence 5m", 0).await;
+    assert!(!output.contains("persistence"), "{output}");
+    assert_eq!(json(&urls, &["window"]).await["window_ms"], 300_000);
+}
+
+#[tokio::test]
+async fn stored_window_is_raised_without_persistence_with_a_warning() {
+    let testbed = without_persistence().await;
+    let urls = testbed.urls();
+    let output = ends(&urls, "window 30s", 0).await;
+    assert!(!output.contains("persistence"), "{output}");
+    let output = ends(&urls, "window 5m", 0).await;
+    assert!(output.contains("QUORLOCK_GUARD_WINDOW=5m"), "{output}");
+    assert_eq!(json(&urls, &["window"]).await["window_ms"], 300_000);
+}
+
+#[tokio::test]
+async fn window_is_stored_if_one_node_may_have_persistence() {
+    let testbed = without_persistence().await;
+    for (prefix, change) in [
+        ("snapshots:", &["CONFIG", "SET", "save", "3600 1"][..]),
+        ("log:", &["CONFIG", "SET", "appendonly", "yes"]),
+        ("hidden:", &["ACL", "SETUSER", "default", "-config"]),
+    ] {
+        on_all(&testbed, &["CONFIG", "SET", "save", ""]).await;
+        on_all(&testbed, &["CONFIG", "SET", "appendonly", "no"]).await;
+        let line = format!("window --key-prefix {prefix} 5m");
+        ends(&testbed.urls(), &line, 78).await;
+        tell(&testbed.nodes()[2], change).await;
+        ends(&testbed.urls(), &line, 0).await;
+    }
 }

@@ -40,15 +40,15 @@ pub(crate) fn advice<'a>(
     was_used: bool,
     key_prefix: &str,
 ) -> String {
-    GuardAdvice::of(faults, was_used, key_prefix).map_or_else(String::new, |advice| format!("; {advice}"))
+    clause(GuardAdvice::of(faults, was_used, key_prefix))
 }
 
-/// As [`advice`], for the nodes that `redlock` currently excludes from voting.
+/// As [`advice`], for the nodes that `redlock` currently excludes from voting. Also says whether `--ttl` has
+/// lengthened the guard.
 pub(crate) fn current_advice(redlock: &Redlock) -> String {
-    let nodes = redlock.nodes();
-    advice(
-        nodes.iter().filter_map(|node| node.left_out.as_ref()),
-        redlock.were_nodes_used(),
-        redlock.prefix_of_keys(),
-    )
+    clause(redlock.current_guard_advice())
+}
+
+fn clause(advice: Option<GuardAdvice>) -> String {
+    advice.map_or_else(String::new, |advice| format!("; {advice}"))
 }

@@ -172,7 +172,8 @@ Exit codes:
    69  no quorum of nodes answers; to store it, not all nodes answer
    71  the result could not be printed
    75  a client may hold locks for longer than the new window
-   78  a node may not vote; clients use another list; the set was changed to unknown nodes";
+   78  a node may not vote; clients use another list; the set was changed to unknown nodes; no node
+       has persistence";
 
 pub(crate) const EXPORTER: &str = "\
 Exit codes:

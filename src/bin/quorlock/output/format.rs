@@ -76,3 +76,8 @@ pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -
     let plural = if count == N::from(1) { "" } else { "s" };
     format!("{count} {noun}{plural}")
 }
+
+/// Formats a duration without spaces, so that a shell takes it as one word.
+pub(crate) fn one_word(duration: Duration) -> String {
+    humantime::format_duration(duration).to_string().replace(' ', "")
+}

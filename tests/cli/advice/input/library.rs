@@ -190,7 +190,10 @@ async fn windows() {
     ends(with(&testbed.urls(), &["window", "40s"]), 0).await;
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();
     advises(long(&redlock).await, "`quorlock window 1m`");
-    advises(kept(&redlock).await, "set a window of 60s");
+    advises(
+        kept(&redlock).await,
+        "a guard_window of 60s (QUORLOCK_GUARD_WINDOW=1m)",
+    );
     ends(with(&testbed.urls(), &["window", "60s"]), 0).await;
     let redlock = Redlock::connect(testbed.urls()).await.unwrap();
     works(long(&redlock)).await;
