@@ -125,7 +125,8 @@ impl Default for LockOptions {
 
 impl LockOptions {
     /// Returns these options as a client's defaults. A default TTL above the guard window lengthens the
-    /// client's restart guard, because clients up to 0.2.16 with the same settings hold leases of that TTL.
+    /// client's restart guard. Leases of that TTL may have been granted under a stored window, and a restart
+    /// can erase the window together with their keys.
     pub(crate) fn into_client_defaults(self) -> LockOptions {
         let longest_ttl = self.own_window().max(self.ttl());
         LockOptions {

@@ -50,11 +50,33 @@ async fn three_processes_acquire_extend_and_release() {
     );
     free(&testbed).await;
 
-    for (command, said) in [("extend", "lost"), ("release", "already gone")] {
+    for command in ["extend", "release"] {
         let late = finish(with(&urls, &[command, handle])).await;
         let text = text(&late.stdout) + &text(&late.stderr);
         assert_eq!(late.status.code(), Some(79), "{text}");
-        assert!(text.contains(said), "{text}");
+        assert!(text.contains("the lease is lost"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_forgotten_key_prefix_is_named() {
+    let testbed = Testbed::builder().nodes(1).key_prefix("deploy:");
+    let testbed = testbed.start().await.unwrap();
+    let urls = testbed.urls();
+    // `extend` looks for a lease above the window in another way.
+    for times in ["--ttl 30s", "--ttl 5m --guard-window 5m"] {
+        let handle = ends(&urls, &format!("acquire --key-prefix deploy: {times} job"), 0).await;
+        for command in ["extend", "release"] {
+            let output = ends(&urls, &format!("{command} -q {handle}"), 79).await;
+            assert!(
+                output.contains(r#"job: the key prefix "quorlock:" has no such lease"#)
+                    && output.contains("another --key-prefix"),
+                "{output}"
+            );
+        }
+        let output = ends(&urls, &format!("release --json {handle}"), 79).await;
+        assert!(output.contains(r#""key_prefix":"quorlock:""#), "{output}");
+        ends(&urls, &format!("release --key-prefix deploy: {handle}"), 0).await;
     }
 }
 
@@ -263,13 +285,27 @@ async fn release_during_change_needs_both_lists() {
 async fn handle_has_no_control_characters() {
     let testbed = one_node().await;
     let urls = testbed.urls();
-    for (option, name, written) in [
-        ("-n", "a\x1b[31m\n%41", "a%1B[31m%0A%2541"),
-        ("--shared", "b\u{9b}", "b%C2%9B"),
-        ("--max-hold=1m", "c:\u{202e}", "c:%E2%80%AE"),
-        ("-n", "ä%0A", "ä%0A"),
+    let redlock = common::connect(&testbed).await;
+    let detach = async |request: quorlock::LockRequest| request.await.unwrap().detach().unwrap().to_string();
+    // Only the library takes a lock whose name has a control character.
+    for (handle, name, written) in [
+        (
+            detach(redlock.lock("a\x1b[31m\n%41")).await,
+            "a\x1b[31m\n%41",
+            "a%1B[31m%0A%2541",
+        ),
+        (
+            detach(redlock.lock("b\u{9b}").shared()).await,
+            "b\u{9b}",
+            "b%C2%9B",
+        ),
+        (
+            ends(&urls, "acquire --max-hold=1m c:\u{202e}", 0).await,
+            "c:\u{202e}",
+            "c:%E2%80%AE",
+        ),
+        (ends(&urls, "acquire ä%0A", 0).await, "ä%0A", "ä%0A"),
     ] {
-        let handle = ends(&urls, &format!("acquire {option} {name}"), 0).await;
         assert_eq!(handle.starts_with("v4:"), name != written);
         let lease: DetachedLease = handle.parse().unwrap();
         assert_eq!(lease.resource(), name);
@@ -314,8 +350,17 @@ async fn a_handle_may_be_followed_by_a_line_end() {
         (&longest, "30s", "\n"),
         ("c ", "10m", "\r\n"),
     ] {
-        let acquired = json(&urls, &["acquire", "--ttl", ttl, "--guard-window", ttl, name]).await;
-        let line = format!("{}{line_end}", acquired["handle"].as_str().unwrap());
+        // Only the library takes a lock whose name has a line break.
+        let builder = Redlock::builder().urls(&urls).connect_timeout(PATIENCE);
+        let redlock = builder
+            .ttl(humantime::parse_duration(ttl).unwrap())
+            .connect()
+            .await
+            .unwrap();
+        let line = format!(
+            "{}{line_end}",
+            redlock.lock(name).await.unwrap().detach().unwrap()
+        );
         assert_eq!(json(&urls, &["extend", &line]).await["resource"], name);
         let released = json(&urls, &["release", &line]).await;
         assert_eq!(released["resource"], name);

@@ -4,7 +4,7 @@ use common::tell;
 use quorlock::testbed::{Data, Testbed};
 
 use crate::one_node;
-use crate::support::{Running, ends, free, with};
+use crate::support::{Running, ends, free, json, with};
 
 async fn millis_left(testbed: &Testbed) -> i64 {
     let left = tell(&testbed.nodes()[0], &["PTTL", "quorlock:job"]).await;
@@ -66,7 +66,7 @@ async fn whatever_needs_the_long_ttl_is_refused_before_the_acquire() {
             "guard window of 30s",
             "every client",
             "--guard-window",
-            "quorlock window",
+            "QUORLOCK_GUARD_WINDOW",
         ] {
             assert!(stderr.contains(part), "{line}: {stderr}");
         }
@@ -85,19 +85,28 @@ async fn without_the_guard_a_long_ttl_needs_no_window() {
     assert!(millis_left(&testbed).await > 30_000);
 }
 
-/// Versions up to 0.2.16 hold a lease of five minutes with the settings of the later calls.
 #[tokio::test]
-async fn a_long_ttl_still_respects_the_long_leases_of_older_clients() {
+async fn a_long_ttl_respects_long_leases_after_the_stored_window_is_lost() {
     let testbed = one_node().await;
     let urls = testbed.urls();
-    let handle = ends(&urls, "acquire -q --no-restart-guard --ttl 5m job", 0).await;
+    ends(&urls, "window 5m", 0).await;
+    let handle = ends(&urls, "acquire -q --ttl 5m job", 0).await;
     let output = ends(&urls, &format!("extend {handle}"), 0).await;
     assert!(output.contains("valid for another 4m"), "{output}");
 
     testbed.nodes()[0].restart(Data::Wipe).await.unwrap();
     // A guard of 35 s would end within this wait.
-    let stderr = ends(&urls, "run --ttl 5m --wait 50s job -- true", 69).await;
-    assert!(stderr.contains("restart guard"), "{stderr}");
+    let stderr = ends(&urls, "run -q --ttl 5m --wait 50s job -- true", 69).await;
+    assert!(
+        stderr.contains("long TTL (--ttl) lengthens the guard"),
+        "{stderr}"
+    );
+    // Here the window has set the guard's length, so a shorter TTL would not help.
+    let stderr = ends(&urls, "run --ttl 5m --guard-window 5m -n job -- true", 69).await;
+    assert!(
+        stderr.contains("restart guard") && !stderr.contains("--ttl"),
+        "{stderr}"
+    );
     free(&testbed).await;
 }
 
@@ -115,4 +124,92 @@ async fn a_candidate_that_starts_in_an_outage_gets_the_ttl_that_the_stored_windo
     proxy.heal();
     lead.line().await;
     assert!(millis_left(&testbed).await > 30_000);
+}
+
+#[tokio::test]
+async fn a_window_lowers_the_default_ttl_and_the_guard_but_never_raises_the_ttl() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    testbed.nodes()[0].restart(Data::Wipe).await.unwrap();
+    let status = ends(&urls, "status --json --guard-window 20s", 69).await;
+    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    // The window and a heartbeat period.
+    assert!(status["quorum_in_ms"].as_u64().unwrap() < 25_000, "{status}");
+
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    let ttl = async |window, name| {
+        let acquired = json(&urls, &["acquire", "--guard-window", window, name]).await;
+        let handle: quorlock::DetachedLease = acquired["handle"].as_str().unwrap().parse().unwrap();
+        handle.ttl().as_secs()
+    };
+    assert_eq!((ttl("20s", "a").await, ttl("5m", "b").await), (20, 30));
+    ends(&urls, "window 5m", 0).await;
+    assert_eq!((ttl("20s", "c").await, ttl("5m", "d").await), (20, 30));
+    // The minimum hold must not be cut to the lowered TTL in silence.
+    let stderr = ends(&urls, "run --guard-window 20s --min-hold 25s job -- true", 2).await;
+    assert!(stderr.contains("guard window of 20s"), "{stderr}");
+}
+
+/// The guard would outlast the test.
+#[tokio::test]
+async fn acquire_refuses_before_the_guard_and_offers_run_and_then_a_prefix() {
+    let testbed = Testbed::builder().nodes(1).key_prefix("deploy:");
+    let testbed = testbed.start().await.unwrap();
+    let urls = testbed.urls();
+    let stderr = ends(&urls, "acquire -q --key-prefix new: --ttl 1h job", 2).await;
+    let position = |part| stderr.find(part).expect(&stderr);
+    assert!(position("`quorlock run`") < position("--key-prefix"), "{stderr}");
+    assert!(
+        position("--key-prefix") < position("--guard-window 1h"),
+        "{stderr}"
+    );
+    assert!(
+        !stderr.contains("watchdog") && !stderr.contains("quorlock window"),
+        "{stderr}"
+    );
+    ends(
+        &urls,
+        "acquire --key-prefix deploy: --guard-window 1h --ttl 1h job",
+        0,
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn the_loss_of_a_shortened_lease_names_the_shortening_even_if_quiet() {
+    let lose = async |line: &str, is_shortened: bool| {
+        let testbed = crate::behind_proxies(1).await;
+        let mut command = with(&testbed.urls(), &Vec::from_iter(line.split(' ')));
+        command.env("QUORLOCK_GUARD_WINDOW", "8s");
+        let mut job = Running::start(command);
+        if line.starts_with("run") {
+            job.send_line("held").await;
+        }
+        job.line().await;
+        testbed.nodes()[0].proxy().unwrap().blackhole();
+        let (code, stderr) = job.end().await;
+        assert_eq!(code, Some(79), "{line}: {stderr}");
+        let notice = "error: the TTL of 10m was shortened to the guard window of 8s";
+        assert_eq!(stderr.contains(notice), is_shortened, "{line}: {stderr}");
+        assert_eq!(stderr.contains("shortened"), is_shortened, "{line}: {stderr}");
+    };
+    tokio::join!(
+        lose("run -q --ttl 10m job -- cat", true),
+        lose("hold -q --ttl 10m job", true),
+        lose("run -q --ttl 8s job -- cat", false),
+        lose("run -q job -- cat", false),
+    );
+}
+
+#[tokio::test]
+async fn a_time_limit_is_not_blamed_on_the_shortened_ttl() {
+    let testbed = one_node().await;
+    let stderr = ends(
+        &testbed.urls(),
+        "run -q --ttl 10m --max-hold 4s job -- sleep 600",
+        79,
+    )
+    .await;
+    assert!(!stderr.contains("shortened"), "{stderr}");
 }

@@ -11,11 +11,12 @@ use quorlock::{MAX_TTL, MIN_TTL};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockTimes {
     /// The TTL, from 10ms (run: 40ms) to 365days: how long the lock stays held after a crash of this machine. A node may take a
-    /// tenth of it to answer. A TTL above the guard window is shortened to that window, or refused by acquire
+    /// tenth of it to answer. A TTL above the guard window is shortened to that window, or refused by acquire.
+    /// A window below 30s is also the default TTL
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = parse_ttl)]
     pub(crate) ttl: Duration,
-    /// Whether the user set `ttl`, on the command line, in the environment or in the configuration file. If not, and
-    /// the nodes store a guard window shorter than the default TTL, the TTL is reduced to that window.
+    /// Whether the user set `ttl`, on the command line, in the environment or in the configuration file. If not, a shorter
+    /// guard window lowers the default TTL, whether that window is `guard_window` or the one that the nodes store.
     #[arg(skip)]
     pub(crate) is_ttl_given: bool,
     /// How long a node that was started or emptied gives no locks: this time, or the TTL if that is longer, and up to 5s more. It must
@@ -32,14 +33,6 @@ pub(crate) struct LockTimes {
     /// if that is more) unless this option is given
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_COUNTER_RETENTION", value_parser = parse_retention)]
     pub(crate) counter_retention: Option<Duration>,
-}
-
-impl LockTimes {
-    /// Returns whether `ttl` is passed to the library explicitly. That includes the default TTL together with
-    /// `--guard-window`: versions up to 0.2.16 then hold leases of 30 s, which the restart guard must outlast.
-    pub(crate) fn is_ttl_fixed(&self) -> bool {
-        self.is_ttl_given || self.guard_window.is_some()
-    }
 }
 
 /// How long to wait for a lock.

@@ -3,6 +3,7 @@
 //! `acquire` detaches its lease and prints a handle, a string that contains the owner token, the fencing token, the TTL
 //! and the lock name. A later process passes the handle to `extend` or `release`. Nothing renews the lock in between.
 
+use std::fmt::Display;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -10,7 +11,8 @@ use std::time::{Duration, Instant, SystemTime};
 use quorlock::cli::{self, BuilderExt, InspectionExt, RedlockExt};
 use quorlock::node::KeyValue;
 use quorlock::{
-    AttachError, DetachedLease, FencingToken, Lease, ReadToken, Redlock, RedlockBuilder, ReleaseOutcome,
+    AttachError, DetachedLease, FencingToken, Lease, LossReason, ReadToken, Redlock, RedlockBuilder,
+    ReleaseOutcome,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -24,7 +26,7 @@ use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
 use crate::holding::release::{Releaser, retry_time};
-use crate::output::format::{at, millis, short};
+use crate::output::format::{at, millis, one_word, short};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
 use crate::process::signals::{END, Signals};
@@ -67,6 +69,7 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
             late_nodes::limit_before_acquire(wait, arguments.nodes.connect_timeout),
         )
         .await;
+        check_window(&redlock, &arguments).await?;
         acquire::acquire(&redlock, &arguments.resource, request, &arguments.lock, report).await
     };
     let end = match signals.or(acquiring).await {
@@ -76,6 +79,35 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     };
     clean_up(&redlock, CLEAN_UP_TIMEOUT).await;
     end
+}
+
+/// Refuses a TTL above the guard window. The library does so, too, but only after the restart guard, which that
+/// very TTL has lengthened.
+async fn check_window(redlock: &Redlock, arguments: &Acquire) -> Result<(), Failure> {
+    let times = &arguments.lock.times;
+    if !times.is_ttl_given || locking::window_below_ttl(redlock, times).is_none() {
+        return Ok(());
+    }
+    // If the connected nodes were emptied, only a slower node may still store a longer window.
+    redlock.wait_for_late_nodes(arguments.nodes.connect_timeout).await;
+    let Some(window) = locking::window_below_ttl(redlock, times) else {
+        return Ok(());
+    };
+    let [ttl, window] = [times.ttl, window].map(one_word);
+    let (whose, raise) = match redlock.guard_window() {
+        Some(_) => (
+            "the set's",
+            format!(". To keep this prefix instead, also run `quorlock window {ttl}` for it"),
+        ),
+        None => ("the", String::new()),
+    };
+    Err(Failure::usage(format!(
+        "--ttl {ttl} is longer than {whose} guard window of {window} (how long a restarted node waits before it \
+         grants locks). If the steps fit into one command, use `quorlock run`, which holds the lock for work of \
+         any length. Otherwise give this lock a --key-prefix of its own, on all hosts together, and every client \
+         of that prefix --guard-window {ttl} (QUORLOCK_GUARD_WINDOW). Only that prefix's locks then pause for \
+         {ttl} on new or restarted nodes{raise}"
+    )))
 }
 
 /// Detaches the lease, and prints its handle. Releases the lock if the handle cannot be printed.
@@ -235,7 +267,10 @@ pub(crate) async fn extend(arguments: Extend, report: &Report) -> Result<End, Fa
 async fn extend_once(redlock: &Redlock, handle: &DetachedLease) -> Result<(DetachedLease, Instant), Failure> {
     let lease = redlock.attach(handle).await.map_err(|error| match error {
         AttachError::Config(_) | AttachError::NotIssued { .. } => Failure::usage(error),
-        AttachError::Lost(gone) => lease_lost(&gone.to_string()),
+        AttachError::Lost(lost) => match &lost.reason {
+            LossReason::Gone(votes) => not_found(redlock, handle, votes),
+            _ => lease_lost(&lost.to_string()),
+        },
         other => Failure::new(exit::NO_QUORUM, other.to_string()),
     })?;
     let valid_until = Instant::now() + lease.remaining();
@@ -309,10 +344,7 @@ async fn check_ttl(arguments: &Handle, handle: &DetachedLease) -> Result<(), Fai
                 "too few nodes answered to determine who holds the lock: `quorlock status` shows which nodes are down",
             )
         } else {
-            lease_lost(&format!(
-                "lease on {:?} lost: no node that answered has its key",
-                handle.resource()
-            ))
+            not_found(&observer, handle, &"no node that answered has its key")
         });
     };
     let now = SystemTime::now();
@@ -373,10 +405,19 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
     };
     // Listen before the output, so that a script that has read the outcome cannot change the exit code with TERM or HUP.
     let mut signals = listen_for_wait(&late);
+    let line = match outcome {
+        ReleaseOutcome::AlreadyGone => format!("{resource}: {}", no_such_lease(&redlock)),
+        _ => format!("{resource}: {outcome}{doubt}"),
+    };
     let printed = out::print(
         report,
-        || json!({"resource": &*resource, "outcome": outcome.kind(), "validity": validity}),
-        || format!("{}: {outcome}{doubt}\n", escape_control_characters(&resource)),
+        || {
+            json!({
+                "resource": &*resource, "key_prefix": redlock.prefix_of_keys(), "outcome": outcome.kind(),
+                "validity": validity,
+            })
+        },
+        || escape_control_characters(&line) + "\n",
     );
     if let Some(signals) = &mut signals {
         let second_release = async {
@@ -391,6 +432,22 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
     }
     releaser.clean_up().await;
     printed.map(|()| end_after_wait(code, signals))
+}
+
+/// Describes a lease that the nodes do not have. A handle does not name its key prefix, so the lease may be
+/// valid under another prefix.
+fn no_such_lease(redlock: &Redlock) -> String {
+    format!(
+        "the key prefix {:?} has no such lease. If the lock was acquired with another --key-prefix, give that \
+         prefix. Otherwise the lease is lost, and another client may hold the lock",
+        redlock.prefix_of_keys()
+    )
+}
+
+/// Returns the failure of `extend` for a lease that the nodes do not have. `evidence` has their answers.
+fn not_found(redlock: &Redlock, handle: &DetachedLease, evidence: &dyn Display) -> Failure {
+    let resource = handle.resource();
+    lease_lost(&format!("{resource}: {} ({evidence})", no_such_lease(redlock)))
 }
 
 fn lease_lost(what: &str) -> Failure {

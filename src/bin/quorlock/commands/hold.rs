@@ -13,7 +13,7 @@ use quorlock::{Lease, Redlock};
 use tokio::sync::oneshot;
 use tokio::time::{sleep_until, timeout_at};
 
-use crate::args::Hold;
+use crate::args::{Hold, LockTimes};
 use crate::connect::locking;
 use crate::connect::nodes;
 use crate::exit::end::End;
@@ -81,7 +81,7 @@ async fn acquire_and_hold(
         },
     };
     let outcome = {
-        let mut holding = pin!(wait_until_done(&lease, input_end));
+        let mut holding = pin!(wait_until_done(&lease, &arguments.lock.times, input_end, report));
         loop {
             match signals.or(&mut holding).await {
                 Ok(outcome) => break outcome?,
@@ -141,7 +141,9 @@ fn leave_to_expire(lease: Lease, error: &io::Error) -> Failure {
 /// told to stop and the lease's deadline has passed.
 async fn wait_until_done(
     lease: &Lease,
+    options: &LockTimes,
     input_end: impl Future<Output = io::Result<()>>,
+    report: &Report,
 ) -> Result<HoldOutcome, Failure> {
     let times = Times::new(lease.ttl(), None, None)?;
     let mut input_end = pin!(input_end);
@@ -150,7 +152,11 @@ async fn wait_until_done(
     }
     let written = tokio::select! {
         biased;
-        lost = lease.expiring(times.lead()) => write_event(Event::Lost { lost: &lost, deadline: lease.deadline(), paused: None }),
+        lost = lease.expiring(times.lead()) => {
+            let written = write_event(Event::Lost { lost: &lost, deadline: lease.deadline(), paused: None });
+            times.explain_loss(&lost, options, report);
+            written
+        }
         ended = &mut input_end => {
             let code = if lease.is_held() { exit::OK } else { exit::LOST };
             return Ok(ended.map_or_else(HoldOutcome::InputFailed, |()| HoldOutcome::Release(End::Code(code))));

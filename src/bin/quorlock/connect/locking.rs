@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorlock::cli::BuilderExt;
 use quorlock::node::Advice;
-use quorlock::{LockRequest, Redlock, RedlockBuilder};
+use quorlock::{LockRequest, MIN_TTL, Redlock, RedlockBuilder};
 
 use super::nodes;
 use crate::args::{LockTimes, Locking, Nodes, Wait};
@@ -65,7 +65,7 @@ pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> Redl
     builder = builder
         .accept_eviction(times.accept_eviction)
         .eviction_advice(Some(Advice::AcceptEviction));
-    if times.is_ttl_fixed() {
+    if times.is_ttl_given {
         builder = builder.ttl(times.ttl);
     }
     if let Some(window) = times.guard_window {
@@ -80,14 +80,11 @@ pub(crate) fn with_times(mut builder: RedlockBuilder, times: &LockTimes) -> Redl
 /// Returns the request that the options ask for: a semaphore permit, a shared (read) lock, or an exclusive
 /// lock.
 pub(crate) fn request(redlock: &Redlock, resource: &str, lock: &Locking) -> LockRequest {
-    let mut request = match lock.permits {
+    let request = match lock.permits {
         Some(permits) => redlock.semaphore(resource, permits),
         None if lock.shared => redlock.lock(resource).shared(),
         None => redlock.lock(resource),
     };
-    if let Some(ttl) = shortened_default_ttl(redlock, &lock.times) {
-        request = request.ttl(ttl);
-    }
     request
         .note(&lock.contender.note)
         .head_start(lock.contender.head_start)
@@ -102,16 +99,16 @@ pub(crate) fn check(resource: &str, lock: &Locking) -> Result<(), Failure> {
 /// Returns the guard window if it is shorter than `--ttl`. The library shortens a renewed lease to it.
 pub(crate) fn window_below_ttl(redlock: &Redlock, times: &LockTimes) -> Option<Duration> {
     let own = times.guard_window.unwrap_or(LIBRARY_DEFAULT_GUARD_WINDOW);
-    let window = redlock
-        .guard_window()
-        .or(redlock.has_restart_guard().then_some(own));
-    window.filter(|window| *window < times.ttl)
+    // The client's own window lowers the default TTL in any case, even beside a longer stored window.
+    let stored = redlock.guard_window();
+    let applies = !times.is_ttl_given || (stored.is_none() && redlock.has_restart_guard());
+    let window = stored.into_iter().chain(applies.then_some(own)).min()?;
+    Some(window.max(MIN_TTL)).filter(|window| *window < times.ttl)
 }
 
-/// Returns the TTL for a user who has given a short `--guard-window`, but no `--ttl`. The client's own default
-/// then stays at 30 s ([`LockTimes::is_ttl_fixed`]), which the library would refuse, or shorten with a warning.
+/// Returns the TTL for a user who has given a short `--guard-window`, but no `--ttl`.
 pub(crate) fn shortened_default_ttl(redlock: &Redlock, times: &LockTimes) -> Option<Duration> {
-    window_below_ttl(redlock, times).filter(|_| times.is_ttl_fixed() && !times.is_ttl_given)
+    window_below_ttl(redlock, times).filter(|_| times.guard_window.is_some() && !times.is_ttl_given)
 }
 
 /// Returns the wait limits, counted from now. The time already spent connecting is deducted from an explicit

@@ -76,7 +76,7 @@ Exit codes:
    71  the result could not be printed
    78  a node may not vote, or other clients use another list of nodes
    79  the lease was lost: it expired, was released, reached its --max-hold, or another client holds
-       the lock";
+       the lock; or it was acquired with another --key-prefix";
 
 pub(crate) const RELEASE: &str = "\
 Exit codes:
@@ -86,7 +86,8 @@ Exit codes:
        Or the output says that the lock is released, but the lease may have ended before
    71  the result could not be printed
    78  a node may not vote
-   79  the lease had ended before: another client may have held the lock meanwhile";
+   79  the lease had ended before: another client may have held the lock meanwhile; or it was
+       acquired with another --key-prefix";
 
 pub(crate) const WAIT: &str = "\
 Exit codes:

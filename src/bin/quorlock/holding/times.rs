@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use quorlock::{LeaseHandle, MAX_TTL};
+use quorlock::{LeaseHandle, LossReason, Lost, MAX_TTL};
 use tokio::time::Instant;
 
+use crate::args::LockTimes;
 use crate::exit::Failure;
+use crate::output::event::{Event, EventLevel};
+use crate::output::report::Report;
 use crate::process::reaper::Reaper;
 
 /// The minimum time between SIGKILL and the lease's deadline.
@@ -14,9 +17,9 @@ const MIN_KILL_MARGIN: Duration = Duration::from_millis(10);
 /// default time between SIGTERM and SIGKILL, which is a quarter of the TTL.
 const MIN_TTL: Duration = Duration::from_millis(40);
 
-/// Follows an error about an option that needs a TTL above the guard window.
+/// Follows an error that a TTL above the guard window would cure. It is right with and without persistence.
 pub(crate) const LONGER_WINDOW_ADVICE: &str = "for a longer TTL, give every client of this key prefix that \
-    --guard-window, or store it with `quorlock window` on nodes with persistence";
+    --guard-window (QUORLOCK_GUARD_WINDOW). If the nodes store a window, also raise it with `quorlock window`";
 
 /// When to send SIGTERM and SIGKILL to the command, relative to the deadline of a lease that is not renewed.
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +103,28 @@ impl Times {
         }
         let times = Times::shortened_to(lease.ttl(), kill_after, max_hold)?;
         Ok((times, Reaper::start(times.kill_after)?))
+    }
+
+    /// Reports that the lease was shortened, if it has expired and the full `--ttl` might have saved it. The
+    /// report is an error, because `--quiet` has hidden the warning at the acquire.
+    pub(crate) fn explain_loss(&self, lost: &Lost, options: &LockTimes, report: &Report) {
+        let has_expired = matches!(
+            lost.reason,
+            LossReason::Expired { .. } | LossReason::Suspended { .. } | LossReason::ClockPutForward { .. }
+        );
+        // A lease's TTL is rounded down to whole milliseconds.
+        let was_shortened = options.is_ttl_given && self.ttl.as_millis() < options.ttl.as_millis();
+        if has_expired && was_shortened {
+            let [requested, window] = [options.ttl, self.ttl].map(humantime::format_duration);
+            report.event(&Event::Log {
+                weight: EventLevel::Error,
+                text: &format!(
+                    "the TTL of {requested} was shortened to the guard window of {window}, so the lease on {} \
+                     ended sooner: {LONGER_WINDOW_ADVICE}",
+                    lost.resource
+                ),
+            });
+        }
     }
 
     /// Returns how long before the lease's deadline the command gets SIGTERM.

@@ -6,6 +6,7 @@
 mod latecomers;
 pub(crate) mod once;
 
+use std::pin::pin;
 use std::time::Duration;
 
 use quorlock::testbed::Testbed;
@@ -24,6 +25,7 @@ use crate::holding::release::{Releaser, SHORT_CLEAN_UP_TIMEOUT};
 use crate::holding::supervise::{Outcome, Supervision, start};
 use crate::holding::times::{LONGER_WINDOW_ADVICE, Times};
 use crate::output::event::Event;
+use crate::output::format::one_word;
 use crate::output::report::Report;
 use crate::process::command;
 use crate::process::reaper::Reaper;
@@ -44,11 +46,11 @@ pub(crate) async fn run(arguments: Run, late_files: &LateFiles, report: &Report)
     if min_hold > ttl {
         return Err(Failure::usage(format!(
             "--min-hold {min} is longer than --ttl {}, so a crash would end the lock earlier: use --ttl {min}. If the \
-             guard window is shorter, first run `quorlock window {min}` for this key prefix. For a cool-down, \
-             --once-for with --remember needs neither",
+             guard window is shorter, give every client of this key prefix QUORLOCK_GUARD_WINDOW={min}, and if the \
+             nodes store a window, also run `quorlock window {min}`. For a cool-down, --once-for with --remember \
+             needs neither",
             humantime::format_duration(ttl),
-            // Without spaces, so that a shell takes it as one word.
-            min = humantime::format_duration(min_hold).to_string().replace(' ', ""),
+            min = one_word(min_hold),
         )));
     }
     let scheduled = ScheduledRun::now(&arguments.once, report)?;
@@ -295,6 +297,17 @@ impl HeldLock<'_> {
             systemd: self.systemd,
             report: self.report,
         };
-        Ok(supervision.run(&mut job, signals, || {}).await)
+        let mut supervising = pin!(supervision.run(&mut job, signals, || {}));
+        // Watch from the start, because the lease may be renewed again while the command is being stopped.
+        let lost = tokio::select! {
+            biased;
+            lost = lease.expiring(self.times.lead()) => lost,
+            outcome = &mut supervising => return Ok(outcome),
+        };
+        let outcome = supervising.await;
+        if matches!(outcome, Outcome::Lost { .. }) {
+            self.times.explain_loss(&lost, &arguments.lock.times, self.report);
+        }
+        Ok(outcome)
     }
 }
