@@ -90,8 +90,8 @@ since_0_2_3() {
     exits 78 quorlock run --once-per 365d job -- true
     exits 0 quorlock run --once-for build-7 job -- true
 
-    handle=$(quorlock acquire $'two\nlines')
-    [[ $handle != *$'\n'* ]]
+    handle=$(quorlock acquire $'two\xe2\x80\xa8lines') # U+2028, the line separator
+    [[ $handle != *$'\xe2\x80\xa8'* ]]
     exits 0 quorlock release "$handle"
 }
 

@@ -327,13 +327,12 @@ async fn concurrent_runs_never_overlap() {
 #[tokio::test]
 async fn lock_name_is_escaped_for_terminal() {
     let testbed = one_node().await;
-    let name = "a\x1b]0;owned\x07\nquorlock: released b\u{9b}31m";
+    let name = "a\u{202e}\u{2028}quorlock: released b";
     let output = finish(with(&testbed.urls(), &["-v", "run", name, "--", "true"])).await;
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{said}");
-    assert!(said.contains("\\u{1b}]0;owned\\u{7}\\nquorlock"), "{said}");
-    assert!(!said.contains(|c: char| c.is_control() && c != '\n'), "{said:?}");
-    assert!(!said.contains("\nquorlock: released b"), "{said}");
+    assert!(said.contains("a\\u{202e}\\u{2028}quorlock"), "{said}");
+    assert!(!said.contains(['\u{202e}', '\u{2028}']), "{said:?}");
 }
 
 #[tokio::test]

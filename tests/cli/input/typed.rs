@@ -22,11 +22,7 @@ async fn unusual_prefix_or_name_is_used_with_warning() {
         ("app:\r", "job", "ends with a carriage return"),
         ("\"app:\"", "job", "is in quotes"),
         ("app: ", "job", "ends with a blank"),
-        (
-            "app: ;",
-            "job\r",
-            "the name \"job\\r\" ends with a carriage return",
-        ),
+        ("app: ;", "job ", "the name \"job \" ends with a blank"),
         ("${APP}:", "job", "not expanded"),
     ] {
         let acquire = [
@@ -50,6 +46,43 @@ async fn unusual_prefix_or_name_is_used_with_warning() {
     let handle = handle.replace('\r', " \r");
     let said = printed(set(&urls, &[("QUORLOCK_HANDLE", &handle)], &["extend"])).await;
     assert!(said.contains("the handle ends with a blank"), "{said}");
+}
+
+#[tokio::test]
+async fn no_lock_is_taken_under_a_name_with_an_invisible_character() {
+    let testbed = one_node().await;
+    let urls = testbed.urls();
+    for (name, cause) in [
+        ("job\r", "a carriage return"),
+        ("job\r-daily", "a carriage return"),
+        ("job\n", "a line break"),
+        ("job\tdaily", "a tab"),
+        ("\u{feff}job", "a byte-order mark"),
+        ("daily-\u{feff}job", "a byte-order mark"),
+        ("job\u{1b}[2J", "U+001B"),
+        ("job\u{85}", "U+0085"),
+    ] {
+        for arguments in [
+            &["run", "-q", name, "--", "true"][..],
+            &["lead", name, "--", "true"],
+            &["hold", name],
+            &["acquire", "--json", name],
+        ] {
+            let stderr = ends(with(&urls, arguments), 2).await;
+            assert!(stderr.contains(cause) && !stderr.contains(name), "{stderr:?}");
+        }
+        assert_eq!(json(&urls, &["show", name]).await["resource"], name);
+    }
+    // Persian needs the zero-width non-joiner, and emoji need the joiner.
+    for name in [
+        "nightly backup",
+        "Rechnung/ä 料金",
+        "نامه\u{200c}ها",
+        "👩\u{200d}💻",
+        r"C:\reports",
+    ] {
+        assert_eq!(json(&urls, &["acquire", name]).await["resource"], name);
+    }
 }
 
 #[tokio::test]
@@ -244,12 +277,10 @@ async fn all_commands_escape_names_for_terminal() {
     let testbed = one_node().await;
     let urls = testbed.urls();
     let name = "a\u{1b}[2J\u{9b}\u{202e}\nforged";
-    let handle = text(
-        &finish(with(&urls, &["acquire", "--name", name, name]))
-            .await
-            .stdout,
-    );
-    let handle = handle.trim_end();
+    // Only the library takes a lock of this name.
+    let builder = quorlock::Redlock::builder().urls(&urls).name(name);
+    let redlock = builder.connect_timeout(common::PATIENCE).connect().await.unwrap();
+    let handle = &*redlock.lock(name).await.unwrap().detach().unwrap().to_string();
     assert!(handle.ends_with(":a%1B[2J%C2%9B%E2%80%AE%0Aforged"), "{handle:?}");
     assert_eq!(json(&urls, &["show", name]).await["resource"], name);
     let mut holder = crate::support::Running::start(with(
@@ -266,7 +297,8 @@ async fn all_commands_escape_names_for_terminal() {
         &["leader", name],
         &["members"],
         &["top"],
-        &["run", "--no-wait", name, "--", "true"],
+        &["run", "--no-wait", "r", "--", "true"],
+        &["wait", "--no-wait", name],
         &["release", handle],
         &["break", name],
     ] {

@@ -38,6 +38,7 @@ use crate::exit::{self, Failure};
 #[command(after_help = exit::help::RUN)]
 pub(crate) struct Run {
     /// The lock's name
+    #[arg(value_parser = parse_lock_name)]
     pub(crate) resource: String,
     #[command(flatten)]
     pub(crate) nodes: Nodes,
@@ -104,6 +105,7 @@ const SIGNAL_OF_LEAD: &str = "Which processes get the signals that are sent to q
 #[command(after_help = exit::help::LEAD, mut_arg("signal", |signal| signal.default_value(None).help(SIGNAL_OF_LEAD)))]
 pub(crate) struct Lead {
     /// The election's name
+    #[arg(value_parser = parse_lock_name)]
     pub(crate) election: String,
     #[command(flatten)]
     pub(crate) existing: Existing,
@@ -133,6 +135,7 @@ pub(crate) struct Lead {
 #[command(after_help = exit::help::HOLD)]
 pub(crate) struct Hold {
     /// The lock's name
+    #[arg(value_parser = parse_lock_name)]
     pub(crate) resource: String,
     #[command(flatten)]
     pub(crate) nodes: Nodes,
@@ -148,6 +151,7 @@ pub(crate) struct Hold {
 #[command(after_help = exit::help::ACQUIRE)]
 pub(crate) struct Acquire {
     /// The lock's name
+    #[arg(value_parser = parse_lock_name)]
     pub(crate) resource: String,
     #[command(flatten)]
     pub(crate) nodes: Nodes,
@@ -219,4 +223,22 @@ pub(crate) enum Recipient {
     /// The command. INT and QUIT also go to the children of a shell, and on through further shells.
     #[value(skip)]
     Service,
+}
+
+/// Parses the name of a lock to take. A script or an env file from Windows leaves invisible characters in a name,
+/// and its host would hold another lock than the other hosts. Stripping is no cure: hosts that all use such a
+/// name would change it one by one during an upgrade.
+fn parse_lock_name(name: &str) -> Result<String, String> {
+    let problem = match name.chars().find(|c| c.is_control() || *c == '\u{feff}') {
+        None => return Ok(name.to_owned()),
+        Some('\r') => "a carriage return, as from a file with Windows line ends".to_owned(),
+        Some('\n') => "a line break".to_owned(),
+        Some('\t') => "a tab".to_owned(),
+        Some('\u{feff}') => "a byte-order mark, as from the start of a file".to_owned(),
+        Some(other) => format!("the control character U+{:04X}", u32::from(other)),
+    };
+    Err(format!(
+        "the name contains {problem}, so this host may not share the lock with the others: remove that character. \
+         If other hosts have it, too, rename the lock on all of them together, while it is free"
+    ))
 }

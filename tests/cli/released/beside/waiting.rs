@@ -47,10 +47,10 @@ async fn waiters_share_one_queue() {
 #[ignore = "make compat"]
 async fn handles_of_names_with_control_characters_are_compatible() {
     both_ways(3, async |one, other, _| {
-        let acquired = one.json("acquire two\nlines").await;
+        let acquired = one.json("acquire two\u{2028}lines").await;
         let handle = acquired["handle"].as_str().unwrap();
         let extended = other.json(&format!("extend {handle}")).await;
-        assert_eq!(extended["resource"], "two\nlines");
+        assert_eq!(extended["resource"], "two\u{2028}lines");
         other.ends(&format!("release {handle}"), 0).await;
         one.ends(&format!("extend {handle}"), 79).await;
     })
