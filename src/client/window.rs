@@ -70,7 +70,8 @@ impl Redlock {
     /// [observes](crate::RedlockBuilder::observe).
     ///
     /// Nodes without persistence forget the window when they all restart, and a long lease can then get a
-    /// second holder. On such nodes, give every client that [`guard_window`](crate::RedlockBuilder::guard_window).
+    /// second holder. On such nodes, give every client that
+    /// [`guard_window`](crate::RedlockBuilder::guard_window).
     ///
     /// # Errors
     /// [`WindowError`] if a node does not answer, or a client may hold locks for longer than `window`.

@@ -225,9 +225,9 @@ pub(crate) enum Recipient {
     Service,
 }
 
-/// Parses the name of a lock to take. A script or an env file from Windows leaves invisible characters in a name,
-/// and its host would hold another lock than the other hosts. Stripping is no cure: hosts that all use such a
-/// name would change it one by one during an upgrade.
+/// Parses the name of a lock to take. A script or an env file from Windows leaves invisible characters in a
+/// name, and its host would hold another lock than the other hosts. Stripping is no cure: hosts that all use
+/// such a name would change it one by one during an upgrade.
 fn parse_lock_name(name: &str) -> Result<String, String> {
     let problem = match name.chars().find(|c| c.is_control() || *c == '\u{feff}') {
         None => return Ok(name.to_owned()),

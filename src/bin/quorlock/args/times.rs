@@ -11,12 +11,13 @@ use quorlock::{MAX_TTL, MIN_TTL};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockTimes {
     /// The TTL, from 10ms (run: 40ms) to 365days: how long the lock stays held after a crash of this machine. A node may take a
-    /// tenth of it to answer. A TTL above the guard window is shortened to that window, or refused by acquire.
-    /// A window below 30s is also the default TTL
+    /// tenth of it to answer. A TTL above the guard window is shortened to that window, or refused by
+    /// acquire. A window below 30s is also the default TTL
     #[arg(long, value_name = "DURATION", env = "QUORLOCK_TTL", default_value = "30s", value_parser = parse_ttl)]
     pub(crate) ttl: Duration,
-    /// Whether the user set `ttl`, on the command line, in the environment or in the configuration file. If not, a shorter
-    /// guard window lowers the default TTL, whether that window is `guard_window` or the one that the nodes store.
+    /// Whether the user set `ttl`, on the command line, in the environment or in the configuration file. If
+    /// not, a shorter guard window lowers the default TTL, whether that window is `guard_window` or the one
+    /// that the nodes store.
     #[arg(skip)]
     pub(crate) is_ttl_given: bool,
     /// How long a node that was started or emptied gives no locks: this time, or the TTL if that is longer, and up to 5s more. It must

@@ -81,8 +81,8 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     end
 }
 
-/// Refuses a TTL above the guard window. The library does so, too, but only after the restart guard, which that
-/// very TTL has lengthened.
+/// Refuses a TTL above the guard window. The library does so, too, but only after the restart guard, which
+/// that very TTL has lengthened.
 async fn check_window(redlock: &Redlock, arguments: &Acquire) -> Result<(), Failure> {
     let times = &arguments.lock.times;
     if !times.is_ttl_given || locking::window_below_ttl(redlock, times).is_none() {

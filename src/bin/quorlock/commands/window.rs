@@ -95,8 +95,8 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
     Ok(exit::OK)
 }
 
-/// Refuses a first window above the default if a restart would erase it from all nodes. Clients would then wait
-/// only for the default window, and could take a lock whose long lease is still valid.
+/// Refuses a first window above the default if a restart would erase it from all nodes. Clients would then
+/// wait only for the default window, and could take a lock whose long lease is still valid.
 async fn check_persistence(redlock: &Redlock, arguments: &Window) -> Result<(), Failure> {
     let Some(window) = arguments
         .window
