@@ -26,6 +26,7 @@ use crate::redis::connection::probe::has_sharded_channels;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::connection::servers_behind::several_servers;
 use crate::redis::discovery::cluster::Cluster;
+use crate::redis::discovery::last_polls::LastPolls;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::discovery::route::Route;
 use crate::redis::scripts::table::table_key;
@@ -49,7 +50,14 @@ const THIS_MACHINE: &str = "this machine";
 /// nodes are hash slots of a cluster.
 pub(crate) fn cluster(configs: &[NodeConfig], prefix: &str, limit: Duration) -> Option<Cluster> {
     let slot = configs.first().filter(|node| node.is_on_cluster())?;
-    Some(Cluster::new(slot, prefix, CLIENT_NAME, false, limit / 2))
+    Some(Cluster::new(
+        slot,
+        prefix,
+        CLIENT_NAME,
+        &LastPolls::default(),
+        false,
+        limit / 2,
+    ))
 }
 
 /// Asks the cluster for the masters of the metadata slots. Returns each slot's name with the tallied replies, and omits a slot

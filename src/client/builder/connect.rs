@@ -156,7 +156,7 @@ impl RedlockBuilder {
         let client = settings.client.id;
         let successor = self.successor(&runtime, client);
         let dialler = Dialler {
-            shared: SharedBySlots::new(&books[0], &settings),
+            shared: SharedBySlots::new(&books[0], &settings, self.last_polls),
             books,
             settings,
             runtime: runtime.clone(),
@@ -321,7 +321,7 @@ impl RedlockBuilder {
         let (mut books, settings) = builder.node_settings()?;
         // Only clusters have several partitions, and a cluster's node set cannot be changed. So the first partition is enough.
         let book = books.swap_remove(0);
-        let shared = SharedBySlots::new(&book, &settings);
+        let shared = SharedBySlots::new(&book, &settings, builder.last_polls.clone());
         let own_list = book.own_list();
         let clock = Clock::new(builder.slept.clone());
         let connector = Arc::new(RedisConnector::new(

@@ -39,7 +39,7 @@ use crate::error::ConnectError;
 use crate::node::Advice;
 use crate::node::LocalClient;
 use crate::options::{self, Backoff, ConfigError, Drift, LockOptions};
-use crate::redis::{NodeConfig, Participation};
+use crate::redis::{LastPolls, NodeConfig, Participation};
 use crate::request::NodeSet;
 use crate::sys::clock::{self, Slept};
 use crate::sys::coop::cooperative;
@@ -63,6 +63,8 @@ pub struct RedlockBuilder {
     nodes: Vec<Result<NodeConfig, ConfigError>>,
     spare_nodes: Vec<Result<NodeConfig, ConfigError>>,
     follows_changes: bool,
+    /// Shared with the client's second client, and with no other (L10).
+    last_polls: LastPolls,
     /// On a cluster with several partitions, only those that serve these resources are connected at startup. If empty, all are.
     pub(crate) first_resources: Vec<String>,
     accepts_eviction: bool,
@@ -162,6 +164,7 @@ impl RedlockBuilder {
             nodes: Vec::new(),
             spare_nodes: Vec::new(),
             follows_changes: false,
+            last_polls: LastPolls::default(),
             first_resources: Vec::new(),
             accepts_eviction: false,
             eviction_advice: Some(Advice::AcceptEviction),

@@ -37,6 +37,7 @@ impl RedlockBuilder {
         RedlockBuilder {
             nodes: self.nodes.clone(),
             spare_nodes: self.spare_nodes.clone(),
+            last_polls: self.last_polls.clone(),
             first_resources: self.first_resources.clone(),
             password_files: Vec::new(),
             prefix: self.prefix.clone(),

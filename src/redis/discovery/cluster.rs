@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::runtime::Handle;
 
+use super::last_polls::LastPolls;
 use super::partition_count::PartitionCount;
 use super::peer_connections::PeerConnections;
 use super::route::Route;
@@ -38,6 +39,7 @@ impl Cluster {
         node: &NodeConfig,
         prefix: &str,
         client_name: &str,
+        last_polls: &LastPolls,
         takes_locks: bool,
         timeout: Duration,
     ) -> Cluster {
@@ -47,6 +49,7 @@ impl Cluster {
                 node,
                 prefix,
                 &peer_connections,
+                last_polls,
                 takes_locks,
                 timeout,
             )),

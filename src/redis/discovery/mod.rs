@@ -15,6 +15,7 @@
 //! | file | job |
 //! |---|---|
 //! | `poll.rs` | runs a poll, and explains why its answers confirm no master |
+//! | `last_polls.rs` | what the next poll starts from, also in a second client |
 //! | `question.rs` | what a poll asks each peer, and what it learns |
 //! | `slot_map.rs` | parses `CLUSTER SLOTS` and `CLUSTER NODES` |
 //! | `peer.rs` | the connection to one sentinel or cluster server, and the commands for each |
@@ -25,6 +26,7 @@
 //! | `partition_count.rs` | checks that all clients of a cluster use the same number of partitions |
 
 pub(crate) mod cluster;
+pub(crate) mod last_polls;
 mod partition_count;
 mod peer;
 pub(crate) mod peer_connections;

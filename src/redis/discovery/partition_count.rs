@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
+use super::last_polls::LastPolls;
 use super::peer_connections::PeerConnections;
 use super::poll::DiscoveryPeers;
 use super::question::Question;
@@ -93,6 +94,7 @@ impl PartitionCount {
         node: &NodeConfig,
         prefix: &str,
         connections: &Arc<PeerConnections>,
+        last_polls: &LastPolls,
         must_store: bool,
         timeout: Duration,
     ) -> Self {
@@ -103,7 +105,8 @@ impl PartitionCount {
             slots: Slot::METADATA.map(|slot| {
                 let key = format!("{prefix}{}{PARTITIONS_SUFFIX}", slot.tag());
                 let question = Question::Slot(slot.number);
-                (DiscoveryPeers::new(node, question, connections.clone()), key)
+                let peers = DiscoveryPeers::new(node, question, connections.clone());
+                (peers.sharing(last_polls, &key), key)
             }),
             must_store: must_store.into(),
             was_confirmed: false.into(),

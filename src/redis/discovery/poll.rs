@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
+use super::last_polls::{Confirmed, LastPoll, LastPolls};
 use super::peer_connections::PeerConnections;
 use super::question::{Answer, Question};
 use super::shared_query::LogicalTime;
@@ -36,8 +37,7 @@ pub(crate) struct DiscoveryPeers {
     /// The addresses in the node's URL.
     seeds: BTreeSet<HostAndPort>,
     connections: Arc<PeerConnections>,
-    /// The last result in which a majority named one master, and the IDs of the sentinels or cluster masters found then.
-    last: Mutex<Option<(Count, BTreeSet<Arc<str>>)>>,
+    last: LastPoll,
     /// The credentials of the latest route to the master.
     pub(super) credentials: Mutex<Option<Credentials>>,
     /// The DNS state of the latest master's host name.
@@ -72,10 +72,16 @@ impl DiscoveryPeers {
             question,
             seeds: node.seeds().collect(),
             connections,
-            last: Mutex::default(),
+            last: LastPoll::default(),
             credentials: Mutex::default(),
             master_addresses: Mutex::default(),
         }
+    }
+
+    /// Shares the last successful poll with the other users of `polls` that have this `name` for their node.
+    pub(crate) fn sharing(mut self, polls: &LastPolls, name: &str) -> DiscoveryPeers {
+        self.last = polls.of(name);
+        self
     }
 
     /// Asks the sentinels or cluster masters for the node's master, and returns it as soon as a majority names it.
@@ -96,7 +102,7 @@ impl DiscoveryPeers {
     /// Returns the master that a majority named last, without asking again. The result may be stale, so it must not decide
     /// whether a vote counts.
     pub(crate) fn last_master(&self) -> Option<Master> {
-        let last = lock(&self.last).as_ref().map(|(count, _)| count.master.clone());
+        let last = lock(&self.last).as_ref().map(|last| last.count.master.clone());
         last.filter(Master::has_host)
     }
 
@@ -112,8 +118,9 @@ impl DiscoveryPeers {
         Box::pin(async move {
             Stage::Discovery.enter();
             let last = lock(&self.last).clone();
-            let (last_size, mut previous_ids) =
-                last.map(|(count, ids)| (count.reported, ids)).unwrap_or_default();
+            let (last_size, mut previous_ids, mut known) = last
+                .map(|last| (last.count.reported, last.ids, last.addresses))
+                .unwrap_or_default();
             // The IDs of the servers that are known to belong to this Sentinel group or cluster.
             let mut trusted_ids = previous_ids.clone();
             // Each address in a Sentinel URL is a sentinel, and counts towards the total. Those in a cluster's URL may be
@@ -135,8 +142,9 @@ impl DiscoveryPeers {
             // The addresses and the IDs that the next poll starts from, if this poll confirms a master.
             let mut addresses = self.seeds.clone();
             let mut ids = BTreeSet::new();
+            known.extend(self.connections.addresses());
             // Each address to query, with the server that has announced it in this poll.
-            let known = self.seeds.iter().cloned().chain(self.connections.addresses());
+            let known = self.seeds.iter().cloned().chain(known);
             let mut to_query: Vec<_> = known.map(|address| (address, None)).collect();
             let mut uncounted: Vec<(HostAndPort, Arc<Answer>)> = Vec::new();
             let mut pending_seeds = self.seeds.clone();
@@ -214,7 +222,11 @@ impl DiscoveryPeers {
             // Forget servers only after a majority has answered: a minority may have an incomplete list of sentinels or masters.
             if let Some(count) = poll.confirmed() {
                 self.connections.retain(&addresses);
-                *lock(&self.last) = Some((count, ids));
+                *lock(&self.last) = Some(Confirmed {
+                    count,
+                    ids,
+                    addresses,
+                });
             } else {
                 for (address, _) in uncounted {
                     let fault = Fault::disconnected("the server at this address is not a known member");

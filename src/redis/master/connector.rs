@@ -21,6 +21,7 @@ use crate::redis::connection::link::run_ids::RunIds;
 use crate::redis::connection::link::time::{ServerTime, UptimeClock};
 use crate::redis::connection::pubsub::subscriber::Subscribers;
 use crate::redis::discovery::cluster::Cluster;
+use crate::redis::discovery::last_polls::LastPolls;
 use crate::redis::discovery::poll::DiscoveryPeers;
 use crate::redis::heartbeat::{Heartbeat, Targets};
 use crate::redis::scripts::client_info::{self, FurtherNodes};
@@ -38,6 +39,7 @@ use crate::sys::runtime::Runtime;
 pub(crate) struct SharedBySlots {
     /// `None` if the nodes are not hash slots of a cluster.
     cluster: Option<Arc<Cluster>>,
+    last_polls: LastPolls,
     subscribers: Subscribers,
     /// The common start of the heartbeat schedules of all node sets on the cluster, so that their heartbeats coincide.
     schedule_origin: Option<Instant>,
@@ -47,15 +49,26 @@ pub(crate) struct SharedBySlots {
 }
 
 impl SharedBySlots {
-    pub(crate) fn new(book: &AddressBook, settings: &Settings) -> SharedBySlots {
+    pub(crate) fn new(book: &AddressBook, settings: &Settings, last_polls: LastPolls) -> SharedBySlots {
         let Some(slot) = book.own.first().filter(|node| node.is_on_cluster()) else {
-            return SharedBySlots::default();
+            return SharedBySlots {
+                last_polls,
+                ..SharedBySlots::default()
+            };
         };
         let name = client_info::connection_name(&settings.client);
         let takes_locks = settings.rules.participation.registers();
-        let cluster = Cluster::new(slot, &settings.prefix, &name, takes_locks, settings.timeout);
+        let cluster = Cluster::new(
+            slot,
+            &settings.prefix,
+            &name,
+            &last_polls,
+            takes_locks,
+            settings.timeout,
+        );
         SharedBySlots {
             cluster: Some(Arc::new(cluster)),
+            last_polls,
             subscribers: Subscribers::default(),
             schedule_origin: (slot.partitions() > 1).then(Instant::now),
             warned_of_settings: Arc::default(),
@@ -156,7 +169,8 @@ impl RedisConnector {
                 &client_name,
                 cluster.map(|cluster| &cluster.peer_connections),
                 settings.timeout,
-            ),
+            )
+            .map(|peers| peers.sharing(&self.shared.last_polls, config.name())),
             cluster: cluster.cloned(),
             // Two hash slots may be on the same server, so slots are exempt from the check for duplicate servers (G4).
             run_ids: if config.is_on_cluster() {

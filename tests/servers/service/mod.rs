@@ -3,6 +3,7 @@
 mod blocked;
 mod calls;
 mod early_writes;
+mod known_peers;
 mod logs;
 mod minority;
 mod restarts;

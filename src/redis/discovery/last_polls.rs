@@ -1,0 +1,44 @@
+//! Keeps the result of each node's last successful poll, from which the next poll starts (G1).
+//!
+//! A client shares these results with the second client that rescues its leases (L10). The servers in the
+//! URL may be down by then, and the first client's runtime cannot be asked for the others. No result decides
+//! whether a vote counts: it only says whom to ask, and how many answers a majority needs at least.
+//!
+//! The mutexes here are held only to copy or replace a value, so a blocked runtime never holds one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, Weak};
+
+use crate::protocol::set::poll::Count;
+use crate::redis::wire::address::HostAndPort;
+use crate::sys::mutex::lock;
+
+/// What a poll has found in which a majority named one master.
+#[derive(Clone)]
+pub(super) struct Confirmed {
+    pub(super) count: Count,
+    /// The IDs of the sentinels or cluster masters.
+    pub(super) ids: BTreeSet<Arc<str>>,
+    /// Their addresses, and those in the URL.
+    pub(super) addresses: BTreeSet<HostAndPort>,
+}
+
+type Entry = Mutex<Option<Confirmed>>;
+
+/// One node's last successful poll, if it has had any.
+pub(super) type LastPoll = Arc<Entry>;
+
+/// The last polls by the name of their node. A result ends with its node, so a group that leaves the node set
+/// and returns with other sentinels starts afresh.
+#[derive(Clone, Default)]
+pub(crate) struct LastPolls(Arc<Mutex<BTreeMap<String, Weak<Entry>>>>);
+
+impl LastPolls {
+    pub(super) fn of(&self, name: &str) -> LastPoll {
+        let mut polls = lock(&self.0);
+        let entry = polls.entry(name.to_owned()).or_default();
+        let last = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&last);
+        last
+    }
+}
