@@ -47,6 +47,9 @@ pub(crate) struct Eligibility {
     /// After a failover or another replacement of the server, other clients may still take new locks on the old server until
     /// this time. Renewals on the new server do not count until then.
     pub(crate) in_use_until: Option<Uptime>,
+    /// Whether new connections to the node's address reach another master, which may or may not replace the
+    /// connected one (M9). Only the node's state machine sets this, because it can change between heartbeats.
+    pub(crate) is_address_in_doubt: bool,
 }
 
 impl Eligibility {
@@ -62,6 +65,7 @@ impl Eligibility {
             settles_at: None,
             replaced_until: None,
             in_use_until: None,
+            is_address_in_doubt: false,
         }
     }
 
@@ -79,7 +83,7 @@ impl Eligibility {
         match vote {
             VoteKind::Grant { .. } => self.rejects_grants(is_guarded, now),
             VoteKind::Renewal { .. } if is_guarded => self.rejects_renewals(now),
-            VoteKind::Renewal { .. } => None,
+            VoteKind::Renewal { .. } => self.awaits_address().then(Fault::address_in_doubt),
         }
     }
 
@@ -91,6 +95,9 @@ impl Eligibility {
         }
         if self.unreadable.is_some() || !self.is_registered || self.has_expired(now) {
             return Some(self.why_unregistered());
+        }
+        if self.awaits_address() {
+            return Some(Fault::address_in_doubt());
         }
         if !is_guarded {
             return None;
@@ -105,7 +112,15 @@ impl Eligibility {
         if !self.is_registered || self.has_expired(now) {
             return Some(self.why_unregistered());
         }
+        if self.awaits_address() {
+            return Some(Fault::address_in_doubt());
+        }
         time_until(self.in_use_until, now).map(|remaining| Fault::Replaced { remaining })
+    }
+
+    /// Returns whether the node has been voting, and must wait until its address leads to its server again.
+    pub(crate) fn awaits_address(&self) -> bool {
+        self.is_registered && self.is_address_in_doubt
     }
 
     fn why_unregistered(&self) -> Fault {
@@ -261,6 +276,11 @@ mod tests {
                 changed(|it| it.unreadable = Some(unknown.clone())),
                 unknown,
                 [true, true, false, false],
+            ),
+            (
+                changed(|it| it.is_address_in_doubt = true),
+                Fault::address_in_doubt(),
+                [true; 4],
             ),
             (with_window(window), Fault::BeyondWindow { window }, [true; 4]),
             (with_window(SECOND), Fault::BeyondWindow { window }, [false; 4]),

@@ -188,8 +188,7 @@ impl NodeMachine {
             Event::NamesExchanged => {
                 // The server will vote as another node, so its votes as this node must be void first.
                 self.incarnation = None;
-                self.eligibility = Eligibility::pending();
-                self.epoch += 1;
+                self.void_eligibility();
                 let fault = Fault::disconnected("the node's host name was exchanged with another node's");
                 self.close(fault, now, &mut actions);
             }
@@ -206,6 +205,11 @@ impl NodeMachine {
             }
             Event::SlotMoved(id) => self.mark_stale(id, Fault::slot_moving()),
             Event::RolledBack(incarnation) => self.on_rolled_back(incarnation),
+            Event::AddressInDoubt(is_in_doubt) => {
+                self.eligibility.is_address_in_doubt = is_in_doubt;
+                // Votes that are still being counted may have been cast after the address had moved.
+                self.epoch += u64::from(is_in_doubt);
+            }
             Event::HeartbeatSucceeded(incarnation, eligibility) => {
                 self.set_eligibility(incarnation, eligibility, now)
             }
@@ -289,8 +293,9 @@ impl NodeMachine {
         if self.status == NodeState::Connecting || self.is_reconnecting {
             return true;
         }
+        let lacks_heartbeat = self.eligibility.needs_heartbeat(now) || self.eligibility.awaits_address();
         self.connection()
-            .is_some_and(|connection| connection.stale.is_some() || self.eligibility.needs_heartbeat(now))
+            .is_some_and(|connection| connection.stale.is_some() || lacks_heartbeat)
     }
 
     fn connection(&self) -> Option<&Connection> {
@@ -346,8 +351,7 @@ impl NodeMachine {
                 warnings: probed.warnings.clone(),
             };
         } else {
-            self.eligibility = Eligibility::pending();
-            self.epoch += 1;
+            self.void_eligibility();
         }
         self.phase = Phase::Connected(Connection {
             probed,
@@ -562,14 +566,24 @@ impl NodeMachine {
         }
     }
 
+    /// Voids the node's votes, and counts no further ones until a heartbeat has succeeded.
+    fn void_eligibility(&mut self) {
+        self.eligibility = Eligibility {
+            is_address_in_doubt: self.eligibility.is_address_in_doubt,
+            ..Eligibility::pending()
+        };
+        self.epoch += 1;
+    }
+
     /// Adopts a heartbeat's decision, unless the connection has changed to another incarnation since the heartbeat began.
-    fn set_eligibility(&mut self, incarnation: IncarnationId, eligibility: Eligibility, now: Uptime) {
+    fn set_eligibility(&mut self, incarnation: IncarnationId, mut eligibility: Eligibility, now: Uptime) {
         let Phase::Connected(connection) = &self.phase else {
             return;
         };
         if connection.probed.incarnation != incarnation {
             return;
         }
+        eligibility.is_address_in_doubt = self.eligibility.is_address_in_doubt;
         if eligibility.voids_votes_of(&self.eligibility, now) {
             self.epoch += 1;
         }

@@ -5,10 +5,12 @@
 //! | `machine.rs` | the state machine: connecting, suspicion, heartbeats and failover |
 //! | `event.rs` | the machine's inputs and outputs |
 //! | `eligibility.rs` | which votes of a connected node count |
+//! | `address_check.rs` | whether the node's address still leads to the connected master |
 //! | `retry.rs` | the delay between connection attempts |
 //! | `fault/` | every reason why a node may fail to vote |
 //! | `uptime.rs` | the machine's time type |
 
+pub(crate) mod address_check;
 pub(crate) mod eligibility;
 pub(crate) mod event;
 pub(crate) mod fault;

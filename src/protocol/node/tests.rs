@@ -461,6 +461,25 @@ fn worse_eligibility_voids_votes() {
 }
 
 #[test]
+fn doubt_about_the_address_voids_votes_and_outlasts_heartbeats_and_reconnects() {
+    let mut node = Node::voting(false);
+    let epoch = node.machine.epoch();
+    assert_eq!(node.send(Event::AddressInDoubt(true)), []);
+    assert!(node.machine.epoch() > epoch && node.timer().is_none());
+    for number in [1, 2] {
+        node.make_eligible(1);
+        assert!(!node.votes() && node.is_recovering());
+        node.send(Event::ConnectionBroken(broken()));
+        node.expire();
+        assert!(node.connect(number).contains(&Action::StartHeartbeat));
+    }
+    node.make_eligible(2);
+    assert!(!node.votes());
+    node.send(Event::AddressInDoubt(false));
+    assert!(node.votes() && !node.is_recovering());
+}
+
+#[test]
 fn recovery_lasts_while_other_nodes_are_awaited() {
     let mut node = Node::voting(false);
     let waiting = Eligibility {

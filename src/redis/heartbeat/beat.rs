@@ -18,6 +18,7 @@ use crate::node::{Fault, Swap};
 use crate::options::DEFAULT_GUARD_WINDOW;
 use crate::protocol::node::eligibility::Eligibility;
 use crate::protocol::node::event::Event;
+use crate::protocol::node::uptime::Uptime;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::acceptor::Acceptor;
 use crate::protocol::set::agreed_view::AgreedView;
@@ -45,6 +46,7 @@ struct Recipients {
     targets: Arc<Targets>,
     /// The connection of each node, in the order of `targets.nodes`. `None` if the node is not connected.
     links: Vec<Option<Arc<Link>>>,
+    started: Uptime,
     time_limits: TimeLimits,
 }
 
@@ -64,6 +66,7 @@ impl Heartbeat {
         let recipients = Recipients {
             targets,
             links,
+            started,
             time_limits,
         };
         let targets = &recipients.targets;
@@ -262,7 +265,11 @@ impl Heartbeat {
                 return None;
             }
         };
-        if self.replicas.has_moved(node, link, registered.replicas).await {
+        let checks = &self.address_checks;
+        if checks
+            .has_moved(node, link, &registered, recipients.started)
+            .await
+        {
             return None;
         }
         let incarnation = link.incarnation().id;

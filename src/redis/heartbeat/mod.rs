@@ -48,7 +48,7 @@ use crate::redis::connection::link::window::StoredWindow;
 use crate::redis::scripts::client_info::FurtherNodes;
 use crate::sys::mutex::lock;
 use membership::Membership;
-use moved_address::ReplicaCounts;
+use moved_address::AddressChecks;
 use register::{Mode, Registration};
 
 /// The limit for attempts of a step that another client's concurrent write can invalidate.
@@ -83,7 +83,7 @@ pub(super) struct Heartbeat {
     /// deleted it.
     in_progress: tokio::sync::Mutex<()>,
     membership: Mutex<Membership>,
-    replicas: ReplicaCounts,
+    address_checks: AddressChecks,
 }
 
 /// The nodes that heartbeats go to. A change of the node set replaces the targets.
@@ -122,7 +122,7 @@ impl Heartbeat {
             triggered: Notify::new(),
             in_progress: tokio::sync::Mutex::default(),
             membership: Mutex::new(Membership::new(settings.rules)),
-            replicas: ReplicaCounts::default(),
+            address_checks: AddressChecks::default(),
         }
     }
 

@@ -1,98 +1,155 @@
-//! Finds out whether a node's address has moved to a promoted standby, while the old master stays up (M9).
-//!
-//! A proxy or a load balancer may keep the open connections on the old master. Nothing on those connections
-//! shows the failover, except that the master has lost a replica.
+//! Dials a node's address again, to find out whether it has moved to a promoted standby while the old master
+//! stays up (M9). `src/protocol/node/address_check.rs` makes the decisions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
+use super::register::Registered;
 use crate::node::Fault;
+use crate::protocol::node::address_check::{AddressCheck, Dial, Reached, Reading};
 use crate::protocol::node::event::Event;
+use crate::protocol::node::uptime::Uptime;
 use crate::redis::admin::handle::NodeHandle;
 use crate::redis::connection::link::Link;
 use crate::redis::connection::link::endpoint::Endpoint;
+use crate::redis::connection::link::succession::read_info;
 use crate::redis::connection::probe::info::Info;
 use crate::redis::discovery::route::Route;
 use crate::redis::wire::resp;
+use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::Progress;
 use crate::sys::mutex::lock;
 use crate::sys::runtime;
 
 const LOG_TARGET: &str = "quorlock::redis::link";
 
-/// What the heartbeats have seen of each node's replicas, by the node's number. It outlasts a connection, because
-/// the next one may still lead to the old master.
+/// The check of each node, by the node's number.
 #[derive(Default)]
-pub(super) struct ReplicaCounts(Mutex<BTreeMap<usize, Replicas>>);
+pub(super) struct AddressChecks(Mutex<BTreeMap<usize, Arc<Mutex<AddressCheck>>>>);
 
-#[derive(Default)]
-struct Replicas {
-    /// The master's process.
-    run_id: Arc<str>,
-    count: u64,
-    /// Set while heartbeats dial the address again, because the count has fallen.
-    dials_until: Option<Instant>,
-}
-
-impl ReplicaCounts {
-    /// Returns whether the address is found to lead to another server than `link` does. The client then
-    /// reconnects. `count` is the number of replicas that the heartbeat has just read.
-    pub(super) async fn has_moved(&self, node: &NodeHandle, link: &Arc<Link>, count: u64) -> bool {
+impl AddressChecks {
+    /// Returns whether the client leaves the server of `link`, because the address is found to lead to another.
+    /// `registered` is that server's reply to the heartbeat that began at `started`.
+    pub(super) async fn has_moved(
+        &self,
+        node: &NodeHandle,
+        link: &Arc<Link>,
+        registered: &Registered,
+        started: Uptime,
+    ) -> bool {
         let endpoint = &node.endpoint;
         // Sentinels and clusters name their master themselves (G2).
-        if endpoint.discovery.is_some() || !self.record(endpoint, link, count) {
+        if endpoint.discovery.is_some() {
+            return false;
+        }
+        let max_wait = endpoint.heartbeat_period() / 8;
+        let reading = Reading {
+            run_id: link.run_id().clone(),
+            replicas: registered.replicas,
+            has_backlog: registered.has_backlog,
+            started,
+            is_connection_new: started.since(link.dialled_at) < max_wait,
+            dialled_at: link.dialled_at,
+        };
+        let check = lock(&self.0).entry(endpoint.number).or_default().clone();
+        if !update(node, &check, |check, now, window| {
+            check.must_dial(reading, now, window)
+        }) {
             return false;
         }
         // A slow connection must not cost the node its heartbeat, so the check goes on by itself.
         let (on_move, moved) = oneshot::channel();
-        runtime::spawn(leave_if_moved(node.clone(), link.clone(), on_move));
-        matches!(timeout(endpoint.heartbeat_period() / 8, moved).await, Ok(Ok(())))
-    }
-
-    /// Returns whether this heartbeat must dial the address again.
-    fn record(&self, endpoint: &Endpoint, link: &Link, count: u64) -> bool {
-        let (now, window) = (Instant::now(), endpoint.rules.window(endpoint.window.seen()));
-        let mut nodes = lock(&self.0);
-        let seen = nodes.entry(endpoint.number).or_default();
-        if seen.run_id != *link.run_id() {
-            seen.run_id = link.run_id().clone();
-            seen.dials_until = None;
-        } else if count < seen.count {
-            seen.dials_until = Some(now + window);
-        }
-        seen.count = count;
-        // The first heartbeat after the window dials, too, because the process may have been paused until then.
-        let must_dial = seen.dials_until.is_some();
-        seen.dials_until.take_if(|until| *until <= now);
-        must_dial
+        runtime::spawn(leave_if_moved(node.clone(), link.clone(), check, on_move));
+        matches!(timeout(max_wait, moved).await, Ok(Ok(())))
     }
 }
 
-async fn leave_if_moved(node: NodeHandle, link: Arc<Link>, on_move: oneshot::Sender<()>) {
+/// Calls `decide` with the time and the guard window, and stops or resumes the node's votes accordingly.
+fn update(
+    node: &NodeHandle,
+    check: &Mutex<AddressCheck>,
+    decide: impl FnOnce(&mut AddressCheck, Uptime, Duration) -> bool,
+) -> bool {
     let endpoint = &node.endpoint;
-    let info = Progress::default()
-        .within(endpoint.timeout, read_info(endpoint, &link))
-        .await;
-    // A failure shows no move: the old master may only be at its limit of connections.
-    let Ok(info) = info else { return };
-    if info
-        .text("run_id")
-        .is_some_and(|run_id| run_id != &**link.run_id())
-    {
-        tracing::info!(target: LOG_TARGET, node = &*endpoint.name, "failover: the address leads to another server, so the client leaves the old master");
+    let window = endpoint.rules.window(endpoint.window.seen());
+    let mut check = lock(check);
+    let was_in_doubt = check.is_in_doubt();
+    let decision = decide(&mut check, endpoint.time.uptime(Instant::now()), window);
+    let is_in_doubt = check.is_in_doubt();
+    if is_in_doubt != was_in_doubt {
+        // Under the mutex, so that the results of concurrent dials reach the node in their order.
+        node.pipeline.report(Event::AddressInDoubt(is_in_doubt));
+    }
+    decision
+}
+
+async fn leave_if_moved(
+    node: NodeHandle,
+    link: Arc<Link>,
+    check: Arc<Mutex<AddressCheck>>,
+    on_move: oneshot::Sender<()>,
+) {
+    let endpoint = &node.endpoint;
+    let started = endpoint.time.uptime(Instant::now());
+    let reached = Progress::default()
+        .within(endpoint.timeout, identify(endpoint, &link))
+        .await
+        .unwrap_or_default();
+    let other = reached.as_ref().map(|server| server.run_id.clone());
+    let other = other.filter(|run_id| run_id != link.run_id());
+    if other.is_some() {
         endpoint.signs_of_move.add();
+    }
+    let dial = Dial {
+        expected: link.run_id().clone(),
+        started,
+        reached,
+    };
+    if update(&node, &check, |check, now, window| {
+        check.must_leave(dial, now, window)
+    }) {
         node.pipeline.report(Event::ServerChanged(link.id));
         let _ = on_move.send(());
+        tracing::info!(target: LOG_TARGET, node = &*endpoint.name, "failover: the address leads to another server, so the client leaves the old master");
+    } else if let Some(run_id) = other
+        && node.pipeline.is_current(&link)
+        && endpoint.is_first_warning(format!("other master {run_id}"))
+    {
+        tracing::warn!(
+            target: LOG_TARGET,
+            node = &*endpoint.name,
+            "the address leads to another master, which has just started: the node does not vote until the \
+             address leads back, or the client follows it. If that server is a restarted replica, make it a \
+             replica again"
+        );
     }
 }
 
 /// Dials the socket address of `link` again. A host name that moves is followed by the node's driver.
-async fn read_info(endpoint: &Endpoint, link: &Link) -> Result<Info, Fault> {
+async fn identify(endpoint: &Endpoint, link: &Link) -> Result<Option<Reached>, Fault> {
     let route = Route::to(&endpoint.node, link.peer, None).await?;
     let mut connection = route.dial(&endpoint.client_name).await?;
-    let reply = connection.ask(resp::command(&["INFO", "server"])).await?;
-    Ok(Info::read(reply.as_str().unwrap_or_default()))
+    let info = read_info(&mut connection).await?;
+    let Some(run_id) = info.text("run_id") else {
+        return Ok(None);
+    };
+    Ok(Some(Reached {
+        run_id: run_id.into(),
+        is_master: info.text("role") == Some("master"),
+        uptime: info.number("uptime_in_seconds").map(Duration::from_secs),
+        has_run_replicaof: run_id != &**link.run_id() && has_run_replicaof(&mut connection).await,
+    }))
+}
+
+/// Returns false if the server does not tell.
+async fn has_run_replicaof(connection: &mut Connection) -> bool {
+    let Ok(reply) = connection.ask(resp::command(&["INFO", "commandstats"])).await else {
+        return false;
+    };
+    let stats = Info::read(reply.as_str().unwrap_or_default());
+    stats.text("cmdstat_replicaof").is_some() || stats.text("cmdstat_slaveof").is_some()
 }

@@ -90,6 +90,8 @@ pub(super) struct Registered {
     pub(super) replication: Option<Replication>,
     /// How many replicas are connected to the server.
     pub(super) replicas: u64,
+    /// Whether the server has a replication backlog, which it keeps for an hour after its last replica has left.
+    pub(super) has_backlog: bool,
     pub(super) others: Vec<OtherView>,
     /// The node's serialised Paxos state for changes of the node set (N4).
     pub(super) acceptor: String,
@@ -247,6 +249,7 @@ fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered,
         is_full: false,
         replication: target.can_fail_over.then(|| replication(info)).flatten(),
         replicas: info.number("connected_slaves").unwrap_or(0),
+        has_backlog: info.number("repl_backlog_active") == Some(1),
         acceptor: acceptor.to_owned(),
         registered_at_millis: number(registered_at)?,
         node: NodeReading {

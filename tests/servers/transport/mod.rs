@@ -12,6 +12,7 @@ mod moved;
 mod opening;
 mod replicas;
 mod requests;
+mod restarted_replica;
 mod rights;
 mod silent;
 mod slow_peers;

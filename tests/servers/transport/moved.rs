@@ -72,6 +72,25 @@ async fn a_working_connection_is_closed_once_the_address_leads_to_a_promoted_sta
     .await;
 }
 
+#[tokio::test]
+async fn a_client_that_connects_between_the_promotion_and_the_move_follows_the_address() {
+    let testbed = master_with_replica(Testbed::builder().proxies(true)).await;
+    let [master, standby] = testbed.nodes() else {
+        unreachable!()
+    };
+    tell(standby, &["REPLICAOF", "NO", "ONE"]).await;
+    eventually("the master has lost its replica", async || {
+        common::info(master, "connected_slaves").await == "0"
+    })
+    .await;
+    let redlock = unguarded([master.url()]).connect().await.unwrap();
+    master.proxy().unwrap().lead_to(standby.direct_addr());
+    eventually("the client has moved to the standby", async || {
+        !has_client(master).await && has_client(standby).await && is_up(&redlock, 0)
+    })
+    .await;
+}
+
 /// Such a replica answers `INFO`, but few other commands.
 #[tokio::test]
 async fn silent_connection_is_closed_once_the_address_leads_to_a_stale_replica() {

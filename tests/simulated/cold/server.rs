@@ -56,6 +56,9 @@ pub(super) struct Server {
     /// The replication ID of the former master if the server is a promoted replica, and otherwise zero.
     pub(super) former_master: u64,
     pub(super) replicas: usize,
+    pub(super) has_backlog: bool,
+    /// When the process started, in microseconds of its clock. If `None`, the server reports a day's uptime.
+    pub(super) started_at: Option<i64>,
     pub(super) evicted: usize,
     /// The server's script cache, by digest.
     pub(super) scripts: BTreeMap<String, Rc<Script>>,
@@ -84,6 +87,8 @@ impl Server {
             shard: None,
             former_master: 0,
             replicas: 0,
+            has_backlog: false,
+            started_at: None,
             evicted: 0,
             scripts: BTreeMap::new(),
             observer: Observer::default(),
@@ -111,12 +116,16 @@ impl Server {
             ..
         } = *self;
         let limit = if policy == "noeviction" { 0 } else { 1 << 23 };
+        let uptime = self
+            .started_at
+            .map_or(86_400, |start| self.keyspace.now / 1_000_000 - start / 1_000_000);
+        let backlog = u8::from(self.has_backlog);
         // From version 7 on, a cluster's clients use sharded channels, which this server lacks.
         let version = if self.shard.is_some() { "6.2.14" } else { "7.0.15" };
         self.keyspace.info = [
             (
                 "server",
-                format!("redis_version:{version}\r\nrun_id:{run_id:040x}"),
+                format!("redis_version:{version}\r\nrun_id:{run_id:040x}\r\nuptime_in_seconds:{uptime}"),
             ),
             (
                 "memory",
@@ -129,7 +138,10 @@ impl Server {
             ("stats", format!("evicted_keys:{evicted}")),
             (
                 "replication",
-                format!("role:master\r\nconnected_slaves:{replicas}\r\nmaster_replid2:{former_master:040x}"),
+                format!(
+                    "role:master\r\nconnected_slaves:{replicas}\r\nmaster_replid2:{former_master:040x}\r\n\
+                     repl_backlog_active:{backlog}"
+                ),
             ),
         ]
         .into();
@@ -138,6 +150,9 @@ impl Server {
     /// Executes whole commands when its clock shows `now`, in microseconds. Returns the replies.
     pub(super) fn serve(&mut self, from: ConnectionId, now: i64, mut commands: &[u8]) -> Vec<u8> {
         self.keyspace.now = now;
+        if self.started_at.is_some() {
+            self.write_info();
+        }
         let mut replies = Vec::new();
         while !commands.is_empty() {
             match &take_command(&mut commands)[..] {

@@ -1,5 +1,5 @@
 //! A standby is promoted, and the address moves to it. The old master stays up, and keeps its connections (M9).
-//! Times are in milliseconds.
+//! A replica that merely restarts looks alike for some seconds. Times are in milliseconds.
 
 use std::rc::Rc;
 
@@ -13,15 +13,21 @@ const WINDOW: u64 = 30_000;
 const MASTER: usize = 0;
 const STANDBY: usize = 1;
 
-/// Returns a master with one replica, and a client that holds the lock for `hold`.
-fn with_holder(seed: u64, hold: u64) -> World {
+fn with_replica(seed: u64) -> World {
     let mut world = World::new(
         Rng::with_seed(seed),
         Plan::without_faults(1, WINDOW),
         Rc::default(),
     );
+    world.nodes[MASTER].server.has_backlog = true;
     set_replicas(&mut world, 1);
     world.settle();
+    world
+}
+
+/// Returns a master with one replica, and a client that holds the lock for `hold`.
+fn with_holder(seed: u64, hold: u64) -> World {
+    let mut world = with_replica(seed);
     start(&mut world, hold);
     let pause = world.rng.u64(1_000..WINDOW);
     world.pass(pause);
@@ -43,19 +49,55 @@ fn set_replicas(world: &mut World, replicas: usize) {
     master.write_info();
 }
 
+/// Makes the standby a master. Half of the standbys have nothing of the old master's.
+fn detach_standby(world: &mut World, is_restarted: bool) {
+    let has_data = world.rng.bool();
+    let master = &world.nodes[MASTER].server;
+    let (data, former_master) = (master.keyspace.snapshot(), master.run_id);
+    let standby = &mut world.nodes[STANDBY];
+    if has_data {
+        standby.server.keyspace.restore(data);
+    }
+    // After a restart, that depends on the server's version and on its kind of persistence.
+    if !is_restarted || (has_data && world.rng.bool()) {
+        standby.server.former_master = former_master;
+    }
+    standby.server.started_at = is_restarted.then(|| standby.clock.read(world.now));
+    standby.server.write_info();
+    set_replicas(world, 0);
+}
+
+/// Moves the address for good, and asserts that a rival gets the lock only after the holder.
+fn assert_move_gives_one_holder(mut world: World, seed: u64) {
+    world.network.leads_to.insert(MASTER, STANDBY);
+    start(&mut world, 1_000);
+    world.pass(8 * WINDOW);
+    world.processes.clear();
+
+    let mut ledger = world.ledger.borrow_mut();
+    ledger.check_exclusion();
+    assert_eq!(ledger.violations, [""; 0], "seed {seed}");
+    assert!(
+        ledger
+            .holds
+            .iter()
+            .any(|hold| hold.client != ledger.holds[0].client),
+        "seed {seed}"
+    );
+}
+
+fn assert_lease_is_held(mut world: World, seed: u64) {
+    // A hold's end is recorded when its process ends.
+    world.processes.clear();
+    let ledger = world.ledger.borrow();
+    assert!(ledger.holds.iter().any(|hold| hold.to > world.now), "seed {seed}");
+}
+
 #[test]
 fn a_holder_leaves_the_old_master_before_the_standby_grants_locks() {
-    for seed in 0..12 {
+    for seed in 0..24 {
         let mut world = with_holder(seed, 5 * WINDOW);
-        // Half of the standbys lag, and have nothing of the master's.
-        if world.rng.bool() {
-            let data = world.nodes[MASTER].server.keyspace.snapshot();
-            world.nodes[STANDBY].server.keyspace.restore(data);
-        }
-        world.nodes[STANDBY].server.former_master = world.nodes[MASTER].server.run_id;
-        world.nodes[STANDBY].server.write_info();
-        set_replicas(&mut world, 0);
-
+        detach_standby(&mut world, seed >= 12);
         let delay = world.rng.u64(..WINDOW - 1_000);
         world.pass(delay / 2);
         if world.one_in(3) {
@@ -64,22 +106,80 @@ fn a_holder_leaves_the_old_master_before_the_standby_grants_locks() {
             world.reset_connections(holder, MASTER);
         }
         world.pass(delay / 2);
-        world.network.leads_to.insert(MASTER, STANDBY);
-        start(&mut world, 1_000);
-        world.pass(8 * WINDOW);
-        world.processes.clear();
-
-        let mut ledger = world.ledger.borrow_mut();
-        ledger.check_exclusion();
-        assert_eq!(ledger.violations, [""; 0], "seed {seed}");
-        assert!(
-            ledger
-                .holds
-                .iter()
-                .any(|hold| hold.client != ledger.holds[0].client),
-            "seed {seed}"
-        );
+        assert_move_gives_one_holder(world, seed);
     }
+}
+
+#[test]
+fn a_holder_that_starts_between_the_promotion_and_the_move_gets_no_rival() {
+    for seed in 0..12 {
+        let mut world = with_replica(seed);
+        detach_standby(&mut world, seed % 2 == 0);
+        let (before, after) = (world.rng.u64(..2 * WINDOW), world.rng.u64(100..WINDOW - 1_000));
+        world.pass(before);
+        start(&mut world, 5 * WINDOW);
+        world.pass(after);
+        assert_move_gives_one_holder(world, seed);
+    }
+}
+
+/// The standby's guard may begin at the move, and allows only a heartbeat period for votes of the old master.
+#[test]
+fn the_old_master_renews_nothing_while_the_address_is_in_doubt() {
+    for seed in 0..12 {
+        let mut world = with_holder(seed, 5 * WINDOW);
+        detach_standby(&mut world, true);
+        world.network.leads_to.insert(MASTER, STANDBY);
+        let last_vote = world.now + world.plan.heartbeat_period();
+        world.pass(world.plan.heartbeat_period());
+        // So the standby cannot renew or end the lease.
+        world.network.refuses_connections = true;
+        world.pass(WINDOW / 2);
+        world.processes.clear();
+        let end = world.ledger.borrow().holds.iter().map(|hold| hold.to).max();
+        assert!(end <= Some(last_vote + WINDOW), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_lease_outlasts_a_replica_that_is_a_master_for_some_seconds() {
+    for seed in 0..24 {
+        let (is_alternating, starts_later) = (seed % 2 == 0, seed % 3 == 0);
+        let mut world = if starts_later {
+            with_replica(seed)
+        } else {
+            with_holder(seed, 10 * WINDOW)
+        };
+        detach_standby(&mut world, true);
+        if starts_later {
+            start(&mut world, 10 * WINDOW);
+            world.pass(100);
+        }
+        for _ in 0..WINDOW / 3 / 500 - 1 {
+            let is_misled = !is_alternating || world.rng.bool();
+            let server = if is_misled { STANDBY } else { MASTER };
+            world.network.leads_to.insert(MASTER, server);
+            world.pass(500);
+        }
+        world.network.leads_to.clear();
+        set_replicas(&mut world, 1);
+        world.pass(2 * WINDOW);
+        assert_lease_is_held(world, seed);
+    }
+}
+
+#[test]
+fn a_short_job_opens_no_further_connection_to_a_master_that_has_lost_its_replica() {
+    let opened = [1, 0].map(|replicas| {
+        let mut world = with_replica(0);
+        set_replicas(&mut world, replicas);
+        let before = world.network.opened;
+        start(&mut world, 500);
+        world.pass(WINDOW);
+        assert!(world.ledger.borrow().has("released"));
+        world.network.opened - before
+    });
+    assert_eq!(opened[0], opened[1]);
 }
 
 #[test]
@@ -92,9 +192,6 @@ fn the_loss_of_a_replica_costs_no_lease_and_the_checks_end() {
         let opened = world.network.opened;
         world.pass(2 * WINDOW);
         assert_eq!(world.network.opened, opened);
-        // A hold's end is recorded when its process ends.
-        world.processes.clear();
-        let ledger = world.ledger.borrow();
-        assert!(ledger.holds.iter().any(|hold| hold.to > world.now));
+        assert_lease_is_held(world, 0);
     }
 }

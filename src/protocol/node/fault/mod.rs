@@ -319,6 +319,13 @@ impl Fault {
         )
     }
 
+    /// Returns the fault of a master whose address may have moved (M9).
+    pub(crate) fn address_in_doubt() -> Fault {
+        Fault::disconnected(
+            "the address leads to another master, which has just started, so the client waits to see which server stays",
+        )
+    }
+
     pub(crate) fn is_database_denied(&self) -> bool {
         matches!(
             self,

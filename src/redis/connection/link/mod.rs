@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 
 use super::probe::finding::Finding;
@@ -34,6 +35,7 @@ use super::probe::info::Info;
 use super::probe::{self, settings};
 use crate::node::{Fault, Unfit, Warning};
 use crate::protocol::node::event::{ConnectionId, Probed};
+use crate::protocol::node::uptime::Uptime;
 use crate::protocol::set::incarnation::{IncarnationId, Process, Record};
 use crate::protocol::set::poll::Master;
 use crate::protocol::set::restart_guard::Guard;
@@ -58,6 +60,8 @@ pub(crate) struct Link {
     pub(crate) id: ConnectionId,
     /// The IP address that the server's host name resolved to. `None` if the URL has no host name.
     pub(crate) peer: Option<SocketAddr>,
+    /// When the client began to open this connection. The address led to this server then, or later.
+    pub(crate) dialled_at: Uptime,
     /// For a Sentinel group or a hash slot: the master that the sentinels or the cluster named, and the resolver of its host name.
     discovered: Option<Arc<(Master, Arc<Addresses>)>>,
     /// Whether the server accepts `EVALSHA` for the lock script.
@@ -158,6 +162,7 @@ impl Link {
     ) -> BoxFuture<'a, Result<Opened, Fault>> {
         Box::pin(async move {
             let moves_before = endpoint.signs_of_move.count();
+            let dialled_at = endpoint.time.uptime(Instant::now());
             let mut connection = endpoint.dial(route).await?;
             let info = succession::read_info(&mut connection).await?;
             let has_moved = info.text("role") != Some("master")
@@ -179,12 +184,13 @@ impl Link {
                     let mut link = previous.clone();
                     // A cluster may announce the same master under another address.
                     link.peer = route.peer;
+                    link.dialled_at = dialled_at;
                     link.discovered = discovered(route);
                     (link, None)
                 }
                 _ => {
                     let (link, sample) =
-                        Link::probe(&mut connection, &info, route, endpoint, rejected).await?;
+                        Link::probe(&mut connection, &info, route, endpoint, rejected, dialled_at).await?;
                     (link, Some(sample))
                 }
             };
@@ -209,6 +215,7 @@ impl Link {
         route: &Route,
         endpoint: &Endpoint,
         rejected: Option<IncarnationId>,
+        dialled_at: Uptime,
     ) -> Result<(Link, ClockSample), Fault> {
         let is_slot = endpoint.node.slot().is_some();
         // Only a Sentinel epoch identifies a failover. A cluster's epoch also rises when a master imports an unrelated slot.
@@ -270,6 +277,7 @@ impl Link {
         let link = Link {
             id: ConnectionId::default(),
             peer: route.peer,
+            dialled_at,
             discovered: discovered(route),
             has_script: permissions.has_script,
             sent_scripts: Arc::default(),

@@ -239,7 +239,7 @@ async fn read(connection: &mut Connection, endpoint: &Endpoint) -> Result<Stored
     })
 }
 
-pub(super) async fn read_info(connection: &mut Connection) -> Result<Info, Fault> {
+pub(crate) async fn read_info(connection: &mut Connection) -> Result<Info, Fault> {
     let reply = connection.ask(resp::command(&["INFO"])).await?;
     Ok(Info::read(reply.as_str().unwrap_or_default()))
 }

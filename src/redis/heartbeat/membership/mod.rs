@@ -435,6 +435,7 @@ impl Membership {
                 settles_at: if guard.is_used { None } else { settles_at },
                 replaced_until: dispute.map(|dispute| dispute.replaced_until),
                 in_use_until: dispute.map(|dispute| dispute.in_use_until),
+                is_address_in_doubt: false,
             };
             decisions.push((answer.number, Decision::SetEligibility(incarnation, eligibility)));
         }

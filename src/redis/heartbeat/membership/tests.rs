@@ -102,6 +102,7 @@ fn answer(number: usize) -> HeartbeatAnswer {
             is_full: false,
             replication: None,
             replicas: 0,
+            has_backlog: false,
             acceptor: String::new(),
             is_declared_new: false,
             registered_at_millis: 0,

@@ -1,0 +1,330 @@
+//! Decides when a client dials a node's address again, and what the server that answers there means (M9).
+//!
+//! A proxy or a load balancer may keep the open connections on an old master, while new ones reach a promoted
+//! standby. Nothing on the open connections shows that, except that the master has lost a replica.
+//!
+//! A replica that merely restarts can look the same for some seconds, because it comes up as a master. So can a
+//! standby that is promoted by a restart. Only time tells the two apart, so the address is *in doubt* meanwhile:
+//! the client counts no vote, but keeps its connection.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::uptime::Uptime;
+
+/// A server counts its uptime in whole seconds of its clock, so it can report up to a second too much.
+const UPTIME_ERROR: Duration = Duration::from_secs(1);
+
+/// What a heartbeat has read from the connected master.
+pub(crate) struct Reading {
+    pub(crate) run_id: Arc<str>,
+    pub(crate) replicas: u64,
+    pub(crate) has_backlog: bool,
+    /// When the heartbeat began.
+    pub(crate) started: Uptime,
+    /// Whether the heartbeat's connection is so new that another dial would show the same.
+    pub(crate) is_connection_new: bool,
+    /// When the client began to open that connection.
+    pub(crate) dialled_at: Uptime,
+}
+
+/// One further connection to the node's address.
+pub(crate) struct Dial {
+    /// The process that the client was connected to.
+    pub(crate) expected: Arc<str>,
+    pub(crate) started: Uptime,
+    /// `None` if the dial has failed.
+    pub(crate) reached: Option<Reached>,
+}
+
+/// The server that has answered a dial.
+pub(crate) struct Reached {
+    pub(crate) run_id: Arc<str>,
+    pub(crate) is_master: bool,
+    /// `None` if the server does not tell.
+    pub(crate) uptime: Option<Duration>,
+    /// A master that has run `REPLICAOF` was promoted on purpose, however young its process is.
+    pub(crate) has_run_replicaof: bool,
+}
+
+/// What is known about one node's address. It outlasts a connection, because the next one may still lead to the
+/// old master.
+#[derive(Default)]
+pub(crate) struct AddressCheck {
+    /// The master's process, to which all other fields refer.
+    run_id: Arc<str>,
+    replicas: u64,
+    /// When the heartbeat began that has read `replicas`.
+    counted_at: Option<Uptime>,
+    /// Set while heartbeats dial the address again.
+    dials_until: Option<Uptime>,
+    /// When the last heartbeat began that has dialled. One heartbeat may ask a node several times.
+    last_dial: Option<Uptime>,
+    was_started: bool,
+    /// A time before the loss of the replica. `None` if the client has connected only afterwards.
+    lost_after: Option<Uptime>,
+    /// For each restarted master that this check has found: from when the client leaves for it.
+    deadlines: BTreeMap<Arc<str>, Uptime>,
+    doubt: Option<Doubt>,
+}
+
+#[derive(Clone, Copy)]
+struct Doubt {
+    /// When a dial last found a restarted master.
+    since: Uptime,
+    deadline: Uptime,
+}
+
+impl AddressCheck {
+    /// Returns whether the connected master's votes must not count.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.doubt.is_some()
+    }
+
+    /// Returns whether this heartbeat must dial the address again. `window` is the guard window.
+    pub(crate) fn must_dial(&mut self, reading: Reading, now: Uptime, window: Duration) -> bool {
+        if self.run_id != reading.run_id {
+            *self = AddressCheck {
+                run_id: reading.run_id,
+                ..AddressCheck::default()
+            };
+        }
+        let has_lost_all = reading.has_backlog && reading.replicas == 0;
+        if reading.replicas < self.replicas || (has_lost_all && !self.was_started) {
+            self.start(now + window);
+        }
+        self.replicas = reading.replicas;
+        self.counted_at = Some(reading.started);
+        self.confirm(reading.dialled_at);
+
+        let is_checking = self.dials_until.is_some() || self.is_in_doubt();
+        // A backlog can stay for good, so it must not cost each short job a second connection.
+        let has_just_dialled = reading.is_connection_new && self.lost_after.is_none();
+        if !is_checking || has_just_dialled || self.last_dial == Some(reading.started) {
+            return false;
+        }
+        self.last_dial = Some(reading.started);
+        // The first heartbeat after the window dials, too, because the process may have been paused until then.
+        self.dials_until.take_if(|until| *until <= now);
+        true
+    }
+
+    /// Returns whether the client must leave its master.
+    pub(crate) fn must_leave(&mut self, dial: Dial, now: Uptime, window: Duration) -> bool {
+        if dial.expected != self.run_id {
+            return false;
+        }
+        match dial.reached {
+            // A failure shows no move: the old master may only be at its limit of connections.
+            None => {}
+            Some(same) if same.run_id == self.run_id => {
+                self.confirm(dial.started);
+                return false;
+            }
+            Some(other) if self.may_be_lost_replica(&other, now, window) => {
+                // A dial that reaches the old master in between does not move the deadline. Otherwise a balancer
+                // that alternates between two masters would keep their clients apart for good.
+                let deadline = *self.deadlines.entry(other.run_id).or_insert(now + window / 3);
+                self.doubt = Some(Doubt { since: now, deadline });
+                self.dials_until = Some(now + window);
+            }
+            Some(_) => return true,
+        }
+        self.doubt.is_some_and(|doubt| doubt.deadline <= now)
+    }
+
+    fn start(&mut self, until: Uptime) {
+        if self.dials_until.is_none() {
+            self.lost_after = self.counted_at;
+            self.deadlines.clear();
+        }
+        self.dials_until = Some(until);
+        self.was_started = true;
+    }
+
+    /// Records that a dial has reached the master. A slow dial from before the doubt proves nothing.
+    fn confirm(&mut self, dialled_at: Uptime) {
+        self.doubt.take_if(|doubt| doubt.since < dialled_at);
+    }
+
+    /// Returns whether `other` may be a master only because it has started since the replica was lost.
+    fn may_be_lost_replica(&self, other: &Reached, now: Uptime, window: Duration) -> bool {
+        let longest = self.lost_after.map_or(window, |lost| now.since(lost)) + UPTIME_ERROR;
+        other.is_master && !other.has_run_replicaof && other.uptime.is_some_and(|uptime| uptime <= longest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WINDOW: Duration = Duration::from_secs(30);
+
+    fn at(seconds: u64) -> Uptime {
+        Uptime(Duration::from_secs(seconds))
+    }
+
+    fn reading(time: u64, replicas: u64) -> Reading {
+        Reading {
+            run_id: "old".into(),
+            replicas,
+            has_backlog: true,
+            started: at(time),
+            is_connection_new: false,
+            dialled_at: at(0),
+        }
+    }
+
+    fn master(run_id: &str, uptime: u64) -> Reached {
+        Reached {
+            run_id: run_id.into(),
+            is_master: true,
+            uptime: Some(Duration::from_secs(uptime)),
+            has_run_replicaof: false,
+        }
+    }
+
+    impl AddressCheck {
+        /// Returns the check of a master that had a replica at 100 s, and none at 102 s.
+        fn after_loss() -> AddressCheck {
+            let mut check = AddressCheck::default();
+            assert!(!check.beat(reading(100, 1)));
+            assert!(check.beat(reading(102, 0)));
+            check
+        }
+
+        fn beat(&mut self, reading: Reading) -> bool {
+            let now = reading.started;
+            self.must_dial(reading, now, WINDOW)
+        }
+
+        fn dial(&mut self, time: u64, reached: impl Into<Option<Reached>>) -> bool {
+            let dial = Dial {
+                expected: "old".into(),
+                started: at(time),
+                reached: reached.into(),
+            };
+            self.must_leave(dial, at(time), WINDOW)
+        }
+    }
+
+    #[test]
+    fn each_heartbeat_of_a_window_dials_once() {
+        let mut check = AddressCheck::after_loss();
+        let dials = [102, 104, 104, 500, 502].map(|time| check.beat(reading(time, 0)));
+        assert_eq!(dials, [false, true, false, true, false]);
+    }
+
+    #[test]
+    fn a_backlog_without_a_replica_starts_one_check_for_each_process() {
+        let mut check = AddressCheck::default();
+        for run_id in ["old", "new"] {
+            let dials = [0, 29, 30, 32].map(|time| {
+                check.beat(Reading {
+                    run_id: run_id.into(),
+                    ..reading(time, 0)
+                })
+            });
+            assert_eq!(dials, [true, true, true, false]);
+        }
+        assert!(!AddressCheck::default().beat(Reading {
+            has_backlog: false,
+            ..reading(0, 0)
+        }));
+    }
+
+    #[test]
+    fn a_new_connection_counts_as_a_dial_unless_the_client_has_seen_the_loss() {
+        let on_new_connection = |time| Reading {
+            is_connection_new: true,
+            ..reading(time, 0)
+        };
+        let mut check = AddressCheck::default();
+        assert!(!check.beat(on_new_connection(0)));
+        assert!(check.beat(reading(2, 0)));
+        assert!(AddressCheck::after_loss().beat(on_new_connection(104)));
+    }
+
+    #[test]
+    fn only_a_master_that_has_started_since_the_loss_is_waited_for() {
+        let replica = Reached {
+            is_master: false,
+            ..master("new", 0)
+        };
+        let without_uptime = Reached {
+            uptime: None,
+            ..master("new", 0)
+        };
+        let promoted = Reached {
+            has_run_replicaof: true,
+            ..master("new", 0)
+        };
+        let cases = [
+            (master("new", 5), true),
+            (master("new", 6), false),
+            (replica, false),
+            (promoted, false),
+            (without_uptime, false),
+        ];
+        for (other, is_waited_for) in cases {
+            let mut check = AddressCheck::after_loss();
+            assert_eq!(check.dial(104, other), !is_waited_for);
+            assert_eq!(check.is_in_doubt(), is_waited_for);
+        }
+    }
+
+    #[test]
+    fn a_client_that_has_not_seen_the_loss_waits_for_a_master_younger_than_the_window() {
+        let mut check = AddressCheck::default();
+        check.beat(reading(0, 0));
+        assert!(!check.dial(2, master("new", 30)));
+        assert!(check.dial(2, master("older", 32)));
+    }
+
+    #[test]
+    fn only_a_later_dial_to_the_old_master_ends_the_doubt() {
+        let mut check = AddressCheck::after_loss();
+        check.dial(104, master("new", 1));
+        assert!(!check.dial(103, master("old", 900)) && !check.dial(106, None));
+        assert!(check.beat(reading(107, 0)) && check.is_in_doubt());
+        assert!(!check.dial(120, master("old", 900)) && !check.is_in_doubt());
+        assert!(!check.dial(122, None));
+    }
+
+    #[test]
+    fn a_later_connection_to_either_master_ends_the_doubt() {
+        for run_id in ["old", "new"] {
+            let mut check = AddressCheck::after_loss();
+            check.dial(104, master("new", 1));
+            check.beat(Reading {
+                run_id: run_id.into(),
+                dialled_at: at(105),
+                ..reading(106, 0)
+            });
+            assert!(!check.is_in_doubt());
+        }
+    }
+
+    #[test]
+    fn the_client_leaves_a_third_of_the_window_after_it_first_found_a_master() {
+        let mut check = AddressCheck::after_loss();
+        check.dial(104, master("new", 1));
+        check.dial(108, master("old", 900));
+        assert!(!check.dial(113, master("new", 10)));
+        assert!(check.dial(114, None) && check.dial(114, master("new", 11)));
+        // The next replica of a rolling restart gets its own time, and the check goes on for it.
+        assert!(!check.dial(130, master("next", 1)) && !check.dial(132, master("old", 900)));
+        assert!(check.beat(reading(140, 0)) && check.beat(reading(142, 0)));
+    }
+
+    #[test]
+    fn a_dial_from_before_a_change_of_the_server_is_ignored() {
+        let mut check = AddressCheck::after_loss();
+        check.beat(Reading {
+            run_id: "new".into(),
+            ..reading(104, 0)
+        });
+        assert!(!check.dial(105, master("other", 1)) && !check.is_in_doubt());
+    }
+}
