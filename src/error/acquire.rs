@@ -141,7 +141,8 @@ pub enum AcquireError {
     )]
     RuntimeEnded,
     /// This client gets more calls than it can pass to its nodes, and has shed this one: its time ran out before it was admitted, or
-    /// [too many calls](crate::RedlockBuilder::max_waiting_calls) or tasks were waiting. The nodes are up, and the lock may be free.
+    /// [too many calls](crate::RedlockBuilder::max_waiting_calls) or tasks were waiting. Behind over 100,000 calls, the client also
+    /// sheds a call that it does not expect to serve in time. The nodes are up, and the lock may be free.
     #[error(
         "{resource:?} was not locked, because this client is overloaded: it gets more calls than it can pass to its nodes \
          (shed after {}); try again later, or make fewer calls at a time",

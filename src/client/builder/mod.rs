@@ -402,9 +402,9 @@ impl RedlockBuilder {
     }
 
     /// Sets how many calls may wait for admission while the client gets more calls than its nodes can serve. A further call fails at once
-    /// with [`AcquireError::Overloaded`](crate::AcquireError::Overloaded). The default is one million. Below that bound, a call also fails
-    /// at once if it [could not be served within its limit](crate::docs::reference::library_details#under-overload). With zero, no call
-    /// waits. On a cluster, the bound applies to each partition.
+    /// with [`AcquireError::Overloaded`](crate::AcquireError::Overloaded). The default is one million. With zero, no call waits. On a
+    /// cluster, the bound applies to each partition. Behind over 100,000 waiting calls, a call also fails at once if the client
+    /// [does not expect to serve it in time](crate::docs::reference::library_details#under-overload).
     ///
     /// Calls that wait for a holder do not count, nor do [`forever`](crate::LockRequest::forever) and campaigns, which are never shed.
     /// Calls whose requests are in flight do not count either. A call that only reads reports the fault `Overloaded` for each node.

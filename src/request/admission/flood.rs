@@ -11,6 +11,9 @@ use crate::sys::runtime::{GlobalQueue, WORKER_QUEUE};
 
 /// A runtime that keeps up can have many tasks in its queue for a moment, so a small `max_waiting_calls` is no bound for that queue.
 const MIN_BOUND: usize = 100_000;
+/// With fewer new acquires waiting, the runtime's queue probably has tasks that take no locks. Lower limits
+/// would then only slow the locks down.
+const MIN_NEW_ACQUIRES: usize = 10_000;
 /// Tasks arrive in waves, and the calls that are admitted between two waves would overflow with the next one.
 const AFTERMATH: Duration = Duration::from_millis(250);
 
@@ -44,15 +47,17 @@ impl Flood {
             .is_some_and(|ration| ration.left <= 0 && now < ration.until)
     }
 
-    /// Returns how many requests may be admitted now.
+    /// Returns how many requests may be admitted now, while this many `new_acquires` wait.
     pub(super) fn usable(
         &mut self,
         room: Room,
         queue: GlobalQueue,
+        new_acquires: usize,
         max_waiting: usize,
         now: Instant,
     ) -> isize {
-        if queue.takes_overflow && queue.tasks > WORKER_QUEUE {
+        let has_long_backlog = new_acquires >= MIN_NEW_ACQUIRES.min(max_waiting);
+        if has_long_backlog && queue.takes_overflow && queue.tasks > WORKER_QUEUE {
             self.lowers_limits_until = Some(now + AFTERMATH);
         }
         let requests = if self.lowers_limits_until > Some(now) {
@@ -84,22 +89,40 @@ impl Flood {
 mod tests {
     use super::*;
 
-    fn usable(flood: &mut Flood, tasks: usize, takes_overflow: bool, now: Instant) -> isize {
-        let room = Room {
+    fn room(now: Instant) -> Room {
+        Room {
             requests: 500,
             requests_in_flood: 200,
             quorum_replied: Some(now),
             ..Room::default()
+        }
+    }
+
+    fn usable(flood: &mut Flood, tasks: usize, takes_overflow: bool, now: Instant) -> isize {
+        let queue = GlobalQueue {
+            tasks,
+            takes_overflow,
         };
-        flood.usable(
-            room,
-            GlobalQueue {
-                tasks,
-                takes_overflow,
-            },
-            10,
-            now,
-        )
+        flood.usable(room(now), queue, 10, 10, now)
+    }
+
+    #[test]
+    fn the_limits_are_lowered_only_behind_10_000_new_acquires_or_a_smaller_bound() {
+        let now = Instant::now();
+        let queue = GlobalQueue {
+            tasks: 3_000,
+            takes_overflow: true,
+        };
+        for (new_acquires, max_waiting, requests) in [
+            (9_999, 1_000_000, 500),
+            (10_000, 1_000_000, 200),
+            (99, 100, 500),
+            (100, 100, 200),
+            (0, 0, 200),
+        ] {
+            let usable = Flood::default().usable(room(now), queue, new_acquires, max_waiting, now);
+            assert_eq!(usable, requests, "{new_acquires} of {max_waiting}");
+        }
     }
 
     #[test]
@@ -135,7 +158,7 @@ mod tests {
             takes_overflow: false,
         };
         let mut flood = Flood::default();
-        flood.usable(Room::default(), queue, 0, Instant::now());
+        flood.usable(Room::default(), queue, 0, 0, Instant::now());
         assert!(!flood.exceeds_bound());
     }
 }

@@ -9,12 +9,14 @@
 //! | `flood.rs` | admits fewer calls while the runtime is behind with its tasks |
 //! | `forecast.rs` | whether a call would be admitted in time |
 //! | `room.rs` | how many more requests the nodes can take |
-//! | `waiting.rs` | the wait of one call, and whether it is shed |
+//! | `shedding.rs` | whether a call is shed at once |
+//! | `waiting.rs` | the wait of one call, and whether it is shed when its time is up |
 
 mod backlog;
 mod flood;
 mod forecast;
 mod room;
+pub(crate) mod shedding;
 pub(crate) mod waiting;
 
 use std::future::poll_fn;
@@ -37,7 +39,7 @@ use room::Room;
 
 /// How many requests are admitted after one look at the nodes, and so by how many the nodes' limits may be exceeded.
 const TOLERANCE: isize = MIN_LIMIT as isize;
-/// A backlog that is younger may be a burst, so no call's time runs out in it.
+/// A backlog that is younger may be a burst, so no call's time runs out in it, and the forecast sheds none.
 const LONGEST_BURST: Duration = Duration::from_secs(2);
 /// If no call has waited for this long, the nodes have caught up, and the next backlog may be a burst again.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(250);
@@ -115,6 +117,9 @@ struct State {
     backlog: Backlog,
     /// The waiting calls that count towards the bound.
     counted: usize,
+    /// The new acquires that wait. Like `counted`, this includes the calls that were woken and have not run
+    /// yet, or it could never reach a small `max_waiting` on a flooded runtime.
+    new_acquires: usize,
     forecast: Forecast,
     flood: Flood,
     /// How many calls have found no room.
@@ -247,7 +252,9 @@ impl AdmissionControl {
         }
         state.room = self.room(waker);
         let queue = self.runtime.global_queue();
-        state.flood.usable(state.room, queue, self.max_waiting, now)
+        state
+            .flood
+            .usable(state.room, queue, state.new_acquires, self.max_waiting, now)
     }
 
     fn room(&self, waker: Option<&Waker>) -> Room {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::backlog::{AdmissionState, Place};
+use super::backlog::{AdmissionState, Lane, Place};
+use super::shedding::{self, Rule, Situation};
 use super::{Admission, AdmissionControl, Demand, LONGEST_BURST, Shed, TOLERANCE, record_shed};
 use crate::sys::metrics::GaugeGuard;
 use crate::sys::mutex::lock;
@@ -18,8 +19,6 @@ use crate::sys::timer::Timer;
 /// The bounds of the time between two looks at the nodes, by a call whose time is up.
 const MIN_VERDICT_DELAY: Duration = Duration::from_millis(10);
 const MAX_VERDICT_DELAY: Duration = Duration::from_millis(500);
-/// A smaller backlog costs little, so its calls wait for their limits, whatever the forecast says.
-const SMALL_BACKLOG: usize = 2_000;
 /// A task that still waits after so many new calls is probably in the global queue (T7).
 const ARRIVALS_PER_CHECK: u64 = WORKER_QUEUE as u64;
 
@@ -48,30 +47,33 @@ impl AdmissionControl {
             self.look_for_room(&mut state, None, now);
         }
         let shed = demand.shed_by(state.room);
-        let end_of_burst = state.start_of_backlog() + LONGEST_BURST.min(demand.request_timeout);
+        let backlog_began = state.start_of_backlog();
         let waiting = state.backlog.waiting_in(demand.lane);
-        let turn = state.forecast.next_turn(demand.lane, waiting, now);
-        let gives_up_at = state.gives_up_at(&demand);
-        // An outage is no overload, however many calls wait.
-        if demand.counts_towards_bound() && !state.room.is_stalled {
-            if state.counted >= self.max_waiting {
-                return Err(record_shed(state, shed, now));
-            }
-            let is_overload = shed == Shed::Overload && now >= end_of_burst && waiting > SMALL_BACKLOG;
-            let is_in_vain = is_overload && turn > gives_up_at && !demand.has_had_turn;
-            // A task that asks again at once would spin if it were refused again.
-            let asks_again = state
+        let found = Situation {
+            room: state.room,
+            is_full: state.counted >= self.max_waiting,
+            is_flooded: state.flood.exceeds_bound(),
+            asks_again: state
                 .last_refused
                 .as_ref()
-                .is_some_and(|last| last.will_wake(task));
-            if (state.flood.exceeds_bound() || is_in_vain) && !asks_again {
-                // A waker may own its task, so it is dropped after the mutex is released.
-                let _earlier = state.last_refused.replace(task.clone());
-                return Err(record_shed(state, shed, now));
-            }
+                .is_some_and(|last| last.will_wake(task)),
+            backlog_age: now - backlog_began,
+            is_lane_long: shedding::is_long(waiting),
+            turn: state.forecast.next_turn(demand.lane, waiting, now),
+            gives_up_at: state.gives_up_at(&demand),
+        };
+        if let Some(rule) = shedding::decide(&demand, &found) {
+            // A waker may own its task, so it is dropped after the mutex is released.
+            let _earlier = match rule {
+                Rule::Bound => None,
+                Rule::Flood | Rule::Forecast => state.last_refused.replace(task.clone()),
+            };
+            return Err(record_shed(state, shed, now));
         }
         state.counted += usize::from(demand.counts_towards_bound());
-        state.forecast.joined(demand.lane, turn, gives_up_at);
+        state.new_acquires += usize::from(demand.lane == Lane::NewAcquires);
+        state.forecast.joined(demand.lane, found.turn, found.gives_up_at);
+        let end_of_burst = backlog_began + LONGEST_BURST.min(demand.request_timeout);
         // Nodes that grant no locks serve no burst either.
         let shed_at = match shed {
             Shed::Overload => demand.until().map(|until| until.max(end_of_burst)),
@@ -177,6 +179,7 @@ impl Drop for WaitingCall {
             .backlog
             .remove(self.demand.lane, self.place, is_outage, Instant::now());
         state.counted -= usize::from(self.demand.counts_towards_bound());
+        state.new_acquires -= usize::from(self.demand.lane == Lane::NewAcquires);
         // The admitted calls may have sent nothing, so that no reply wakes the driver.
         let driver = state
             .driver
@@ -187,5 +190,40 @@ impl Drop for WaitingCall {
         if let Some(driver) = driver {
             driver.wake();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::sys::runtime::Runtime;
+    use crate::testing::simulation::adapter::node_set;
+
+    /// On a flooded runtime, a call that was woken can wait long for its poll (O8).
+    #[tokio::test]
+    async fn a_new_acquire_counts_as_waiting_until_its_task_has_run() {
+        let runtime = Runtime::current().unwrap();
+        let set = node_set(Vec::new(), Arc::new(Vec::new()), (*runtime).clone());
+        let control = AdmissionControl::new(Arc::new(set), runtime, CancellationToken::new(), 10);
+        let calls = [Lane::NewAcquires, Lane::Waiters, Lane::Reads].map(|lane| {
+            let demand = Demand {
+                lane,
+                requests: 1,
+                started: Instant::now(),
+                limit: None,
+                keeps_place: false,
+                has_had_turn: false,
+                request_timeout: Duration::from_secs(1),
+            };
+            control.join(demand, Waker::noop()).unwrap()
+        });
+        let woken = lock(&control.state).backlog.offer(3, Instant::now());
+        assert_eq!((woken.len(), lock(&control.state).new_acquires), (3, 1));
+        for call in calls {
+            assert!(call.await.is_ok());
+        }
+        assert_eq!(lock(&control.state).new_acquires, 0);
     }
 }

@@ -28,6 +28,8 @@ pub use crate::node::{
 };
 pub use crate::protocol::set::incarnation::IncarnationId;
 pub use crate::protocol::set::restart_guard::Window;
+#[doc(hidden)]
+pub use crate::request::admission::shedding::simulate_small_backlog_on_this_thread;
 pub use crate::request::operation::SetMark;
 #[doc(hidden)]
 pub use crate::sys::host::{Stalls, simulate_host_on_this_thread, simulate_stalls_on_this_thread};

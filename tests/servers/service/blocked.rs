@@ -178,16 +178,16 @@ async fn many_leases_are_renewed_beside_a_blocked_worker() {
     handler.await.unwrap();
 }
 
-/// No call may wait, so the calls that do not fail at once are those that were admitted (O8).
-#[tokio::test]
-async fn a_flooded_runtime_gets_no_more_calls_than_fit_into_a_workers_queue() {
+/// Makes 600 calls while other tasks fill the runtime's global queue. Returns how many calls were admitted
+/// or wait, and the node's round trip.
+async fn calls_kept_beside_a_flood(max_waiting: usize) -> (usize, Duration) {
     let testbed = Testbed::start(1).await.unwrap();
     let runtime = Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .unwrap();
-    let connect = unguarded(testbed.urls()).max_waiting_calls(0).connect();
+    let connect = unguarded(testbed.urls()).max_waiting_calls(max_waiting).connect();
     let redlock = runtime.spawn(connect).await.unwrap().unwrap();
     let mut round_trip = Duration::MAX;
     for _ in 0..10 {
@@ -205,10 +205,24 @@ async fn a_flooded_runtime_gets_no_more_calls_than_fit_into_a_workers_queue() {
     let mut calls = Vec::from_iter(calls);
     let mut context = Context::from_waker(Waker::noop());
     calls.retain_mut(|call| pin!(unconstrained(call)).poll(&mut context).is_pending());
-    let admitted = calls.len();
+    let kept = calls.len();
     drop((calls, unblock));
     runtime.shutdown_background();
+    (kept, round_trip)
+}
+
+/// No call may wait, so the calls that do not fail at once are those that were admitted (O8).
+#[tokio::test]
+async fn a_flooded_runtime_gets_no_more_calls_than_fit_into_a_workers_queue() {
+    let (admitted, round_trip) = calls_kept_beside_a_flood(0).await;
     // An earlier look at the nodes may have left room for 32 further calls.
     let most = 96 + 32 + 32 * (round_trip.as_millis() as usize + 1);
     assert!((1..=most).contains(&admitted), "{admitted} of {most}");
+}
+
+/// The node keeps its normal limit, which is at least two batches of 128 requests (O8).
+#[tokio::test]
+async fn tasks_without_locks_lower_no_limit_while_no_call_waits() {
+    let (kept, _) = calls_kept_beside_a_flood(1).await;
+    assert!(kept > 2 * 128, "{kept}");
 }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use fastrand::Rng;
 use futures_util::future::{FutureExt, join_all};
 use quorlock::node::{Fault, NodeState};
+use quorlock::simulation::simulate_small_backlog_on_this_thread;
 use quorlock::{AcquireError, Redlock, RedlockBuilder, WaitOutcome};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -23,6 +24,23 @@ fn slow_world() -> World {
     world.settle();
     world.nodes[0].slowness.micros_per_request = 2_000;
     world
+}
+
+/// While this value lives, the forecast sheds from a backlog of over 2,000 calls. The default would take
+/// minutes to simulate.
+pub(super) struct EarlyForecast(());
+
+impl EarlyForecast {
+    pub(super) fn start() -> EarlyForecast {
+        simulate_small_backlog_on_this_thread(Some(2_000));
+        EarlyForecast(())
+    }
+}
+
+impl Drop for EarlyForecast {
+    fn drop(&mut self) {
+        simulate_small_backlog_on_this_thread(None);
+    }
 }
 
 fn start(world: &mut World, job: impl AsyncFnOnce(Rc<Host>, RedlockBuilder) + 'static) {
@@ -375,9 +393,10 @@ fn a_burst_soon_after_an_overload_is_served() {
     });
 }
 
-/// Starts 2,000 calls a second for 18 s. Returns how each has ended, and whether at once.
+/// Starts 2,000 calls a second. Returns how each has ended, and whether at once.
 async fn steady_calls<F: Future<Output = &'static str>>(
     host: &Host,
+    seconds: u64,
     call: impl Fn(u64) -> F,
 ) -> Vec<(&'static str, bool)> {
     let arrive = async |number: u64| {
@@ -385,7 +404,7 @@ async fn steady_calls<F: Future<Output = &'static str>>(
         let began = host.now();
         (call(number).await, host.now() == began)
     };
-    join_all((0..36_000).map(arrive)).await
+    join_all((0..2_000 * seconds).map(arrive)).await
 }
 
 /// The slow node serves an eighth of these calls. Counts the outcomes of the last three seconds' calls.
@@ -393,11 +412,63 @@ async fn flood<F: Future<Output = &'static str>>(
     host: &Host,
     call: impl Fn(u64) -> F,
 ) -> BTreeMap<(&'static str, bool), usize> {
-    counted(steady_calls(host, call).await.split_off(30_000))
+    counted(steady_calls(host, 18, call).await.split_off(30_000))
+}
+
+/// At the rate of the slow seconds, two thirds of the batch would miss their limit.
+#[test]
+fn a_batch_is_served_after_slow_seconds() {
+    let mut world = slow_world();
+    start(&mut world, async |host, builder| {
+        let redlock = builder.connect().await.unwrap();
+        let call = |number: u64| redlock.lock(number.to_string()).acquire().map(kind);
+        let outcomes = counted(steady_calls(&host, 5, call).await);
+        assert_eq!(outcomes, [(("acquired", false), 10_000)].into());
+    });
+    world.pass(5_000);
+    world.nodes[0].slowness.micros_per_request = 0;
+    finish(world);
+}
+
+/// The job's calls have the handlers' limit, so the client cannot tell them apart (O7).
+#[test]
+fn a_patient_job_is_served_beside_handlers_with_a_timeout() {
+    run(async |host, builder| {
+        let redlock = builder.connect().await.unwrap();
+        let handler = |number: u64| {
+            let call = timeout(ms(2_000), redlock.lock(number.to_string()).acquire());
+            call.map(|outcome| outcome.map_or("cancelled", kind))
+        };
+        let job = join_all((0..100).map(async |number: u64| {
+            sleep(ms(3_000 + 30 * number)).await;
+            kind(redlock.lock(format!("job {number}")).await)
+        }));
+        let (handlers, job) = tokio::join!(steady_calls(&host, 7, handler), job);
+        assert_eq!(counted(job), [("acquired", 100)].into());
+        let handlers = counted(handlers);
+        assert!(handlers[&("cancelled", false)] > 10_000, "{handlers:?}");
+    });
+}
+
+/// The request timeout of this TTL is a second.
+#[test]
+fn the_forecast_sheds_nothing_for_two_seconds_despite_a_short_ttl() {
+    let _forecast = EarlyForecast::start();
+    run(async |host, builder| {
+        let redlock = builder.ttl(ms(10_000)).within(ms(3_000)).connect().await.unwrap();
+        let call = |number: u64| redlock.lock(number.to_string()).acquire().map(kind);
+        let outcomes = steady_calls(&host, 3, call).await;
+        let first_shed = outcomes
+            .iter()
+            .position(|outcome| *outcome == ("overloaded", true));
+        let shed_after = first_shed.unwrap() / 2;
+        assert!(shed_after >= 2_000, "{shed_after} ms");
+    });
 }
 
 #[test]
 fn calls_that_would_wait_in_vain_are_shed_at_once() {
+    let _forecast = EarlyForecast::start();
     run(async |host, builder| {
         let redlock = builder.within(ms(3_000)).connect().await.unwrap();
         let call = |number: u64| redlock.lock(number.to_string()).acquire().map(kind);
@@ -426,6 +497,7 @@ fn calls_that_would_wait_in_vain_are_shed_at_once() {
 
 #[test]
 fn calls_that_would_be_cancelled_are_shed_at_once() {
+    let _forecast = EarlyForecast::start();
     run(async |host, builder| {
         let redlock = builder.connect().await.unwrap();
         let call = |number: u64| {
@@ -447,6 +519,7 @@ fn calls_that_would_be_cancelled_are_shed_at_once() {
 /// When the connection ends, calls fail that have waited long. They go back to the front, so the forecast says nothing about them (O5).
 #[test]
 fn a_call_that_repeats_its_attempt_is_not_shed_for_the_calls_behind_it() {
+    let _forecast = EarlyForecast::start();
     for (limit, outer_timeout) in [(3_000, None), (10_000, Some(3_000))] {
         let mut world = slow_world();
         start(&mut world, async move |host, builder| {
@@ -464,7 +537,7 @@ fn a_call_that_repeats_its_attempt_is_not_shed_for_the_calls_behind_it() {
                     outcome => outcome.map_or("cancelled", kind),
                 }
             };
-            let (kinds, _): (Vec<_>, Vec<_>) = steady_calls(&host, call).await.into_iter().unzip();
+            let (kinds, _): (Vec<_>, Vec<_>) = steady_calls(&host, 18, call).await.into_iter().unzip();
             let outcomes = counted(kinds);
             assert!(!outcomes.contains_key("shed early"), "{outcomes:?}");
             assert!(outcomes["acquired"] > 4_000, "{outcomes:?}");
@@ -480,6 +553,7 @@ fn a_call_that_repeats_its_attempt_is_not_shed_for_the_calls_behind_it() {
 /// The multi-lock has time for one wait in the busy partition, to which it returns from the other one.
 #[test]
 fn a_multi_lock_that_returns_to_a_partition_is_not_shed_for_the_calls_behind_it() {
+    let _forecast = EarlyForecast::start();
     let plan = Plan {
         partitions: Some(2),
         ..Plan::without_faults(SHARDS, 30_000)
@@ -511,6 +585,7 @@ fn a_multi_lock_that_returns_to_a_partition_is_not_shed_for_the_calls_behind_it(
 
 #[test]
 fn a_burst_that_is_too_large_keeps_no_later_call_out() {
+    let _forecast = EarlyForecast::start();
     run(async |_, builder| {
         let redlock = builder.within(ms(5_000)).connect().await.unwrap();
         let calls = burst(&redlock, 20_000, 5_000);

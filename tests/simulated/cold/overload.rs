@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use quorlock::{Backoff, Redlock};
 use tokio::time::sleep;
 
-use super::admission::flood_the_runtime;
+use super::admission::{EarlyForecast, flood_the_runtime};
 use super::latency::Latency;
 use super::plan::Plan;
 use super::process::{Host, ms};
@@ -106,6 +106,7 @@ struct Call {
 }
 
 fn scenario(seed: u64, ledger: SharedLedger) {
+    let _forecast = EarlyForecast::start();
     let mut rng = Rng::with_seed(seed);
     let is_crowd = seed % SEEDS_PER_CROWD == 1;
     let nodes = if is_crowd { 1 } else { [1, 3, 3][rng.usize(..3)] };
