@@ -97,11 +97,25 @@ impl Load {
             retries,
             second_kind: SecondKind::None,
         };
-        // Two of these three clients would just fill the lock, and so see no cancellation. O7 does not help such slow handlers.
+        // O7 helps this load only in some schedules, so `just_filling_the_lock` has a test of its own.
         if (load.clients, load.rate, load.after_release) == (3, 150, timeout / 5) {
             load.rate = 200;
         }
         load
+    }
+
+    /// Two of these three clients just fill the lock. Their calls can take all turns, each too late for its
+    /// handler, without seeing a cancellation. Whether O7 helps then depends on the schedule of the arrivals.
+    fn just_filling_the_lock(_: u64, _: &mut Rng) -> Load {
+        Load {
+            timeout: 5_000,
+            work: 100,
+            clients: 3,
+            rate: 150,
+            after_release: 1_000,
+            retries: 0,
+            second_kind: SecondKind::None,
+        }
     }
 
     /// A hold and its handover.
@@ -162,14 +176,14 @@ impl Load {
         };
         let [impatient, patient] = simulate_with(1, [impatient, patient], |_| ());
         let start = if self.after_release > 0 {
-            start.max(self.when_all_clients_adapt(&impatient))
+            self.when_all_clients_adapt(&impatient)
+                .map(|time| start.max(time))
         } else {
-            start
+            Some(start)
         };
-        assert!(
-            start + 10 * self.cycle() < end,
-            "a client adapts only at {start}: {self:?}"
-        );
+        let Some(start) = start.filter(|start| start + 10 * self.cycle() < end) else {
+            return vec![("all clients adapt in time", 0, 100)];
+        };
         let all = finished(&impatient, start..end) + finished(&patient, start..end);
         let throughput = 100 * all * self.cycle() / (end - start);
         let threshold = if self.timeout < 2 * self.clients as u64 * self.cycle() {
@@ -186,14 +200,15 @@ impl Load {
 
     /// Returns the time from which O7 can help: half a timeout after each client has had a waiting call cancelled. A client does not see a
     /// timeout after the release, so a client whose own calls just fill the lock can waste all turns until then.
-    fn when_all_clients_adapt(&self, calls: &[Call]) -> u64 {
+    fn when_all_clients_adapt(&self, calls: &[Call]) -> Option<u64> {
         let first_cancellation = |client| {
             let cancelled = calls
                 .iter()
                 .filter(|call| call.client == client && call.began.is_none());
-            cancelled.map(|call| call.arrival + self.timeout).min().unwrap()
+            cancelled.map(|call| call.arrival + self.timeout).min()
         };
-        (0..self.clients).map(first_cancellation).max().unwrap() + self.timeout / 2
+        let times: Option<Vec<u64>> = (0..self.clients).map(first_cancellation).collect();
+        Some(times?.into_iter().max()? + self.timeout / 2)
     }
 
     /// The first two timeouts have four times the calls that the lock can serve. Retries must not keep that overload alive.
@@ -269,4 +284,25 @@ fn served_calls_have_time_left_after_the_release() {
     let check = |seed| check(seed, Load::draw_handlers);
     let failures = seeds::many(seeds::selected(6, 24), check, drop);
     assert!(failures.is_empty(), "{failures:#?}");
+}
+
+/// Any change of the library draws the schedules' outcomes anew, so the test allows for three standard
+/// deviations. The few schedules of `make test` show only that O7 helps at all.
+#[test]
+fn passing_over_helps_clients_that_just_fill_the_lock_in_half_of_the_schedules() {
+    /// Measured with 0.2.16, in 100 schedules.
+    const SHARE_HELPED: f64 = 0.53;
+    let (mut schedules, mut helped) = (0.0, 0.0);
+    let is_helped = |seed| Ok(check(seed, Load::just_filling_the_lock).is_ok());
+    seeds::many(seeds::selected(12, 112), is_helped, |is_helped| {
+        schedules += 1.0;
+        helped += f64::from(is_helped);
+    });
+    let expected = SHARE_HELPED * schedules;
+    let deviation = (expected * (1.0 - SHARE_HELPED)).sqrt();
+    println!("{helped} of {schedules} schedules");
+    assert!(
+        helped >= expected - 3.0 * deviation,
+        "{helped} of {schedules} schedules"
+    );
 }
