@@ -159,6 +159,7 @@ pin_depths! {
     Depth15: lease.begin(any()),
     Depth27: lease.finish(any()),
     Depth42: lease.doubts(any(), any(), any()),
+    Depth28: lease.spawn_blocking(drop),
 }
 
 pin_depths! {
@@ -172,6 +173,7 @@ pin_depths! {
     Depth26: lease.expiring(any()),
     Depth15: lease.extend(),
     Depth15: lease.extend_with_ttl(any()),
+    Depth24: lease.spawn_blocking(drop),
 }
 
 pin_depths! {

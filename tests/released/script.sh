@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# What scripts rely on and --help does not show. Runs the function that $1 names. Needs three nodes in QUORLOCK_NODES.
+# What scripts rely on and --help does not show. Runs the function that $1 names, with the further arguments.
+# Needs three nodes in QUORLOCK_NODES.
 # shellcheck disable=SC2016 # The variables are for the inner shells.
 set -eux
 
@@ -128,5 +129,25 @@ without_scan_since_0_2_5() {
     exits 0 quorlock break --mark for:build-7 job
 }
 
-"$1"
+since_0_3_0() {
+    exits 2 quorlock run --wait 5M job -- true
+    exits 2 env QUORLOCK_KEY_PREFIX='"app:"' quorlock run job -- true
+    exits 2 env QUORLOCK_TLS_SERVER_NAME=redis quorlock run job -- true
+
+    # This TTL is above the guard window. Only a lease that is renewed can be shortened.
+    exits 0 quorlock run --ttl 5m job -- true
+    exits 2 quorlock acquire --ttl 5m job
+}
+
+# $1 is a lease's handle. One node must be down, and another must lack the lease's key.
+unknown_release_since_0_3_0() {
+    exits 69 quorlock release "$1"
+}
+
+# The nodes must have lost their data while `job` was held.
+unknown_break_since_0_3_0() {
+    exits 69 quorlock break job
+}
+
+"$@"
 echo 'all is well'

@@ -123,6 +123,11 @@ async fn stored_window_is_compatible() {
         assert_eq!(other.json("window").await["window_ms"], json!(300_000));
         other.ends("run --ttl 5m job -- true", 0).await;
         other.ends("acquire --ttl 6m job", 2).await;
+
+        let (holder, _) = other.hold("run --ttl 6m", "long").await;
+        let left = one.json("show long").await["remaining_ms"].as_u64().unwrap();
+        assert!((30_001..=300_000).contains(&left), "{left}");
+        end(holder).await;
     })
     .await;
 }

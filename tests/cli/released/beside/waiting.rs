@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{TODAY, Tool, both_ways, end, released_tool};
+use super::{Tool, both_ways, end};
 use crate::support::{Running, eventually};
 
 /// Returns the names of the lock's waiters, oldest first.
@@ -60,37 +60,35 @@ async fn handles_of_names_with_control_characters_are_compatible() {
 #[tokio::test]
 #[ignore = "make compat"]
 async fn notes_watchers_and_head_starts_disturb_no_release() {
-    let testbed = crate::testbed().await;
-    let (old, new) = (
-        Tool::new(&released_tool(), &testbed.urls()),
-        Tool::new(TODAY, &testbed.urls()),
-    );
-    let (mut holder, _) = new.hold("run --note address", "job").await;
-    assert_eq!(old.json("locks").await["resource"], "job");
-    assert_eq!(old.ends("locks --leaked", 0).await, "no leaked keys\n");
+    both_ways(3, async |one, other, _| {
+        let (mut holder, _) = one.hold("run --note address", "job").await;
+        assert_eq!(other.json("locks").await["resource"], "job");
+        assert_eq!(other.ends("locks --leaked", 0).await, "no leaked keys\n");
 
-    let mut usual = Running::start(old.command("--json run --name usual --wait forever job -- cat"));
-    eventually("the old client waits", async || {
-        waiters(&old, "job").await == ["usual"]
+        let mut usual = Running::start(other.command("--json run --name usual --wait forever job -- cat"));
+        eventually("the other client waits", async || {
+            waiters(other, "job").await == ["usual"]
+        })
+        .await;
+        let mut urgent =
+            Running::start(one.command("--json run --name urgent --head-start 1h --wait forever job -- cat"));
+        eventually("the other tool knows the order", async || {
+            waiters(other, "job").await == ["urgent", "usual"]
+        })
+        .await;
+        holder.close_input();
+        urgent.close_input();
+        usual.event("started").await;
+        assert_eq!(one.json("show job").await["note"], Value::Null);
+
+        one.ends("wait --no-wait job", 75).await;
+        let watcher = Running::start(one.command("wait --wait forever job"));
+        usual.close_input();
+        for running in [holder, urgent, usual, watcher] {
+            end(running).await;
+        }
     })
     .await;
-    let mut urgent =
-        Running::start(new.command("--json run --name urgent --head-start 1h --wait forever job -- cat"));
-    eventually("the old tool knows the order", async || {
-        waiters(&old, "job").await == ["urgent", "usual"]
-    })
-    .await;
-    holder.close_input();
-    urgent.close_input();
-    usual.event("started").await;
-    assert_eq!(new.json("show job").await["note"], Value::Null);
-
-    new.ends("wait --no-wait job", 75).await;
-    let watcher = Running::start(new.command("wait --wait forever job"));
-    usual.close_input();
-    for running in [holder, urgent, usual, watcher] {
-        end(running).await;
-    }
 }
 
 #[tokio::test]
