@@ -3,11 +3,12 @@
 
 use super::typed::bare;
 use crate::options::ConfigError;
+use crate::redis::wire::node_url::misplaced_password;
 
 /// Splits a list of URLs at commas and whitespace. The URLs themselves are not parsed, and an empty list is accepted.
 ///
 /// # Errors
-/// [`ConfigError::UrlList`] if a blank has split a URL, or an address contains a comma.
+/// [`ConfigError::UrlList`] if a blank has split a URL, or an address contains a comma or a password.
 pub fn split_urls(list: &str) -> Result<Vec<String>, ConfigError> {
     let urls = split(list);
     check_split(&urls).map_err(|reason| ConfigError::UrlList { reason })?;
@@ -39,8 +40,12 @@ fn split(list: &str) -> Vec<String> {
     urls.iter().map(|url| bare(url).to_owned()).collect()
 }
 
-/// Fails if a blank has split a URL, or an address contains a comma. The message omits the URL, which may hold a password.
+/// Fails if a blank has split a URL, or an address contains a comma or a password. The message omits the URL.
 fn check_split(urls: &[String]) -> Result<(), &'static str> {
+    // First, because the commas of a connection string separate no nodes.
+    if let Some(advice) = urls.iter().find_map(|url| misplaced_password(url)) {
+        return Err(advice);
+    }
     // The second half of a URL whose password contains a blank has the '@', but no scheme.
     if urls
         .iter()

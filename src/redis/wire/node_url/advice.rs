@@ -4,6 +4,7 @@
 
 use std::net::Ipv6Addr;
 
+use percent_encoding::percent_decode_str;
 use url::Url;
 
 pub(super) const ALWAYS_VERIFIED: &str =
@@ -26,8 +27,8 @@ pub(super) fn reject_common_typos(text: &str) -> Result<(), String> {
     if scheme.contains('=') {
         return Err("a name stands before the URL; remove it, with its '='".into());
     }
-    if scheme.contains("unix") && !rest.starts_with('/') && rest.contains('@') {
-        return Err("a socket's password is a parameter; write unix:///PATH?password=PASSWORD".into());
+    if let Some(advice) = misplaced_password(text) {
+        return Err(advice.into());
     }
     match text.matches("://").count() {
         0 if text.contains("//") => return Err("no ':' before the \"//\"; write redis://host:port".into()),
@@ -66,6 +67,36 @@ pub(super) fn reject_common_typos(text: &str) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Returns advice if `text` has a password where it would count as part of the address. Messages show a
+/// node's address, and the other nodes store it.
+pub(crate) fn misplaced_password(text: &str) -> Option<&'static str> {
+    let text = text.to_lowercase();
+    let (scheme, rest) = text.split_once("://").unwrap_or(("", &text));
+    if scheme.contains("unix") {
+        let path = percent_decode_str(rest.split('?').next()?).decode_utf8_lossy();
+        let has_login = (!rest.starts_with('/') && rest.contains('@'))
+            || path
+                .split_once("@/")
+                .is_some_and(|(login, _)| login.contains(':'));
+        let has_password = has_login
+            || ["password=", "pass=", "/:"]
+                .iter()
+                .any(|sign| path.contains(sign));
+        return has_password
+            .then_some("a socket's password is a parameter; write unix:///PATH?password=PASSWORD");
+    }
+    // In a URL, a password may contain anything, and parameters have advice of their own.
+    let address = match scheme {
+        "" => rest,
+        _ => rest.rsplit('@').next()?.split('?').next()?,
+    };
+    let mut options = address.split([',', ';']);
+    options.any(|option| option.trim_start().starts_with("password=")).then_some(
+        "a connection string is not a URL; write redis://:PASSWORD@HOST:PORT, or for ssl=True rediss://:PASSWORD@HOST:PORT, \
+         and leave the other options out",
+    )
 }
 
 /// Rejects an IPv6 address with a zone, as in `[fe80::1%eth0]:6379`, which the parsers would call invalid.
@@ -133,4 +164,30 @@ pub(super) fn keeping_tls(text: &str, reason: String) -> String {
         .replace("redis://", "rediss://")
         .replace("redis-sentinel://", "rediss-sentinel://")
         .replace("redis-cluster://", "rediss-cluster://")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_password_in_the_address_is_misplaced() {
+        for url in [
+            "unix:///run/redis@6379/redis:a.sock",
+            "unix:///run/password/redis.sock?password=a/:b@/c&pass=d",
+            "redis://:a,password=b@host",
+            "redis-sentinel://host?sentinelServiceName=m&sentinelPassword=a,password=b",
+        ] {
+            assert_eq!(misplaced_password(url), None, "{url}");
+        }
+        for url in [
+            "unix:///run/redis.sock&password=a",
+            "host:6380,password=a,ssl=True",
+        ] {
+            assert_eq!(
+                reject_common_typos(url).unwrap_err(),
+                misplaced_password(url).unwrap()
+            );
+        }
+    }
 }

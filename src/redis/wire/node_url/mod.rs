@@ -18,8 +18,8 @@ mod standalone;
 
 use url::Url;
 
-pub(crate) use self::advice::reject_zone;
 use self::advice::{CLUSTER_URL, SENTINEL_URL, keeping_tls, reject_common_typos, stray_character};
+pub(crate) use self::advice::{misplaced_password, reject_zone};
 #[cfg(test)]
 pub(crate) use self::parsed::MAX_PARTITIONS;
 pub(crate) use self::parsed::{Login, NodeUrl};

@@ -95,14 +95,26 @@ async fn passwords() {
     common::tell(
         node,
         &[
-            "ACL", "SETUSER", "default", ">sEc/?#", ">sEc x", ">sEc%ff", ">x&sEc=1", ">x,sEc=1",
+            "ACL",
+            "SETUSER",
+            "default",
+            ">sEc/?#",
+            ">sEc x",
+            ">sEc%ff",
+            ">x&sEc=1",
+            ">x,sEc=1",
+            ">sEc,password=1",
         ],
     )
     .await;
     let socket = node.unix_url().unwrap();
     let path = socket.split_once("@localhost").unwrap().1;
     let table = "
-        HOST:PORT,password=sEc,ssl=False | write redis:// in front | redis://:sEc@HOST:PORT
+        HOST:PORT,password=sEc,ssl=False | write redis://:PASSWORD@HOST:PORT
+        HOST:PORT,ssl=False,Password=sEc//@x | write redis://:PASSWORD@HOST:PORT
+        HOST:PORT, password=sEc | write redis://:PASSWORD@HOST:PORT
+        redis://HOST:PORT,password=sEc | write redis://:PASSWORD@HOST:PORT
+        redis://:sEc,password=1@HOST:PORT?x | unknown parameter | redis://:sEc,password=1@HOST:PORT
         redis://HOST:PORT?password=sEc | write redis://user:password@host | redis://default:sEc@HOST:PORT
         redis://x,sEc%3D1@HOST:PORT | :password@host for the default user | redis://:x,sEc=1@HOST:PORT
         redis://:sEc/?#@HOST:PORT | %2F for '/', %3F for '?', %23 for '#' | redis://:sEc%2F%3F%23@HOST:PORT
@@ -110,6 +122,13 @@ async fn passwords() {
         redis://:sEc%ff@HOST:PORT | %25 for '%' | redis://:sEc%25ff@HOST:PORT
         redis+unix://:sEc@localhost/PATH | write unix:///PATH?password=PASSWORD
         unix://:sEc@/PATH | write unix:///PATH?password=PASSWORD
+        unix:///PATH&password=sEc | write unix:///PATH?password=PASSWORD
+        unix:///PATH;Password=sEc | write unix:///PATH?password=PASSWORD
+        unix:///PATH,password=sEc | write unix:///PATH?password=PASSWORD
+        redis+unix:///PATH&pass=sEc | write unix:///PATH?password=PASSWORD
+        unix:///PATH%3Fpassword%3DsEc | write unix:///PATH?password=PASSWORD
+        unix:///:sEc@/PATH | write unix:///PATH?password=PASSWORD
+        unix:///default:sEc@/PATH | write unix:///PATH?password=PASSWORD
         unix:///PATH?password=x&sEc=1 | %26 for a '&' | unix:///PATH?password=x%26sEc=1";
     follow(
         table,
@@ -186,7 +205,11 @@ async fn clusters() {
 #[test]
 fn single_urls() {
     for (wrong, advice, right) in [
-        ("h,password=sEc", "write redis://host:port", "redis://:sEc@h:1"),
+        (
+            "h,password=sEc",
+            "write redis://:PASSWORD@HOST:PORT",
+            "redis://:sEc@h:1",
+        ),
         (
             "redis://:sEc@h # staging",
             "remove that character",
