@@ -243,3 +243,30 @@ pub fn is_disposable(node: &NodeConfig) -> bool {
 pub fn check_password_file(path: &Path) -> Result<(), String> {
     CredentialsProvider::check_file(path)
 }
+
+/// Reads a password file to its end if it is a pipe or a terminal, and keeps the content. Blocks.
+pub fn read_password_ahead(path: &Path) {
+    CredentialsProvider::read_ahead(path);
+}
+
+/// Lets the provider's messages name `place`, the setting that has configured it.
+pub fn given_by(provider: CredentialsProvider, place: &str) -> CredentialsProvider {
+    provider.given_by(place)
+}
+
+/// Says that a server has rejected the provider's latest answer, and what may be wrong with it. `None` if no
+/// server has.
+pub fn rejection_of(provider: &CredentialsProvider) -> Option<String> {
+    provider.rejection()
+}
+
+/// Adds the working directory to the error for a relative path that leads to no file.
+pub fn with_directory(error: std::io::Error, path: &Path) -> std::io::Error {
+    crate::redis::wire::blocking::with_directory(error, path)
+}
+
+/// Returns the environment variables that stand for the options with which `error` finds fault.
+#[cfg(feature = "_tls")]
+pub fn variables_at_fault(options: &crate::TlsOptions, error: &crate::TlsError) -> Vec<&'static str> {
+    options.variables_at_fault(error)
+}

@@ -149,8 +149,8 @@ impl Environment<'_> {
                 "works only with the quorlock command, not with the library: unset it, and set QUORLOCK_PASSWORD_FILE",
             ));
         }
-        let credentials = self.path(PASSWORD_FILE).map(CredentialsProvider::file);
-        let sentinel_credentials = self.path(SENTINEL_PASSWORD_FILE).map(CredentialsProvider::file);
+        let credentials = self.password_file(PASSWORD_FILE);
+        let sentinel_credentials = self.password_file(SENTINEL_PASSWORD_FILE);
         let address_map = self.address_map()?;
         let acknowledgement = self.acknowledgement()?;
         #[cfg(feature = "_tls")]
@@ -160,9 +160,12 @@ impl Environment<'_> {
             let mut node = NodeConfig::from_url(&url)?.with_address_map(address_map.clone());
             #[cfg(feature = "_tls")]
             if let Some(options) = &tls {
-                node = node
-                    .with_tls(options)
-                    .map_err(|error| unusable("QUORLOCK_TLS_*", error))?;
+                node =
+                    node.with_tls(options)
+                        .map_err(|error| match options.variables_at_fault(&error)[..] {
+                            [variable] => unusable(variable, error),
+                            _ => unusable("QUORLOCK_TLS_*", error),
+                        })?;
             }
             if let Some(provider) = &credentials {
                 node = node.with_credentials(provider.clone());
@@ -184,6 +187,10 @@ impl Environment<'_> {
             ));
         }
         Ok(nodes)
+    }
+
+    fn password_file(&self, name: &'static str) -> Option<CredentialsProvider> {
+        Some(CredentialsProvider::file(self.path(name)?).given_by(name))
     }
 
     fn address_map(&self) -> Result<AddressMap, ConfigError> {
@@ -475,5 +482,17 @@ mod tests {
             let error = builder.connect().await.unwrap_err().to_string();
             assert!(error.contains(name) && !error.contains("SECRET"), "{error}");
         }
+    }
+
+    #[cfg(feature = "_tls")]
+    #[test]
+    fn a_missing_tls_file_is_named_by_its_variable_and_its_directory() {
+        let builder = builder(&[(NODES, "rediss://a"), ("QUORLOCK_TLS_CA", "missing.pem")]);
+        let error = builder.node_settings().err().unwrap().to_string();
+        let directory = format!("begins in {}", std::env::current_dir().unwrap().display());
+        assert!(
+            error.contains("QUORLOCK_TLS_CA ") && error.contains(&directory),
+            "{error}"
+        );
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `node_config/` | the address, credentials and TLS options of one node |
 //! | `credentials.rs` | providers for passwords that rotate or expire |
+//! | `login.rs` | which of a provider's credentials a connection tries |
 //! | `address_map.rs` | where the client reaches the addresses that sentinels or a cluster announce |
 //! | `slots.rs` | the hash slots that act as nodes on a cluster, and the partition of a lock's name |
 //! | `address_book.rs` | all nodes that a client may connect to |
@@ -13,6 +14,7 @@
 pub(crate) mod address_book;
 pub(crate) mod address_map;
 pub(crate) mod credentials;
+pub(crate) mod login;
 pub(crate) mod node_config;
 pub(crate) mod rules;
 pub(crate) mod settings;

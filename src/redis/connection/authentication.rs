@@ -4,11 +4,11 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
-use fred::types::config::Config;
 use tokio::time::sleep;
 
 use crate::node::Fault;
 use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
+use crate::redis::config::login::Login;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::fault;
 
@@ -19,7 +19,7 @@ pub(crate) async fn renew_credentials<F: Future<Output = Result<(), Fault>>>(
     node: &NodeConfig,
     valid_for: Option<Duration>,
     timeout: Duration,
-    authenticate: impl Fn(Config) -> F,
+    authenticate: impl Fn(Login) -> F,
 ) -> Infallible {
     let Some(mut valid_for) = valid_for else {
         return pending().await;
@@ -28,8 +28,9 @@ pub(crate) async fn renew_credentials<F: Future<Output = Result<(), Fault>>>(
     loop {
         sleep(delay).await;
         let renewal = async {
-            let (config, valid_for) = node.with_current_credentials().await?;
-            authenticate(config).await.map(|()| valid_for)
+            let login = node.renewed_login().await?;
+            let valid_for = login.valid_for();
+            authenticate(login).await.map(|()| valid_for)
         };
         match fault::within(timeout, renewal).await {
             Ok(next) => {

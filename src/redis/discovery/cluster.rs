@@ -99,7 +99,8 @@ impl Cluster {
                     if old.is_some() {
                         // Spend one more round trip on the new connection. If the server was only slow, the old connection
                         // has received a reply by then, and is kept.
-                        connection.introduce(&route.config, client_name).await?;
+                        let config = route.login.apply(&route.config);
+                        connection.introduce(&config, client_name).await?;
                     }
                     Ok::<_, Fault>(connection)
                 };
@@ -118,10 +119,14 @@ impl Cluster {
         drop(entry);
         // Authenticate again: each hash slot on the shared connection re-authenticates shortly before the credentials in
         // its own `route` expire, so the connection must not be using older ones.
-        let mut channel = shared.channel().map_err(Fault::into_disconnected)?;
-        let introduced = channel.introduce(&route.config, client_name).await;
-        introduced.map_err(|fault| route.explain(fault))?;
-        Ok(channel)
+        let shared = &shared;
+        let introduce = |config| async move {
+            let mut channel = shared.channel().map_err(Fault::into_disconnected)?;
+            let introduced = channel.introduce(&config, client_name).await;
+            introduced.map_err(|fault| route.explain(fault))?;
+            Ok(channel)
+        };
+        route.login.attempt(&route.config, introduce).await
     }
 }
 

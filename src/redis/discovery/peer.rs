@@ -67,10 +67,12 @@ impl Server {
     async fn open(&self) -> Result<Connection, Fault> {
         Stage::Credentials.enter();
         let Current {
-            config, precautions, ..
+            config,
+            login,
+            precautions,
         } = self.node.for_discovery_peer(&self.address).await?;
         let addresses = self.addresses.get_or_init(|| Addresses::new(&config));
-        let mut choice = addresses.resolve(LOOK_UP_WAIT).await?;
+        let choice = addresses.resolve(LOOK_UP_WAIT).await?;
         let explain = |fault: Fault| {
             let mapping = self.node.describe_mapping(&self.address);
             precautions
@@ -78,21 +80,25 @@ impl Server {
                 .at_mapping(choice.fallback.as_deref())
                 .at_mapping(mapping.as_deref())
         };
-        let opened = match choice.fallback {
-            // Only the last address stands in for the name (T8).
-            Some(_) => precautions.open(&config, choice.peer, &self.client_name).await,
-            None => {
-                addresses
-                    .open(&config, &precautions, &mut choice.peer, &self.client_name)
-                    .await
-            }
+        let (precautions, is_fallback, mut peer) = (&precautions, choice.fallback.is_some(), choice.peer);
+        let open = move |config| async move {
+            let connection = match is_fallback {
+                // Only the last address stands in for the name (T8).
+                true => precautions.open(&config, peer, &self.client_name).await?,
+                false => {
+                    addresses
+                        .open(&config, precautions, &mut peer, &self.client_name)
+                        .await?
+                }
+            };
+            Ok((connection, peer))
         };
-        let mut connection = opened.map_err(explain)?;
+        let (mut connection, peer) = login.attempt(&config, open).await.map_err(explain)?;
         // A poll trusts a server in the URL whatever its ID, but the last address may belong to another group by now (T8).
         if choice.fallback.is_some() && !self.is_behind(&mut connection).await? {
             return Err(explain(addresses.reject_fallback()));
         }
-        addresses.set_last_used(choice.peer);
+        addresses.set_last_used(peer);
         if self.node.is_on_cluster() {
             connection.decode_lists_with(slot_map::range_decoder());
         }

@@ -21,7 +21,6 @@ use crate::protocol::node::fault::reason;
 use crate::protocol::quorum::quorum;
 use crate::protocol::set::poll::{Count, Master, PeerReport, UNKNOWN_HOST};
 use crate::protocol::timeouts::{DISCOVERY_RETRY_DELAY, SEED_GRACE_PERIOD};
-use crate::redis::config::credentials::Credentials;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::address::{Addresses, HostAndPort, shown};
 use crate::redis::wire::hedge::hedge_every;
@@ -38,8 +37,6 @@ pub(crate) struct DiscoveryPeers {
     seeds: BTreeSet<HostAndPort>,
     connections: Arc<PeerConnections>,
     last: LastPoll,
-    /// The credentials of the latest route to the master.
-    pub(super) credentials: Mutex<Option<Credentials>>,
     /// The DNS state of the latest master's host name.
     master_addresses: Mutex<Option<Arc<Addresses>>>,
 }
@@ -73,7 +70,6 @@ impl DiscoveryPeers {
             seeds: node.seeds().collect(),
             connections,
             last: LastPoll::default(),
-            credentials: Mutex::default(),
             master_addresses: Mutex::default(),
         }
     }

@@ -15,7 +15,7 @@ use crate::node::Fault;
 use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::set::poll::Master;
 use crate::protocol::timeouts::{LOOK_UP_WAIT, REPLACEMENT_LOOK_UP_WAIT};
-use crate::redis::config::credentials::{Credentials, CredentialsProvider};
+use crate::redis::config::login::Login;
 use crate::redis::config::node_config::{Current, NodeConfig};
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::pool::Server;
@@ -23,7 +23,6 @@ use crate::redis::wire::precautions::Precautions;
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::Stage;
 use crate::redis::wire::through_fred;
-use crate::sys::mutex::lock;
 
 /// Everything needed to connect to a node: one address, and the current credentials and certificates.
 pub(crate) struct Route {
@@ -31,8 +30,7 @@ pub(crate) struct Route {
     /// is then taken from `config`.
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) config: Config,
-    /// How long the credentials are valid. `None` if they do not expire.
-    pub(crate) valid_for: Option<Duration>,
+    pub(crate) login: Login,
     /// The master that a majority of the sentinels or cluster masters named, at its announced address. `None` for a standalone server.
     pub(crate) master: Option<Master>,
     /// Whether the node is a hash slot of a cluster.
@@ -68,27 +66,8 @@ impl Route {
             };
             let route = Route::to(node, None, Some(peers.master().await?)).await?;
             let addresses = peers.master_addresses(&route.config);
-            let route = route.resolved_by(addresses, max_wait).await?;
-            *lock(&peers.credentials) = route.config.password.as_ref().map(|password| Credentials {
-                username: route.config.username.clone(),
-                ..Credentials::password(password)
-            });
-            Ok(route)
+            route.resolved_by(addresses, max_wait).await
         })
-    }
-
-    /// Returns the route to a former master, with the credentials that were just fetched for its successor. A provider may take
-    /// longer than the proof of a failover can wait (G11).
-    pub(crate) async fn to_former_master(
-        node: &NodeConfig,
-        peers: &DiscoveryPeers,
-        master: Master,
-    ) -> Result<Route, Fault> {
-        let mut node = node.clone();
-        if let Some(credentials) = lock(&peers.credentials).clone() {
-            node = node.with_credentials(CredentialsProvider::repeating(credentials));
-        }
-        Route::to_master(&node, master).await
     }
 
     /// Returns the route to a master that the sentinels or cluster masters have named. It leads to the reachable address,
@@ -134,14 +113,14 @@ impl Route {
             Stage::Credentials.enter();
             let Current {
                 config,
-                valid_for,
+                login,
                 precautions,
             } = node.current(address.as_ref()).await?;
             let mapping = address.and_then(|announced| node.describe_mapping(&announced));
             Ok(Route {
                 peer,
                 config,
-                valid_for,
+                login,
                 master,
                 is_slot: node.slot().is_some(),
                 master_addresses: None,
@@ -179,7 +158,8 @@ impl Route {
         peer: Option<SocketAddr>,
         client_name: &str,
     ) -> Result<Connection, Fault> {
-        let opened = self.precautions.open(&self.config, peer, client_name).await;
+        let open = |config| async move { self.precautions.open(&config, peer, client_name).await };
+        let opened = self.login.attempt(&self.config, open).await;
         opened.map_err(|fault| self.explain(fault))
     }
 
@@ -194,7 +174,8 @@ impl Route {
         }
         self.check_port().await?;
         let peer = self.peer.or_else(|| self.configured_address());
-        let opened = through_fred::open(&self.config, peer, client_name).await;
+        let open = |config| async move { through_fred::open(&config, peer, client_name).await };
+        let opened = self.login.attempt(&self.config, open).await;
         opened.map_err(|fault| self.explain(fault))
     }
 
@@ -206,14 +187,21 @@ impl Route {
         client_name: &str,
     ) -> Result<Connection, Fault> {
         let addresses = self.master_addresses.as_deref().unwrap_or(addresses);
-        let opened = addresses
-            .open(&self.config, &self.precautions, &mut self.peer, client_name)
-            .await;
-        opened.map_err(|fault| self.explain(fault))
+        let (precautions, mut peer) = (&self.precautions, self.peer);
+        let open = move |config| async move {
+            let connection = addresses
+                .open(&config, precautions, &mut peer, client_name)
+                .await?;
+            Ok((connection, peer))
+        };
+        let opened = self.login.attempt(&self.config, open).await;
+        let (connection, peer) = opened.map_err(|fault| self.explain(fault))?;
+        self.peer = peer;
+        Ok(connection)
     }
 
-    /// Names the failed read of the credentials, the failed lookup and the entry of the address map in a failure to
-    /// connect, because each may be the cause.
+    /// Names the failed read of the TLS files, the failed lookup and the entry of the address map in a
+    /// failure to connect, because each may be the cause.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
         self.precautions
             .explain(fault)

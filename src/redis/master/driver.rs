@@ -7,7 +7,6 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fred::types::config::Config;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep_until};
@@ -17,6 +16,7 @@ use super::attempt::{Attempts, Ended};
 use crate::node::Fault;
 use crate::protocol::node::event::{Action, ConnectionId, Event, Notice, Probed};
 use crate::redis::admin::handle::NodeHandle;
+use crate::redis::config::login::Login;
 use crate::redis::connection::authentication::renew_credentials;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::{Link, Opened};
@@ -269,7 +269,7 @@ impl Drop for Driver {
 
 /// Runs beside the connection. Completes with a connection to the new server if the node's address changes.
 async fn upkeep(node: NodeHandle, link: Arc<Link>, credentials_valid_for: Option<Duration>) -> Opened {
-    let log_in = |config| authenticate(&node, &link, config);
+    let log_in = |login| authenticate(&node, &link, login);
     let renewals = renew_credentials(
         &node.endpoint.node,
         credentials_valid_for,
@@ -319,13 +319,15 @@ async fn follow_address(node: &NodeHandle, link: &Link) -> Opened {
     }
 }
 
-/// Logs in again, with the credentials in `config`.
-async fn authenticate(node: &NodeHandle, link: &Arc<Link>, config: Config) -> Result<(), Fault> {
+/// Logs in again, with the credentials of `login`.
+async fn authenticate(node: &NodeHandle, link: &Arc<Link>, login: Login) -> Result<(), Fault> {
+    let config = login.apply(node.endpoint.node.config());
     let commands: Vec<_> = authentication(&config).into_iter().collect();
     let replies = node.pipeline.ask(link, &commands).await?;
     if replies.iter().any(|reply| reply.as_str() != Some("OK")) {
         return Err(Fault::disconnected("the server did not accept AUTH"));
     }
+    login.record_acceptance();
     Ok(())
 }
 

@@ -4,9 +4,11 @@
 //! at shutdown.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::env;
+use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -17,6 +19,22 @@ use crate::sys::mutex::lock;
 
 /// How long a pipe that has been read before may take to give new content. A named pipe blocks without a writer.
 const PIPE_WAIT: Duration = Duration::from_millis(100);
+
+/// The pipes and terminals that this process has begun to read.
+static PIPES: Mutex<BTreeMap<PathBuf, Arc<Pipe>>> = Mutex::new(BTreeMap::new());
+
+#[derive(Default)]
+struct Pipe {
+    /// Outside the mutex, which is held while a read blocks.
+    is_rejected: AtomicBool,
+    reader: Mutex<Reader>,
+}
+
+#[derive(Default)]
+struct Reader {
+    content: Vec<u8>,
+    unfinished_read: Option<mpsc::Receiver<io::Result<Vec<u8>>>>,
+}
 
 /// Starts `work` on a new thread at once. The future fails if the thread cannot start, or panics. Dropping the future
 /// does not stop the thread.
@@ -45,46 +63,71 @@ pub(crate) fn is_pipe(path: &Path) -> bool {
 
 /// Reads a file, and fails if it exceeds `megabytes`. The limit protects against a path such as `/dev/zero`.
 ///
-/// A pipe gives its content to only one reader. So a pipe without new content yields what this process has last
-/// read from it.
+/// A pipe or a terminal gives its content to only one reader, and further content is meant for someone else.
+/// So it is read once, to its end, and later calls yield that content until [`mark_rejected`] is called.
 pub(crate) fn read_file(path: &Path, megabytes: u64) -> io::Result<Vec<u8>> {
-    #[derive(Default)]
-    struct Pipe {
-        content: Vec<u8>,
-        unfinished_read: Option<mpsc::Receiver<io::Result<Vec<u8>>>>,
-    }
-    static PIPES: Mutex<BTreeMap<PathBuf, Arc<Mutex<Pipe>>>> = Mutex::new(BTreeMap::new());
-
     if !is_pipe(path) {
         return read_up_to(path, megabytes);
     }
     let pipe = lock(&PIPES).entry(path.to_owned()).or_default().clone();
-    let mut pipe = lock(&pipe);
-    let read = match pipe.unfinished_read.take() {
-        Some(read) => read,
-        None => {
-            let ((sender, read), path) = (mpsc::channel(), path.to_owned());
-            thread::Builder::new().spawn(move || sender.send(read_up_to(&path, megabytes)))?;
-            read
+    let mut reader = lock(&pipe.reader);
+    if reader.content.is_empty() {
+        reader.content = read_up_to(path, megabytes)?;
+    } else if pipe.is_rejected.load(SeqCst) && !is_terminal(path) {
+        let read = match reader.unfinished_read.take() {
+            Some(read) => read,
+            None => {
+                let ((sender, read), path) = (mpsc::channel(), path.to_owned());
+                thread::Builder::new().spawn(move || sender.send(read_up_to(&path, megabytes)))?;
+                read
+            }
+        };
+        match read.recv_timeout(PIPE_WAIT) {
+            Ok(Ok(bytes)) if bytes.is_empty() => {}
+            Ok(bytes) => {
+                reader.content = bytes?;
+                pipe.is_rejected.store(false, SeqCst);
+            }
+            Err(_) => reader.unfinished_read = Some(read),
         }
-    };
-    let limit = if pipe.content.is_empty() {
-        Duration::MAX
-    } else {
-        PIPE_WAIT
-    };
-    match read.recv_timeout(limit) {
-        Ok(Ok(bytes)) if bytes.is_empty() => {}
-        Ok(bytes) => pipe.content = bytes?,
-        Err(_) => pipe.unfinished_read = Some(read),
     }
-    Ok(pipe.content.clone())
+    Ok(reader.content.clone())
+}
+
+/// Lets [`read_file`] read a pipe again, because its content is of no use. Never blocks, and has no effect on
+/// other files.
+pub(crate) fn mark_rejected(path: &Path) {
+    if let Some(pipe) = lock(&PIPES).get(path) {
+        pipe.is_rejected.store(true, SeqCst);
+    }
+}
+
+/// Goes by the file's type, because opening a named pipe would take its writer.
+fn is_terminal(path: &Path) -> bool {
+    #[cfg(unix)]
+    let is_device = |file: Metadata| std::os::unix::fs::FileTypeExt::is_char_device(&file.file_type());
+    #[cfg(not(unix))]
+    let is_device = |_: Metadata| true;
+    path.metadata().is_ok_and(is_device)
+}
+
+/// Adds the working directory to the error for a relative path that leads to no file. A message does not
+/// quote such a path, and services seldom start where their users expect.
+pub(crate) fn with_directory(error: io::Error, path: &Path) -> io::Error {
+    match env::current_dir() {
+        Ok(directory) if path.is_relative() && !path.exists() => {
+            let text = format!("{error}; a relative path begins in {}", directory.display());
+            io::Error::new(error.kind(), text)
+        }
+        _ => error,
+    }
 }
 
 fn read_up_to(path: &Path, megabytes: u64) -> io::Result<Vec<u8>> {
     let max_bytes = megabytes * 1_000_000;
     let mut bytes = Vec::new();
-    File::open(path)?.take(max_bytes + 1).read_to_end(&mut bytes)?;
+    let file = File::open(path).map_err(|error| with_directory(error, path))?;
+    file.take(max_bytes + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > max_bytes {
         return Err(io::Error::other(format!(
             "the file is longer than {megabytes} MB"

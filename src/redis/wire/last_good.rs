@@ -3,11 +3,13 @@
 //! Each connection attempt still reads the source, because a client that only kept an answer would miss a
 //! rotation.
 
+use std::collections::HashMap;
 use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -30,39 +32,52 @@ pub(crate) type Outcome<T> = Result<(T, Option<Duration>), String>;
 pub(crate) struct LastGood<T>(Arc<dyn AsRef<Mutex<State<T>>> + Send + Sync + RefUnwindSafe>);
 
 struct State<T> {
-    kept: Option<Kept<T>>,
-    running: Option<Running<T>>,
+    kept: Option<Answer<T>>,
+    /// Each runtime has its own read, because another runtime may be blocked (L10).
+    running: HashMap<Id, Running<T>>,
     /// Whether the present outage of the source has been logged.
     has_warned: bool,
 }
 
-struct Kept<T> {
-    value: T,
-    valid_for: Option<Duration>,
-    asked: Instant,
-    answered: Instant,
-}
-
 /// A read that goes on although the attempts have stopped waiting for it.
 struct Running<T> {
-    outcome: watch::Receiver<Option<Outcome<T>>>,
+    outcome: watch::Receiver<Option<Result<Answer<T>, String>>>,
     started: Instant,
 }
 
 /// What a connection attempt uses.
+#[derive(Clone)]
 pub(crate) struct Answer<T> {
     pub(crate) value: T,
-    /// The remaining lifetime.
-    pub(crate) valid_for: Option<Duration>,
+    valid_for: Option<Duration>,
+    asked: Instant,
+    answered: Instant,
     /// Why the read has failed, if `value` is the kept answer.
     pub(crate) failure: Option<String>,
+}
+
+impl<T> Answer<T> {
+    /// Returns the remaining lifetime. `None` if the value does not expire.
+    pub(crate) fn remaining(&self) -> Option<Duration> {
+        self.valid_for
+            .map(|all| all.saturating_sub(self.answered.elapsed()))
+    }
+
+    pub(crate) fn is_valid(&self) -> bool {
+        self.remaining() != Some(Duration::ZERO)
+    }
+
+    /// Returns whether this answer takes the place of `other`: it does unless a later read has given `other`.
+    pub(crate) fn replaces(&self, other: Option<&Answer<T>>) -> bool {
+        other.is_none_or(|other| other.asked <= self.asked)
+    }
 }
 
 impl<T: Send + Sync + 'static> Default for LastGood<T> {
     fn default() -> Self {
         LastGood(Arc::new(Box::new(Mutex::new(State {
             kept: None,
-            running: None,
+            running: HashMap::new(),
             has_warned: false,
         }))))
     }
@@ -74,25 +89,27 @@ impl<T: Clone + Send + Sync + 'static> LastGood<T> {
     }
 
     /// Keeps the answer to a read that began at `asked`, unless a later read has overtaken that read.
-    pub(crate) fn keep(&self, value: T, valid_for: Option<Duration>, asked: Instant) {
+    pub(crate) fn keep(&self, value: T, valid_for: Option<Duration>, asked: Instant) -> Answer<T> {
+        let answer = Answer {
+            value,
+            valid_for,
+            asked,
+            answered: Instant::now(),
+            failure: None,
+        };
         let mut state = self.state();
         state.has_warned = false;
-        if state.kept.as_ref().is_none_or(|kept| kept.asked <= asked) {
-            state.kept = Some(Kept {
-                value,
-                valid_for,
-                asked,
-                answered: Instant::now(),
-            });
+        if answer.replaces(state.kept.as_ref()) {
+            state.kept = Some(answer.clone());
         }
+        answer
     }
 
     /// Awaits `read`, and keeps a good answer.
-    pub(crate) async fn read(&self, read: BoxFuture<'static, Outcome<T>>) -> Outcome<T> {
+    pub(crate) async fn read(&self, read: BoxFuture<'static, Outcome<T>>) -> Result<Answer<T>, String> {
         let asked = Instant::now();
         let (value, valid_for) = read.await?;
-        self.keep(value.clone(), valid_for, asked);
-        Ok((value, valid_for))
+        Ok(self.keep(value, valid_for, asked))
     }
 
     /// As `read`, but returns the kept answer if the read fails, or if it would leave the attempt too little of
@@ -107,27 +124,23 @@ impl<T: Clone + Send + Sync + 'static> LastGood<T> {
             None => self.read(read).await,
         };
         let failure = outcome.as_ref().err().cloned();
-        let (value, valid_for) = outcome.or_else(|failure| self.still_valid().ok_or(failure))?;
+        let answer = outcome.or_else(|failure| self.still_valid().ok_or(failure))?;
         if let Some(failure) = &failure
             && !std::mem::replace(&mut self.state().has_warned, true)
         {
             tracing::warn!(target: LOG_TARGET, "using the last good credentials, because no new ones can be read: {failure}");
         }
-        Ok(Answer {
-            value,
-            valid_for,
-            failure,
-        })
+        Ok(Answer { failure, ..answer })
     }
 
-    /// Returns the kept answer with its remaining lifetime, unless that is over.
-    pub(crate) fn still_valid(&self) -> Option<(T, Option<Duration>)> {
-        let state = self.state();
-        let kept = state.kept.as_ref()?;
-        let remaining = kept
-            .valid_for
-            .map(|all| all.saturating_sub(kept.answered.elapsed()));
-        (remaining != Some(Duration::ZERO)).then(|| (kept.value.clone(), remaining))
+    /// Returns the kept answer, unless its lifetime is over.
+    pub(crate) fn still_valid(&self) -> Option<Answer<T>> {
+        self.state().kept.clone().filter(Answer::is_valid)
+    }
+
+    /// Returns the kept value, even if its lifetime is over.
+    pub(crate) fn latest(&self) -> Option<T> {
+        Some(self.state().kept.as_ref()?.value.clone())
     }
 
     /// Waits a short time for a read that has a task of its own, so that a slow source can still deliver a new
@@ -137,21 +150,24 @@ impl<T: Clone + Send + Sync + 'static> LastGood<T> {
         &self,
         read: BoxFuture<'static, Outcome<T>>,
         connect_timeout: Duration,
-    ) -> Outcome<T> {
+    ) -> Result<Answer<T>, String> {
         let (mut outcome, deadline, sender) = {
             let mut state = self.state();
             let last_duration = state.kept.as_ref().map(|kept| kept.answered - kept.asked);
             let wait = (last_duration.unwrap_or_default() * 2)
                 .clamp(USUAL_WAIT.min(connect_timeout / 2), connect_timeout * 4 / 5);
             // The task closes the channel when it ends. Its runtime may also have stopped running it.
-            state.running.take_if(|running| {
-                running.outcome.has_changed().is_err() || running.started.elapsed() > connect_timeout
+            state.running.retain(|_, running| {
+                running.outcome.has_changed().is_ok() && running.started.elapsed() <= connect_timeout
             });
             let mut sender = None;
-            let running = state.running.get_or_insert_with(|| Running {
-                outcome: sender.insert(watch::Sender::new(None)).subscribe(),
-                started: Instant::now(),
-            });
+            let running = state
+                .running
+                .entry(Handle::current().id())
+                .or_insert_with(|| Running {
+                    outcome: sender.insert(watch::Sender::new(None)).subscribe(),
+                    started: Instant::now(),
+                });
             (running.outcome.clone(), running.started + wait, sender)
         };
         if let Some(sender) = sender {
@@ -204,7 +220,7 @@ mod tests {
         attempt(&source, Duration::ZERO, Ok((1, None))).await;
         assert_eq!(attempt(&source, 3 * SECOND, Ok((2, None))).await, Some((1, true)));
         sleep(3 * SECOND).await;
-        assert_eq!(source.still_valid(), Some((2, None)));
+        assert_eq!(source.still_valid().unwrap().value, 2);
         // Now its speed is known.
         assert_eq!(
             attempt(&source, 3 * SECOND, Ok((3, None))).await,

@@ -11,7 +11,7 @@
 //! | `tls.rs` | TLS options, and the handshake |
 //! | `verifier.rs` | accepts pinned certificates, and the URL's name in the certificate of an announced server |
 //! | `last_good.rs` | keeps the last good password or certificates, for the times when their source fails |
-//! | `precautions.rs` | keeps a password from a port for TLS, and explains a rejection of kept credentials |
+//! | `precautions.rs` | keeps a password from a port for TLS, and explains a rejection of kept certificates |
 //! | `given_up.rs` | a connection whose replies nobody awaits |
 //! | `handshake.rs` | spares a busy server a second TLS handshake |
 //! | `hedge.rs` | repeats a slow attempt without giving up on it |

@@ -1,11 +1,13 @@
 //! What a connection attempt checks before it sends a password, and whom it blames for a rejection.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use fred::types::config::{Config, ServerConfig};
 
-use super::resp;
+use super::blocking::mark_rejected;
 use super::socket::Connection;
+use super::{fault, resp};
 use crate::node::{Fault, Reason};
 
 /// What an attempt must know beside its configuration.
@@ -13,10 +15,10 @@ use crate::node::{Fault, Reason};
 pub(crate) struct Precautions {
     /// Whether the client has TLS settings or encrypted nodes, so that a URL without TLS may be a mistake.
     pub(crate) is_beside_tls: bool,
-    /// Why the password could not be read, if the attempt uses the last good one.
-    pub(crate) password_failure: Option<Reason>,
-    /// The same for the TLS files.
+    /// Why the TLS files could not be read, if the attempt uses the last good ones.
     pub(crate) tls_failure: Option<Reason>,
+    /// The paths of the TLS files. Pipes among them are read again only after a rejection.
+    pub(crate) tls_files: Vec<PathBuf>,
 }
 
 impl Precautions {
@@ -43,19 +45,17 @@ impl Precautions {
         Connection::open(config, peer, client_name).await
     }
 
-    /// Blames the failed read if the server has rejected a kept password or certificate. Unlike a rejection,
-    /// that fault ends no wait, because the source may soon give the right one.
+    /// Blames the failed read if the server has rejected a kept certificate. Unlike a rejection, that fault
+    /// ends no wait, because the source may soon give the right one.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
-        let failure = match fault {
-            Fault::Auth { .. } => &self.password_failure,
-            Fault::Tls { .. } => &self.tls_failure,
-            _ => &None,
-        };
-        match failure {
-            Some(failure) => {
+        if fault::is_tls_rejection(&fault) {
+            self.tls_files.iter().for_each(|path| mark_rejected(path));
+        }
+        match (&fault, &self.tls_failure) {
+            (Fault::Tls { .. }, Some(failure)) => {
                 Fault::disconnected(failure.followed_by(&format!("; with the last good ones: {fault}"), &[]))
             }
-            None => fault,
+            _ => fault,
         }
     }
 }

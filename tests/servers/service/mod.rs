@@ -2,6 +2,7 @@
 
 mod blocked;
 mod calls;
+mod credentials;
 mod early_writes;
 mod known_peers;
 mod logs;

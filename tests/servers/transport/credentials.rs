@@ -6,17 +6,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorlock::node::{Fault, NodeState};
-use quorlock::testbed::{TestNode, Testbed};
+use quorlock::testbed::{SERVICE_NAME, TestNode, Testbed};
 use quorlock::{Credentials, CredentialsProvider, Lease, NodeConfig, Redlock, ReleaseOutcome};
 use tokio::time::timeout;
 
 use crate::transport::{eventually, testbed};
-use common::{PATIENCE, calls};
+use common::cluster::Cluster;
+use common::{PATIENCE, calls, tell};
 
 const USER: &str = "locker";
 
 async fn set_password(testbed: &Testbed, password: &str) {
-    for node in testbed.nodes() {
+    for node in testbed.nodes().iter().chain(testbed.sentinels()) {
         let password = format!(">{password}");
         let rule = [
             "ACL",
@@ -143,6 +144,96 @@ async fn a_rejection_of_the_kept_password_names_the_failed_read_and_ends_no_wait
     assert!(early.is_err());
     fs::write(&file, "new").unwrap();
     drop(connecting.await.lock("a").acquire().await.unwrap());
+}
+
+/// A template agent writes such a text while its vault is sealed. Each kind of connection logs in anew.
+async fn locks_outlast_a_wrong_answer(testbed: &Testbed, url: &str) {
+    let file = testbed.folder().join("password");
+    set_password(testbed, "right").await;
+    fs::write(&file, "right").unwrap();
+    let node = NodeConfig::from_url(url).unwrap();
+    let node = node
+        .with_credentials(CredentialsProvider::file(&file))
+        .with_sentinel_credentials(CredentialsProvider::file(&file));
+    let builder = || {
+        common::builder()
+            .node(node.clone())
+            .restart_guard(false)
+            .connect_timeout(PATIENCE)
+    };
+    let holder = builder().connect().await.unwrap();
+    let lease = holder.lock("a").within(PATIENCE).await.unwrap();
+
+    fs::write(&file, "<no value>").unwrap();
+    for server in testbed.nodes().iter().chain(testbed.sentinels()) {
+        tell(server, &["CLIENT", "KILL", "USER", USER]).await;
+    }
+    eventually("the lease is extended", async || lease.extend().await.is_ok()).await;
+    let waiter = builder().connect().await.unwrap();
+    let waiting = tokio::spawn(waiter.lock("a").forever().acquire());
+    eventually("the waiter has subscribed", async || {
+        let clients = tell(&testbed.nodes()[0], &["CLIENT", "LIST", "TYPE", "PUBSUB"]).await;
+        clients.as_str().unwrap().contains(&format!(" user={USER} "))
+    })
+    .await;
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    drop(timeout(PATIENCE, waiting).await.unwrap().unwrap().unwrap());
+}
+
+#[tokio::test]
+async fn a_server_gets_the_last_accepted_password_after_a_wrong_one() {
+    let testbed = testbed(1, false).await;
+    let url = format!("redis://{USER}@{}", testbed.nodes()[0].addr());
+    locks_outlast_a_wrong_answer(&testbed, &url).await;
+}
+
+#[tokio::test]
+async fn a_group_gets_the_last_accepted_password_after_a_wrong_one() {
+    let testbed = Testbed::builder().nodes(1).sentinels(1).start().await.unwrap();
+    let url = format!(
+        "redis-sentinel://{USER}@{}?sentinelServiceName={SERVICE_NAME}&sentinelUsername={USER}",
+        testbed.sentinels()[0].addr()
+    );
+    locks_outlast_a_wrong_answer(&testbed, &url).await;
+}
+
+#[tokio::test]
+async fn a_cluster_gets_the_last_accepted_password_after_a_wrong_one() {
+    let cluster = Cluster::start(1, 0).await;
+    let url = cluster.url().replace("://", &format!("://{USER}@"));
+    locks_outlast_a_wrong_answer(&cluster.0, &url).await;
+}
+
+#[tokio::test]
+async fn a_token_that_only_an_open_connection_has_used_counts_as_accepted() {
+    let testbed = testbed(1, false).await;
+    let node = &testbed.nodes()[0];
+    set_password(&testbed, "first").await;
+    let answer = Arc::new(Mutex::new(
+        Credentials::password("first").valid_for(Duration::from_secs(1)),
+    ));
+    let current = answer.clone();
+    let provider = CredentialsProvider::from_fn(move || {
+        std::future::ready(Ok::<_, String>(current.lock().unwrap().clone()))
+    });
+    let redlock = connect(&testbed, provider).await;
+    // Another user's name shows in the list of clients once the connection has logged in again.
+    tell(
+        node,
+        &["ACL", "SETUSER", "next", "on", ">second", "~*", "&*", "+@all"],
+    )
+    .await;
+    *answer.lock().unwrap() = Credentials::user("next", "second");
+    let is_logged_in = async || {
+        let clients = tell(node, &["CLIENT", "LIST", "TYPE", "NORMAL"]).await;
+        clients.as_str().unwrap().contains(" user=next ")
+    };
+    eventually("the connection logs in again", is_logged_in).await;
+    // This call's reply follows that of the login.
+    drop(redlock.lock("a").within(PATIENCE).await.unwrap());
+    *answer.lock().unwrap() = Credentials::password("null");
+    tell(node, &["CLIENT", "KILL", "USER", "next"]).await;
+    eventually("a new connection logs in", is_logged_in).await;
 }
 
 #[tokio::test]

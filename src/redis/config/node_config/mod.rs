@@ -12,12 +12,13 @@ use futures_util::future::BoxFuture;
 
 use super::address_map::AddressMap;
 use super::credentials::CredentialsProvider;
+use super::login::{Login, Source};
 use super::slots::Slot;
 use crate::node::{Fault, Reason};
 use crate::options::{ConfigError, MAX_CONNECT_TIMEOUT};
 use crate::protocol::node::fault::reason::Cause;
 use crate::redis::wire::address::{HostAndPort, shown};
-use crate::redis::wire::node_url::{self, Login};
+use crate::redis::wire::node_url;
 use crate::redis::wire::precautions::Precautions;
 #[cfg(feature = "_tls")]
 use crate::redis::wire::tls::{TlsClient, TlsError, TlsOptions};
@@ -44,7 +45,7 @@ pub struct NodeConfig {
     name: Arc<str>,
     config: Config,
     credentials: Option<CredentialsProvider>,
-    sentinel_login: Login,
+    sentinel_login: node_url::Login,
     sentinel_credentials: Option<CredentialsProvider>,
     address_map: AddressMap,
     /// The hash slot that acts as this node. Set only in the configurations that the method `nodes` derives from a cluster's.
@@ -78,8 +79,7 @@ struct Tls {
 /// What a new connection needs.
 pub(crate) struct Current {
     pub(crate) config: Config,
-    /// How long the credentials are valid. `None` if they do not expire.
-    pub(crate) valid_for: Option<Duration>,
+    pub(crate) login: Login,
     pub(crate) precautions: Precautions,
 }
 
@@ -140,7 +140,7 @@ impl NodeConfig {
             name,
             config,
             credentials: None,
-            sentinel_login: Login::default(),
+            sentinel_login: node_url::Login::default(),
             sentinel_credentials: None,
             address_map: AddressMap::new(),
             slot: None,
@@ -238,7 +238,7 @@ impl NodeConfig {
         if let Some(reason) = &self.tls.system_roots_error {
             return Err(self.url_error(reason));
         }
-        let Login { username, password } = &self.sentinel_login;
+        let node_url::Login { username, password } = &self.sentinel_login;
         if username.is_some() && password.is_none() && self.sentinel_credentials.is_none() {
             return Err(self.url_error("sentinelUsername needs sentinelPassword, or NodeConfig::with_sentinel_credentials (--sentinel-password-file)"));
         }
@@ -428,7 +428,7 @@ impl NodeConfig {
         if self.is_on_cluster() {
             return self.current(Some(announced)).await;
         }
-        let Login { username, password } = self.sentinel_login.clone();
+        let node_url::Login { username, password } = self.sentinel_login.clone();
         let config = Config {
             server: self.server_for(announced),
             username,
@@ -463,23 +463,32 @@ impl NodeConfig {
         provider: Option<&CredentialsProvider>,
         describe: fn(String) -> Reason,
     ) -> Result<Current, Fault> {
-        let mut current = Current {
-            config,
-            valid_for: None,
+        let login = match provider {
+            Some(provider) => self.source(provider, &config, describe).login().await?,
+            None => Login::default(),
+        };
+        Ok(Current {
+            config: login.apply(&config),
+            login,
             precautions: Precautions {
                 is_beside_tls: self.is_beside_tls,
                 ..Precautions::default()
             },
-        };
-        if let Some(provider) = provider {
-            let answer = provider.provide_or_reuse(self.connect_timeout).await;
-            let answer = answer.map_err(|error| Fault::disconnected(describe(error)))?;
-            current.config.username = answer.value.username.or(current.config.username);
-            current.config.password = Some(answer.value.password);
-            current.valid_for = answer.valid_for;
-            current.precautions.password_failure = answer.failure.map(describe);
+        })
+    }
+
+    fn source(
+        &self,
+        provider: &CredentialsProvider,
+        config: &Config,
+        describe: fn(String) -> Reason,
+    ) -> Source {
+        Source {
+            provider: provider.clone(),
+            username: config.username.clone(),
+            connect_timeout: self.connect_timeout,
+            describe,
         }
-        Ok(current)
     }
 
     /// Adds the current certificates, and the names that the server's certificate may have. `announced` is
@@ -493,6 +502,8 @@ impl NodeConfig {
         let config = &mut current.config;
         let mut client = self.tls.client.clone();
         if let Some(options) = &self.tls.options {
+            current.precautions.tls_files =
+                Vec::from_iter(options.files().into_iter().flatten().map(Into::into));
             let answer = options.current_client(self.connect_timeout).await;
             let answer = answer.map_err(Fault::disconnected)?;
             current.precautions.tls_failure = answer
@@ -546,20 +557,29 @@ impl NodeConfig {
         Ok(current)
     }
 
-    /// Returns the configuration with new credentials for an open connection, and how long those are valid.
-    pub(crate) async fn with_current_credentials(&self) -> Result<(Config, Option<Duration>), Fault> {
-        let mut config = self.config.clone();
-        let mut valid_for = None;
-        if let Some(provider) = &self.credentials {
-            let provided = provider
-                .provide()
-                .await
-                .map_err(|error| Fault::disconnected(no_credentials(error)))?;
-            config.username = provided.username.or(config.username);
-            config.password = Some(provided.password);
-            valid_for = provided.valid_for;
+    /// Returns new credentials for an open connection.
+    pub(crate) async fn renewed_login(&self) -> Result<Login, Fault> {
+        match &self.credentials {
+            Some(provider) => {
+                self.source(provider, &self.config, no_credentials)
+                    .renewal()
+                    .await
+            }
+            None => Ok(Login::default()),
         }
-        Ok((config, valid_for))
+    }
+
+    /// Returns a copy that logs in with the last accepted credentials, if they are valid, and calls no
+    /// provider.
+    pub(crate) fn with_accepted_credentials(&self) -> NodeConfig {
+        let repeating = self
+            .credentials
+            .as_ref()
+            .and_then(CredentialsProvider::repeating_accepted);
+        NodeConfig {
+            credentials: repeating.or_else(|| self.credentials.clone()),
+            ..self.clone()
+        }
     }
 }
 

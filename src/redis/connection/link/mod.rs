@@ -202,7 +202,7 @@ impl Link {
             Ok(Opened {
                 link,
                 connection,
-                valid_for: route.valid_for,
+                valid_for: route.login.valid_for(),
                 clock_sample,
             })
         })

@@ -175,15 +175,14 @@ async fn find_old_master(
     new_master: &Info,
     master: &MasterRecord,
 ) -> Option<(Connection, Replication)> {
-    let peers = endpoint.discovery.as_ref()?;
+    endpoint.discovery.as_ref()?;
+    let node = &endpoint.node.with_accepted_credentials();
     let mut addresses = replicas(new_master);
     addresses.extend(endpoint.last_master().map(|last| (last.host, last.port)));
     addresses.sort();
     addresses.dedup();
     let ask = |(host, port)| async move {
-        let route = Route::to_former_master(&endpoint.node, peers, Master::at(host, port))
-            .await
-            .ok()?;
+        let route = Route::to_master(node, Master::at(host, port)).await.ok()?;
         let mut connection = route.dial(&endpoint.client_name).await.ok()?;
         let server = replication(&read_info(&mut connection).await.ok()?)?;
         (server.run_id == master.run_id).then_some((connection, server))

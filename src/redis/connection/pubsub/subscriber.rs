@@ -3,7 +3,6 @@
 use std::future::ready;
 use std::sync::Arc;
 
-use fred::types::config::Config;
 use futures_util::FutureExt;
 use tokio::sync::SetOnce;
 use tokio_util::task::AbortOnDropHandle;
@@ -12,6 +11,7 @@ use super::transport::Transport;
 use super::{own, through_fred};
 use crate::node::Fault;
 use crate::protocol::timeouts::HANDSHAKE_LIMIT;
+use crate::redis::config::login::Login;
 use crate::redis::connection::authentication::renew_credentials;
 use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::discovery::route::Route;
@@ -67,12 +67,13 @@ impl Subscriber {
         let (transport, running) = handshakes.track(endpoint.pubsub_hedge.open(connect)).await?;
         let (ended, outdated) = (Arc::new(SetOnce::new()), Arc::new(SetOnce::new()));
         let reason = ended.clone();
-        let (node, valid_for, timeout) = (endpoint.node.clone(), route.valid_for, endpoint.timeout);
-        let login = (route.config.username.clone(), route.config.password.clone());
+        let (node, valid_for, timeout) = (endpoint.node.clone(), route.login.valid_for(), endpoint.timeout);
+        let own = route.login.apply(&route.config);
         let sign = outdated.clone();
         // RESP2 allows no `AUTH` on a subscribed connection, so new credentials need a new connection.
-        let compare = move |current: Config| {
-            if (current.username, current.password) != login {
+        let compare = move |login: Login| {
+            let current = login.apply(&own);
+            if current.username != own.username || current.password != own.password {
                 let _ = sign.set(());
             }
             ready(Ok(()))

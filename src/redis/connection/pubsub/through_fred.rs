@@ -30,7 +30,11 @@ pub(super) async fn connect(route: &Route, name: &str, timeout: Duration) -> Res
         broadcast_channel_capacity: MAX_UNREAD_MESSAGES,
         ..Default::default()
     };
-    let started = fred_client::start(&route.config, route.peer, performance).await;
+    let start = |config| {
+        let performance = performance.clone();
+        async move { fred_client::start(&config, route.peer, performance).await }
+    };
+    let started = route.login.attempt(&route.config, start).await;
     let (client, task) = started.map_err(|fault| route.explain(fault))?;
     let task = AbortOnDropHandle::new(task);
     // The first poll queues the command. Its reply is of no interest, because the user may lack the permission.
