@@ -30,6 +30,7 @@ use std::io::{IsTerminal, stderr};
 use std::process::ExitCode;
 
 use args::{Arguments, Command};
+use connect::hints;
 use connect::password_files::LateFiles;
 use exit::Failure;
 use exit::end::End;
@@ -68,6 +69,7 @@ fn main() -> ExitCode {
     {
         Ok(end) => end,
         Err(failure) => {
+            let failure = hints::added_to(failure, &report);
             report.failure(&failure);
             End::Code(failure.code)
         }
@@ -99,5 +101,11 @@ fn run_subcommand(arguments: Arguments, report: &Report) -> Result<End, Failure>
     let end = runtime.block_on(commands::execute(arguments.command, &late_files, report));
     // Dropping the runtime would wait for blocking tasks, so a pending DNS lookup would delay the exit.
     runtime.shutdown_background();
+    if let Ok(end) = &end
+        && *end != End::Code(exit::OK)
+        && (*end == End::Code(exit::LOST) || late_files.is_outage(end))
+    {
+        hints::print_hidden(report);
+    }
     late_files.explain(end)
 }

@@ -1,14 +1,17 @@
 //! Password files, the credentials command and TLS files: how they are saved, and how they fail.
 
 use std::fs;
+use std::path::Path;
 
 use futures_util::future::join_all;
+use quorlock::testbed::Testbed;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::secured;
 use crate::support::ports::nowhere;
+use crate::support::terminal::Terminal;
 use crate::support::{
-    Running, at_least, eventually, finish, numbers, outcome, text, with, with_tool_on_path,
+    Running, at_least, eventually, finish, numbers, outcome, path_with_tool, text, with, with_tool_on_path,
 };
 
 /// Returns `text` as editors save it, each form with the name of its encoding.
@@ -79,6 +82,10 @@ async fn a_failed_command_is_not_quoted_but_its_own_stderr_is() {
         ("--sEcReT", "cannot find a program"),
         ("'a\nsEcReT\nb'", "cannot find a program"),
         ("echo sEcReT; echo sealed >&2; exit 3", "exit status: 3: sealed"),
+        (
+            "echo; echo sEcReT; echo sealed >&2",
+            "no password in the first line of the output: sealed",
+        ),
         ("yes sEcReT", "the output is longer than 1 MB"),
         ("a(sEcReT", "run the command with `sh -c`"),
         ("printf sealed >&2; sEcReT", "127: sealed: sh cannot find"),
@@ -131,6 +138,77 @@ async fn a_password_from_a_pipe_serves_all_nodes_without_a_warning() {
     }
 }
 
+/// Closes the tool's connections, and waits until it has logged in again.
+async fn reconnect(testbed: &Testbed) {
+    for node in testbed.nodes() {
+        common::tell(node, &["CLIENT", "KILL", "TYPE", "normal"]).await;
+        eventually("the client is back", async || {
+            let clients = common::tell(node, &["CLIENT", "LIST", "TYPE", "normal"]).await;
+            clients.as_str().unwrap().contains(" name=quorlock/")
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+async fn a_typed_password_may_take_long_and_leaves_the_next_line_to_the_job() {
+    let testbed = secured(3, "right").await;
+    let urls = testbed.urls().join(",").replace(":right@", "");
+    let run = "quorlock run -q --connect-timeout=3s --wait=1m --password-file /dev/stdin job -- sh -c";
+    let job = ["echo ready; read line; echo \"got $line\""];
+    let mut terminal = Terminal::start(&Vec::from_iter(run.split(' ').chain(job)), |command| {
+        command.env("PATH", path_with_tool()).env("QUORLOCK_NODES", urls);
+    });
+    terminal.shows("still reading --password-file").await;
+    terminal.press("right\n\x04");
+    terminal.shows("ready").await;
+    reconnect(&testbed).await;
+    terminal.press("yes\n");
+    terminal.shows("got yes").await;
+    assert!(terminal.end().await.0.success());
+}
+
+/// Returns whether a process waits for the named pipe's next writer. If so, that process reads nothing.
+fn has_reader(pipe: &Path) -> bool {
+    tokio::net::unix::pipe::OpenOptions::new()
+        .open_sender(pipe)
+        .is_ok()
+}
+
+#[tokio::test]
+async fn a_named_pipe_is_read_again_only_after_a_rejection() {
+    let testbed = crate::one_node().await;
+    let (node, pipe) = (&testbed.nodes()[0], testbed.folder().join("pipe"));
+    common::tell(
+        node,
+        &["ACL", "SETUSER", "app", "on", ">old", "~*", "&*", "+@all"],
+    )
+    .await;
+    let shell = |script| {
+        let mut shell = with_tool_on_path("sh", &[format!("redis://app@{}", node.addr())]);
+        shell.args(["-c", script]).current_dir(testbed.folder());
+        Running::start(shell)
+    };
+    let mut running = shell(
+        "mkfifo pipe; echo old >pipe & exec quorlock run --no-restart-guard --password-file pipe job -- sh -c 'echo ready; cat'",
+    );
+    assert_eq!(running.line().await, "ready");
+    reconnect(&testbed).await;
+    assert!(!has_reader(&pipe));
+
+    let _writer = shell("echo new >pipe");
+    common::tell(node, &["ACL", "SETUSER", "app", "resetpass", ">new"]).await;
+    common::tell(node, &["CLIENT", "KILL", "USER", "app"]).await;
+    eventually("the client has the new password", async || {
+        let clients = common::tell(node, &["CLIENT", "LIST", "TYPE", "normal"]).await;
+        clients.as_str().unwrap().contains(" user=app ")
+    })
+    .await;
+    running.close_input();
+    assert_eq!(running.end().await.0, Some(0));
+}
+
 fn is_running(pid: u128) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
     stat.is_ok_and(|stat| !stat.contains(") Z "))
@@ -150,14 +228,9 @@ async fn an_agent_of_the_command_neither_delays_the_job_nor_ends_with_it() {
     let mut running = Running::start(run);
     assert_eq!(running.line().await, "ready");
     let before = numbers(&pids).len();
-    common::tell(node, &["CLIENT", "KILL", "TYPE", "normal"]).await;
-    let agents = at_least(before + 2, &pids).await;
     // The tool would kill a command that is still running.
-    eventually("the client is back", async || {
-        let clients = common::tell(node, &["CLIENT", "LIST", "TYPE", "normal"]).await;
-        clients.as_str().unwrap().contains(" name=quorlock/")
-    })
-    .await;
+    reconnect(&testbed).await;
+    let agents = at_least(before + 2, &pids).await;
     running.signal(Signal::TERM);
     running.end().await;
     let ended = Vec::from_iter(agents.iter().filter(|pid| !is_running(**pid)));

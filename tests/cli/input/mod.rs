@@ -1,6 +1,7 @@
 //! Options, variables and the configuration file, right and wrong.
 
 mod announced;
+mod causes;
 pub(crate) mod config;
 mod credentials;
 mod flock;

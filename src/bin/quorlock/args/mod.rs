@@ -12,11 +12,13 @@
 //! * `shared.rs`: option groups that several subcommands include.
 //! * `times.rs`: the TTL and related options, and parsers for durations.
 //! * `variables.rs`: names of environment variables.
+//! * `origins.rs`: which variable or line of the configuration file has given an option's value.
 
 mod holding;
 mod members;
 mod once;
 mod operating;
+pub(crate) mod origins;
 mod shared;
 mod shell;
 mod times;

@@ -7,7 +7,7 @@ use quorlock::cli::{self, CheckUp, CheckedNode, Finding, Severity};
 use serde_json::{Value, json};
 
 use crate::args::Doctor;
-use crate::connect::{locking, nodes};
+use crate::connect::{hints, locking, nodes};
 use crate::exit::{self, Failure};
 use crate::output::format::counted;
 use crate::output::report::{Report, escape_control_characters};
@@ -22,7 +22,11 @@ pub(crate) async fn doctor(arguments: Doctor, report: &Report) -> Result<u8, Fai
     .await
     .map_err(|error| nodes::not_connected(&error))?;
     out::print(report, || document(&check_up), || text(&check_up))?;
-    Ok(exit_code(&check_up, arguments.strict))
+    let code = exit_code(&check_up, arguments.strict);
+    if code == exit::FINDINGS {
+        hints::print_hidden(report);
+    }
+    Ok(code)
 }
 
 fn count(check_up: &CheckUp, severity: Severity) -> usize {

@@ -203,11 +203,19 @@ fn observer(existing: &Existing, resource: Option<&str>) -> Result<RedlockBuilde
 #[cfg(feature = "_tls")]
 fn with_tls(nodes: &Nodes, config: NodeConfig) -> Result<NodeConfig, Failure> {
     use quorlock::TlsOptions;
+    use quorlock::cli::variables_at_fault;
+
+    use crate::args::origins;
 
     if nodes.tls_cert.is_some() != nodes.tls_key.is_some() {
-        return Err(Failure::usage(
-            "a client certificate needs --tls-cert and --tls-key: only one of them is given",
-        ));
+        let given = origins::of(if nodes.tls_cert.is_some() {
+            TLS_CERT
+        } else {
+            TLS_KEY
+        });
+        return Err(Failure::usage(format!(
+            "a client certificate needs --tls-cert and --tls-key, but only {given} is given"
+        )));
     }
     if nodes.tls_ca.is_none() && nodes.tls_cert.is_none() && nodes.tls_server_name.is_none() {
         return Ok(config);
@@ -227,7 +235,13 @@ fn with_tls(nodes: &Nodes, config: NodeConfig) -> Result<NodeConfig, Failure> {
         }
         options
     });
-    config.with_tls(options).map_err(Failure::usage)
+    config.with_tls(options).map_err(|error| {
+        let places = Vec::from_iter(variables_at_fault(options, &error).into_iter().map(origins::of));
+        if places.is_empty() {
+            return Failure::usage(error);
+        }
+        Failure::usage(format!("{} cannot be used: {error}", places.join(" and ")))
+    })
 }
 
 #[cfg(not(feature = "_tls"))]

@@ -1,16 +1,19 @@
-//! Reports password files that are missing or empty at the start.
+//! Reports password files that are missing or empty at the start, and reads pipes and terminals.
 //!
 //! An agent may be about to write such a file, so the subcommand waits for it as for a node that is down. The file is a usage error
 //! only if that wait fails.
 
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use quorlock::cli;
 use tokio::time::{Instant, sleep};
 
-use crate::args::{Command, Nodes};
+use crate::args::variables::{PASSWORD_FILE, SENTINEL_PASSWORD_FILE};
+use crate::args::{Command, Nodes, origins};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
@@ -23,23 +26,25 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The password files that could not be used at the start.
 #[derive(Clone)]
 pub(crate) struct LateFiles {
-    /// Each file, with the option that names it.
-    files: Vec<(&'static str, PathBuf)>,
+    /// Each file, with the place that names it.
+    files: Vec<(String, PathBuf)>,
     connect_timeout: Duration,
     /// How the subcommand ends without a quorum, unless it fails. `None` if it passes on a child process's exit code.
     end_in_outage: Option<End>,
 }
 
 impl LateFiles {
-    /// Finds the files, and warns of each.
+    /// Finds the files, and warns of each. Blocks until pipes and terminals have been read.
     pub(crate) fn find(command: &Command, report: &Report) -> LateFiles {
         let nodes = match command {
             Command::Bench(bench) if bench.testbed.is_none() => Some(&bench.nodes),
             other => other.guarded_nodes(),
         };
+        let connect_timeout = nodes.map_or(Duration::ZERO, |nodes| nodes.connect_timeout);
         let mut files = Vec::new();
         for (option, file) in nodes.into_iter().flat_map(needed_files) {
-            if let Some(text) = &problem(option, file) {
+            read_ahead(&option, file, connect_timeout, report);
+            if let Some(text) = &problem(&option, file) {
                 let weight = EventLevel::Warning;
                 report.event(&Event::Log { weight, text });
                 files.push((option, file.to_owned()));
@@ -50,7 +55,6 @@ impl LateFiles {
             Command::Top(_) => Some(End::Code(exit::OK)),
             _ => Some(End::Code(exit::NO_QUORUM)),
         };
-        let connect_timeout = nodes.map_or(Duration::ZERO, |nodes| nodes.connect_timeout);
         LateFiles {
             files,
             connect_timeout,
@@ -96,10 +100,15 @@ impl LateFiles {
         (!problems.is_empty()).then(|| problems.join("; "))
     }
 
+    /// Returns whether the subcommand ends like this if it finds no quorum.
+    pub(crate) fn is_outage(&self, end: &End) -> bool {
+        self.end_in_outage.as_ref() == Some(end)
+    }
+
     /// Turns a subcommand's lack of a quorum into a usage error, if one of the files still cannot be used.
     pub(crate) fn explain(&self, result: Result<End, Failure>) -> Result<End, Failure> {
         let is_outage = match &result {
-            Ok(end) => self.end_in_outage.as_ref() == Some(end),
+            Ok(end) => self.is_outage(end),
             Err(failure) => failure.code == exit::NO_QUORUM,
         };
         if is_outage {
@@ -112,6 +121,28 @@ impl LateFiles {
     }
 }
 
+/// Reads a pipe or a terminal before any timeout begins, because a person or a password manager may take
+/// long.
+fn read_ahead(option: &str, file: &Path, warn_after: Duration, report: &Report) {
+    if file.is_file() {
+        return;
+    }
+    let (reading, done) = mpsc::channel::<()>();
+    let (report, text) = (
+        report.clone(),
+        format!("still reading {option}: close the pipe, or press Ctrl-D"),
+    );
+    // If the thread cannot start, only the warning is lost.
+    let _ = thread::Builder::new().spawn(move || {
+        if done.recv_timeout(warn_after) == Err(RecvTimeoutError::Timeout) {
+            let weight = EventLevel::Warning;
+            report.print(&Event::Log { weight, text: &text });
+        }
+    });
+    cli::read_password_ahead(file);
+    drop(reading);
+}
+
 fn problem(option: &str, file: &Path) -> Option<String> {
     let reason = cli::check_password_file(file).err()?;
     Some(format!(
@@ -119,17 +150,17 @@ fn problem(option: &str, file: &Path) -> Option<String> {
     ))
 }
 
-fn needed_files(nodes: &Nodes) -> Vec<(&'static str, &Path)> {
+fn needed_files(nodes: &Nodes) -> Vec<(String, &Path)> {
     let has_sentinels = nodes
         .node
         .iter()
         .any(|list| list.to_lowercase().contains("-sentinel://"));
     let mut files = Vec::new();
     if let Some(file) = nodes.password_file.as_deref() {
-        files.push(("--password-file", file));
+        files.push((origins::of(PASSWORD_FILE), file));
     }
     if has_sentinels && let Some(file) = nodes.sentinel_password_file.as_deref() {
-        files.push(("--sentinel-password-file", file));
+        files.push((origins::of(SENTINEL_PASSWORD_FILE), file));
     }
     files
 }

@@ -35,7 +35,7 @@ const SHELL_NAME: &str = "quorlock-sh";
 /// The most bytes that the command may write to stdout, and likewise to stderr.
 const MAX_OUTPUT_BYTES: u64 = 1_000_000;
 
-/// The command's stdout, or why the command has failed.
+/// The command's stdout, whose first line is not empty, or why the command has failed.
 type Outcome = Result<String, String>;
 
 /// Runs `script` until the shell has exited. Dropping the future kills the command's processes.
@@ -201,10 +201,18 @@ async fn discard(mut pipe: impl AsyncRead + Unpin) {
 
 /// Describes a failed command by its exit status and its stderr. The shell's own messages are left out, because
 /// they quote the command, which may be or contain a password.
+///
+/// A command that prints no password has failed too, because a pipeline has only its last program's status.
 fn outcome(output: Output, script: &OsStr) -> Outcome {
-    if output.status.success() {
-        return String::from_utf8(output.stdout).map_err(|_| "the output is not UTF-8".into());
-    }
+    let failure = if output.status.success() {
+        let stdout = String::from_utf8(output.stdout).map_err(|_| "the output is not UTF-8")?;
+        if stdout.lines().next().is_some_and(|line| !line.is_empty()) {
+            return Ok(stdout);
+        }
+        "no password in the first line of the output".to_owned()
+    } else {
+        output.status.to_string()
+    };
     let stderr = String::from_utf8_lossy(&output.stderr);
     let mut parts = stderr.split(SHELL_NAME);
     let mut kept = parts.next().unwrap_or_default().to_owned();
@@ -217,7 +225,6 @@ fn outcome(output: Output, script: &OsStr) -> Outcome {
         Some(127) => "sh cannot find a program of the command",
         _ => "sh reports an error that quotes the command: run the command with `sh -c` to see it",
     };
-    let status = output.status.to_string();
-    let parts = [&*status, kept.trim(), of_shell];
+    let parts = [&*failure, kept.trim(), of_shell];
     Err(Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join(": "))
 }

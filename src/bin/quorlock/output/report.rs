@@ -5,6 +5,7 @@
 
 use std::io::{IsTerminal, Write, stderr};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ pub(crate) struct Report {
     has_colours: bool,
     /// Whether to draw progress bars. They need a terminal, and are disabled by `--json` and `--quiet`.
     shows_progress: bool,
+    /// The warnings about settings that have no effect, which an error repeats.
+    ignored_settings: Arc<Mutex<Vec<String>>>,
 }
 
 /// A request to the writer thread.
@@ -68,6 +71,7 @@ impl Report {
             is_json: output.json,
             has_colours: choice != ColorChoice::Never,
             shows_progress: stderr().is_terminal() && !output.json && !output.quiet,
+            ignored_settings: Arc::default(),
         }
     }
 
@@ -84,6 +88,25 @@ impl Report {
         if event.weight() <= self.verbosity {
             self.print(event);
         }
+    }
+
+    /// Warns of a setting that has no effect, and keeps the warning, because it may explain an error.
+    pub(crate) fn ignored_setting(&self, text: &str) {
+        let weight = EventLevel::Warning;
+        self.event(&Event::Log { weight, text });
+        let mut kept = self
+            .ignored_settings
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        kept.push(text.to_owned());
+    }
+
+    /// Returns the warnings of [`ignored_setting`](Self::ignored_setting).
+    pub(crate) fn ignored_settings(&self) -> Vec<String> {
+        self.ignored_settings
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Prints `event` regardless of the verbosity level.

@@ -12,7 +12,7 @@ use clap::{Arg, ArgMatches, Command, FromArgMatches};
 use super::file::ConfigFile;
 use super::setting::{SENTINEL_PASSWORD_OPTION, Setting, file_key, is_password_option};
 use super::{definition, help, layers, usage, warnings};
-use crate::args::Arguments;
+use crate::args::{Arguments, origins};
 use crate::exit::Failure;
 use crate::output::report::Report;
 
@@ -76,6 +76,7 @@ impl CommandLine {
         #[cfg(feature = "_tls")]
         let tls_origin = super::tls::origin(&options, explicit, &layers);
         let settings = layers::merge(command, explicit, layers)?;
+        origins::record(settings.iter().filter_map(Setting::place).collect());
         let is_ttl_given = is_set_by_user("ttl", &options, explicit, &settings);
         let is_wait_given = is_set_by_user("wait", &options, explicit, &settings);
         let is_connect_timeout_given = is_set_by_user("connect_timeout", &options, explicit, &settings);

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::ValueHint;
 use clap::{Arg, ArgAction, Command};
-use quorlock::cli::typed;
+use quorlock::cli::{typed, with_directory};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -68,7 +68,8 @@ impl ConfigFile {
             Ok(_) => format!("the configuration file {name} is longer than a megabyte"),
             Err(error) if error.kind() == ErrorKind::InvalidData => format!("{name}: {FORMAT}"),
             Err(error) => format!(
-                "cannot read the configuration file {name}: {error} (to use no file, give --config /dev/null)"
+                "cannot read the configuration file {name}: {} (to use no file, give --config /dev/null)",
+                with_directory(error, &path)
             ),
         }))
     }
@@ -104,6 +105,7 @@ impl ConfigFile {
                 values,
                 origin,
                 is_variable: false,
+                directory: self.directory().filter(|_| is_relative_path(option, value)),
             };
             setting.validate()?;
             settings.push(setting);
@@ -128,11 +130,17 @@ impl ConfigFile {
             _ => {
                 let text = as_string(value)?;
                 Some(vec![match option.get_value_hint() {
-                    ValueHint::AnyPath => typed::path(self.path.parent()?, Path::new(&*text)).into(),
+                    ValueHint::AnyPath => typed::path(&self.directory()?, Path::new(&*text)).into(),
                     _ => text.into_owned().into(),
                 }])
             }
         }
+    }
+
+    /// Returns the directory in which the file's relative paths begin.
+    fn directory(&self) -> Option<PathBuf> {
+        let path = std::path::absolute(&self.path).unwrap_or_else(|_| self.path.clone());
+        path.parent().map(Path::to_owned)
     }
 
     /// Warns if the file is world-readable and its node URLs contain passwords.
@@ -239,6 +247,11 @@ fn expected_type(option: &Arg) -> String {
         }
         _ => format!("a string in quotes, as for {option}"),
     }
+}
+
+fn is_relative_path(option: &Arg, value: &Spanned<DeValue<'_>>) -> bool {
+    option.get_value_hint() == ValueHint::AnyPath
+        && as_string(value).is_some_and(|text| typed::path(Path::new(""), Path::new(&*text)).is_relative())
 }
 
 fn has_value_name(option: &Arg, name: &str) -> bool {

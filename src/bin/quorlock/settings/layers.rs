@@ -34,6 +34,7 @@ fn from_variable(option: &Arg) -> Option<Setting<'_>> {
         values: vec![value],
         origin: variable.to_string_lossy().into_owned(),
         is_variable: true,
+        directory: None,
     })
 }
 

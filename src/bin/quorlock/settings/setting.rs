@@ -4,6 +4,7 @@
 //! variable's name: `QUORLOCK_KEY_PREFIX` becomes `key-prefix`.
 
 use std::ffi::{OsStr, OsString};
+use std::path::PathBuf;
 
 use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, Command};
@@ -27,9 +28,20 @@ pub(super) struct Setting<'a> {
     /// Where the values came from, for messages: the variable's name, or the file, line and key.
     pub(super) origin: String,
     pub(super) is_variable: bool,
+    /// The configuration file's directory, if the value is a path that begins there.
+    pub(super) directory: Option<PathBuf>,
 }
 
 impl Setting<'_> {
+    /// Returns the name of the option's variable, and how later errors name the place of the value.
+    pub(super) fn place(&self) -> Option<(String, String)> {
+        let place = match &self.directory {
+            Some(directory) => format!("{} (relative to {})", self.origin, directory.display()),
+            None => self.origin.clone(),
+        };
+        Some((self.option.get_env()?.to_str()?.to_owned(), place))
+    }
+
     /// Returns whether the option is a flag that is set to `false`. Such a flag does not conflict with other options.
     pub(super) fn is_disabled_flag(&self) -> bool {
         matches!(self.option.get_action(), ArgAction::SetTrue) && self.values == ["false"]

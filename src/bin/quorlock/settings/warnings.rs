@@ -47,10 +47,10 @@ pub(super) fn warn_of_unknown_variables(cli: &Command, report: &Report) {
         .collect();
     unknown.sort_unstable();
     if !unknown.is_empty() {
-        report.event(&Event::Log {
-            weight: EventLevel::Warning,
-            text: &format!("unknown variables, which have no effect: {}", unknown.join(", ")),
-        });
+        report.ignored_setting(&format!(
+            "unknown variables, which have no effect: {}",
+            unknown.join(", ")
+        ));
     }
 }
 
@@ -58,12 +58,10 @@ pub(super) fn warn_of_unknown_variables(cli: &Command, report: &Report) {
 /// is discarded when a source with higher precedence sets the node URLs.
 pub(super) fn warn_if_password_unused(origin: &str, matches: &ArgMatches, report: &Report) {
     if has_nodes_without_password(matches) {
-        report.event(&Event::Log {
-            weight: EventLevel::Warning,
-            text: &format!(
-                "{origin} is not used, because the node URLs come from a source with higher precedence. If they need this password, add --password-file or --credentials-command"
-            ),
-        });
+        report.ignored_setting(&format!(
+            "{origin} is not used, because the node URLs come from a source with higher precedence. If they \
+             need this password, add --password-file or --credentials-command"
+        ));
     }
 }
 
@@ -87,12 +85,10 @@ pub(super) fn warn_if_sentinel_password_unused(origin: &str, matches: &ArgMatche
         .iter()
         .any(|list| list.contains("-sentinel://") && !list.contains("sentinelpassword="));
     if is_needed && !matches.try_contains_id(SENTINEL_PASSWORD_OPTION).unwrap_or(false) {
-        report.event(&Event::Log {
-            weight: EventLevel::Warning,
-            text: &format!(
-                "{origin} is not used, because the node URLs come from a source with higher precedence. If their sentinels need this password, add --sentinel-password-file"
-            ),
-        });
+        report.ignored_setting(&format!(
+            "{origin} is not used, because the node URLs come from a source with higher precedence. If their \
+             sentinels need this password, add --sentinel-password-file"
+        ));
     }
 }
 
@@ -104,10 +100,10 @@ pub(super) fn warn_if_address_map_unused(matches: &ArgMatches, report: &Report) 
         .any(|list| list.contains("-sentinel://") || list.contains("-cluster://"));
     let has_map = matches!(matches.try_get_many::<String>(ADDRESS_MAP_OPTION), Ok(Some(_)));
     if has_map && !lists.is_empty() && !is_announcing {
-        report.event(&Event::Log {
-            weight: EventLevel::Warning,
-            text: "the address map has no effect, because no node is a Sentinel group or a cluster: remove it, and write the reachable addresses in the nodes' URLs",
-        });
+        report.ignored_setting(
+            "the address map has no effect, because no node is a Sentinel group or a cluster: remove it, and \
+             write the reachable addresses in the nodes' URLs",
+        );
     }
 }
 
