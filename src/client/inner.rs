@@ -10,6 +10,7 @@ use crate::error::AcquireError;
 use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::inspect::Inspector;
 use crate::lock::lease::Lease;
+use crate::lock::lease::shared::Leases;
 use crate::options::LockOptions;
 use crate::request::context::Context;
 use crate::schedule::polls::Polls;
@@ -29,6 +30,7 @@ pub(super) struct Inner {
     pub(super) context: Context,
     pub(super) partitions: Partitions,
     pub(super) acquires: Arc<Acquires>,
+    pub(super) leases: Arc<Leases>,
     /// The recent calls of `run_once`.
     pub(super) polls: Mutex<Polls>,
     /// Cancels `context.closed` when the last clone of the client is dropped, which stops the background tasks.
@@ -54,6 +56,7 @@ impl Inner {
         defaults: LockOptions,
         context: Context,
         partitions: Partitions,
+        leases: Arc<Leases>,
     ) -> Inner {
         let acquires = Arc::new(Acquires {
             of_one: RunningCalls::new(),
@@ -75,6 +78,7 @@ impl Inner {
             context,
             partitions,
             acquires,
+            leases,
             polls: Mutex::default(),
         }
     }

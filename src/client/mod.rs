@@ -45,6 +45,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use crate::lock::lease::shared::Leases;
 use crate::node::{Fault, NodeState};
 use crate::options::LockOptions;
 use crate::protocol::set::agreed_view::AgreedView;
@@ -97,9 +98,10 @@ impl Redlock {
         defaults: LockOptions,
         context: Context,
         partitions: Partitions,
+        leases: Arc<Leases>,
     ) -> Redlock {
         Redlock {
-            inner: Arc::new(Inner::new(prefix, defaults, context, partitions)),
+            inner: Arc::new(Inner::new(prefix, defaults, context, partitions, leases)),
         }
     }
 

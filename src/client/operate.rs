@@ -124,7 +124,7 @@ impl Redlock {
     /// holder's release, or by its expiry.
     ///
     /// `quorlock run`, `lead` and `hold` acknowledge the request, and so does a lease that awaits
-    /// [`asked_to_stop`](crate::LeaseHandle::asked_to_stop). A holder listens from one second after its acquire, or after a takeover
+    /// [`asked_to_stop`](crate::LeaseHandle::asked_to_stop). A holder listens from one second after its acquire, or after a rescue
     /// from a blocked runtime, and has `patience` to acknowledge. A holder that does so also gets its lock's remaining TTL to stop.
     ///
     /// # Errors
@@ -428,6 +428,7 @@ impl Redlock {
             context: &partition.context,
             cleanup: &partition.cleanup,
             queues: &partition.queues,
+            leases: &self.inner.leases,
             key,
             settings,
             detached,

@@ -114,13 +114,13 @@ impl Redlock {
         Box::pin(cooperative(async move {
             let context = &self.inner.context;
             self.refuse_acquires();
-            context.leases.stop.cancel();
+            self.inner.leases.stop.cancel();
             let limit = limit.min(LONGEST_LIMIT);
             let began = Instant::now();
             let is_in_time = timeout(&context.runtime, limit, self.until_drained())
                 .await
                 .is_some();
-            let resources = context.leases.resources();
+            let resources = self.inner.leases.resources();
             if !resources.is_empty() || !(is_in_time || self.is_drained()) {
                 return Err(NotDrained { resources });
             }
@@ -133,13 +133,12 @@ impl Redlock {
 
     fn is_drained(&self) -> bool {
         let mut partitions = self.inner.partitions.started();
-        self.inner.context.leases.is_empty()
-            && partitions.all(|partition| partition.cleanup.is_confirmed_by_quorum())
+        self.inner.leases.is_empty() && partitions.all(|partition| partition.cleanup.is_confirmed_by_quorum())
     }
 
     async fn until_drained(&self) {
         let context = &self.inner.context;
-        context.leases.all_ended().await;
+        self.inner.leases.all_ended().await;
         let on_all_nodes = join_all(
             self.inner
                 .partitions
@@ -191,9 +190,9 @@ impl Redlock {
             let context = &self.inner.context;
             self.refuse_acquires();
             if !wait_for_leases.is_zero() {
-                timeout(&context.runtime, wait_for_leases, context.leases.all_ended()).await;
+                timeout(&context.runtime, wait_for_leases, self.inner.leases.all_ended()).await;
             }
-            let resources = context.leases.resources();
+            let resources = self.inner.leases.resources();
             if !resources.is_empty() {
                 tracing::warn!(target: "quorlock::lease", "shutting down: {}", describe(&resources));
             }

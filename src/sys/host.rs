@@ -20,7 +20,7 @@ thread_local! {
     static STALLS: std::cell::RefCell<Option<Stalls>> = const { std::cell::RefCell::new(None) };
 }
 
-/// Lets `stalls` hold back the tasks of the clients that this thread creates. A second client then takes their leases over.
+/// Lets `stalls` hold back the tasks of the clients that this thread creates. A second client then rescues their leases.
 #[cfg(feature = "simulation")]
 pub fn simulate_stalls_on_this_thread(stalls: Option<Stalls>) {
     STALLS.set(stalls);

@@ -19,7 +19,8 @@ use crate::change::{Acceptors, Proposer, Times};
 use crate::client::Redlock;
 use crate::client::partitions::Partitions;
 use crate::error::{AcquireError, ConnectError, LossReason};
-use crate::lock::lease::takeover::Takeover;
+use crate::lock::lease::rescue::monitor::monitored_leases;
+use crate::lock::lease::shared::Leases;
 use crate::node::owner::OwnerTokens;
 use crate::node::{ClientId, Fault, LocalClient};
 use crate::options::{self, ConfigError, MAX_CONNECT_TIMEOUT, MAX_TTL, check_count};
@@ -203,10 +204,11 @@ impl RedlockBuilder {
             self.defaults.into_client_defaults(),
             first,
             partitions,
+            match successor {
+                Some(connect) => monitored_leases(&runtime, connect),
+                None => Arc::new(Leases::new(None)),
+            },
         );
-        if let Some(connect) = successor {
-            Takeover::install(&redlock.inner.context, connect);
-        }
         let quorum = async move {
             let errors = join_all(quorums).await.into_iter().filter_map(Result::err);
             drop(connecting);
@@ -387,7 +389,14 @@ impl RedlockBuilder {
             },
         );
         let partitions = Partitions::single(&self.prefix, context.clone());
-        Ok(Redlock::from_parts(self.prefix, defaults, context, partitions))
+        let leases = Arc::new(Leases::new(None));
+        Ok(Redlock::from_parts(
+            self.prefix,
+            defaults,
+            context,
+            partitions,
+            leases,
+        ))
     }
 }
 

@@ -8,7 +8,7 @@
 //! * `replicas.rs`: tells a replica from an address with several servers.
 //! * `guard_choice.rs`: decides from the builder and the URLs whether the restart guard is on.
 //! * `environment.rs`: reads the `QUORLOCK_*` environment variables.
-//! * `successor.rs`: creates the second client, which takes over from a stalled runtime.
+//! * `successor.rs`: creates the second client, which rescues leases from a stalled runtime.
 //! * `url_list.rs`: splits a string into URLs.
 //! * `typed.rs`: parses booleans, durations and paths as users type them.
 

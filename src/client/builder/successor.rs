@@ -1,4 +1,4 @@
-//! Creates the second client, which takes over the leases that the first client's runtime no longer renews (L10).
+//! Creates the second client, which rescues the leases that the first client's runtime no longer renews (L10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::RedlockBuilder;
 use crate::client::Redlock;
-use crate::lock::lease::keys::SecondClient;
-use crate::lock::lease::takeover::Connect;
+use crate::lock::lease::rescue::clients::{Connect, SecondClient};
 use crate::node::ClientId;
 use crate::protocol::set::restart_guard::heartbeat_period;
 use crate::request::cleanup::Cleanup;

@@ -160,6 +160,7 @@ impl<R> LockRequest<R> {
             cleanup: partition.cleanup.clone(),
             queues: partition.queues.clone(),
             clients: partition.clients.clone(),
+            leases: self.redlock.leases.clone(),
             resource: resource.clone(),
             queue_id: QueueId::new(&key, &settings),
             key,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::error::{AttachError, LossReason, Lost, ReleaseOutcome};
 use crate::lock::hold::Hold;
 use crate::lock::lease::renew::repair_missing;
-use crate::lock::lease::shared::{Grant, SharedLease};
+use crate::lock::lease::shared::{Grant, Leases, SharedLease};
 use crate::lock::lease::{DetachedLease, Lease, note, release};
 use crate::lock::waiting::{LocalQueues, QueueId};
 use crate::node::votes::{GuardCase, NodeVote, Votes};
@@ -54,6 +54,7 @@ pub(crate) struct Attach<'a> {
     pub(crate) context: &'a Context,
     pub(crate) cleanup: &'a Cleanup,
     pub(crate) queues: &'a LocalQueues,
+    pub(crate) leases: &'a Arc<Leases>,
     pub(crate) key: Arc<str>,
     pub(crate) settings: LockSettings,
     pub(crate) detached: &'a DetachedLease,
@@ -200,6 +201,7 @@ impl Attach<'_> {
             token.map(u64::from),
         ));
         let grant = Grant {
+            leases: self.leases.clone(),
             claim,
             votes,
             token,

@@ -252,6 +252,7 @@ impl AcquireCall {
             token.map(u64::from),
         ));
         let grant = Grant {
+            leases: self.leases.clone(),
             claim: hold,
             votes,
             token,

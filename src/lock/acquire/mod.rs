@@ -40,6 +40,7 @@ use tokio::time::Instant;
 use crate::error::AcquireError;
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::holders::Clients;
+use crate::lock::lease::shared::Leases;
 use crate::lock::waiting::{LocalQueues, QueueId, Retry};
 use crate::options::LockSettings;
 use crate::protocol::group::RefusalReason;
@@ -61,6 +62,7 @@ pub(crate) struct AcquireCall {
     pub(crate) cleanup: Cleanup,
     pub(crate) queues: LocalQueues,
     pub(crate) clients: Clients,
+    pub(crate) leases: Arc<Leases>,
     pub(crate) resource: Arc<str>,
     pub(crate) key: Arc<str>,
     pub(crate) queue_id: QueueId,

@@ -21,10 +21,10 @@ use crate::sys::timer::sleep_until;
 /// A holder subscribes only this long after its acquire, so that short holds need no pub/sub connections.
 pub(super) const SUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns when the lease's client may subscribe. The delay begins again with a takeover, which moves all leases at once: their overdue
+/// Returns when the lease's client may subscribe. The delay begins again with a rescue, which moves all leases at once: their overdue
 /// renewals must not wait behind subscriptions, which cost more.
 pub(super) fn subscription_time(lease: &SharedLease) -> Moment {
-    lease.with_client_since() + SUBSCRIBE_DELAY
+    lease.clients.rescued_at().unwrap_or(lease.started) + SUBSCRIBE_DELAY
 }
 
 impl LeaseHandle {
@@ -32,14 +32,14 @@ impl LeaseHandle {
     /// request. Then stop the work and release the lease, which is held and renewed meanwhile. The operator waits for the release for
     /// about as long as the lease had left.
     ///
-    /// This call subscribes one second after the acquire, or after a takeover from a blocked runtime, and needs the permission to do so.
+    /// This call subscribes one second after the acquire, or after a rescue from a blocked runtime, and needs the permission to do so.
     /// Never returns once the lease has ended. Also returns when this client [drains](crate::Redlock::drain).
     ///
     /// # Cancel safety
     /// Cancel safe, but each call subscribes again: keep the future across the iterations of a loop.
     pub async fn asked_to_stop(&self) {
         self.shared.is_stop_awaited.store(true, Relaxed);
-        let drain = &self.shared.context.leases.stop;
+        let drain = &self.shared.leases.stop;
         if drain
             .run_until_cancelled(self.asked_by_operator())
             .await
@@ -61,7 +61,7 @@ impl LeaseHandle {
         let mut changes = lease.changes.count();
         // Each iteration subscribes on the current node set, through the lease's current client.
         while !lease.lock().has_ended() {
-            let current = || (lease.has_second_client(), lease.nodes().version());
+            let current = || (lease.clients.has_second(), lease.nodes().version());
             let (subscribed, nodes) = (current(), lease.nodes());
             let (mut heard, _subscriptions) = listen(&nodes, &lease.key, lease.owner);
             while lease.is_held() && current() == subscribed {

@@ -26,7 +26,7 @@ impl LeaseHandle {
         let mut is_new = false;
         let parent = lease.cancellation.get_or_init(|| {
             is_new = true;
-            lease.context.leases.stop.child_token()
+            lease.leases.stop.child_token()
         });
         // The task may not have run since the lease has ended.
         if !self.is_held() || lease.expected_loss.initialized() {
@@ -39,9 +39,9 @@ impl LeaseHandle {
     }
 }
 
-/// Lets the second client watch the lease, too, if it has taken over from a runtime that may be stalled (L10).
+/// Lets the second client watch the lease, too, if it has rescued the lease from a runtime that may be stalled (L10).
 pub(super) fn resume(lease: &Arc<SharedLease>) {
-    if let Some(token) = lease.cancellation.get().filter(|_| lease.has_second_client()) {
+    if let Some(token) = lease.cancellation.get().filter(|_| lease.clients.has_second()) {
         cancel_at_end(lease, token.clone(), &lease.client().runtime);
     }
 }
@@ -67,7 +67,7 @@ fn cancel_at_end(lease: &Arc<SharedLease>, token: CancellationToken, runtime: &R
 /// A token that is cancelled with the first of several others, and when this value is dropped.
 ///
 /// The others cancel it through a waker, and not through a task, because the leases may be on different
-/// runtimes after a takeover, and one of those may be stalled.
+/// runtimes after a rescue, and one of those may be stalled.
 #[derive(Debug)]
 pub(super) struct AnyToken {
     pub(super) token: CancellationToken,

@@ -19,7 +19,8 @@
 //! | `multi.rs`, `provisional.rs` | the leases of a multi-lock, once it is complete and before |
 //! | `nested.rs` | several owners of one lock in a scope |
 //! | `detached.rs` | the handle with which another process can resume a lease |
-//! | `takeover.rs`, `keys.rs` | move a lease to a second client, if its own client's runtime stalls or ends |
+//! | `owned.rs` | lists a client's leases, for its shutdown and for the rescue |
+//! | `rescue/` | moves a lease to a second client, if its own client's runtime stalls or ends |
 //! | `note.rs` | keeps the holder's note on the nodes |
 //! | `leadership.rs` | the lease of an elected leader |
 
@@ -27,20 +28,20 @@ mod blocking_work;
 mod breaking;
 mod cancellation;
 mod detached;
-pub(crate) mod keys;
 pub(crate) mod leadership;
 pub(crate) mod multi;
 mod nested;
 pub(crate) mod note;
 pub(crate) mod once;
+pub(crate) mod owned;
 mod provisional;
 pub(crate) mod release;
 pub(crate) mod renew;
+pub(crate) mod rescue;
 mod retry;
 pub(crate) mod scoped;
 pub(crate) mod shared;
 mod state;
-pub(crate) mod takeover;
 mod watchdog;
 
 use std::fmt;
@@ -56,9 +57,9 @@ use crate::node::votes::Votes;
 use crate::options::{ConfigError, LockOptions, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
-use crate::request::context::owned::Ownership;
 use crate::sys::coop::cooperative;
 pub use detached::{DetachedLease, NotAHandle};
+use owned::Ownership;
 use renew::{lengthen, renew};
 use shared::SharedLease;
 
@@ -81,7 +82,7 @@ pub struct Lease {
     handle: LeaseHandle,
     /// Whether this lease is still counted as an owner of the lock.
     is_owner: bool,
-    _ownership: Ownership,
+    _ownership: Ownership<SharedLease>,
 }
 
 /// What became of a lock when one of its owners left.
@@ -111,16 +112,16 @@ impl Lease {
     pub(crate) fn start(shared: Arc<SharedLease>) -> Lease {
         let lease = Lease::owner_of(shared);
         if lease.shared.lock().settings().watchdog {
-            takeover::start_renewals(&lease.shared);
+            watchdog::start(&lease.shared);
         }
         lease
     }
 
     fn owner_of(shared: Arc<SharedLease>) -> Lease {
         Lease {
-            _ownership: shared.context.leases.insert(
+            _ownership: shared.leases.insert(
                 shared.resource.clone(),
-                Arc::<SharedLease>::downgrade(&shared),
+                Arc::downgrade(&shared),
                 shared.runtime(),
             ),
             handle: LeaseHandle { shared },

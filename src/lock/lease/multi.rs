@@ -9,11 +9,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::cancellation::AnyToken;
 use super::renew::lengthen;
+use super::rescue::clients::FirstClient;
 use super::{Lease, LeaseHandle};
 use crate::error::{ExtendError, Lost, ReleaseOutcome};
 use crate::protocol::token::FencingToken;
 use crate::request::Nodes;
-use crate::request::context::Context;
 use crate::sys::coop::cooperative;
 use crate::sys::join::join_all;
 
@@ -59,8 +59,8 @@ impl MultiLease {
         Box::pin(async move {
             let releases = join_all(std::mem::take(&mut self.leases).into_iter().map(Lease::release));
             let outcomes = self
-                .context()
-                .batch_mutex
+                .first_client()
+                .batch_mutex()
                 .begin_in_one_call(&self.nodes(), releases)
                 .await;
             let worst = outcomes.into_iter().max_by_key(|outcome| match outcome {
@@ -85,10 +85,10 @@ impl Deref for MultiLease {
 impl Drop for MultiLease {
     fn drop(&mut self) {
         // Once the runtime has ended, each lease waits for its own release, which a batch would hold back (L10).
-        if !self.leases.is_empty() && !self.handle.context().runtime.has_ended() {
+        if !self.leases.is_empty() && !self.handle.first_client().runtime().has_ended() {
             self.handle
-                .context()
-                .batch_mutex
+                .first_client()
+                .batch_mutex()
                 .in_one_call(&self.handle.nodes(), || self.leases.clear());
         }
     }
@@ -222,8 +222,8 @@ impl MultiLeaseHandle {
                     .map(|(lease, wanted)| lengthen(&lease.shared, wanted)),
             );
             let outcomes = self
-                .context()
-                .batch_mutex
+                .first_client()
+                .batch_mutex()
                 .begin_in_one_call(&self.nodes(), extensions)
                 .await;
             let errors = outcomes.into_iter().filter_map(Result::err);
@@ -232,8 +232,8 @@ impl MultiLeaseHandle {
         }))
     }
 
-    fn context(&self) -> &Context {
-        &self.leases()[0].shared.context
+    fn first_client(&self) -> &FirstClient {
+        &self.leases()[0].shared.clients.first
     }
 
     fn nodes(&self) -> Vec<Nodes> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::renew::lengthen;
 use super::shared::SharedLease;
-use super::{Lease, takeover};
+use super::{Lease, watchdog};
 use crate::error::ExtendError;
 use crate::options::LockSettings;
 use crate::sys::clock::Moment;
@@ -47,7 +47,7 @@ impl Lease {
         if wanted.watchdog {
             let had_watchdog = lease.change_settings(|own| mem::replace(&mut own.watchdog, true));
             if !had_watchdog {
-                takeover::start_renewals(lease);
+                watchdog::start(lease);
             }
         }
     }

@@ -14,10 +14,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::keys::Keys;
+use super::rescue::keys::Keys;
 use super::shared::{self, SharedLease};
 use super::state::GivenUp;
-use super::takeover::Takeover;
 use super::{DetachedLease, LOG_TARGET, Lease, LeaseHandle, Left};
 use crate::error::ReleaseOutcome;
 use crate::lock::hold::Hold;
@@ -75,7 +74,7 @@ impl SharedLease {
         self.is_detached.store(true, SeqCst);
         match self.give_up() {
             GivenUp::Held(keys) => {
-                self.context.clock.lease_detached();
+                self.clients.first.clock().lease_detached();
                 self.client().clock.lease_detached();
                 keys.detach();
                 metrics::released(self.label, "detached");
@@ -92,7 +91,7 @@ impl SharedLease {
     /// Makes a drain fail until the keys have expired.
     fn report_unreleased(&self) {
         let expiry = Instant::now() + self.settings().ttl;
-        self.context.leases.add_unreleased(self.resource.clone(), expiry);
+        self.leases.add_unreleased(self.resource.clone(), expiry);
     }
 }
 
@@ -104,7 +103,8 @@ impl Drop for Lease {
             return;
         }
         let lease = self.shared();
-        match Takeover::of(lease).map_or(Stage::Running, Takeover::runtime_stage) {
+        let rescue = lease.leases.rescue.as_ref();
+        match rescue.map_or(Stage::Running, |rescue| rescue.runtime_stage()) {
             Stage::Running => {}
             // The runtime waits for its blocking threads, so one that the owner has started may still be working.
             Stage::DroppingTasks => {
@@ -261,14 +261,14 @@ fn record_hold_time(lease: &SharedLease, settings: &LockSettings) {
     let held = now.since(lease.started + held_from);
     // Locks without a label are unrelated to each other, so their hold times predict nothing.
     if let Some(label) = label {
-        lease.context.history().record_hold(label, held);
+        lease.clients.first.history().record_hold(label, held);
     }
     if settings.watchdog || !is_tight(held, ttl) {
         return;
     }
     // The owner may have called `extend`, so check how much of the latest TTL was used.
     let used = ttl.saturating_sub(lease.deadline().since(now));
-    if is_tight(used, ttl) && lease.context.history().mark_tight_ttl_warned(label) {
+    if is_tight(used, ttl) && lease.clients.first.history().mark_tight_ttl_warned(label) {
         let (resource, held_ms, ttl_ms) = (lease.resource.clone(), millis(held), millis(ttl));
         let advised = humantime::format_duration(whole_seconds(ttl_for_hold(held)));
         reports::safely(move || {

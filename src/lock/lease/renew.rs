@@ -67,7 +67,7 @@ pub(super) async fn lengthen(lease: &Arc<SharedLease>, wanted: &LockSettings) ->
     renew(lease).await.map(drop)
 }
 
-/// Asks again if a second client has taken over meanwhile, because the first client's replies then count no more (L10).
+/// Asks again if a second client has rescued the lease meanwhile, because the first client's replies then count no more (L10).
 async fn extend_with_current_client(
     lease: &Arc<SharedLease>,
     request_timeout: Option<Duration>,
@@ -80,9 +80,9 @@ async fn extend_with_current_client(
         }
     }
     loop {
-        let had_second_client = lease.has_second_client();
+        let had_second_client = lease.clients.has_second();
         match extend_until_decided(lease, request_timeout).await {
-            Err(ExtendError::NoQuorum { .. }) if lease.has_second_client() != had_second_client => {}
+            Err(ExtendError::NoQuorum { .. }) if lease.clients.has_second() != had_second_client => {}
             outcome => return outcome,
         }
     }
@@ -247,9 +247,9 @@ fn confirmed(
     let extension = extension_of(&round, &settings);
     // A confirmation after the deadline must not revive the lease.
     lease.expire_if_due();
-    let slept = lease.context.clock.slept();
+    let slept = lease.clients.first.clock().slept();
     let mut state = lease.lock_current();
-    if !lease.is_own_round(&round) {
+    if !lease.clients.is_current(&round) {
         return Err(ExtendError::NoQuorum { votes: round.votes() });
     }
     // The clock is read again under the mutex, because another task may have seen the deadline pass in the meantime.
@@ -296,7 +296,7 @@ async fn confirm_and_repair(lease: &SharedLease, round: &mut Round, settings: &L
         |round, node| {
             let clock_advanced = round.baselines[node].clock_advanced;
             let mut state = lease.lock();
-            if lease.is_own_round(round) {
+            if lease.clients.is_current(round) {
                 state.record_confirmation(&extension_of(round, settings), node, clock_advanced);
             }
         },
@@ -315,7 +315,7 @@ fn send_repair(lease: &SharedLease, round: &Round, node: usize) -> Option<Outsta
     // So the node rejects a repair that arrives after the lease's deadline (A9).
     settings.request_timeout = settings.request_timeout.min(state.remaining(now));
     let claim = state.keys_if_held(now)?;
-    if claim.requester().nodes().version() != round.nodes().version() || !lease.is_own_round(round) {
+    if claim.requester().nodes().version() != round.nodes().version() || !lease.clients.is_current(round) {
         return None;
     }
     Some(claim.requester().repair(node, &settings))

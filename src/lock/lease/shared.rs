@@ -15,7 +15,9 @@ use tokio::sync::SetOnce;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::keys::{Keys, SecondClient};
+use super::owned::OwnedLeases;
+use super::rescue::clients::Clients;
+use super::rescue::keys::Keys;
 use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
 use crate::error::{ExtendError, LossReason, Lost};
 use crate::lock::hold::Hold;
@@ -45,8 +47,12 @@ pub(super) const LOG_TARGET: &str = "quorlock::lease::state::ending";
 
 type State = LeaseState<Keys, Nodes>;
 
+/// The leases of one client.
+pub(crate) type Leases = OwnedLeases<SharedLease>;
+
 /// The result of a successful acquire, or of attaching a detached lease. A lease starts from this result.
 pub(crate) struct Grant {
+    pub(crate) leases: Arc<Leases>,
     pub(crate) claim: Hold,
     pub(crate) votes: Votes,
     pub(crate) token: Option<FencingToken>,
@@ -78,8 +84,8 @@ pub(crate) struct SharedLease {
     pub(super) attempts: u32,
     pub(super) waited: Duration,
     pub(super) acquired_at: SystemTime,
-    /// The client that acquired the lock. Requests go through [`client`](Self::client).
-    pub(super) context: Context,
+    pub(super) clients: Clients,
+    pub(super) leases: Arc<Leases>,
     state: Mutex<State>,
     /// Increases when the deadline moves or the lease ends. Read it before the state, so that no change is missed.
     pub(super) changes: ChangeCount,
@@ -100,8 +106,6 @@ pub(crate) struct SharedLease {
     pub(super) note: OnceLock<Arc<str>>,
     /// Whether a task stores the lease's token on the nodes, as a leader's term.
     pub(super) has_term: AtomicBool,
-    /// The second client, and when it has taken the lease over (L10). Set while `state` is locked.
-    successor: OnceLock<(Context, Moment)>,
 }
 
 /// A watchdog that has not started yet. Dropping it cancels the start.
@@ -187,8 +191,8 @@ impl SharedLease {
             is_detached: AtomicBool::new(false),
             note: OnceLock::new(),
             has_term: AtomicBool::new(false),
-            successor: OnceLock::new(),
-            context,
+            clients: Clients::new(context),
+            leases: grant.leases,
         });
         tracked.add_dependent(Arc::<SharedLease>::downgrade(&lease));
         // A node's clock may have jumped during the acquire.
@@ -198,43 +202,19 @@ impl SharedLease {
 
     /// Returns the client that sends the lease's requests, and runs the tasks that send them.
     pub(super) fn client(&self) -> &Context {
-        self.successor.get().map_or(&self.context, |(second, _)| second)
+        self.clients.current()
     }
 
-    /// Returns since when [`client`](Self::client) has had the lease.
-    pub(super) fn with_client_since(&self) -> Moment {
-        self.successor.get().map_or(self.started, |(_, since)| *since)
-    }
-
-    pub(super) fn has_second_client(&self) -> bool {
-        self.successor.get().is_some()
-    }
-
-    /// Returns whether no takeover has followed the start of `round`. Call it while the state is locked.
-    pub(super) fn is_own_round(&self, round: &Round) -> bool {
-        Arc::ptr_eq(&round.context().set, &self.client().set)
-    }
-
-    /// Hands the keys to the second client. Returns `false` if the lease is not held, or was moved earlier.
-    ///
-    /// Extensions and repairs are sent under the same mutex, so the first client sends none afterwards.
-    pub(super) fn move_to(&self, second: &Arc<dyn SecondClient>) -> bool {
-        let mut state = self.lock_current();
-        let settings = *state.settings();
-        let Some(keys) = state
-            .keys_if_held(self.now())
-            .filter(|_| !self.has_second_client())
-        else {
+    /// If the first client's runtime has ended, moves the lease at once, so that its owner need not wait for
+    /// the rescue. Returns whether a second client has the lease in that case. That client may still be connecting.
+    pub(super) fn leave_ended_runtime(self: &Arc<Self>) -> bool {
+        if !self.runtime().has_ended() {
             return false;
-        };
-        keys.move_to(second, &self.resource, &settings);
-        let second = keys.requester().context().clone();
-        let _ = self.successor.set((second, self.now()));
-        state.change_client();
-        drop(state);
-        *lock(&self.deferred_watchdog) = None;
-        self.changes.add();
-        true
+        }
+        if let Some(rescue) = &self.leases.rescue {
+            rescue.move_now(self);
+        }
+        self.clients.has_second()
     }
 
     /// Locks the state. Use [`lock_current`](Self::lock_current) instead to read the deadline.
@@ -328,20 +308,20 @@ impl SharedLease {
 
     /// Returns the first client's runtime, which may be stalled. Timers work regardless (`sys/timer.rs`).
     pub(super) fn runtime(&self) -> &Runtime {
-        &self.context.runtime
+        self.clients.first.runtime()
     }
 
     pub(crate) fn now(&self) -> Moment {
-        self.context.clock.now()
+        self.clients.first.clock().now()
     }
 
     pub(super) fn wall_time(&self) -> SystemTime {
-        self.context.clock.wall_time()
+        self.clients.first.clock().wall_time()
     }
 
     /// Converts a moment for use with timers. The result is too late if the machine is suspended afterwards.
     pub(crate) fn instant(&self, moment: Moment) -> Instant {
-        self.context.clock.instant(moment)
+        self.clients.first.clock().instant(moment)
     }
 
     /// Returns a count that increases when a node's clock jumps or this machine resumes. Timers must then be set again (R4).
@@ -456,7 +436,7 @@ impl SharedLease {
     }
 
     fn expiry_reason(&self, state: &State) -> LossReason {
-        let slept = self.context.clock.slept();
+        let slept = self.clients.first.clock().slept();
         state.expiry_reason(self.now(), slept)
     }
 

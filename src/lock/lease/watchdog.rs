@@ -25,9 +25,13 @@ use crate::sys::spans::Instrument;
 /// after the last false alarm if enough nodes have announced it to end the lease. This is the upper limit of that gap.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Gives the lease a watchdog. Call it at most once for each lease.
+/// Gives the lease a watchdog, and watches that watchdog's runtime (L10). Call it at most once for each
+/// lease, once the lease has an owner.
 pub(super) fn start(lease: &Arc<SharedLease>) {
-    let context = &lease.context;
+    if let Some(rescue) = &lease.leases.rescue {
+        rescue.watch(lease.ttl());
+    }
+    let first = &lease.clients.first;
     let jumps = lease.clock_jumps().count();
     let state = lease.lock_current();
     let plan = FirstRenewal {
@@ -37,11 +41,11 @@ pub(super) fn start(lease: &Arc<SharedLease>) {
     let is_deadline_as_planned = state.deadline() == plan.deadline;
     drop(state);
     let first_work = plan.due.min(plan.deadline).min(subscription_time(lease));
-    if is_deadline_as_planned && context.clock.roughly(Instant::now() + MAX_DELAY) < first_work {
+    if is_deadline_as_planned && first.clock().roughly(Instant::now() + MAX_DELAY) < first_work {
         // Locked first, because another thread may start the deferred task at once.
         let mut deferred = lock(&lease.deferred_watchdog);
         let task: Weak<SharedLease> = Arc::downgrade(lease);
-        if let Some(_deferral) = context.deferred.defer(task, jumps) {
+        if let Some(_deferral) = first.deferred().defer(task, jumps) {
             *deferred = Some(DeferredWatchdog { plan, _deferral });
             return;
         }
@@ -49,7 +53,7 @@ pub(super) fn start(lease: &Arc<SharedLease>) {
     spawn(lease, plan);
 }
 
-/// Replaces the watchdog of a lease that a second client has taken over (L10). The new one renews at once.
+/// Replaces the watchdog of a lease that a second client has rescued (L10). The new one renews at once.
 pub(super) fn resume(lease: &Arc<SharedLease>) {
     if lease.settings().watchdog {
         let (due, deadline) = (lease.now(), lease.deadline());
@@ -107,7 +111,7 @@ impl Watchdog {
             is_deletion_announced: false,
             is_alarm: false,
             last_false_alarm: None,
-            is_of_second_client: lease.has_second_client(),
+            is_of_second_client: lease.clients.has_second(),
             are_nodes_busy: false,
             lease,
         })
@@ -140,7 +144,7 @@ impl Watchdog {
     fn next_step(&mut self) -> Option<(Moment, Step)> {
         let lease = &self.lease;
         let state = lease.lock_current();
-        if state.has_ended() || lease.has_second_client() != self.is_of_second_client {
+        if state.has_ended() || lease.clients.has_second() != self.is_of_second_client {
             return None;
         }
         // The TTL is read each time, because the lease may have been lengthened (E9).

@@ -100,7 +100,7 @@ impl Claim {
         Claim::new(requester, Claimant::Owner)
     }
 
-    /// Returns a claim on the same keys for the second client, which takes the lease over (L10).
+    /// Returns a claim on the same keys for the second client, which rescues the lease (L10).
     pub(crate) fn successor(
         &self,
         context: &Context,

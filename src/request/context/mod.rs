@@ -1,11 +1,10 @@
 //! The state that all lock operations of one client share: the runtime, the clock, the shutdown signal and the node set.
 //!
 //! A client on a partitioned cluster has one [`Context`] for each partition. `history.rs` has the statistics from which TTLs are
-//! learned, `owned.rs` lists the leases, and `one_call.rs` keeps a multi-lock's requests together.
+//! learned, and `one_call.rs` keeps a multi-lock's requests together.
 
-mod history;
-mod one_call;
-pub(crate) mod owned;
+pub(crate) mod history;
+pub(crate) mod one_call;
 
 use std::fmt;
 use std::ops::Deref;
@@ -26,7 +25,6 @@ use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 use history::History;
 use one_call::BatchMutex;
-use owned::OwnedLeases;
 
 /// The read timeout at the default connect timeout. A user with slow nodes raises the connect timeout, and this one grows with it.
 const MIN_READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +42,6 @@ pub(crate) struct Shared {
     pub(crate) admission: Arc<AdmissionControl>,
     /// The watchdogs of new leases, which have not started yet.
     pub(crate) deferred: DeferredTasks,
-    pub(crate) leases: Arc<OwnedLeases>,
     /// How long a node may take to answer a request that has no TTL to derive a timeout from, such as an inspection.
     pub(crate) read_timeout: Duration,
     pub(crate) connect_timeout: Duration,
@@ -119,7 +116,6 @@ impl Context {
             is_connected: Arc::new(SetOnce::new_with(Some(()))),
             history: Arc::default(),
             batch_mutex: Arc::default(),
-            leases: Arc::default(),
             owners,
             client,
         }))
@@ -140,7 +136,6 @@ impl Context {
             is_connected: connecting.0.clone(),
             history: self.history.clone(),
             batch_mutex: self.batch_mutex.clone(),
-            leases: self.leases.clone(),
             owners: self.owners.clone(),
             client: self.client,
         }))

@@ -16,7 +16,7 @@
 //! | A11: an unchecked key has no vote | `checks_lost`, `review` |
 //! | A12: a plain `SET` has no deadline | `set_abandoned`, `poll_deletion_behind_set` |
 //! | E4: a node that had the key denies having it | `key_seen`, `key_missed` |
-//! | L10: a second client takes the key over | `hand_over`, `begin_undo` |
+//! | L10: a second client rescues the lease | `hand_over`, `begin_undo` |
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub struct KeyMachine {
     has_had_key: bool,
     /// Whether the latest reply that tells has shown the key.
     has_key: bool,
-    /// Whether a second client has taken the lease over, and may count this key.
+    /// Whether a second client has rescued the lease, and may count this key.
     is_handed_over: bool,
     /// Set if the lock was won before this node answered: how far the node's clock had jumped forward when the acquire was sent.
     slow_acquire: Option<Duration>,

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 const TTL: Duration = Duration::from_secs(3);
 /// The second client has about half of a TTL to connect and to renew, which takes seconds on a busy machine.
-const TTL_FOR_TAKEOVER: Duration = Duration::from_secs(9);
+const TTL_FOR_RESCUE: Duration = Duration::from_secs(9);
 
 /// Blocks this thread until the lease is renewed or lost.
 fn block_until_renewed(lease: &LeaseHandle) {
@@ -52,7 +52,7 @@ async fn lease_is_renewed_while_one_worker_is_free() {
 async fn loss_on_a_stalled_runtime_names_its_cause() {
     let testbed = Testbed::start(1).await.unwrap();
     let redlock = unguarded(testbed.urls()).connect().await.unwrap();
-    // So no second client can take over.
+    // So no second client can rescue the lease.
     tell(&testbed.nodes()[0], &["CONFIG", "SET", "maxclients", "1"]).await;
     for has_watchdog in [true, false] {
         let request = redlock.lock("job").ttl(TTL / 3).watchdog(has_watchdog);
@@ -65,7 +65,7 @@ async fn loss_on_a_stalled_runtime_names_its_cause() {
     }
 }
 
-/// A takeover by a client that cannot connect would lose the lease.
+/// A rescue by a client that cannot connect would lose the lease.
 #[tokio::test]
 async fn runtime_that_resumes_keeps_its_lease_if_no_second_client_connects() {
     let testbed = Testbed::start(1).await.unwrap();
@@ -80,7 +80,7 @@ async fn runtime_that_resumes_keeps_its_lease_if_no_second_client_connects() {
 async fn blocked_work_is_marked_as_done_and_frees_its_lock() {
     let testbed = Testbed::start(3).await.unwrap();
     let redlock = connect(&testbed).await;
-    let request = redlock.lock("job").ttl(TTL_FOR_TAKEOVER).node_budget(TTL);
+    let request = redlock.lock("job").ttl(TTL_FOR_RESCUE).node_budget(TTL);
     let (period, mut runs) = (Duration::from_secs(365 * 24 * 3_600), 0);
     for _ in 0..2 {
         let work = async |lease: LeaseHandle| {
@@ -97,8 +97,8 @@ async fn blocked_work_is_marked_as_done_and_frees_its_lock() {
 async fn maximum_hold_ends_the_lease_of_a_blocked_runtime() {
     let testbed = Testbed::start(1).await.unwrap();
     let redlock = connect(&testbed).await;
-    let request = redlock.lock("job").ttl(TTL_FOR_TAKEOVER).node_budget(TTL);
-    let lease = request.max_hold(TTL_FOR_TAKEOVER * 4 / 3).await.unwrap();
+    let request = redlock.lock("job").ttl(TTL_FOR_RESCUE).node_budget(TTL);
+    let lease = request.max_hold(TTL_FOR_RESCUE * 4 / 3).await.unwrap();
     while lease.is_held() {
         thread::sleep(Duration::from_millis(10));
     }

@@ -99,7 +99,7 @@ async fn a_promoted_server_renews_a_held_lease_but_attaches_no_handle() {
 }
 
 #[tokio::test]
-async fn work_that_ends_before_the_takeover_frees_its_lock() {
+async fn work_that_ends_before_the_rescue_frees_its_lock() {
     let testbed = Testbed::start(3).await.unwrap();
     let (service, lease) = Service::holding(common::unguarded(testbed.urls()).ttl(10 * PATIENCE)).await;
     testbed.nodes()[0].stop().unwrap();
@@ -112,7 +112,7 @@ async fn work_that_ends_before_the_takeover_frees_its_lock() {
 
 /// Such a task's blocking thread may work on.
 #[tokio::test]
-async fn a_task_that_ends_with_the_runtime_frees_no_lock_even_after_the_takeover() {
+async fn a_task_that_ends_with_the_runtime_frees_no_lock_even_after_the_rescue() {
     struct SlowDrop;
     impl Drop for SlowDrop {
         fn drop(&mut self) {
@@ -222,9 +222,9 @@ async fn connections(node: &TestNode, age: Duration) -> Vec<u64> {
     old.map(|line| number(line, "id=")).collect()
 }
 
-/// Subscribing costs more than a renewal, and would use up the time that the other leases of a takeover have left.
+/// Subscribing costs more than a renewal, and would use up the time that the other leases of a rescue have left.
 #[tokio::test]
-async fn the_second_client_subscribes_a_second_after_the_takeover() {
+async fn the_second_client_subscribes_a_second_after_the_rescue() {
     let testbed = Testbed::start(1).await.unwrap();
     let subscribers = async || {
         let list = [&b"CLIENT"[..], b"LIST", b"TYPE", b"pubsub"];

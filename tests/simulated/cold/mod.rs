@@ -16,7 +16,7 @@
 //! | `distant/` | a scenario with unequal distances, slow nodes and a minority that is down, which also checks the clients' answers |
 //! | `bare_changes/` | a scenario in which leases have a bare majority, one of their nodes fails, and the node set changes |
 //! | `overload.rs` | a scenario with more calls than the nodes can serve |
-//! | `stalls.rs` | a scenario in which the clients' runtimes stall, so that second clients take their leases over |
+//! | `stalls.rs` | a scenario in which the clients' runtimes stall, so that second clients rescue their leases |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
 //! | `multi_locks.rs` | directed runs with multi-locks that need several calls to a server, as on a partitioned cluster |

@@ -1,4 +1,4 @@
-//! The runtimes of clients stall and resume at random, so that second clients take their leases over (L10). Meanwhile
+//! The runtimes of clients stall and resume at random, so that second clients rescue their leases (L10). Meanwhile
 //! nodes restart, the node set changes, or an operator breaks locks. Times are in milliseconds.
 
 use std::cell::RefCell;

@@ -20,7 +20,7 @@ impl LeaseHandle {
     pub(crate) async fn begin_with_retries(&self, occurrence: &Occurrence) -> Result<Standing, PeriodError> {
         // A client that is shutting down should begin no more work.
         let should_stop =
-            |votes: &Votes| self.shared.context.closed.is_cancelled() || !votes.any_fault(Fault::may_pass);
+            |votes: &Votes| self.shared.clients.first.is_shut_down() || !votes.any_fault(Fault::may_pass);
         let finding = self.retry(|| self.read_progress(occurrence), should_stop).await?;
         self.count_attempt(occurrence, finding).await
     }
@@ -40,7 +40,7 @@ impl LeaseHandle {
     /// the release, so repeating the write would only keep the lock blocked for its TTL.
     fn is_refused_during_drain(&self, votes: &Votes) -> bool {
         let is_refusal = |fault: &Fault| matches!(fault, Fault::NoPermission { .. } | Fault::OutOfMemory);
-        self.shared.context.leases.stop.is_cancelled() && !votes.have_quorum_without(is_refusal)
+        self.shared.leases.stop.is_cancelled() && !votes.have_quorum_without(is_refusal)
     }
 
     /// Repeats `request` while it finds no quorum and the lease is held. Fails with the first votes, which best show the cause.

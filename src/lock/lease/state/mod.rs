@@ -360,7 +360,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
         mem::replace(&mut self.is_renewal_failing, is_failing)
     }
 
-    /// Keeps the replies to a refused extension or release if they prove a takeover: a quorum has another client's key although the
+    /// Keeps the replies to a refused extension or release if they prove that the lock was taken over: a quorum has another client's key although the
     /// deadline has not passed (E7).
     pub(super) fn record_denial(&mut self, votes: &Votes, now: Moment) {
         if votes.show_other_holder() && now < self.deadline {

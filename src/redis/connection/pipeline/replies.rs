@@ -322,7 +322,7 @@ fn declares_optional_key(pending: &PendingRequest, link: &Link) -> bool {
 }
 
 /// Returns the deletion for an acquire or repair that has failed its checks. Marks the key as unchecked, so that it confirms no renewal in
-/// the meantime (A11). `None` once a second client has taken the lease over (L10).
+/// the meantime (A11). `None` once a second client has rescued the lease (L10).
 fn undo(write: &PendingRequest) -> Option<PendingRequest> {
     let (responder, request) = (&write.responder, write.request());
     if responder.update_key(KeyMachine::begin_undo) == Some(false) {

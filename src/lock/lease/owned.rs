@@ -1,8 +1,8 @@
 //! The leases that a client's callers own, for which a shutdown waits (L3).
 
-use std::any::Any;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use slab::Slab;
 use tokio::time::Instant;
@@ -10,39 +10,57 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sys::changes::ChangeCount;
 use crate::sys::mutex::lock;
-use crate::sys::runtime::Runtime;
+use crate::sys::runtime::{Runtime, Stage};
 use crate::sys::slabs::remove_and_shrink;
 use crate::sys::supervisor::Supervision;
 
-/// A lease, whose type belongs to a higher layer.
-type AnyLease = dyn Any + Send + Sync;
+/// What a lease asks of the rescue (L10), which in turn depends on the leases.
+pub(crate) trait Rescue<L>: Send + Sync {
+    /// Watches the runtime often enough for a lease with this TTL. Call it once the lease has an owner.
+    fn watch(&self, ttl: Duration);
 
-#[derive(Default)]
-pub(crate) struct OwnedLeases {
-    resources: Mutex<Slab<(Arc<str>, Weak<AnyLease>)>>,
+    fn runtime_stage(&self) -> Stage;
+
+    /// Moves the lease to the second client at once, even if that client is still connecting.
+    fn move_now(&self, lease: &Arc<L>);
+}
+
+/// `L` is the shared state of a lease, which refers to this list.
+pub(crate) struct OwnedLeases<L> {
+    resources: Mutex<Slab<(Arc<str>, Weak<L>)>>,
     emptied: ChangeCount,
     /// Cancelled to ask all holders to stop.
     pub(crate) stop: CancellationToken,
     /// The resources whose keys were left behind when the runtime ended, and when those keys expire.
     unreleased: Mutex<Vec<(Arc<str>, Instant)>>,
-    /// Moves the leases to a second client (L10). Its type belongs to a higher layer, too.
-    pub(crate) takeover: OnceLock<Arc<dyn Any + Send + Sync>>,
+    /// `None` for a client with its own thread, a mock and custom nodes.
+    pub(super) rescue: Option<Arc<dyn Rescue<L>>>,
 }
 
 /// Lists one `Lease` value until its deletions are under way. A lost lease stays listed, because its work may still run.
-pub(crate) struct Ownership {
-    leases: Arc<OwnedLeases>,
+pub(crate) struct Ownership<L> {
+    leases: Arc<OwnedLeases<L>>,
     index: usize,
     _supervision: Option<Supervision>,
 }
 
-impl OwnedLeases {
+impl<L> OwnedLeases<L> {
+    pub(crate) fn new(rescue: Option<Arc<dyn Rescue<L>>>) -> Self {
+        OwnedLeases {
+            resources: Mutex::default(),
+            emptied: ChangeCount::default(),
+            stop: CancellationToken::new(),
+            unreleased: Mutex::default(),
+            rescue,
+        }
+    }
+
     pub(crate) fn insert(
         self: &Arc<Self>,
         resource: Arc<str>,
-        lease: Weak<AnyLease>,
+        lease: Weak<L>,
         runtime: &Runtime,
-    ) -> Ownership {
+    ) -> Ownership<L> {
         Ownership {
             leases: self.clone(),
             _supervision: runtime.supervise(),
@@ -67,7 +85,7 @@ impl OwnedLeases {
     }
 
     /// Returns each lease, once for each value that owns it.
-    pub(crate) fn all(&self) -> Vec<Arc<AnyLease>> {
+    pub(crate) fn all(&self) -> Vec<Arc<L>> {
         let resources = lock(&self.resources);
         resources
             .iter()
@@ -88,7 +106,7 @@ impl OwnedLeases {
     }
 }
 
-impl Drop for Ownership {
+impl<L> Drop for Ownership<L> {
     fn drop(&mut self) {
         let mut resources = lock(&self.leases.resources);
         remove_and_shrink(&mut resources, self.index);

@@ -1,30 +1,23 @@
-//! The keys of one lease: the claim of the client that renews them, and after a takeover also the first client's claim (L10).
+//! The keys of one lease: the claim of the client that renews them, and after a rescue also the first client's claim (L10).
 
 use std::mem;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::clients::SecondClient;
 use crate::lock::hold::{Hold, LocalWaiters};
 use crate::options::LockSettings;
-use crate::request::cleanup::Cleanup;
-use crate::request::context::Context;
 use crate::sys::clock::LeaseCount;
 
-/// The client that takes leases over. Its connections close when it is dropped.
-pub(crate) trait SecondClient: Send + Sync {
-    /// Returns the partition that serves a resource. It may still be connecting.
-    fn partition(&self, resource: &str) -> (&Context, &Cleanup);
-}
-
 /// Dropping this value releases the lock in the background. The fields are dropped in order.
-pub(super) struct Keys {
-    pub(super) hold: Hold,
-    pub(super) former: Option<Box<Former>>,
+pub(crate) struct Keys {
+    pub(crate) hold: Hold,
+    pub(crate) former: Option<Box<Former>>,
 }
 
-/// What remains of the first client's part in a lease that was taken over.
-pub(super) struct Former {
+/// What remains of the first client's part in a lease that was rescued.
+pub(crate) struct Former {
     /// Sends nothing until the lease has ended, and then repeats the deletion. Only that client can order a
     /// deletion behind its own late requests (A6), and before its next acquire (T1).
     hold: Hold,
@@ -33,7 +26,7 @@ pub(super) struct Former {
 }
 
 impl Keys {
-    pub(super) fn new(hold: Hold) -> Keys {
+    pub(crate) fn new(hold: Hold) -> Keys {
         Keys { hold, former: None }
     }
 
@@ -60,12 +53,12 @@ impl Keys {
     }
 
     /// Returns the tasks of the first client that wait for this lock.
-    pub(super) fn waiters(&self) -> Option<Arc<dyn LocalWaiters>> {
+    pub(crate) fn waiters(&self) -> Option<Arc<dyn LocalWaiters>> {
         let first = self.former.as_ref().map_or(&self.hold, |former| &former.hold);
         first.waiters.clone()
     }
 
-    pub(super) fn keep_for(&mut self, min_hold: Duration) {
+    pub(crate) fn keep_for(&mut self, min_hold: Duration) {
         self.hold.keep_for(min_hold);
         if let Some(former) = &mut self.former {
             former.hold.keep_for(min_hold);
@@ -73,7 +66,7 @@ impl Keys {
     }
 
     /// Leaves the keys on the nodes.
-    pub(super) fn detach(self) {
+    pub(crate) fn detach(self) {
         let Keys { mut hold, former } = self;
         hold.detach();
         if let Some(mut former) = former {

@@ -1,4 +1,4 @@
-//! Moves leases to a second client, on a thread of its own, if the first client's runtime no longer renews them (L10).
+//! Finds out that a client's runtime has stalled or ended, and decides which leases move to a second client.
 //!
 //! While a client has leases, the timer thread regularly gives the runtime an empty task, the *probe*. If the probe has
 //! not run by the next check, the runtime is stalled. Only then does a check read the leases, so its usual cost does not
@@ -10,11 +10,12 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-use super::keys::SecondClient;
-use super::shared::SharedLease;
-use super::{LOG_TARGET, cancellation, leadership, note, watchdog};
+use super::clients::{Connect, SecondClient};
+use super::moving::move_to;
+use crate::lock::lease::LOG_TARGET;
+use crate::lock::lease::owned::Rescue;
+use crate::lock::lease::shared::{Leases, SharedLease};
 use crate::request::context::Context;
-use crate::request::context::owned::OwnedLeases;
 use crate::sys::millis;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::{self, EndOfTasks, Runtime, Stage, Timer};
@@ -26,14 +27,11 @@ const MAX_INTERVAL_MS: u64 = 1_000;
 /// The interval while no lease needs checks.
 const NEVER: u64 = u64::MAX;
 
-/// Starts a second client. Returns `None` if no thread can be started.
-pub(crate) type Connect = Box<dyn Fn() -> Option<Arc<dyn SecondClient>> + Send + Sync>;
-
 /// Watches the runtime of one client. It lives as long as that client or any of its leases.
-pub(crate) struct Takeover {
+struct Monitor {
     runtime: Runtime,
     end_of_tasks: EndOfTasks,
-    leases: Weak<OwnedLeases>,
+    leases: Weak<Leases>,
     connect: Connect,
     /// Wakes [`Check`].
     check: Waker,
@@ -47,50 +45,25 @@ pub(crate) struct Takeover {
 struct State {
     next_check: Option<Timer>,
     checks: u64,
-    /// The leases that were taken over own the second client.
+    /// The leases that were rescued own the second client.
     second: Option<Weak<dyn SecondClient>>,
     /// Keeps the second client while leases wait for it.
     awaited: Option<Arc<dyn SecondClient>>,
     is_logged: bool,
 }
 
-struct Check(Weak<Takeover>);
+struct Check(Weak<Monitor>);
 
 impl Wake for Check {
     fn wake(self: Arc<Self>) {
-        if let Some(takeover) = self.0.upgrade() {
+        if let Some(monitor) = self.0.upgrade() {
             // The user's log subscriber or metrics recorder may panic, which must not end the timer thread.
-            let _ = catch_unwind(AssertUnwindSafe(|| takeover.check()));
+            let _ = catch_unwind(AssertUnwindSafe(|| monitor.check()));
         }
     }
 }
 
-impl Takeover {
-    /// Lets a second client from `connect` take over the leases of this context's client.
-    pub(crate) fn install(context: &Context, connect: Connect) {
-        let takeover = Arc::new_cyclic(|takeover| Takeover {
-            runtime: context.runtime.clone(),
-            end_of_tasks: EndOfTasks::of(&context.runtime),
-            leases: Arc::downgrade(&context.leases),
-            connect,
-            check: Arc::new(Check(takeover.clone())).into(),
-            interval_ms: AtomicU64::new(NEVER),
-            is_probe_pending: Arc::default(),
-            state: Mutex::default(),
-        });
-        let _ = context.leases.takeover.set(takeover);
-    }
-
-    /// Returns `None` for a client with its own thread, a mock and custom nodes.
-    pub(super) fn of(lease: &SharedLease) -> Option<&Takeover> {
-        lease.context.leases.takeover.get()?.downcast_ref()
-    }
-
-    pub(super) fn runtime_stage(&self) -> Stage {
-        self.runtime.stage(&self.end_of_tasks)
-    }
-
-    /// Makes the checks frequent enough for a lease with this TTL. Call it once the lease has an owner.
+impl Rescue<SharedLease> for Monitor {
     fn watch(&self, ttl: Duration) {
         let wanted = interval_ms(ttl);
         if wanted < self.interval_ms.load(SeqCst) {
@@ -101,6 +74,42 @@ impl Takeover {
         }
     }
 
+    fn runtime_stage(&self) -> Stage {
+        self.runtime.stage(&self.end_of_tasks)
+    }
+
+    fn move_now(&self, lease: &Arc<SharedLease>) {
+        if lease.clients.has_second() || !lease.is_held() {
+            return;
+        }
+        let mut state = lock(&self.state);
+        if let Some(second) = self.second_for(&mut state, lease) {
+            self.move_lease(&mut state, lease, &second);
+        }
+        drop(state);
+        // The next check lets go of the second client.
+        self.watch(lease.ttl());
+    }
+}
+
+/// Returns an empty list of leases, which a second client from `connect` rescues from `runtime`.
+pub(crate) fn monitored_leases(runtime: &Runtime, connect: Connect) -> Arc<Leases> {
+    Arc::new_cyclic(|leases| {
+        let monitor = Arc::new_cyclic(|monitor| Monitor {
+            runtime: runtime.clone(),
+            end_of_tasks: EndOfTasks::of(runtime),
+            leases: leases.clone(),
+            connect,
+            check: Arc::new(Check(monitor.clone())).into(),
+            interval_ms: AtomicU64::new(NEVER),
+            is_probe_pending: Arc::default(),
+            state: Mutex::default(),
+        });
+        Leases::new(Some(monitor))
+    })
+}
+
+impl Monitor {
     fn schedule_check(&self, state: &mut State) {
         let interval = Some(self.interval_ms.load(SeqCst)).filter(|interval| *interval != NEVER);
         state.next_check = interval.map(|ms| self.runtime.wake_after(Duration::from_millis(ms), &self.check));
@@ -119,7 +128,7 @@ impl Takeover {
         let is_review_due = state.checks.is_multiple_of(CHECKS_PER_TTL) || leases.is_empty();
         if is_stalled || is_review_due || state.awaited.is_some() {
             let leases = self.review_interval(&mut state, &leases);
-            self.take_over_overdue(&mut state, &leases, is_stalled);
+            self.rescue_overdue(&mut state, &leases, is_stalled);
         }
         if state.next_check.is_some() && !self.is_probe_pending.swap(true, SeqCst) {
             let is_pending = self.is_probe_pending.clone();
@@ -131,13 +140,12 @@ impl Takeover {
     }
 
     /// Returns the leases that the first client renews, and fits the interval to them.
-    fn review_interval(&self, state: &mut State, leases: &OwnedLeases) -> Vec<Arc<SharedLease>> {
+    fn review_interval(&self, state: &mut State, leases: &Leases) -> Vec<Arc<SharedLease>> {
         // Reset before the leases are read, so that a new lease is either found here, or sets the interval itself.
         self.interval_ms.store(NEVER, SeqCst);
         let leases = leases.all().into_iter();
-        let leases = leases.filter_map(|lease| lease.downcast::<SharedLease>().ok());
         let leases: Vec<_> = leases
-            .filter(|lease| !lease.has_second_client() && lease.is_held() && lease.settings().watchdog)
+            .filter(|lease| !lease.clients.has_second() && lease.is_held() && lease.settings().watchdog)
             .collect();
         let shortest = leases.iter().map(|lease| interval_ms(lease.ttl())).min();
         self.interval_ms.store(shortest.unwrap_or(NEVER), SeqCst);
@@ -145,11 +153,11 @@ impl Takeover {
         leases
     }
 
-    fn take_over_overdue(&self, state: &mut State, leases: &[Arc<SharedLease>], is_stalled: bool) {
+    fn rescue_overdue(&self, state: &mut State, leases: &[Arc<SharedLease>], is_stalled: bool) {
         // If the runtime stalls only now and then, the second client stays connected for the next stall.
         let awaited = state.awaited.take();
         let has_ended = self.runtime.has_ended();
-        for lease in leases.iter().filter(|lease| has_ended || lease.is_renewal_late()) {
+        for lease in leases.iter().filter(|lease| has_ended || is_renewal_late(lease)) {
             if !is_stalled {
                 state.awaited = awaited;
                 return;
@@ -177,19 +185,15 @@ impl Takeover {
         let (context, _) = second.partition(&lease.resource);
         let _entered = context.runtime.enter();
         // The configured nodes may have left the set.
-        context.set.inherit(lease.context.nodes().view());
+        context.set.inherit(lease.clients.first.0.nodes().view());
         state.awaited = Some(second.clone());
         Some(second)
     }
 
     fn move_lease(&self, state: &mut State, lease: &Arc<SharedLease>, second: &Arc<dyn SecondClient>) {
-        if !lease.move_to(second) {
+        if !move_to(lease, second) {
             return;
         }
-        watchdog::resume(lease);
-        cancellation::resume(lease);
-        note::resume(lease);
-        leadership::resume_term(lease);
         if !std::mem::replace(&mut state.is_logged, true) {
             let resource = &*lease.resource;
             let cause = if self.runtime.has_ended() {
@@ -206,39 +210,10 @@ impl Takeover {
     }
 }
 
-/// Gives the lease a watchdog, and watches the runtime of that watchdog. Call it at most once for each lease,
-/// once the lease has an owner.
-pub(super) fn start_renewals(lease: &Arc<SharedLease>) {
-    if let Some(takeover) = Takeover::of(lease) {
-        takeover.watch(lease.ttl());
-    }
-    watchdog::start(lease);
-}
-
-impl SharedLease {
-    /// If the first client's runtime has ended, moves the lease at once, so that its owner need not wait for a check.
-    /// Returns whether a second client has the lease in that case. That client may still be connecting.
-    pub(super) fn leave_ended_runtime(self: &Arc<Self>) -> bool {
-        if !self.runtime().has_ended() {
-            return false;
-        }
-        if let Some(takeover) = Takeover::of(self).filter(|_| !self.has_second_client() && self.is_held()) {
-            let mut state = lock(&takeover.state);
-            if let Some(second) = takeover.second_for(&mut state, self) {
-                takeover.move_lease(&mut state, self, &second);
-            }
-            drop(state);
-            // The next check lets go of the second client.
-            takeover.watch(self.ttl());
-        }
-        self.has_second_client()
-    }
-
-    /// A renewal is due when two thirds of the TTL are left (E2).
-    fn is_renewal_late(&self) -> bool {
-        let state = self.lock_current();
-        !state.is_capped() && state.remaining(self.now()) < state.confirmed_ttl() * 3 / 5
-    }
+/// A renewal is due when two thirds of the TTL are left (E2).
+fn is_renewal_late(lease: &SharedLease) -> bool {
+    let state = lease.lock_current();
+    !state.is_capped() && state.remaining(lease.now()) < state.confirmed_ttl() * 3 / 5
 }
 
 fn interval_ms(ttl: Duration) -> u64 {
