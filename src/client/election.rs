@@ -19,6 +19,7 @@ use crate::lock::lease::scoped::{UnitOutput, run_under};
 use crate::options::{self, ConfigError};
 use crate::protocol::token::FencingToken;
 use crate::sys::coop::cooperative;
+use crate::sys::log;
 use crate::sys::timer::sleep_until;
 
 /// How long a leader that an operator has stopped lets the other candidates go first.
@@ -129,7 +130,7 @@ impl Election {
                     if !has_warned {
                         has_warned = true;
                         let resource = &*self.request.resources.0;
-                        tracing::warn!(
+                        log::warn!(
                             target: "quorlock::acquire",
                             resource,
                             cause = %error,

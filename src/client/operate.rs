@@ -20,6 +20,7 @@ use crate::protocol::group::Kind;
 use crate::request::Voter;
 use crate::sys::coop::{cooperative, cooperative_if};
 use crate::sys::join::join_all;
+use crate::sys::log;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::timer::timeout;
 
@@ -405,7 +406,7 @@ impl Redlock {
                 }
             }
             pending.ended(outcome.kind());
-            tracing::debug!(target: "quorlock::lease", resource = &**resource, outcome = outcome.kind(), "detached lease released");
+            log::debug!(target: "quorlock::lease", resource = &**resource, outcome = outcome.kind(), "detached lease released");
             Ok((outcome, resource.clone()))
         })
     }

@@ -11,6 +11,7 @@ use super::partitions::Partition;
 use crate::options::MAX_TTL;
 use crate::sys::coop::cooperative;
 use crate::sys::join::join_all;
+use crate::sys::log;
 use crate::sys::running_calls::End;
 use crate::sys::timer::{sleep_until, timeout};
 
@@ -194,7 +195,7 @@ impl Redlock {
             }
             let resources = self.inner.leases.resources();
             if !resources.is_empty() {
-                tracing::warn!(target: "quorlock::lease", "shutting down: {}", describe(&resources));
+                log::warn!(target: "quorlock::lease", "shutting down: {}", describe(&resources));
             }
             join_all(self.inner.partitions.started().map(Partition::shut_down)).await;
         })

@@ -7,6 +7,7 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use crate::sys::mutex::lock;
+use crate::sys::reports;
 
 /// The timer thread exits after this long without any timers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,7 +68,9 @@ impl Alarm {
         let is_first = state.due.keys().next() == Some(&(self.at, number));
         if !state.has_thread {
             let thread = std::thread::Builder::new().name("quorlock-timers".to_owned());
-            state.has_thread = thread.spawn(run_timer_thread).is_ok();
+            state.has_thread = thread
+                .spawn(|| reports::without_waiting(run_timer_thread))
+                .is_ok();
         } else if is_first {
             TIMERS.changed.notify_one();
         }

@@ -3,11 +3,15 @@
 //! All metric names are defined here. Without the feature `metrics` or `metrics-0_25`, every function is a no-op.
 
 use std::sync::Arc;
+#[cfg(any(feature = "metrics", feature = "metrics-0_25"))]
+use std::sync::OnceLock;
 use std::time::Duration;
 
 #[cfg(feature = "metrics-0_25")]
 use metrics_0_25 as metrics;
 use tokio::time::Instant;
+
+use super::reports;
 
 /// The label that the user gave a lock request, reported as `lock_label`.
 pub(crate) type Label = Option<&'static str>;
@@ -26,19 +30,32 @@ mod recorder {
     const _: () = assert!(IS_ENABLED);
 
     pub(super) fn count(name: &'static str, labels: Labels<'_>) {
-        metrics::counter!(name, labels).increment(1);
+        report(labels, move |labels| metrics::counter!(name, labels).increment(1));
     }
 
     pub(super) fn measure(name: &'static str, took: Duration, labels: Labels<'_>) {
-        metrics::histogram!(name, labels).record(took);
+        report(labels, move |labels| {
+            metrics::histogram!(name, labels).record(took)
+        });
     }
 
     pub(super) fn set(name: &'static str, value: u64) {
-        metrics::gauge!(name).set(value as f64);
+        report(&[], move |_| metrics::gauge!(name).set(value as f64));
     }
 
     pub(super) fn count_of_node(name: &'static str, node: &Arc<str>, reason: &'static str) {
-        metrics::counter!(name, "node" => node.clone(), "reason" => reason).increment(1);
+        let node = node.clone();
+        report(&[], move |_| {
+            metrics::counter!(name, "node" => node, "reason" => reason).increment(1)
+        });
+    }
+
+    fn report(labels: Labels<'_>, record: impl FnOnce(Labels<'_>) + Send + 'static) {
+        if reports::may_wait() {
+            return record(labels);
+        }
+        let labels = labels.to_vec();
+        reports::later(move || record(&labels));
     }
 }
 
@@ -104,7 +121,7 @@ impl Drop for OutcomeGuard {
         if IS_ENABLED {
             let took = self.began.map_or(Duration::ZERO, |began| began.elapsed());
             let (report, label, outcome) = (self.report, self.label, self.outcome);
-            super::reports::safely(move || report(label, outcome, took));
+            reports::safely(move || report(label, outcome, took));
         }
     }
 }
@@ -113,7 +130,17 @@ impl Drop for OutcomeGuard {
 #[derive(Debug)]
 pub(crate) struct GaugeGuard {
     #[cfg(any(feature = "metrics", feature = "metrics-0_25"))]
-    gauge: metrics::Gauge,
+    gauge: Increment,
+}
+
+#[cfg(any(feature = "metrics", feature = "metrics-0_25"))]
+#[derive(Debug)]
+enum Increment {
+    Made(metrics::Gauge),
+    /// The background thread makes the increment, and leaves its guard here.
+    Queued {
+        _guard: Arc<OnceLock<GaugeGuard>>,
+    },
 }
 
 impl GaugeGuard {
@@ -142,8 +169,16 @@ impl GaugeGuard {
 impl GaugeGuard {
     /// Keeps the gauge's handle, so that a recorder installed later sees no decrement without its increment.
     fn new(name: &'static str, labels: Labels<'_>) -> GaugeGuard {
-        let gauge = metrics::gauge!(name, labels);
-        gauge.increment(1.0);
+        let gauge = if reports::may_wait() {
+            let gauge = metrics::gauge!(name, labels);
+            gauge.increment(1.0);
+            Increment::Made(gauge)
+        } else {
+            let (guard, labels) = (Arc::new(OnceLock::new()), labels.to_vec());
+            let _guard = guard.clone();
+            reports::later(move || drop(guard.set(GaugeGuard::new(name, &labels))));
+            Increment::Queued { _guard }
+        };
         GaugeGuard { gauge }
     }
 }
@@ -151,7 +186,14 @@ impl GaugeGuard {
 #[cfg(any(feature = "metrics", feature = "metrics-0_25"))]
 impl Drop for GaugeGuard {
     fn drop(&mut self) {
-        self.gauge.decrement(1.0);
+        match &self.gauge {
+            Increment::Made(gauge) if reports::may_wait() => gauge.decrement(1.0),
+            Increment::Made(gauge) => {
+                let gauge = gauge.clone();
+                reports::hand_over(Box::new(move || gauge.decrement(1.0)));
+            }
+            Increment::Queued { .. } => {}
+        }
     }
 }
 
@@ -211,7 +253,7 @@ pub(crate) fn released(label: Label, outcome: &'static str) {
 pub(crate) fn hold_ended(label: Label, time: impl FnOnce() -> Duration) {
     if IS_ENABLED {
         let time = time();
-        super::reports::safely(move || measure("quorlock_hold_seconds", time, &[label_pair(label)]));
+        reports::safely(move || measure("quorlock_hold_seconds", time, &[label_pair(label)]));
     }
 }
 
@@ -234,10 +276,17 @@ pub fn count_stale_write() {
     count("quorlock_stale_writes_refused_total", &[]);
 }
 
-/// The metrics of one node.
+/// The metrics of one node. A second client (L10) records none, because the series belong to the first client.
 #[cfg(any(feature = "metrics", feature = "metrics-0_25"))]
 #[derive(Debug)]
 pub(crate) struct NodeMeter {
+    node: Arc<str>,
+    series: OnceLock<NodeSeries>,
+}
+
+#[cfg(any(feature = "metrics", feature = "metrics-0_25"))]
+#[derive(Debug)]
+struct NodeSeries {
     up: metrics::Gauge,
     gives_locks: metrics::Gauge,
     left_out: metrics::Gauge,
@@ -247,46 +296,66 @@ pub(crate) struct NodeMeter {
 
 #[cfg(any(feature = "metrics", feature = "metrics-0_25"))]
 impl NodeMeter {
+    /// Does not call the recorder, because nodes are created under the node set's mutex.
     pub(crate) fn new(node: &Arc<str>) -> NodeMeter {
-        let gauge = |name: &'static str| metrics::gauge!(name, "node" => node.clone());
-        let meter = NodeMeter {
-            up: gauge("quorlock_node_up"),
-            gives_locks: gauge("quorlock_node_gives_locks"),
-            left_out: gauge("quorlock_node_left_out_seconds"),
-            clock_offset: gauge("quorlock_node_clock_offset_seconds"),
-            request: metrics::histogram!("quorlock_node_request_seconds", "node" => node.clone()),
+        NodeMeter {
+            node: node.clone(),
+            series: OnceLock::new(),
+        }
+    }
+
+    /// Shows the node as down, until it has connected.
+    pub(crate) fn register(&self) {
+        self.series();
+    }
+
+    fn series(&self) -> Option<&NodeSeries> {
+        let gauge = |name: &'static str| metrics::gauge!(name, "node" => self.node.clone());
+        let register = || {
+            let up = gauge("quorlock_node_up");
+            up.set(0.0);
+            NodeSeries {
+                up,
+                gives_locks: gauge("quorlock_node_gives_locks"),
+                left_out: gauge("quorlock_node_left_out_seconds"),
+                clock_offset: gauge("quorlock_node_clock_offset_seconds"),
+                request: metrics::histogram!("quorlock_node_request_seconds", "node" => self.node.clone()),
+            }
         };
-        meter.up.set(0.0);
-        meter
+        reports::may_wait().then(|| self.series.get_or_init(register))
     }
 
     pub(crate) fn up(&self, is_up: bool) {
-        self.up.set(f64::from(u8::from(is_up)));
+        let Some(series) = self.series() else { return };
+        series.up.set(f64::from(u8::from(is_up)));
         if !is_up {
-            self.gives_locks.set(0.0);
+            series.gives_locks.set(0.0);
         }
     }
 
     /// Records the result of a heartbeat: whether the node grants locks, how much longer it is excluded after a restart
     /// (`left_out`), and the server's clock in microseconds since 1970.
     pub(crate) fn record_heartbeat(&self, gives_locks: bool, left_out: Duration, clock: Option<u64>) {
-        self.gives_locks.set(f64::from(u8::from(gives_locks)));
-        self.left_out.set(left_out);
+        let Some(series) = self.series() else { return };
+        series.gives_locks.set(f64::from(u8::from(gives_locks)));
+        series.left_out.set(left_out);
         let local = super::host::wall_time().duration_since(std::time::UNIX_EPOCH);
         if let (Some(server), Ok(local)) = (clock, local) {
-            self.clock_offset.set(server as f64 / 1e6 - local.as_secs_f64());
+            series.clock_offset.set(server as f64 / 1e6 - local.as_secs_f64());
         }
     }
 
     /// Marks a node that has left the node set. Its gauges become NaN, because a series cannot be removed and zero would trigger alerts.
     pub(crate) fn left(&self) {
-        self.up.set(f64::NAN);
-        self.gives_locks.set(f64::NAN);
+        let Some(series) = self.series() else { return };
+        series.up.set(f64::NAN);
+        series.gives_locks.set(f64::NAN);
     }
 
     /// Records the round-trip time of a request.
     pub(crate) fn answered(&self, took: Duration) {
-        self.request.record(took);
+        let Some(series) = self.series() else { return };
+        series.request.record(took);
     }
 }
 
@@ -300,6 +369,7 @@ impl NodeMeter {
         NodeMeter {}
     }
 
+    pub(crate) fn register(&self) {}
     pub(crate) fn up(&self, _: bool) {}
     pub(crate) fn left(&self) {}
     pub(crate) fn record_heartbeat(&self, _: bool, _: Duration, _: Option<u64>) {}
@@ -312,6 +382,10 @@ impl NodeMeter {
 pub(crate) fn describe(losses: &[&'static str], failures: &[&'static str]) {
     use metrics::Unit::{Count, Seconds};
 
+    // This is a second client (L10), so the first one has done all of this.
+    if !reports::may_wait() {
+        return;
+    }
     for reason in losses {
         metrics::counter!(
             "quorlock_leases_lost_total",

@@ -7,9 +7,9 @@
 //! * `deferred.rs`: starts tasks later, because most are cancelled before they have work.
 //! * `host.rs`: random IDs, the wall clock and the process ID, which a simulation can replace.
 //! * `join.rs`: awaits a list of futures.
-//! * `metrics.rs`, `spans.rs`: the library's metrics and tracing spans.
+//! * `log.rs`, `metrics.rs`, `spans.rs`: the library's log lines, metrics and tracing spans.
 //! * `mutex.rs`: locking that ignores poisoning.
-//! * `reports.rs`: logging from destructors, also while a thread exits.
+//! * `reports.rs`: decides on which thread the user's log subscriber and metrics recorder run.
 //! * `running_calls.rs`: futures that a shutdown can cancel from outside.
 //! * `runtime.rs`: a handle to the client's tokio runtime.
 //! * `slabs.rs`: frees a slab's memory after a burst.
@@ -25,6 +25,7 @@ pub(crate) mod coop;
 pub(crate) mod deferred;
 pub(crate) mod host;
 pub(crate) mod join;
+pub(crate) mod log;
 pub(crate) mod metrics;
 pub(crate) mod mutex;
 pub(crate) mod reports;

@@ -24,6 +24,7 @@ use super::alarm::Alarm;
 use super::host::{self, Stalls};
 #[cfg(feature = "blocking")]
 use super::mutex::lock;
+use super::reports;
 use super::supervisor::{Supervision, Supervisor};
 
 /// Why a client cannot use the current runtime.
@@ -104,6 +105,8 @@ impl Runtime {
     }
 
     /// Starts a runtime on a new thread. It ends with the work of [`watch`](Self::watch), or with its last handle.
+    ///
+    /// If the caller [must not wait](reports::may_wait) for a log subscriber, neither does the new thread.
     pub(crate) fn on_own_thread() -> Result<Runtime, RuntimeError> {
         let stop = CancellationToken::new();
         // A simulated thread shares the runtime and its clock, but not its stalls.
@@ -123,7 +126,12 @@ impl Runtime {
                 runtime.shutdown_background();
             }
         };
-        let thread = thread::Builder::new().name("quorlock".into()).spawn(run);
+        let thread = thread::Builder::new().name("quorlock".into());
+        let thread = if reports::may_wait() {
+            thread.spawn(run)
+        } else {
+            thread.spawn(|| reports::without_waiting(run))
+        };
         let own_thread = OwnThread::new(stop, thread.ok());
         let handle = handle.recv().map_err(|_| RuntimeError::NoThread)?;
         Ok(Runtime::new(handle, Some(own_thread)))

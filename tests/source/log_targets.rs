@@ -10,7 +10,8 @@ const MACROS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 fn every_log_call_names_its_target() {
     for (module, code) in modules("src") {
         for level in MACROS {
-            for call in code.split(&format!("tracing::{level}!(")).skip(1) {
+            let calls = ["tracing", "log"].map(|module| format!("{module}::{level}!("));
+            for call in calls.iter().flat_map(|call| code.split(call).skip(1)) {
                 assert!(
                     call.trim_start().starts_with("target:"),
                     "{module:?} has a {level}! without a target"
@@ -30,4 +31,18 @@ fn log_targets_are_the_released_ones() {
     }
     let released = include_str!("../released/log-targets.txt").lines();
     assert_eq!(used, released.map(str::to_owned).collect());
+}
+
+/// The macros of `tracing` would let a blocked subscriber stop the timer thread or a second client (L10).
+#[test]
+fn the_library_logs_through_its_own_macros() {
+    for (module, code) in modules("src") {
+        let is_tool = module.first().is_some_and(|name| name == "bin");
+        for level in MACROS {
+            assert!(
+                is_tool || !code.contains(&format!("tracing::{level}!(")),
+                "{module:?} must call log::{level}!"
+            );
+        }
+    }
 }

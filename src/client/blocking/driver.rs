@@ -15,7 +15,7 @@ use crate::client::Redlock;
 use crate::error::ConnectError;
 use crate::options::ConfigError;
 use crate::request::cleanup::can_enter_runtime;
-use crate::sys::reports;
+use crate::sys::{log, reports};
 
 /// How long dropping the last handle waits for the background deletion of this client's lock keys. Keys that remain are left to
 /// expire.
@@ -33,7 +33,7 @@ impl Driver {
     /// Takes the outcome of connecting a client that has its own thread.
     pub(super) fn new(connected: Result<Redlock, ConnectError>) -> Result<Arc<Driver>, ConnectError> {
         if let Err(error @ ConnectError::NoThread) = &connected {
-            tracing::error!(target: "quorlock::blocking::driver", "{error}");
+            log::error!(target: "quorlock::blocking::driver", "{error}");
         }
         Ok(Arc::new(Driver { redlock: connected? }))
     }

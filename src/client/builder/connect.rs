@@ -34,8 +34,8 @@ use crate::request::{self, NodeSet};
 use crate::sys::clock::Clock;
 use crate::sys::coop::cooperative;
 use crate::sys::join::join_all;
-use crate::sys::metrics;
 use crate::sys::runtime::{Runtime, RuntimeError};
+use crate::sys::{log, metrics};
 
 /// Resolves once every partition that is connected at startup has a quorum, or has failed to get one.
 type QuorumWait = BoxFuture<'static, Result<(), ConnectError>>;
@@ -115,7 +115,7 @@ impl RedlockBuilder {
         let context = &redlock.inner.context;
         let report = async move {
             if let Err(error) = quorum.await {
-                tracing::warn!(
+                log::warn!(
                     target: "quorlock::connect",
                     "no locks yet, because connecting to a quorum of nodes has failed; still trying in the background: {error}"
                 );
@@ -146,7 +146,7 @@ impl RedlockBuilder {
         let (books, settings) = self.node_settings()?;
         self.warn_if_unguarded();
         if self.prefix.is_empty() && books[0].own.iter().any(NodeConfig::is_on_cluster) {
-            tracing::warn!(
+            log::warn!(
                 target: "quorlock::prefix",
                 "on a cluster, an empty key prefix shares no lock with other libraries, because each key has a slot's hash \
              tag in its name: quorlock and another library can hold one name at once. To share locks, use independent \

@@ -12,6 +12,7 @@ use super::{RedlockBuilder, typed};
 use crate::options::ConfigError;
 use crate::redis::wire::node_url::check_urls;
 use crate::redis::{AddressMap, CredentialsProvider, NodeConfig};
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::manager::builder::environment";
 
@@ -114,7 +115,7 @@ impl Environment<'_> {
             typed::check_prefix_variable(&prefix)?;
             builder = builder.key_prefix(prefix);
         } else if (self.0)(KEY_PREFIX).is_some() {
-            tracing::warn!(
+            log::warn!(
                 target: LOG_TARGET,
                 "QUORLOCK_KEY_PREFIX is empty, which counts as not set: unset the variable. To share locks with clients that \
                  have no prefix, call key_prefix(\"\") on the builder"

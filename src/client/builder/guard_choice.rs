@@ -7,6 +7,7 @@
 use super::RedlockBuilder;
 use crate::options::ConfigError;
 use crate::redis::Participation;
+use crate::sys::log;
 
 impl RedlockBuilder {
     /// Recomputes whether the restart guard is on. Call it whenever a node is added or the setting changes.
@@ -55,7 +56,7 @@ impl RedlockBuilder {
     /// Logs a warning if the restart guard is off. Observers and benchmark clients are exempt, because they compete for no locks.
     pub(super) fn warn_if_unguarded(&self) {
         if !self.has_restart_guard() && self.participation == Participation::Full {
-            tracing::warn!(
+            log::warn!(
                 target: "quorlock::guard_off",
                 "the restart guard is off: after a restart, a flush or a failover, a lock can have two holders. Keep it on if the lock protects data"
             );

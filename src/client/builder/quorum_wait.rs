@@ -15,6 +15,7 @@ use crate::protocol::timeouts::{FIRST_HEARTBEAT_DELAY, MAX_TIMER_DELAY, MAX_WAIT
 use crate::redis::{Participation, RedisConnector, Settings};
 use crate::request::health::{self, Health};
 use crate::request::{NodeHealth, NodeSet, Nodes};
+use crate::sys::log;
 use crate::sys::runtime::Runtime;
 
 const LOG_TARGET: &str = "quorlock::manager::builder::quorum_wait";
@@ -181,7 +182,7 @@ impl QuorumWait<'_> {
             return None;
         }
         let replicas = health.nodes.iter().filter(|node| is_replica(node));
-        tracing::warn!(
+        log::warn!(
             target: LOG_TARGET,
             "found a replica at {}: waiting up to {} for a master, in case a failover is under way",
             Vec::from_iter(replicas.map(|node| &*node.name)).join(", "),
@@ -233,7 +234,7 @@ impl QuorumWait<'_> {
                 waited: timeout,
                 votes: self.votes(health),
             };
-            tracing::warn!(target: LOG_TARGET, "still waiting: {error}");
+            log::warn!(target: LOG_TARGET, "still waiting: {error}");
         }
         self.deadline = limit.min(now + timeout);
     }

@@ -29,6 +29,7 @@ use crate::lock::lease::Lease;
 use crate::lock::waiting::{QueueId, Retry, outage_limit};
 use crate::options::{self, ConfigError, LockOptions, LockSettings, Wait};
 use crate::sys::join::join_all;
+use crate::sys::log;
 use crate::sys::spans::Span;
 
 /// A request for the lock of [`One`] resource, or for those of [`Several`]. Its settings override the client's.
@@ -92,7 +93,7 @@ impl<R> LockRequest<R> {
     pub(crate) fn without_waiting(mut self) -> Self {
         let location = self.location;
         if self.asks_to_wait && self.redlock.context.history().mark_ignored_wait(location) {
-            tracing::warn!(
+            log::warn!(
                 target: "quorlock::acquire",
                 %location,
                 "within() and forever() have no effect on try_acquire and run_unless_held, which make one attempt: to wait, \
@@ -114,7 +115,7 @@ impl<R> LockRequest<R> {
         if let Some(requested) = settings.requested_ttl
             && self.redlock.context.history().mark_shortened(settings.label)
         {
-            tracing::warn!(
+            log::warn!(
                 target: "quorlock::acquire",
                 label = settings.label,
                 "a TTL of {requested:?} is shortened to the guard window of {:?}, the longest TTL that is safe if a node \

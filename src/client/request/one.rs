@@ -20,6 +20,7 @@ use crate::protocol::group::Kind;
 use crate::schedule::occurrence::{Doubt, Occurrence, Standing};
 use crate::schedule::period::Period;
 use crate::sys::coop::{cooperative, cooperative_if};
+use crate::sys::log;
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::manager::request::one";
@@ -431,7 +432,7 @@ impl LockRequest<One> {
             doubts.retain(|doubt| *doubt != Doubt::NearTheEnd);
         }
         for doubt in doubts {
-            tracing::warn!(
+            log::warn!(
                 target: LOG_TARGET,
                 resource = &**resource,
                 %occurrence,

@@ -12,8 +12,8 @@ use crate::node::votes::GuardCase;
 use crate::node::{Holder, OwnerToken};
 use crate::protocol::group::RefusalReason;
 use crate::sys::metrics::OutcomeGuard;
-use crate::sys::millis;
 use crate::sys::spans::Span;
+use crate::sys::{log, millis};
 
 /// All that the caller's error depends on, beside the last failure.
 struct FailedCall {
@@ -178,7 +178,7 @@ pub(super) fn log_acquired(span: &Span, lease: &Lease) {
         .record("attempts", attempts)
         .record("wait_ms", wait_ms);
     let token = lease.shared().token.map(u64::from);
-    tracing::debug!(target: LOG_TARGET, token, attempts, wait_ms, "acquired");
+    log::debug!(target: LOG_TARGET, token, attempts, wait_ms, "acquired");
 }
 
 pub(super) fn log_failure(span: &Span, error: &AcquireError) {
@@ -187,7 +187,7 @@ pub(super) fn log_failure(span: &Span, error: &AcquireError) {
         span.record("attempts", attempts)
             .record("wait_ms", millis(waited));
     }
-    tracing::debug!(target: LOG_TARGET, outcome = error.kind(), cause = %error, "not acquired");
+    log::debug!(target: LOG_TARGET, outcome = error.kind(), cause = %error, "not acquired");
 }
 
 #[cfg(test)]

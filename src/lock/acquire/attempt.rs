@@ -27,6 +27,7 @@ use crate::request::admission::Admission;
 use crate::request::claim::PendingClaim;
 use crate::request::round::{Round, may_retry, wait_for_flushed_node};
 use crate::sys::clock::Moment;
+use crate::sys::log;
 use crate::sys::metrics::{self, Label};
 use crate::sys::spans::{self, Instrument, Span};
 
@@ -303,5 +304,5 @@ fn log_attempt(span: &Span, outcome: &Result<Lease, AttemptFailure>, label: Labe
             .record("faults", votes.faults());
     }
     let _entered = span.enter();
-    tracing::trace!(target: LOG_TARGET, outcome, yes = votes.yes(), no = votes.no(), faults = votes.faults(), %votes, "attempt ended");
+    log::trace!(target: LOG_TARGET, outcome, yes = votes.yes(), no = votes.no(), faults = votes.faults(), %votes, "attempt ended");
 }

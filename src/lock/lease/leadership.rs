@@ -11,6 +11,7 @@ use super::{Lease, LeaseHandle, Left};
 use crate::error::ReleaseOutcome;
 use crate::protocol::token::FencingToken;
 use crate::request::{Operation, Request};
+use crate::sys::log;
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::lease::leadership";
@@ -134,7 +135,7 @@ async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
             round.settle(|_| false).await;
             if !has_warned && let Some(fault) = round.votes().unknown_format() {
                 has_warned = true;
-                tracing::warn!(target: LOG_TARGET, "observers may not see this leader, because its term was not stored: {fault}");
+                log::warn!(target: LOG_TARGET, "observers may not see this leader, because its term was not stored: {fault}");
             }
             std::future::pending::<()>().await;
         };

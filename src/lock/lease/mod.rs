@@ -58,6 +58,7 @@ use crate::options::{ConfigError, LockOptions, LockSettings};
 use crate::protocol::group::Kind;
 use crate::protocol::token::{FencingToken, ReadToken};
 use crate::sys::coop::cooperative;
+use crate::sys::log;
 pub use detached::{DetachedLease, NotAHandle};
 use owned::Ownership;
 use renew::{lengthen, renew};
@@ -190,7 +191,7 @@ impl Lease {
     pub fn detach(self) -> Option<DetachedLease> {
         let resource = self.shared().resource.clone();
         self.try_detach().unwrap_or_else(|error| {
-            tracing::error!(target: LOG_TARGET, resource = &*resource, "lease not detached; its lock is left to expire: {error}");
+            log::error!(target: LOG_TARGET, resource = &*resource, "lease not detached; its lock is left to expire: {error}");
             None
         })
     }

@@ -15,6 +15,7 @@ use crate::node::inspection::Note;
 use crate::node::{Fault, OwnerToken};
 use crate::protocol::quorum::quorum;
 use crate::request::Nodes;
+use crate::sys::log;
 use crate::sys::timer::timeout;
 
 const LOG_TARGET: &str = "quorlock::lease::note";
@@ -99,7 +100,7 @@ async fn store_and_idle(lease: &SharedLease, text: &str, settled: &CancellationT
     timeout(lease.runtime(), request_timeout, count_answers).await;
     // Only the first failure is logged, because renewals log the outages that follow.
     if !settled.is_cancelled() {
-        tracing::warn!(target: LOG_TARGET, resource = &*lease.resource, %cause, "the lock is held, but no quorum has stored its note");
+        log::warn!(target: LOG_TARGET, resource = &*lease.resource, %cause, "the lock is held, but no quorum has stored its note");
     }
     settled.cancel();
     pending::<()>().await;

@@ -29,7 +29,7 @@ use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::runtime::Stage;
 use crate::sys::spans::Instrument;
 use crate::sys::timer::timeout;
-use crate::sys::{millis, reports, spans};
+use crate::sys::{log, millis, reports, spans};
 
 /// How long a drop blocks for the second client's release, once the first client's runtime has ended (L10).
 const MAX_DROP_WAIT: Duration = Duration::from_secs(1);
@@ -124,7 +124,7 @@ impl Drop for Lease {
             let (span, held_ms) = (claim.span().clone(), lease.held_ms());
             reports::safely(move || {
                 let _entered = span.enter();
-                tracing::debug!(target: LOG_TARGET, held_ms, "lease dropped; releasing it in the background");
+                log::debug!(target: LOG_TARGET, held_ms, "lease dropped; releasing it in the background");
             });
         }
         // Dropping `given_up` deletes the keys, also the remaining keys of a lost lease.
@@ -137,7 +137,7 @@ impl LeaseHandle {
     /// may exit right afterwards.
     fn release_blocking(&self) -> bool {
         let (lease, (done, outcome)) = (self.clone(), mpsc::channel());
-        // On a new thread, because this one may be exiting, and could then neither log nor enter a runtime.
+        // On a new thread, because this one may be exiting, and could then not enter a runtime.
         let _ = thread::Builder::new().name("quorlock".into()).spawn(move || {
             if lease.shared.leave_ended_runtime() {
                 let runtime = lease.shared.client().runtime.clone();
@@ -185,7 +185,8 @@ impl LeaseHandle {
             }
             metric.ended(outcome.kind());
             span.record("outcome", outcome.kind());
-            span.in_scope(|| log_release(lease, &outcome));
+            let _entered = span.enter();
+            log_release(lease, &outcome);
             outcome
         })
     }
@@ -236,17 +237,17 @@ fn has_quorum_replied(round: &Round) -> bool {
 fn log_release(lease: &SharedLease, outcome: &ReleaseOutcome) {
     match outcome {
         ReleaseOutcome::Released => {
-            tracing::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), "released")
+            log::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), "released")
         }
         ReleaseOutcome::StillHeld => {}
         // The lease had been lost without anybody noticing.
         ReleaseOutcome::AlreadyGone => {
             let (resource, held_ms) = (&*lease.resource, lease.held_ms());
-            tracing::warn!(target: LOG_TARGET, resource, held_ms, "the lock was gone before it was released");
+            log::warn!(target: LOG_TARGET, resource, held_ms, "the lock was gone before it was released");
             metrics::lost(lease.label, "gone");
         }
         ReleaseOutcome::Uncertain(votes) => {
-            tracing::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), cause = %votes, "release not confirmed");
+            log::debug!(target: LOG_TARGET, held_ms = lease.held_ms(), cause = %votes, "release not confirmed");
         }
     }
 }
@@ -272,7 +273,7 @@ fn record_hold_time(lease: &SharedLease, settings: &LockSettings) {
         let (resource, held_ms, ttl_ms) = (lease.resource.clone(), millis(held), millis(ttl));
         let advised = humantime::format_duration(whole_seconds(ttl_for_hold(held)));
         reports::safely(move || {
-            tracing::warn!(
+            log::warn!(
                 target: shared::LOG_TARGET,
                 resource = &*resource,
                 label,

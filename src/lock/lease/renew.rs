@@ -24,7 +24,7 @@ use crate::request::{Answer, Nodes, Outcome, Outstanding};
 use crate::sys::clock::Moment;
 use crate::sys::spans::{Instrument, Span};
 use crate::sys::timer::timeout;
-use crate::sys::{metrics, millis, spans};
+use crate::sys::{log, metrics, millis, spans};
 
 const LOG_TARGET: &str = "quorlock::lease::renew";
 
@@ -378,12 +378,12 @@ fn log_renewal(span: &Span, lease: &SharedLease, outcome: &Result<Moment, Extend
     let is_failing = matches!(outcome, Err(ExtendError::NoQuorum { .. }));
     let was_failing = lease.lock().replace_is_renewal_failing(is_failing);
     match outcome {
-        Ok(_) if was_failing => tracing::warn!(target: LOG_TARGET, resource, "renewed again"),
-        Ok(_) => tracing::trace!(target: LOG_TARGET, resource, "renewed"),
+        Ok(_) if was_failing => log::warn!(target: LOG_TARGET, resource, "renewed again"),
+        Ok(_) => log::trace!(target: LOG_TARGET, resource, "renewed"),
         Err(ExtendError::NoQuorum { votes }) if !was_failing => {
             let (yes, no, faults) = (votes.yes(), votes.no(), votes.faults());
             let remaining_ms = millis(lease.remaining());
-            tracing::warn!(target: LOG_TARGET, resource, yes, no, faults, remaining_ms, cause = %votes, "renewal failed");
+            log::warn!(target: LOG_TARGET, resource, yes, no, faults, remaining_ms, cause = %votes, "renewal failed");
         }
         // A repeated failure, or the end of the lease, which is logged where it happens.
         Err(_) => {}
@@ -394,9 +394,9 @@ fn log_renewal(span: &Span, lease: &SharedLease, outcome: &Result<Moment, Extend
 fn log_repair(resource: &str, node: &str, answer: &Answer) {
     if answer.as_ref().is_ok_and(Outcome::is_grant) {
         metrics::repair("healed");
-        tracing::info!(target: LOG_TARGET, resource, node, "key set on a node that lacked it");
+        log::info!(target: LOG_TARGET, resource, node, "key set on a node that lacked it");
     } else {
         metrics::repair("failed");
-        tracing::debug!(target: LOG_TARGET, resource, node, ?answer, "could not set the key on a node that lacks it");
+        log::debug!(target: LOG_TARGET, resource, node, ?answer, "could not set the key on a node that lacks it");
     }
 }

@@ -36,12 +36,12 @@ use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Moment;
 use crate::sys::deferred::Deferral;
 use crate::sys::metrics::{self, GaugeGuard, Label};
-use crate::sys::millis;
 use crate::sys::mutex::lock;
 use crate::sys::reports;
 use crate::sys::runtime::Runtime;
 use crate::sys::spans::Span;
 use crate::sys::timer::sleep_until;
+use crate::sys::{log, millis};
 
 pub(super) const LOG_TARGET: &str = "quorlock::lease::state::ending";
 
@@ -357,7 +357,7 @@ impl SharedLease {
         let cause = reason.clone();
         reports::safely(move || {
             let _entered = span.enter();
-            tracing::warn!(target: LOG_TARGET, resource = &*resource, reason = kind, held_ms, %cause, "lease lost{advice}");
+            log::warn!(target: LOG_TARGET, resource = &*resource, reason = kind, held_ms, %cause, "lease lost{advice}");
         });
         if reason == LossReason::MaxHold {
             // The lease has reached its maximum hold. Waiters rely on that limit, so the keys are deleted at once (E6).

@@ -22,8 +22,8 @@ use crate::request::context::Context;
 use crate::request::reservation::Reservation;
 use crate::request::round::Round;
 use crate::request::{Operation, Outcome, Request, WaitersLeft};
-use crate::sys::millis;
 use crate::sys::mutex::lock;
+use crate::sys::{log, millis};
 
 /// The timeout of the queue's own requests. No caller waits for their replies.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -207,7 +207,7 @@ impl SharedQueue {
         let resource = self.key[self.client.prefix_len..].to_owned();
         // The event may come from a destructor, or under a lease's mutex. A subscriber must run in neither place.
         context.runtime.spawn(async move {
-            tracing::warn!(
+            log::warn!(
                 target: "quorlock::overload",
                 resource,
                 cancel_after_ms = millis(patience),

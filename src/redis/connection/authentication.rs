@@ -11,6 +11,7 @@ use crate::redis::config::credentials::{SHORTEST_PERIOD, renewed_after};
 use crate::redis::config::login::Login;
 use crate::redis::config::node_config::NodeConfig;
 use crate::redis::wire::fault;
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::redis::master::reconnect";
 
@@ -38,7 +39,7 @@ pub(crate) async fn renew_credentials<F: Future<Output = Result<(), Fault>>>(
                 delay = renewed_after(valid_for);
             }
             Err(fault) => {
-                tracing::warn!(target: LOG_TARGET, node = &**node.name(), %fault, "not authenticated again, so the server may close the connection when the old credentials expire; retrying");
+                log::warn!(target: LOG_TARGET, node = &**node.name(), %fault, "not authenticated again, so the server may close the connection when the old credentials expire; retrying");
                 // Renewal starts with a fifth of the validity left, so there is time for a retry.
                 delay = (valid_for / 10).max(SHORTEST_PERIOD);
             }

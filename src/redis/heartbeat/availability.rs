@@ -8,6 +8,7 @@ use crate::node::votes::causes;
 use crate::node::{Fault, GuardAdvice, NodeState};
 use crate::protocol::quorum::quorum;
 use crate::redis::admin::handle::NodeHandle;
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::quorum";
 
@@ -39,20 +40,20 @@ impl Availability {
             .filter(|node| self.guarded.remove(*node))
             .collect();
         if !ended.is_empty() {
-            tracing::info!(target: "quorlock::guard", node = &*ended.join(", "), "the restart guard has ended");
+            log::info!(target: "quorlock::guard", node = &*ended.join(", "), "the restart guard has ended");
         }
 
         let (count, needed) = (nodes.len(), quorum(nodes.len()));
         if granting.len() >= needed {
             if self.has_quorum.replace(true) == Some(false) {
                 let when = if self.has_had_quorum { "again" } else { "now" };
-                tracing::info!(target: LOG_TARGET, "locks are granted {when}: {} of {count} nodes vote", granting.len());
+                log::info!(target: LOG_TARGET, "locks are granted {when}: {} of {count} nodes vote", granting.len());
             }
             self.has_had_quorum = true;
         } else if count - faults.len() < needed && self.has_quorum.replace(false) == Some(true) {
             // If there has never been a quorum, connecting or the restart guard has reported that.
             let causes = causes(faults.iter().map(|(node, fault)| (&***node, fault)));
-            tracing::warn!(target: LOG_TARGET, "{causes}no locks are granted until {needed} of {count} nodes vote");
+            log::warn!(target: LOG_TARGET, "{causes}no locks are granted until {needed} of {count} nodes vote");
         }
     }
 }
@@ -66,7 +67,7 @@ pub(super) struct Guarded {
 /// Logs that the restart guard has begun. Nodes with the same cause share one line.
 pub(super) fn log_guarded(guarded: &[Guarded], was_used: bool, key_prefix: &str) {
     for (nodes, text) in lines(guarded, was_used, key_prefix) {
-        tracing::warn!(target: "quorlock::guard", node = &*nodes, "{text}");
+        log::warn!(target: "quorlock::guard", node = &*nodes, "{text}");
     }
 }
 

@@ -31,8 +31,8 @@ use crate::redis::config::rules::Participation;
 use crate::redis::connection::link::Link;
 use crate::request::NodeSet;
 use crate::sys::join::join_all;
-use crate::sys::millis;
 use crate::sys::mutex::lock;
+use crate::sys::{log, millis};
 
 const LOG_TARGET: &str = "quorlock::redis::heartbeat::beat";
 const FAIL_OVER_LOG_TARGET: &str = "quorlock::redis::link";
@@ -260,7 +260,7 @@ impl Heartbeat {
         let (registered, cluster_info) = match replies {
             Ok(((), registered, cluster_info)) => (registered, cluster_info),
             Err(fault) => {
-                tracing::debug!(target: LOG_TARGET, node = name, %fault, "heartbeat failed: the client is not registered on this node");
+                log::debug!(target: LOG_TARGET, node = name, %fault, "heartbeat failed: the client is not registered on this node");
                 node.pipeline.report(Event::HeartbeatFailed(link.id, fault));
                 return None;
             }
@@ -274,7 +274,7 @@ impl Heartbeat {
         }
         let incarnation = link.incarnation().id;
         if link.incarnation().is_dated_after(registered.node.now) {
-            tracing::info!(
+            log::info!(
                 target: LOG_TARGET,
                 node = name,
                 "the node's clock has jumped back to before its incarnation began: the node gets a new restart guard"
@@ -284,7 +284,7 @@ impl Heartbeat {
         }
         let lifetime = guaranteed_lifetime(registration, &registered);
         if !lock(&self.membership).has_kept_registration(number, incarnation, &registered, lifetime) {
-            tracing::warn!(
+            log::warn!(
                 target: LOG_TARGET,
                 node = name,
                 "the node's data was put back to an older state, or replaced by a copy: it may have forgotten locks, so it gets a new restart guard"
@@ -349,7 +349,7 @@ impl Heartbeat {
         let waits_for_ttl = rules.is_guarded && rules.longest_ttl > rules.window;
         if waits_for_ttl && rules.participation.registers() && self.window.seen().is_none() {
             let ttl = humantime::format_duration(rules.longest_ttl);
-            tracing::warn!(
+            log::warn!(
                 target: "quorlock::guard",
                 "with this client's TTL, all clients may get no locks for {ttl} after the nodes restart. Leases are renewed, so the \
                  default TTL suits work of any length"
@@ -360,14 +360,14 @@ impl Heartbeat {
     fn warn_about_window(&self, Window { shortest, longest }: Window) {
         let own = self.rules.window;
         if shortest != longest {
-            tracing::warn!(
+            log::warn!(
                 target: LOG_TARGET,
                 "the nodes store different guard windows (the longest allowed TTL), from {shortest:?} to {longest:?}. That is normal \
                  while the window is being changed. If it lasts, run `quorlock window` again for this key prefix, with the \
                  value that you want"
             );
         } else if self.rules.is_window_set && own != longest {
-            tracing::warn!(
+            log::warn!(
                 target: LOG_TARGET,
                 "this client's guard window is {own:?}, but the set's is {longest:?}: remove the client's setting"
             );
@@ -470,7 +470,7 @@ impl Heartbeat {
         };
         let installed = timeout(self.write_timeout(), node.clone().agreement(Some(swap))).await;
         if let Ok(Err(fault)) = installed {
-            tracing::debug!(target: LOG_TARGET, node = &**node.address(), %fault, "the agreed node list could not be stored on this node");
+            log::debug!(target: LOG_TARGET, node = &**node.address(), %fault, "the agreed node list could not be stored on this node");
         }
     }
 }
@@ -503,7 +503,7 @@ async fn confirm_master(node: &NodeHandle, link: &Link) -> Result<(), Fault> {
     if link.master() == Some(&master) {
         return Ok(());
     }
-    tracing::info!(target: FAIL_OVER_LOG_TARGET, node = &**node.address(), %master, epoch = master.epoch, "failover: another master is named");
+    log::info!(target: FAIL_OVER_LOG_TARGET, node = &**node.address(), %master, epoch = master.epoch, "failover: another master is named");
     node.pipeline.report(Event::MasterChanged(link.id));
     Err(Fault::server_changed())
 }

@@ -22,6 +22,7 @@ use crate::redis::discovery::route::Route;
 use crate::redis::wire::resp;
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::Progress;
+use crate::sys::log;
 use crate::sys::mutex::lock;
 use crate::sys::runtime;
 
@@ -114,12 +115,12 @@ async fn leave_if_moved(
     }) {
         node.pipeline.report(Event::ServerChanged(link.id));
         let _ = on_move.send(());
-        tracing::info!(target: LOG_TARGET, node = &*endpoint.name, "failover: the address leads to another server, so the client leaves the old master");
+        log::info!(target: LOG_TARGET, node = &*endpoint.name, "failover: the address leads to another server, so the client leaves the old master");
     } else if let Some(run_id) = other
         && node.pipeline.is_current(&link)
         && endpoint.is_first_warning(format!("other master {run_id}"))
     {
-        tracing::warn!(
+        log::warn!(
             target: LOG_TARGET,
             node = &*endpoint.name,
             "the address leads to another master, which has just started: the node does not vote until the \

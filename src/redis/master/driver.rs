@@ -22,6 +22,7 @@ use crate::redis::connection::link::endpoint::Endpoint;
 use crate::redis::connection::link::{Link, Opened};
 use crate::redis::heartbeat::Heartbeat;
 use crate::redis::wire::socket::{Reader, authentication};
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::redis::master::reconnect";
 
@@ -80,6 +81,7 @@ impl Driver {
 
     /// Keeps the node connected until the future is dropped.
     pub(super) async fn run(mut self) {
+        self.node.pipeline.register_metrics();
         self.start_attempt(false);
         loop {
             let mut new_socket = None;
@@ -105,7 +107,7 @@ impl Driver {
                     self.silent = None;
                     self.attempts.abort_unless_awaited();
                     let NodeHandle { endpoint, pipeline } = &self.node;
-                    tracing::info!(target: LOG_TARGET, node = &*endpoint.name, "node moved: its host name was exchanged with another node's, and the client follows");
+                    log::info!(target: LOG_TARGET, node = &*endpoint.name, "node moved: its host name was exchanged with another node's, and the client follows");
                     pipeline.report(Event::NamesExchanged);
                     endpoint.run_ids.give_up(endpoint.number);
                 }
@@ -282,7 +284,7 @@ async fn upkeep(node: NodeHandle, link: Arc<Link>, credentials_valid_for: Option
         opened = follow_address(&node, &link) => opened,
     };
     if let (Some(from), Some(to)) = (link.peer, opened.link.peer) {
-        tracing::info!(target: LOG_TARGET, node = &*node.endpoint.name, %from, %to, "node moved: its host name resolves to a new address, which the client has switched to");
+        log::info!(target: LOG_TARGET, node = &*node.endpoint.name, %from, %to, "node moved: its host name resolves to a new address, which the client has switched to");
     }
     opened
 }
@@ -313,7 +315,7 @@ async fn follow_address(node: &NodeHandle, link: &Link) -> Opened {
             Err(fault) => fault,
         };
         if logged_fault.as_ref() != Some(&fault) {
-            tracing::info!(target: LOG_TARGET, node = &*endpoint.name, %fault, "the name leads to another server, which cannot be used: the connection is kept");
+            log::info!(target: LOG_TARGET, node = &*endpoint.name, %fault, "the name leads to another server, which cannot be used: the connection is kept");
         }
         logged_fault = Some(fault);
     }
@@ -343,16 +345,16 @@ fn log(endpoint: &Endpoint, notice: Notice) {
     let node = &*endpoint.name;
     match notice {
         Notice::Closed(fault) => {
-            tracing::debug!(target: LOG_TARGET, node, %fault, "the connection was closed, and is opened again")
+            log::debug!(target: LOG_TARGET, node, %fault, "the connection was closed, and is opened again")
         }
-        Notice::Unreachable(fault) => tracing::warn!(target: LOG_TARGET, node, %fault, "node out of reach"),
-        Notice::ReachableAgain => tracing::info!(target: LOG_TARGET, node, "node in reach again"),
+        Notice::Unreachable(fault) => log::warn!(target: LOG_TARGET, node, %fault, "node out of reach"),
+        Notice::ReachableAgain => log::info!(target: LOG_TARGET, node, "node in reach again"),
         Notice::Unfit(fault) => endpoint.warn_once(fault.to_string(), &fault),
         Notice::Replaced => {
-            tracing::info!(target: LOG_TARGET, node, "the connection stopped replying, and a new one has replaced it");
+            log::info!(target: LOG_TARGET, node, "the connection stopped replying, and a new one has replaced it");
         }
         Notice::ReplacementFailed(fault) => {
-            tracing::debug!(target: LOG_TARGET, node, %fault, "the connection stopped replying, and a new one cannot be opened");
+            log::debug!(target: LOG_TARGET, node, %fault, "the connection stopped replying, and a new one cannot be opened");
         }
     }
 }

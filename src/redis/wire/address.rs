@@ -27,6 +27,7 @@ use super::socket_error;
 use super::stage::Stage;
 use crate::node::{Fault, Reason};
 use crate::protocol::timeouts::{CONNECTION_ATTEMPT_DELAY, LOOK_UP_RETRY_DELAY};
+use crate::sys::log;
 use crate::sys::mutex::lock;
 use crate::sys::runtime;
 
@@ -249,7 +250,7 @@ impl Addresses {
                 Ok(_) => has_logged_failure = false,
                 Err(fault) if !has_logged_failure => {
                     has_logged_failure = true;
-                    tracing::debug!(target: LOG_TARGET, name = &**host, %peer, %fault, "name not resolved: the connection is kept");
+                    log::debug!(target: LOG_TARGET, name = &**host, %peer, %fault, "name not resolved: the connection is kept");
                 }
                 Err(_) => {}
             }

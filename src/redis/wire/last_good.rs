@@ -13,6 +13,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::sys::log;
 use crate::sys::mutex::lock;
 use crate::sys::runtime;
 
@@ -128,7 +129,7 @@ impl<T: Clone + Send + Sync + 'static> LastGood<T> {
         if let Some(failure) = &failure
             && !std::mem::replace(&mut self.state().has_warned, true)
         {
-            tracing::warn!(target: LOG_TARGET, "using the last good credentials, because no new ones can be read: {failure}");
+            log::warn!(target: LOG_TARGET, "using the last good credentials, because no new ones can be read: {failure}");
         }
         Ok(Answer { failure, ..answer })
     }

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::voters::set::NodeSet;
 use crate::protocol::load_limit::MIN_LIMIT;
+use crate::sys::log;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
 pub(crate) use backlog::Lane;
@@ -270,7 +271,7 @@ fn record_shed(mut state: MutexGuard<'_, State>, shed: Shed, now: Instant) -> Sh
     let last_shed = state.last_shed.replace(now);
     drop(state);
     if last_shed.is_none_or(|last| now - last > END_OF_EPISODE) {
-        tracing::warn!(
+        log::warn!(
             target: "quorlock::overload",
             "this client gets more calls than it can pass to its nodes, and sheds the excess; the leases that it holds go first"
         );

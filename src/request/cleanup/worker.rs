@@ -21,6 +21,7 @@ use crate::request::operation::Request;
 use crate::request::outcome::{Answer, Outcome};
 use crate::request::outstanding::Outstanding;
 use crate::request::voters::voter::Voter;
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::keys::cleanup::worker";
 
@@ -169,7 +170,7 @@ impl CleanupWorker {
 
     fn end_outage(&mut self) {
         if self.outage.take().is_some() {
-            tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), "node replies again; deleting leftover keys");
+            log::debug!(target: LOG_TARGET, node = &**self.node.name(), "node replies again; deleting leftover keys");
         }
         self.is_failing.store(false, Relaxed);
     }
@@ -203,7 +204,7 @@ impl CleanupWorker {
         let failures = self.outage.map_or(0, |outage| outage.failures).saturating_add(1);
         let after_backoff = now + self.backoff.delay(failures, fastrand::u32(..));
         if self.outage.is_none() {
-            tracing::debug!(target: LOG_TARGET, node = &**self.node.name(), %fault, "cannot delete leftover keys; will retry");
+            log::debug!(target: LOG_TARGET, node = &**self.node.name(), %fault, "cannot delete leftover keys; will retry");
         }
         self.queued.retain(|leftover| leftover.expired_at > now);
         // Wake up no later than the next key's expiry, because a shutdown may be waiting for that key.

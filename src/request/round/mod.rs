@@ -28,8 +28,8 @@ use crate::node::{Fault, ParkedGrant, QueuePlace};
 use crate::protocol::group::{self, AttemptResponse, RefusalReason, Share};
 use crate::protocol::quorum::{Tallies, Verdict, Vote, quorum};
 use crate::sys::clock::Moment;
-use crate::sys::metrics;
 use crate::sys::timer::sleep_until;
+use crate::sys::{log, metrics};
 
 pub(crate) use overdue::{has_returned_node, may_retry, wait_for_flushed_node, wait_for_returning_node};
 
@@ -253,7 +253,7 @@ impl Round {
         if let Some(Share::Permit { limit, .. }) = request.share()
             && self.context.history().mark_other_limit(key, other_limit)
         {
-            tracing::warn!(
+            log::warn!(
                 target: "quorlock::acquire",
                 key = &**key,
                 "this client's limit of permits is {limit}, and another one's is {other_limit}. The larger limit holds until \

@@ -16,8 +16,8 @@ use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::restart_guard::Window;
 use crate::request::broadcast::Responder;
 use crate::sys::changes::ChangeCount;
-use crate::sys::metrics;
 use crate::sys::mutex::lock;
+use crate::sys::{log, metrics};
 
 const LOG_TARGET: &str = "quorlock::node::set";
 
@@ -115,18 +115,20 @@ impl NodeSet {
         });
         drop(current);
         // Publish outside the mutex: a user may call the client while borrowing from the receiver.
-        self.published.send_if_modified(|known| {
+        let is_later = self.published.send_if_modified(|known| {
             let is_later = view.version() > known.version();
             if is_later {
                 *known = view.clone();
-                metrics::view(view.version(), view.target.is_some());
             }
             is_later
         });
+        if is_later {
+            metrics::view(view.version(), view.target.is_some());
+        }
         self.changes.add();
-        tracing::info!(target: LOG_TARGET, version = view.version(), nodes = %view, "the set of nodes has changed");
+        log::info!(target: LOG_TARGET, version = view.version(), nodes = %view, "the set of nodes has changed");
         if connected.len() < addresses.len() {
-            tracing::warn!(target: LOG_TARGET, "some nodes of the set are unknown to this client: {conflict}");
+            log::warn!(target: LOG_TARGET, "some nodes of the set are unknown to this client: {conflict}");
         }
     }
 

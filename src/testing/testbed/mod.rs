@@ -74,9 +74,11 @@ use self::{
     reaper::Reaper,
     slot::{NodeSettings, Role, TlsFiles},
 };
+
 pub use self::{
     error::TestbedError, group::SERVICE_NAME, node::TestNode, proxy::Proxy, resp::Value, slot::Data,
 };
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::testbed";
 
@@ -159,7 +161,7 @@ impl Testbed {
             .name("quorlock-testbed-end".into())
             .spawn(end)
         {
-            tracing::warn!(target: LOG_TARGET, %error, "no thread could be started to shut down a testbed, so the shutdown blocked the caller");
+            log::warn!(target: LOG_TARGET, %error, "no thread could be started to shut down a testbed, so the shutdown blocked the caller");
         }
         async move {
             let _ = ended.await; // resolves when the sender is dropped
@@ -178,7 +180,7 @@ impl Testbed {
         }
         for server in servers {
             if let Err(error) = server.end() {
-                tracing::warn!(target: LOG_TARGET, %error, "a testbed server could not be stopped, and may still be running");
+                log::warn!(target: LOG_TARGET, %error, "a testbed server could not be stopped, and may still be running");
             }
         }
         self.background = None; // stops the proxies, and any server that is still starting
@@ -187,7 +189,7 @@ impl Testbed {
             && folder.path().exists()
             && let Err(error) = folder.close()
         {
-            tracing::warn!(target: LOG_TARGET, %error, folder = %self.path.display(), "a testbed directory could not be removed");
+            log::warn!(target: LOG_TARGET, %error, folder = %self.path.display(), "a testbed directory could not be removed");
         }
     }
 }

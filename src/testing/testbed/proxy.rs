@@ -26,6 +26,7 @@ use super::{
     forward::{self, Client, NetworkState},
     port::Port,
 };
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::testbed::proxy";
 
@@ -195,7 +196,7 @@ impl Acceptor {
                 client = accept(self.listener.as_ref()), if !self.is_cut => match client {
                     Ok(client) => self.connect(client),
                     Err(error) => {
-                        tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot accept connections");
+                        log::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot accept connections");
                         sleep(Duration::from_millis(10)).await;
                         self.listen();
                     }
@@ -233,7 +234,7 @@ impl Acceptor {
                 if let Some(listener) = self.listener.take()
                     && let Err(error) = stop_listening(listener)
                 {
-                    tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot stop listening");
+                    log::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot stop listening");
                 }
             }
             Command::Heal => {
@@ -265,7 +266,7 @@ impl Acceptor {
         if self.listener.is_none() {
             match self.port.listen() {
                 Ok(listener) => self.listener = Some(listener),
-                Err(error) => tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot listen"),
+                Err(error) => log::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot listen"),
             }
         }
     }

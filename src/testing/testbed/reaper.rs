@@ -27,6 +27,7 @@ use std::{
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
 use super::polling;
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::testbed::reaper";
 
@@ -176,7 +177,7 @@ impl Reaper {
 impl Drop for Reaper {
     fn drop(&mut self) {
         if let Err(error) = self.finish() {
-            tracing::warn!(target: LOG_TARGET, %error, "a testbed process could not be ended properly");
+            log::warn!(target: LOG_TARGET, %error, "a testbed process could not be ended properly");
         }
     }
 }

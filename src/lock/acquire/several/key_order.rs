@@ -12,6 +12,7 @@ use crate::error::AcquireError;
 use crate::lock::acquire::LOG_TARGET;
 use crate::lock::lease::Lease;
 use crate::request::admission::Admission;
+use crate::sys::log;
 
 /// A shorter list would save few round trips by strides, and lose one by each stride that is refused.
 const MIN_PARTS_FOR_STRIDES: usize = 9;
@@ -61,13 +62,13 @@ impl AcquireAll {
         let mut length = FIRST_STRIDE_LENGTH;
         while let Some((stride, admission)) = self.next_stride(length) {
             self.share_retry();
-            tracing::trace!(target: LOG_TARGET, resources = stride.len(), "joint attempt in key order began");
+            log::trace!(target: LOG_TARGET, resources = stride.len(), "joint attempt in key order began");
             let outcome = tokio::select! {
                 biased;
                 () = renew_until_one_is_lost(&self.held) => None,
                 outcome = self.joint_attempt(&stride, admission) => Some(outcome),
             };
-            tracing::trace!(target: LOG_TARGET, is_granted = matches!(outcome, Some(Ok(_))), "joint attempt in key order ended");
+            log::trace!(target: LOG_TARGET, is_granted = matches!(outcome, Some(Ok(_))), "joint attempt in key order ended");
             match outcome {
                 Some(Ok(won)) => self.held.extend(won),
                 // The single acquire that follows reports a failure that lasts.

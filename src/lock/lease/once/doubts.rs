@@ -14,6 +14,7 @@ use crate::schedule::notes::Note;
 use crate::schedule::occurrence::{Doubt, Occurrence, Standing};
 use crate::schedule::period::{self, DoneMark};
 use crate::sys::coop::cooperative;
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::lease::once::doubts";
 
@@ -112,7 +113,7 @@ impl LeaseHandle {
         };
         let mut round = marks::send(&self.shared, Some(&note.key), Some(set));
         let verdict = round.verdict().await;
-        tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?verdict, "left a clock or time zone note for other hosts");
+        log::debug!(target: LOG_TARGET, resource = self.resource(), ?verdict, "left a clock or time zone note for other hosts");
     }
 }
 

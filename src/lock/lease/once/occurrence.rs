@@ -11,6 +11,7 @@ use crate::lock::lease::LeaseHandle;
 use crate::request::SetMark;
 use crate::schedule::occurrence::{Occurrence, Progress, Standing};
 use crate::sys::coop::cooperative;
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::lease::once::occurrence";
 
@@ -82,7 +83,7 @@ impl LeaseHandle {
             let left_ms = copies.flatten().map(|mark| mark.length_ms).max().unwrap_or(0);
             let life = Duration::from_millis(left_ms);
             let repaired = self.record(occurrence, furthest, life).await;
-            tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copied the completion mark to more nodes");
+            log::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copied the completion mark to more nodes");
         }
         Ok(Finding::Final(settled))
     }

@@ -12,6 +12,7 @@ use crate::lock::lease::shared::SharedLease;
 use crate::request::SetMark;
 use crate::schedule::period::{DoneMark, Period};
 use crate::sys::coop::cooperative;
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::lease::once::period";
 
@@ -47,7 +48,7 @@ impl LeaseHandle {
         // Copy the completion mark to nodes that were down when it was set, or that have lost it.
         if marks.iter().any(|mark| mark.as_ref() != Some(latest)) {
             let repaired = mark_all(&self.shared, period, *latest).await;
-            tracing::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copied the completion mark to more nodes");
+            log::debug!(target: LOG_TARGET, resource = self.resource(), ?repaired, "copied the completion mark to more nodes");
         }
         Ok(true)
     }

@@ -16,9 +16,9 @@ use crate::lock::lease::LOG_TARGET;
 use crate::lock::lease::owned::Rescue;
 use crate::lock::lease::shared::{Leases, SharedLease};
 use crate::request::context::Context;
-use crate::sys::millis;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::{self, EndOfTasks, Runtime, Stage, Timer};
+use crate::sys::{log, millis, reports};
 
 /// Finding a stall and connecting take three checks, and so a tenth of the shortest TTL.
 const CHECKS_PER_TTL: u64 = 30;
@@ -57,7 +57,7 @@ struct Check(Weak<Monitor>);
 impl Wake for Check {
     fn wake(self: Arc<Self>) {
         if let Some(monitor) = self.0.upgrade() {
-            // The user's log subscriber or metrics recorder may panic, which must not end the timer thread.
+            // A check wakes the program's tasks, and a panic of their executor must not end the timer thread.
             let _ = catch_unwind(AssertUnwindSafe(|| monitor.check()));
         }
     }
@@ -82,11 +82,13 @@ impl Rescue<SharedLease> for Monitor {
         if lease.clients.has_second() || !lease.is_held() {
             return;
         }
-        let mut state = lock(&self.state);
-        if let Some(second) = self.second_for(&mut state, lease) {
-            self.move_lease(&mut state, lease, &second);
-        }
-        drop(state);
+        // Calls and the timer thread need this mutex, and a new second client inherits the way to report.
+        reports::without_waiting(|| {
+            let mut state = lock(&self.state);
+            if let Some(second) = self.second_for(&mut state, lease) {
+                self.move_lease(&mut state, lease, &second);
+            }
+        });
         // The next check lets go of the second client.
         self.watch(lease.ttl());
     }
@@ -201,7 +203,7 @@ impl Monitor {
             } else {
                 "is blocked or overloaded"
             };
-            tracing::warn!(
+            log::warn!(
                 target: LOG_TARGET,
                 resource,
                 "the client's runtime {cause}, so a thread with its own connections takes over the leases"

@@ -28,8 +28,8 @@ use crate::redis::wire::hedge::ConnectHedge;
 use crate::redis::wire::socket::Connection;
 use crate::redis::wire::stage::{Progress, Stage};
 use crate::sys::changes::ChangeCount;
-use crate::sys::micros;
 use crate::sys::mutex::lock;
+use crate::sys::{log, micros};
 
 const LOG_TARGET: &str = "quorlock::redis::link::endpoint";
 /// A target of its own lets a process that connects every minute hide the warning.
@@ -283,7 +283,7 @@ impl Endpoint {
 
     pub(crate) fn warn_once(&self, key: String, warning: &dyn fmt::Display) {
         if self.is_first_warning(key) {
-            tracing::warn!(target: LOG_TARGET, node = &*self.name, "{warning}");
+            log::warn!(target: LOG_TARGET, node = &*self.name, "{warning}");
         }
     }
 
@@ -291,7 +291,7 @@ impl Endpoint {
     pub(crate) fn warn_of_setting(&self, warning: &str) {
         let is_new = lock(&self.warned_of_settings).insert(warning.to_owned());
         if is_new {
-            tracing::warn!(
+            log::warn!(
                 target: LOG_TARGET,
                 node = &*self.name,
                 "{warning} (`quorlock doctor` checks the other nodes)"
@@ -302,7 +302,7 @@ impl Endpoint {
     /// Logs, once for this node, that its eviction policy will stop locks when the server is full.
     pub(crate) fn warn_of_eviction(&self, policy: &str) {
         if self.is_first_warning(EVICTION_TARGET.to_owned()) {
-            tracing::warn!(
+            log::warn!(
                 target: EVICTION_TARGET,
                 node = &*self.name,
                 "the node may evict keys (maxmemory-policy is {policy}), and grants no locks once it is full: keep memory free and \

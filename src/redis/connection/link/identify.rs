@@ -21,6 +21,7 @@ use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
 use crate::sys::host::random_uuid;
+use crate::sys::log;
 use crate::sys::mutex::lock;
 
 const LOG_TARGET: &str = "quorlock::redis::link::identify";
@@ -115,7 +116,7 @@ pub(super) async fn identify(
                 // The script inserts the server's current time between the two parts.
                 let (head, tail) = record.split_at_timestamp();
                 arguments.extend([head, tail]);
-                tracing::debug!(
+                log::debug!(
                     target: LOG_TARGET,
                     node = &*endpoint.name,
                     "node has restarted with its data: it confirms renewals at once, and grants new locks after the restart guard"
@@ -135,7 +136,7 @@ pub(super) async fn identify(
                 let id = new_id(old.as_ref(), endpoint, process);
                 let (head, tail) = Record::new(id, 0, process.clone(), durability).split_at_timestamp();
                 arguments.extend([head, tail]);
-                tracing::info!(
+                log::info!(
                     target: LOG_TARGET,
                     node = &*endpoint.name,
                     known = old.is_some(),
@@ -220,11 +221,11 @@ async fn decide_fail_over(
         match succession::seek_proof(connection, endpoint, unproven, age).await? {
             ProofOutcome::Decided => None,
             ProofOutcome::Proven(clock_lead) => {
-                tracing::info!(target: LOG_TARGET, node, "the failover has lost nothing: the node needs no restart guard");
+                log::info!(target: LOG_TARGET, node, "the failover has lost nothing: the node needs no restart guard");
                 Some(unproven.proven(clock_lead))
             }
             ProofOutcome::Unproven(cause) => {
-                tracing::info!(target: LOG_TARGET, node, %cause, "the failover may have lost locks: the node gets a restart guard");
+                log::info!(target: LOG_TARGET, node, %cause, "the failover may have lost locks: the node gets a restart guard");
                 let id = unproven.id.successor(random_uuid().as_u128());
                 Some(Record::new(id, since, unproven.process().clone(), durability))
             }

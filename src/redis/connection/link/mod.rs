@@ -47,6 +47,7 @@ use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault;
 use crate::redis::wire::resp::{self, Value};
 use crate::redis::wire::socket::Connection;
+use crate::sys::log;
 use crate::sys::mutex;
 use endpoint::Endpoint;
 use time::{ClockSample, ServerTime};
@@ -198,7 +199,7 @@ impl Link {
                 // This attempt was slow, and a later one has not found its server at the address (T12).
                 return Err(Fault::server_changed());
             }
-            tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, version = info.version(), "node connected");
+            log::debug!(target: LOG_TARGET, node = &*endpoint.name, version = info.version(), "node connected");
             Ok(Opened {
                 link,
                 connection,

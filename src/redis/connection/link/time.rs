@@ -13,8 +13,8 @@ use crate::protocol::node::uptime::Uptime;
 use crate::protocol::node_clock::NodeClock;
 use crate::protocol::timeouts::REGISTRATION_TIMEOUT;
 use crate::sys::clock::{Clock, Moment};
-use crate::sys::micros;
 use crate::sys::mutex::lock;
+use crate::sys::{log, micros};
 
 const LOG_TARGET: &str = "quorlock::redis::link::time";
 
@@ -143,10 +143,10 @@ impl ServerTime {
     fn record_jump(&self, jump: i64) {
         let by = Duration::from_micros(jump.unsigned_abs());
         if jump <= 0 {
-            tracing::warn!(target: LOG_TARGET, node = &*self.node, ?by, "clock was put back: keys on this node expire later than planned");
+            log::warn!(target: LOG_TARGET, node = &*self.node, ?by, "clock was put back: keys on this node expire later than planned");
             return;
         }
-        tracing::warn!(target: LOG_TARGET, node = &*self.node, ?by, "clock was put forward: keys on this node expire earlier than planned");
+        log::warn!(target: LOG_TARGET, node = &*self.node, ?by, "clock was put forward: keys on this node expire earlier than planned");
         // Saturating: a lease subtracts the growth of this sum from its validity, so the sum must never wrap around.
         let _ = self.jumped_forward.fetch_update(Relaxed, Relaxed, |sum| {
             Some(sum.saturating_add(jump.unsigned_abs()))

@@ -250,11 +250,15 @@ impl Pipeline {
         }
     }
 
+    pub(crate) fn register_metrics(&self) {
+        self.meter.register();
+    }
+
     /// Updates the node's gauges. Called after each heartbeat.
     pub(crate) fn record_metrics(&self, own_window: Option<Duration>) {
         let left_out = self.left_out(own_window);
         let is_up = matches!(self.status(), NodeState::Up { .. });
-        // All clients of a process share the gauge, and one that ends, as after a takeover (L10), sets it to zero.
+        // All clients of a process share the gauge, and one that ends sets it to zero.
         if is_up {
             self.meter.up(true);
         }

@@ -33,6 +33,7 @@ use crate::redis::scripts::announcement;
 use crate::redis::wire::address::Addresses;
 use crate::redis::wire::fault::{missing_rule, within};
 use crate::redis::wire::stage::Progress;
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::redis::pubsub::announcements";
 
@@ -145,9 +146,9 @@ async fn run_subscriptions(
             endpoint.warn_of_setting(&format!("{CANNOT_SUBSCRIBE}: give the user {rule}"));
         } else if failures_while_up >= FAILURES_BEFORE_WARNING && !has_warned {
             has_warned = true;
-            tracing::warn!(target: LOG_TARGET, node = &*endpoint.name, "{CANNOT_SUBSCRIBE}: {fault}");
+            log::warn!(target: LOG_TARGET, node = &*endpoint.name, "{CANNOT_SUBSCRIBE}: {fault}");
         } else if failures == 1 {
-            tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, %fault, "no announcements: waiters poll");
+            log::debug!(target: LOG_TARGET, node = &*endpoint.name, %fault, "no announcements: waiters poll");
         }
         loop {
             sleep(reconnect_delay(failures)).await;
@@ -265,7 +266,7 @@ impl Session {
                     match Session::open(endpoint, &pipeline, shared).await {
                         Ok(session) => return session,
                         Err(fault) => {
-                            tracing::debug!(target: LOG_TARGET, node = &*endpoint.name, %fault, "no subscription with the new credentials yet");
+                            log::debug!(target: LOG_TARGET, node = &*endpoint.name, %fault, "no subscription with the new credentials yet");
                         }
                     }
                     failures += 1;

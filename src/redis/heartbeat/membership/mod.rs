@@ -24,6 +24,7 @@ use crate::protocol::set::view::{Difference, View};
 use crate::protocol::timeouts::FIRST_USE_DELAY;
 use crate::redis::config::rules::{Participation, Rules};
 use crate::redis::scripts::client_info;
+use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::redis::heartbeat::decide";
 
@@ -308,10 +309,10 @@ impl Membership {
         if self.rules.participation.registers() {
             match &self.conflict {
                 Some(Conflict { details, .. }) if !had_conflict => {
-                    tracing::warn!(target: LOG_TARGET, conflict = %details, "no new locks are taken");
+                    log::warn!(target: LOG_TARGET, conflict = %details, "no new locks are taken");
                 }
                 None if had_conflict => {
-                    tracing::warn!(target: LOG_TARGET, "the other list of nodes is no longer in use: new locks are taken again");
+                    log::warn!(target: LOG_TARGET, "the other list of nodes is no longer in use: new locks are taken again");
                 }
                 _ => {}
             }
