@@ -12,6 +12,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::note;
+use super::rescue::keys::Keys;
 use super::shared::SharedLease;
 use super::state::Extension;
 use crate::error::{ExtendError, LossReason};
@@ -19,6 +20,7 @@ use crate::node::Fault;
 use crate::node::votes::Votes;
 use crate::options::LockSettings;
 use crate::protocol::quorum::{HoldVerdict, Tallies};
+use crate::request::key::NodeId;
 use crate::request::round::{Round, may_retry};
 use crate::request::{Answer, Nodes, Outcome, Outstanding};
 use crate::sys::clock::Moment;
@@ -211,8 +213,8 @@ fn may_repair_to_quorum(lease: &SharedLease, round: &Round) -> bool {
     let nodes = round.nodes();
     let has_quorum = nodes.lists().have_quorum(|node| match round.answer(node) {
         None => !round.is_over(),
-        Some(Ok(Outcome::Extended | Outcome::Missing)) => !round.has_lost_data(node),
-        Some(_) => false,
+        Some(Ok(Outcome::Extended)) => !round.has_lost_data(node),
+        Some(_) => counts_as_missing(lease, round, node) && !round.has_lost_data(node),
     });
     let mut state = lease.lock_current();
     let is_view_settled = !nodes.lists().is_joint() && nodes.version() == state.view().version();
@@ -222,11 +224,24 @@ fn may_repair_to_quorum(lease: &SharedLease, round: &Round) -> bool {
     has_quorum && is_view_settled && is_intact
 }
 
+/// Returns whether the node lacks the key, or has one that only the rescue has made unchecked (L10).
+fn counts_as_missing(lease: &SharedLease, round: &Round, node: usize) -> bool {
+    let is_only_unread = |keys: &Keys| {
+        let mut tracked = keys.requester().tracked().lock();
+        tracked.on(NodeId::of(&round.nodes()[node])).is_only_unread()
+    };
+    match round.outcome(node) {
+        Some(Outcome::Missing) => true,
+        Some(Outcome::Unchecked) => lease.lock().keys().is_some_and(is_only_unread),
+        _ => false,
+    }
+}
+
 /// Repairs the key on the nodes that lack it, and records no confirmation. Stops if the lease ends.
 async fn repair_undecided(lease: &SharedLease, round: &mut Round) {
-    let repair = |round: &Round, node| match round.outcome(node) {
-        Some(Outcome::Missing) => send_repair(lease, round, node),
-        _ => None,
+    let repair = |round: &Round, node| {
+        let is_due = counts_as_missing(lease, round, node);
+        is_due.then(|| send_repair(lease, round, node))?
     };
     tokio::select! {
         biased;

@@ -16,7 +16,7 @@
 //! | A11: an unchecked key has no vote | `checks_lost`, `review` |
 //! | A12: a plain `SET` has no deadline | `set_abandoned`, `poll_deletion_behind_set` |
 //! | E4: a node that had the key denies having it | `key_seen`, `key_missed` |
-//! | L10: a second client rescues the lease | `hand_over`, `begin_undo` |
+//! | L10: a second client rescues the lease | `hand_over`, `is_only_unread`, `begin_undo` |
 
 use std::time::Duration;
 
@@ -42,6 +42,8 @@ pub struct KeyMachine {
     is_resent: bool,
     has_cancelled_write: bool,
     is_unchecked: bool,
+    /// Whether the key is unchecked only because the first client had not read a write's replies before the rescue.
+    is_only_unread: bool,
     /// Whether the replies needed to check a write were lost. That write may still set the key, even after a deletion.
     has_lost_checks: bool,
     /// The number of unanswered undos (A10). Each undo may still arrive, and delete a key that was granted later.
@@ -157,12 +159,19 @@ impl KeyMachine {
     /// that they may set is unchecked for the second client. An undo that is under way may still delete the key.
     pub(crate) fn hand_over(&mut self) -> KeyMachine {
         self.is_handed_over = true;
+        let is_unread = self.open_writes > 0 && !self.has_key;
         KeyMachine {
-            is_unchecked: self.is_unchecked || (self.open_writes > 0 && !self.has_key),
+            is_unchecked: self.is_unchecked || is_unread,
+            is_only_unread: is_unread && !self.is_unchecked,
             open_undos: self.open_undos,
             has_had_key: self.has_had_key,
             ..KeyMachine::default()
         }
+    }
+
+    /// Returns whether the key is unchecked, although no check has failed and no reply was lost.
+    pub(crate) fn is_only_unread(&self) -> bool {
+        self.is_only_unread
     }
 
     /// Records that a write has failed its checks. Returns whether to delete its key, which a second client may have repaired
@@ -230,6 +239,7 @@ impl KeyMachine {
     /// Records that a write has failed its checks, and that its key is being deleted.
     pub fn undo_sent(&mut self) {
         self.is_unchecked = true;
+        self.is_only_unread = false;
         self.open_undos += 1;
     }
 
@@ -242,6 +252,7 @@ impl KeyMachine {
     /// Records that the replies to the key's checks, or to its undo, are lost. Returns whether this is the first such loss.
     pub fn checks_lost(&mut self) -> bool {
         self.is_unchecked = true;
+        self.is_only_unread = false;
         !std::mem::replace(&mut self.has_lost_checks, true)
     }
 
@@ -262,6 +273,7 @@ impl KeyMachine {
             return Err(Fault::VoidVote { reason });
         }
         self.is_unchecked = false;
+        self.is_only_unread = false;
         Ok(())
     }
 

@@ -160,3 +160,16 @@ fn a_second_client_never_counts_a_key_that_an_undo_may_delete() {
     assert!(first.begin_undo());
     assert!(first.hand_over().review(GRANTED).is_err());
 }
+
+#[test]
+fn a_key_is_only_unread_unless_its_checks_have_failed_or_were_lost() {
+    let (unread, ..) = written();
+    assert!(unread.clone().hand_over().is_only_unread());
+    let events: [fn(&mut KeyMachine); 2] = [KeyMachine::undo_sent, |key| _ = key.checks_lost()];
+    for event in events {
+        let (mut first, mut second) = (unread.clone(), unread.clone().hand_over());
+        event(&mut first);
+        event(&mut second);
+        assert!(!first.hand_over().is_only_unread() && !second.is_only_unread());
+    }
+}
