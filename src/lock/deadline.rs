@@ -108,9 +108,11 @@ impl Deadline {
     /// Returns for how much longer the votes of the attempt that `began` then may stay split (D2).
     pub(crate) fn extra_time_left(&self, began: Instant, round_trip: Duration) -> Duration {
         let used = self.extra_time_began.unwrap_or(began).elapsed();
-        extra_time(round_trip)
-            .min(self.request_timeout)
-            .saturating_sub(used)
+        self.whole_extra_time(round_trip).saturating_sub(used)
+    }
+
+    pub(crate) fn whole_extra_time(&self, round_trip: Duration) -> Duration {
+        extra_time(round_trip).min(self.request_timeout)
     }
 
     /// Returns the phase of the attempt that `began` then.

@@ -90,6 +90,11 @@ fn bounds() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(FIRST_BOUND), |bound| Some(*bound * 2)).take(BUCKETS)
 }
 
+/// Returns whether a renewal is overdue. It is due when two thirds of the TTL are left (E2).
+pub(crate) fn is_renewal_overdue(remaining: Duration, ttl: Duration) -> bool {
+    remaining < ttl * 3 / 5
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,6 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use crate::error::{AttachError, LossReason, Lost, ReleaseOutcome};
+use crate::lock::deadline::extra_time;
 use crate::lock::hold::Hold;
 use crate::lock::lease::renew::repair_missing;
 use crate::lock::lease::shared::{Grant, Leases, SharedLease};
@@ -24,6 +25,7 @@ use crate::protocol::fencing::is_plausible;
 use crate::protocol::quorum::{HoldVerdict, Tallies, Vote};
 use crate::protocol::split_vote::{backoff, late_after};
 use crate::protocol::token::FencingToken;
+use crate::protocol::ttl::is_renewal_overdue;
 use crate::request::claim::{Claim, Requester};
 use crate::request::cleanup::Cleanup;
 use crate::request::context::Context;
@@ -157,6 +159,10 @@ impl Attach<'_> {
                 // extension (N9).
                 Extended { requester, round } = self.extend().await?;
             }
+            if let Some(fresh) = self.extend_if_overdue(&round).await? {
+                Extended { requester, round } = fresh;
+            }
+            round.void_stale_votes();
         }
         self.check_not_ended(&tracker)?;
         let mut votes = round.votes();
@@ -216,6 +222,20 @@ impl Attach<'_> {
         // Not awaited: the nodes already store the lease's note, and cancelling the attach here would drop the lease and release the lock.
         drop(note.map(|note| lease.keep_note(note)));
         Ok(lease)
+    }
+
+    /// Extends once more if a stall has made the first renewal overdue (A5). Returns `None` unless that is decided in time.
+    async fn extend_if_overdue(&self, earlier: &Round) -> Result<Option<Extended>, Lost> {
+        let settings = &self.settings;
+        let remaining = (earlier.t0 + settings.validity).since(self.context.clock.now());
+        if !settings.watchdog || !is_renewal_overdue(remaining, settings.ttl) {
+            return Ok(None);
+        }
+        let slowest = earlier.nodes().iter().filter_map(|node| node.round_trip()).max();
+        let limit = extra_time(slowest.unwrap_or_default());
+        let fresh = Box::pin(timeout(&self.context.runtime, limit, self.extend())).await;
+        let is_decided = |fresh: &Extended| fresh.round.tally().hold_verdict() != HoldVerdict::Unclear;
+        Ok(fresh.transpose()?.filter(is_decided))
     }
 
     /// Extends the TTL of the stored description of the client that acquired the lock, because that client may have exited (H2). After a

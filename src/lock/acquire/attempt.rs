@@ -243,9 +243,6 @@ impl AcquireCall {
             claim: claim.win(token),
             waiters: Some(waiters),
         };
-        if !settings.min_hold.is_zero() {
-            hold.keep_for(settings.min_hold);
-        }
         hold.set_span(spans::hold(
             &self.caller,
             &self.resource,
@@ -267,6 +264,8 @@ impl AcquireCall {
             self.resource.clone(),
             LockSettings {
                 held_from: parked_for.or(settings.held_from),
+                // The call sets it when it returns the lease.
+                min_hold: Duration::ZERO,
                 ..*settings
             },
             grant,

@@ -1,5 +1,6 @@
 //! The steps of one call to acquire a lock, from its admission to its answer.
 
+use std::slice;
 use std::task::Waker;
 
 use futures_util::future::{BoxFuture, FutureExt};
@@ -8,11 +9,13 @@ use super::AcquireCall;
 use super::answer::{log_acquired, report};
 use super::queued::{Next, WaitState};
 use crate::error::AcquireError;
+use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::request::admission::waiting::WaitingCall;
 use crate::request::admission::{Admission, Shed};
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::spans::{self, Instrument};
+use crate::sys::timer::sleep_until;
 
 pub(crate) type RunningCall = BoxFuture<'static, Result<Lease, AcquireError>>;
 
@@ -62,6 +65,28 @@ impl AcquireCall {
         }
     }
 
+    /// Calls until it has a lease that work may begin under.
+    async fn call_for_work(&mut self, mut admission: Option<Admission>) -> Result<Lease, AcquireError> {
+        loop {
+            let lease = self.call(admission.take()).await?;
+            if self.settings.watchdog && lease.shared().is_renewal_overdue() {
+                Box::pin(self.await_overdue_renewals(slice::from_ref(&lease))).await;
+                if !lease.is_held() {
+                    let failure = AttemptFailure::after(FailureKind::TooLate, lease.votes().clone());
+                    drop(lease);
+                    let retry_at = self.record_failure(failure)?;
+                    Box::pin(sleep_until(&self.context.runtime, retry_at)).await;
+                    continue;
+                }
+            }
+            // After the last await, because a call that is cancelled must free the lock at once.
+            if !self.settings.min_hold.is_zero() {
+                lease.shared().keep_for(self.settings.min_hold);
+            }
+            return Ok(lease);
+        }
+    }
+
     /// Admits a new call, sheds it, or gives it a place in the backlog. An acquire is many times larger than a waiting call, so it is
     /// dropped for that wait. The caller makes it anew for [`resume`](Self::resume).
     pub(crate) fn arrive(self, task: &Waker) -> Result<Arrival, AcquireError> {
@@ -94,7 +119,7 @@ impl AcquireCall {
         let entered = span.clone();
         let call = async move {
             let pending = pending.unwrap_or_else(|| OutcomeGuard::acquire(self.settings.label));
-            let outcome = self.call(admission).await;
+            let outcome = self.call_for_work(admission).await;
             report(&span, pending, outcome, log_acquired)
         };
         call.instrument(entered).boxed()

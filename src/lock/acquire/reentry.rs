@@ -105,6 +105,10 @@ impl ScopeLeases {
                 .map(|(_, shared)| shared.lengthen_for_nested(settings)),
         )
         .await;
+        if settings.watchdog && !held.is_empty() {
+            // The runtime may have stalled during the lengthening, too.
+            parts[0].await_overdue_renewals(&leases).await;
+        }
         // This request joins the leases that the scope already holds only after its last await, so that it keeps no lock from being
         // released while it waits (S4).
         let mut nested = Vec::new();

@@ -45,10 +45,16 @@ impl Lease {
             lease.change_settings(|own| own.requested_ttl = own.requested_ttl.max(wanted.requested_ttl));
         }
         if wanted.watchdog {
-            let had_watchdog = lease.change_settings(|own| mem::replace(&mut own.watchdog, true));
-            if !had_watchdog {
-                watchdog::start(lease);
-            }
+            self.start_watchdog();
+        }
+    }
+
+    /// Gives the lease a watchdog, unless it has one.
+    pub(crate) fn start_watchdog(&self) {
+        let lease = self.shared();
+        let had_watchdog = lease.change_settings(|own| mem::replace(&mut own.watchdog, true));
+        if !had_watchdog {
+            watchdog::start(lease);
         }
     }
 }

@@ -28,6 +28,7 @@ use crate::protocol::expiry::Expiries;
 use crate::protocol::group::Kind;
 use crate::protocol::quorum::Lists;
 use crate::protocol::token::FencingToken;
+use crate::protocol::ttl::is_renewal_overdue;
 use crate::request::context::Context;
 use crate::request::key::Dependent;
 use crate::request::round::Round;
@@ -289,6 +290,23 @@ impl SharedLease {
         !self.remaining().is_zero()
     }
 
+    /// Returns whether a renewal could move the deadline, and should have done so by now.
+    pub(crate) fn is_renewal_overdue(&self) -> bool {
+        let state = self.lock_current();
+        !state.is_capped() && is_renewal_overdue(state.remaining(self.now()), state.confirmed_ttl())
+    }
+
+    /// Waits until no renewal is overdue, or the lease has ended.
+    pub(crate) async fn no_longer_overdue(&self) {
+        loop {
+            let changes = self.changes.count();
+            if !self.is_held() || !self.is_renewal_overdue() {
+                return;
+            }
+            self.changes.after(changes).await;
+        }
+    }
+
     /// Returns the lease's `tracing` span, or a disabled span once the keys have been given up.
     pub(super) fn span(&self) -> Span {
         self.lock()
@@ -425,11 +443,11 @@ impl SharedLease {
         // A running watchdog would by now have had a renewal confirmed, or have recorded a failure. If neither has happened, the watchdog
         // was not scheduled, for example because the process was stopped.
         let settings = state.settings();
-        let is_renewal_overdue =
+        let has_missed_renewal =
             state.deadline().since(self.now()) + settings.request_timeout < state.confirmed_ttl() / 2;
         Lost {
             was_stalled: settings.watchdog
-                && is_renewal_overdue
+                && has_missed_renewal
                 && reason == LossReason::Expired { last_failure: None },
             ..Lost::new(self.resource.clone(), reason)
         }

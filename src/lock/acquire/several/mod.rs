@@ -372,6 +372,9 @@ impl AcquireAll {
                 .begin_in_one_call(&self.nodes(self.held.keys()), try_join_all(renewals))
                 .await?;
         }
+        if self.settings.watchdog {
+            self.parts[0].await_overdue_renewals(&leases).await;
+        }
         too_late(&leases, &self.settings).map_or(Ok(()), Err)
     }
 

@@ -159,7 +159,10 @@ impl Monitor {
         // If the runtime stalls only now and then, the second client stays connected for the next stall.
         let awaited = state.awaited.take();
         let has_ended = self.runtime.has_ended();
-        for lease in leases.iter().filter(|lease| has_ended || is_renewal_late(lease)) {
+        for lease in leases
+            .iter()
+            .filter(|lease| has_ended || lease.is_renewal_overdue())
+        {
             if !is_stalled {
                 state.awaited = awaited;
                 return;
@@ -210,12 +213,6 @@ impl Monitor {
             );
         }
     }
-}
-
-/// A renewal is due when two thirds of the TTL are left (E2).
-fn is_renewal_late(lease: &SharedLease) -> bool {
-    let state = lease.lock_current();
-    !state.is_capped() && state.remaining(lease.now()) < state.confirmed_ttl() * 3 / 5
 }
 
 fn interval_ms(ttl: Duration) -> u64 {
