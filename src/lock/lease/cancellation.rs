@@ -2,16 +2,17 @@
 //! get children of that token, so a loop that asks again and again leaves nothing behind.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Wake, Waker};
 
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
 use super::LeaseHandle;
-use super::scoped::grace_period_begins;
+use super::scoped::{grace_period_begins, time_until_told_to_stop};
 use super::shared::SharedLease;
-use crate::sys::runtime::Runtime;
+use crate::sys::mutex::lock;
+use crate::sys::runtime::{Runtime, Timer};
 
 impl LeaseHandle {
     /// Returns a token that is cancelled when the lease ends: when it is lost, as [`lost`](Self::lost) tells, and when it is released or
@@ -52,6 +53,7 @@ fn cancel_at_end(lease: &Arc<SharedLease>, token: CancellationToken, runtime: &R
     };
     // A drop guard, so that the token is also cancelled if the runtime shuts down and drops the task.
     let cancel_on_drop = token.drop_guard();
+    let alarm = runtime.may_stall().then(|| DeadlineAlarm::set(lease));
     runtime.spawn_pooled(async move {
         let lease = &handle.shared;
         tokio::select! {
@@ -60,8 +62,61 @@ fn cancel_at_end(lease: &Arc<SharedLease>, token: CancellationToken, runtime: &R
             _ = grace_period_begins(lease) => {}
             () = handle.asked_by_operator() => lease.has_token_stopped_work.store(true, Relaxed),
         }
-        drop(cancel_on_drop);
+        drop((cancel_on_drop, alarm));
     });
+}
+
+/// Cancels a lease's token from the timer thread, because the work may block the task that would do so (L10).
+struct DeadlineAlarm {
+    lease: Weak<SharedLease>,
+    timer: Mutex<Option<Timer>>,
+}
+
+/// Weak, because the timer thread owns this waker until the alarm is dropped.
+struct Ring(Weak<DeadlineAlarm>);
+
+impl DeadlineAlarm {
+    fn set(lease: &Arc<SharedLease>) -> Arc<DeadlineAlarm> {
+        let alarm = Arc::new(DeadlineAlarm {
+            lease: Arc::downgrade(lease),
+            timer: Mutex::new(None),
+        });
+        alarm.check(lease);
+        alarm
+    }
+
+    /// Cancels the token if that is due. Otherwise a renewal has moved the deadline, and the alarm is set again.
+    fn check(self: &Arc<Self>, lease: &SharedLease) {
+        let mut timer = lock(&self.timer);
+        let delay = time_until_told_to_stop(lease);
+        if delay.is_zero() {
+            drop(timer);
+            return lease.cancel_token();
+        }
+        let ring = Waker::from(Arc::new(Ring(Arc::downgrade(self))));
+        *timer = Some(lease.runtime().wake_after(delay, &ring));
+    }
+}
+
+impl Wake for Ring {
+    fn wake(self: Arc<Self>) {
+        if let Some(alarm) = self.0.upgrade()
+            && let Some(lease) = alarm.lease.upgrade()
+        {
+            // The lease follows the runtime's clock, which a test may have paused.
+            let _entered = lease.runtime().enter();
+            alarm.check(&lease);
+        }
+    }
+}
+
+impl SharedLease {
+    /// Tells the work to stop, without the help of any task.
+    pub(super) fn cancel_token(&self) {
+        if let Some(token) = self.cancellation.get() {
+            token.cancel();
+        }
+    }
 }
 
 /// A token that is cancelled with the first of several others, and when this value is dropped.

@@ -213,6 +213,20 @@ pub(super) async fn grace_period_begins(lease: &SharedLease) -> Lost {
     }
 }
 
+/// Returns the time until the grace period begins or, without one, until the deadline. If the grace period has begun,
+/// records that, because the work is told to stop next (E8).
+pub(super) fn time_until_told_to_stop(lease: &SharedLease) -> Duration {
+    let (remaining, grace_period) = (lease.remaining(), lease.settings().grace_period);
+    if grace_period.is_zero() || lease.lock().has_ended() {
+        return remaining;
+    }
+    let time_left = remaining.saturating_sub(cancel_lead(lease) + grace_period);
+    if time_left.is_zero() {
+        let _ = lease.expected_loss.set(Box::new(lease.loss()));
+    }
+    time_left
+}
+
 /// Returns how long before the lease's deadline the work is cancelled.
 fn cancel_lead(lease: &SharedLease) -> Duration {
     // A hundredth of a TTL that is not confirmed yet could exceed what is left of the lease.
