@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, MutexGuard, OnceLock};
 
-use crate::request::cleanup::Cleanup;
+use crate::request::cleanup::{Cleanup, can_enter_runtime};
 use crate::request::context::Context;
 use crate::request::context::history::History;
 use crate::request::context::one_call::BatchMutex;
@@ -77,6 +77,14 @@ impl Clients {
 
     pub(crate) fn has_second(&self) -> bool {
         self.second.get().is_some()
+    }
+
+    /// Tells the first client of a change of the node set that it has missed during its stall.
+    pub(crate) fn share_view_with_first(&self) {
+        if let Some((second, _)) = self.second.get().filter(|_| can_enter_runtime()) {
+            let _entered = self.first.runtime().enter();
+            self.first.0.set.inherit(second.nodes().view());
+        }
     }
 
     /// Returns whether no rescue has followed the start of `round`. Call it while the lease's state is locked.

@@ -79,6 +79,8 @@ impl Drop for Former {
     fn drop(&mut self) {
         // The first client has not seen the renewals, so its cleanup would take the keys for expired.
         self.hold.requester().assume_renewed();
+        // A drain waits for this deletion, and not for the second client's.
+        self.hold.move_to_latest_view();
     }
 }
 
