@@ -224,7 +224,7 @@ impl Election {
             return Ok(None);
         };
         let was_stopped = leadership.was_stopped_through_token();
-        if leadership.is_leader() {
+        if leadership.is_held() {
             let _ = leadership.resign().await;
         }
         if was_stopped {

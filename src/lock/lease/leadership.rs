@@ -78,8 +78,25 @@ impl Leadership {
     }
 
     /// Returns whether this process is still the leader. The answer may be out of date when the caller reads it.
+    ///
+    /// Once the client's runtime has ended, this is `false`, and an error is logged. That runtime waits for its
+    /// blocking threads, so a thread that went on leading would keep a failed program alive. The lease itself
+    /// [stays held](LeaseHandle::is_held) until it is dropped, so a checkpoint can finish. A leadership that must
+    /// outlive its runtime needs a client with its [`own_thread`](crate::RedlockBuilder::own_thread).
     pub fn is_leader(&self) -> bool {
-        self.is_held()
+        let lease = &self.handle.shared;
+        if !lease.runtime().has_ended() {
+            return self.is_held();
+        }
+        if self.is_held() && !lease.is_end_of_runtime_logged.swap(true, SeqCst) {
+            log::error!(
+                target: LOG_TARGET,
+                resource = &*lease.resource,
+                "this process no longer leads, because the client's runtime has ended. Call drain before that end, or \
+                 set own_thread(true) if the leadership must outlive the runtime"
+            );
+        }
+        false
     }
 
     /// Returns a handle to the lease, for other tasks.

@@ -107,6 +107,8 @@ pub(crate) struct SharedLease {
     pub(super) note: OnceLock<Arc<str>>,
     /// Whether a task stores the lease's token on the nodes, as a leader's term.
     pub(super) has_term: AtomicBool,
+    /// Whether a leader has been told that the end of its runtime has ended its leadership.
+    pub(super) is_end_of_runtime_logged: AtomicBool,
 }
 
 /// A watchdog that has not started yet. Dropping it cancels the start.
@@ -192,6 +194,7 @@ impl SharedLease {
             is_detached: AtomicBool::new(false),
             note: OnceLock::new(),
             has_term: AtomicBool::new(false),
+            is_end_of_runtime_logged: AtomicBool::new(false),
             clients: Clients::new(context),
             leases: grant.leases,
         });
