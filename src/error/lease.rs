@@ -88,9 +88,18 @@ pub struct Lost {
     pub resource: Arc<str>,
     /// Why the lease was lost.
     pub reason: LossReason,
-    /// Whether the lease's watchdog did not get to run.
-    pub(crate) was_stalled: bool,
+    /// Set if the lease's watchdog did not get to run.
+    pub(crate) stall: Option<Stall>,
     pub(crate) progress: Progress,
+}
+
+/// Why nothing has renewed a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Stall {
+    /// No rescue was tried.
+    Unexplained,
+    /// The runtime was blocked, and these faults of the nodes have kept the second client from a quorum.
+    RescueFailed(Arc<str>),
 }
 
 /// How far the work under a lost lease has got.
@@ -128,7 +137,7 @@ impl Lost {
         Lost {
             resource,
             reason,
-            was_stalled: false,
+            stall: None,
             progress: Progress::Unknown,
         }
     }
@@ -152,13 +161,17 @@ impl Lost {
     }
 
     /// Returns a clause to follow the reason, which is empty unless the process itself is at fault.
-    pub(crate) fn advice(&self) -> &'static str {
-        if self.was_stalled {
-            "; no renewal ran in time. Either the process was stopped (SIGSTOP, a suspended VM), or its runtime was blocked and \
-             no new connections to the nodes could be opened"
-        } else {
-            ""
-        }
+    pub(crate) fn advice(&self) -> String {
+        let cause = match &self.stall {
+            None => return String::new(),
+            Some(Stall::Unexplained) => {
+                "the process was stopped (SIGSTOP, a suspended VM), or its runtime was blocked"
+            }
+            Some(Stall::RescueFailed(faults)) => &format!(
+                "the runtime was blocked, and a thread with its own connections got no quorum: {faults}"
+            ),
+        };
+        format!("; no renewal ran in time: {cause}")
     }
 }
 
@@ -197,6 +210,9 @@ pub enum LossReason {
     /// The runtime has ended before it could start the work of
     /// [`spawn_blocking`](crate::LeaseHandle::spawn_blocking). The kind is `gone`.
     RuntimeEnded,
+    /// The client's runtime was stalled for as long as [`max_stall`](crate::RedlockBuilder::max_stall) allows. The kind is
+    /// `not_renewed`.
+    Stalled,
 }
 
 impl LossReason {
@@ -212,7 +228,7 @@ impl LossReason {
     /// Returns the reason's name, for logs and programs: `not_renewed`, `gone`, `max_hold`, `suspended` or `clock_put_forward`.
     pub fn kind(&self) -> &'static str {
         match self {
-            LossReason::Expired { .. } => "not_renewed",
+            LossReason::Expired { .. } | LossReason::Stalled => "not_renewed",
             LossReason::Gone(_)
             | LossReason::Released
             | LossReason::AskedToStop
@@ -256,6 +272,7 @@ impl fmt::Display for LossReason {
             LossReason::Released => f.write_str(
                 "this client has released it, or has dropped a lease with the same handle (detach keeps a lock held)",
             ),
+            LossReason::Stalled => f.write_str("the client's runtime was stalled for the longest time allowed (max_stall)"),
             LossReason::MaxHold => f.write_str("it was held for the longest time allowed (max_hold)"),
         }
     }

@@ -16,7 +16,7 @@ mod wait;
 
 pub use acquire::AcquireError;
 pub use connect::ConnectError;
-pub(crate) use lease::Progress;
 pub use lease::{AttachError, ExtendError, LossReason, Lost, ReleaseOutcome};
+pub(crate) use lease::{Progress, Stall};
 pub use run::{PeriodError, RunError};
 pub use wait::WaitError;

@@ -205,7 +205,7 @@ impl RedlockBuilder {
             first,
             partitions,
             match successor {
-                Some(connect) => monitored_leases(&runtime, connect),
+                Some(connect) => monitored_leases(&runtime, connect, self.max_stall),
                 None => Arc::new(Leases::new(None)),
             },
         );

@@ -88,6 +88,8 @@ pub struct RedlockBuilder {
     name: Option<String>,
     is_anonymous: bool,
     has_own_thread: bool,
+    /// `None` means no limit.
+    max_stall: Option<Duration>,
     is_through_fred: bool,
     pub(crate) owners: Option<crate::request::context::Owners>,
     /// If set, the client uses the in-memory nodes of a mock, and `nodes` is ignored.
@@ -183,6 +185,7 @@ impl RedlockBuilder {
             name: None,
             is_anonymous: false,
             has_own_thread: false,
+            max_stall: None,
             is_through_fred: false,
             owners: None,
             in_memory: None,
@@ -361,6 +364,24 @@ impl RedlockBuilder {
     /// The client's own thread ends with the last clone and lease. It does not follow a paused tokio clock.
     pub fn own_thread(mut self, on: bool) -> Self {
         self.has_own_thread = on;
+        self
+    }
+
+    /// Limits how long a stalled runtime keeps its leases and leaderships, so that a standby can take over from a
+    /// deadlocked program. By default there is no limit, because work that is merely slow must stay exclusive.
+    ///
+    /// A runtime is stalled while it runs none of its tasks, because all its workers are blocked, or because it has
+    /// ended. Only one continuous stall counts. At the limit, every lease with a [watchdog](crate::docs::glossary) is
+    /// [lost](crate::LossReason::Stalled): its cancellation token fires, and its renewals stop. Its keys stay, so the
+    /// next holder gets the lock within a TTL. **Work that is still running then has a rival**, so choose a limit
+    /// well above the longest time for which your program blocks.
+    ///
+    /// With `Duration::ZERO`, no thread ever renews the leases of a stalled runtime. They then last until their
+    /// deadlines, and the client opens no further connections.
+    ///
+    /// The limit has no effect on a client with its [`own_thread`](Self::own_thread), which no program stalls, or on a mock.
+    pub fn max_stall(mut self, limit: Duration) -> Self {
+        self.max_stall = Some(limit);
         self
     }
 

@@ -19,7 +19,7 @@ use super::owned::OwnedLeases;
 use super::rescue::clients::Clients;
 use super::rescue::keys::Keys;
 use super::state::{GivenUp, HeldCounters, LeaseState, NodeView};
-use crate::error::{ExtendError, LossReason, Lost};
+use crate::error::{ExtendError, LossReason, Lost, Stall};
 use crate::lock::hold::Hold;
 use crate::node::OwnerToken;
 use crate::node::votes::Votes;
@@ -448,10 +448,14 @@ impl SharedLease {
         let settings = state.settings();
         let has_missed_renewal =
             state.deadline().since(self.now()) + settings.request_timeout < state.confirmed_ttl() / 2;
+        let was_stalled =
+            settings.watchdog && has_missed_renewal && reason == LossReason::Expired { last_failure: None };
         Lost {
-            was_stalled: settings.watchdog
-                && has_missed_renewal
-                && reason == LossReason::Expired { last_failure: None },
+            stall: was_stalled.then(|| {
+                state
+                    .failed_rescue()
+                    .map_or(Stall::Unexplained, Stall::RescueFailed)
+            }),
             ..Lost::new(self.resource.clone(), reason)
         }
     }

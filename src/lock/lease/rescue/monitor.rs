@@ -10,11 +10,17 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::clients::{Connect, SecondClient};
 use super::moving::move_to;
+use crate::error::LossReason;
 use crate::lock::lease::LOG_TARGET;
 use crate::lock::lease::owned::Rescue;
 use crate::lock::lease::shared::{Leases, SharedLease};
+use crate::node::votes::once_each;
+use crate::node::{Fault, NodeState};
+use crate::request::NodeHealth;
 use crate::request::context::Context;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::{self, EndOfTasks, Runtime, Stage, Timer};
@@ -32,7 +38,9 @@ struct Monitor {
     runtime: Runtime,
     end_of_tasks: EndOfTasks,
     leases: Weak<Leases>,
-    connect: Connect,
+    /// `None` if the builder allows no second client.
+    connect: Option<Connect>,
+    max_stall: Option<Duration>,
     /// Wakes [`Check`].
     check: Waker,
     /// Outside the mutex, because each acquire reads it. Written only while `state` is locked.
@@ -45,11 +53,14 @@ struct Monitor {
 struct State {
     next_check: Option<Timer>,
     checks: u64,
+    /// When the runtime was given the latest probe.
+    probed_at: Option<Instant>,
     /// The leases that were rescued own the second client.
     second: Option<Weak<dyn SecondClient>>,
     /// Keeps the second client while leases wait for it.
     awaited: Option<Arc<dyn SecondClient>>,
     is_logged: bool,
+    is_failure_logged: bool,
 }
 
 struct Check(Weak<Monitor>);
@@ -65,7 +76,7 @@ impl Wake for Check {
 
 impl Rescue<SharedLease> for Monitor {
     fn watch(&self, ttl: Duration) {
-        let wanted = interval_ms(ttl);
+        let wanted = self.interval_for(ttl);
         if wanted < self.interval_ms.load(SeqCst) {
             let mut state = lock(&self.state);
             if wanted < self.interval_ms.fetch_min(wanted, SeqCst) {
@@ -95,13 +106,18 @@ impl Rescue<SharedLease> for Monitor {
 }
 
 /// Returns an empty list of leases, which a second client from `connect` rescues from `runtime`.
-pub(crate) fn monitored_leases(runtime: &Runtime, connect: Connect) -> Arc<Leases> {
+pub(crate) fn monitored_leases(
+    runtime: &Runtime,
+    connect: Connect,
+    max_stall: Option<Duration>,
+) -> Arc<Leases> {
     Arc::new_cyclic(|leases| {
         let monitor = Arc::new_cyclic(|monitor| Monitor {
             runtime: runtime.clone(),
             end_of_tasks: EndOfTasks::of(runtime),
             leases: leases.clone(),
-            connect,
+            connect: (max_stall != Some(Duration::ZERO)).then_some(connect),
+            max_stall: max_stall.filter(|limit| !limit.is_zero()),
             check: Arc::new(Check(monitor.clone())).into(),
             interval_ms: AtomicU64::new(NEVER),
             is_probe_pending: Arc::default(),
@@ -112,6 +128,14 @@ pub(crate) fn monitored_leases(runtime: &Runtime, connect: Connect) -> Arc<Lease
 }
 
 impl Monitor {
+    fn interval_for(&self, ttl: Duration) -> u64 {
+        if self.connect.is_none() {
+            return NEVER;
+        }
+        let shortest = self.max_stall.map_or(ttl, |limit| limit.min(ttl));
+        (millis(shortest) / CHECKS_PER_TTL).clamp(MIN_INTERVAL_MS, MAX_INTERVAL_MS)
+    }
+
     fn schedule_check(&self, state: &mut State) {
         let interval = Some(self.interval_ms.load(SeqCst)).filter(|interval| *interval != NEVER);
         state.next_check = interval.map(|ms| self.runtime.wake_after(Duration::from_millis(ms), &self.check));
@@ -128,28 +152,46 @@ impl Monitor {
         state.checks += 1;
         // Now and then the leases are read anyway, because the one with the shortest TTL may have ended.
         let is_review_due = state.checks.is_multiple_of(CHECKS_PER_TTL) || leases.is_empty();
+        let mut stalled_too_long = Vec::new();
         if is_stalled || is_review_due || state.awaited.is_some() {
             let leases = self.review_interval(&mut state, &leases);
-            self.rescue_overdue(&mut state, &leases, is_stalled);
+            if self.has_reached_max_stall(&state) {
+                stalled_too_long = leases;
+            } else {
+                self.rescue_overdue(&mut state, &leases, is_stalled);
+            }
         }
         if state.next_check.is_some() && !self.is_probe_pending.swap(true, SeqCst) {
+            state.probed_at = Some(Instant::now());
             let is_pending = self.is_probe_pending.clone();
             let probe = async move { is_pending.store(false, SeqCst) };
             // Not in the watchdogs' pool: waking that from this thread would put it behind a flood of tasks (T7). Another task spawns
             // the probe, because a task from this thread overtakes the runtime's local queue, in which the renewals wait.
             self.runtime.spawn(async move { drop(runtime::spawn(probe)) });
         }
+        drop(state);
+        for lease in stalled_too_long {
+            lease.lose(LossReason::Stalled);
+            lease.cancel_token();
+        }
     }
 
-    /// Returns the leases that the first client renews, and fits the interval to them.
+    fn has_reached_max_stall(&self, state: &State) -> bool {
+        let stalled_since = state.probed_at.filter(|_| self.is_probe_pending.load(SeqCst));
+        let is_over = |(since, limit): (Instant, Duration)| since.elapsed() >= limit;
+        stalled_since.zip(self.max_stall).is_some_and(is_over) && !self.runtime.has_own_time()
+    }
+
+    /// Returns the leases that a stall may affect, and fits the interval to them.
     fn review_interval(&self, state: &mut State, leases: &Leases) -> Vec<Arc<SharedLease>> {
         // Reset before the leases are read, so that a new lease is either found here, or sets the interval itself.
         self.interval_ms.store(NEVER, SeqCst);
         let leases = leases.all().into_iter();
         let leases: Vec<_> = leases
-            .filter(|lease| !lease.clients.has_second() && lease.is_held() && lease.settings().watchdog)
+            .filter(|lease| self.max_stall.is_some() || !lease.clients.has_second())
+            .filter(|lease| lease.is_held() && lease.settings().watchdog)
             .collect();
-        let shortest = leases.iter().map(|lease| interval_ms(lease.ttl())).min();
+        let shortest = leases.iter().map(|lease| self.interval_for(lease.ttl())).min();
         self.interval_ms.store(shortest.unwrap_or(NEVER), SeqCst);
         self.schedule_check(state);
         leases
@@ -171,8 +213,9 @@ impl Monitor {
                 return;
             };
             // Until then, the first client keeps the lease. It may resume, and the nodes may admit no new client.
-            if can_renew(second.partition(&lease.resource).0, lease) {
-                self.move_lease(state, lease, &second);
+            match obstacles(second.partition(&lease.resource).0, lease) {
+                None => self.move_lease(state, lease, &second),
+                Some(faults) => record_failure(state, lease, faults),
             }
         }
     }
@@ -182,9 +225,10 @@ impl Monitor {
         let mut second = state.second.as_ref().and_then(Weak::upgrade);
         // The second client cannot follow a paused clock, so the two clients would disagree about the deadline.
         if second.is_none() && !self.runtime.has_own_time() {
-            second = (self.connect)();
+            second = self.connect.as_ref()?();
             state.second = second.as_ref().map(Arc::downgrade);
             state.is_logged = false;
+            state.is_failure_logged = false;
         }
         let second = second?;
         let (context, _) = second.partition(&lease.resource);
@@ -215,15 +259,33 @@ impl Monitor {
     }
 }
 
-fn interval_ms(ttl: Duration) -> u64 {
-    (millis(ttl) / CHECKS_PER_TTL).clamp(MIN_INTERVAL_MS, MAX_INTERVAL_MS)
+/// Returns `None` if the client is connected to a quorum, and registered there if the lease's renewals need that
+/// (M3). Otherwise describes the nodes that are not.
+fn obstacles(client: &Context, lease: &SharedLease) -> Option<String> {
+    let (nodes, is_guarded) = (client.nodes(), lease.settings().guard.is_some());
+    let fault = |health: NodeHealth| match health.state {
+        NodeState::Connecting => Some(Fault::not_connected_yet()),
+        NodeState::Down(fault) => Some(fault),
+        NodeState::Up { .. } => health.left_out.filter(|_| is_guarded),
+    };
+    let faults = Vec::from_iter(nodes.iter().map(|node| fault(node.health(None))));
+    if nodes.lists().have_quorum(|node| faults[node].is_none()) {
+        return None;
+    }
+    let named = nodes.iter().zip(&faults);
+    Some(once_each(named.filter_map(|(node, fault)| {
+        Some((&**node.name(), fault.as_ref()?))
+    })))
 }
 
-/// Returns whether the client is connected to a quorum, and registered there if the lease's renewals need that (M3).
-fn can_renew(client: &Context, lease: &SharedLease) -> bool {
-    let (nodes, is_guarded) = (client.nodes(), lease.settings().guard.is_some());
-    nodes.lists().have_quorum(|node| {
-        let health = nodes[node].health(None);
-        health.grants_locks() || (health.is_up() && !is_guarded)
-    })
+/// Keeps the cause for the lease's loss. Warns once the second client has had the time to connect.
+fn record_failure(state: &mut State, lease: &SharedLease, faults: String) {
+    if lease.remaining() < lease.ttl() / 3 && !std::mem::replace(&mut state.is_failure_logged, true) {
+        log::warn!(
+            target: LOG_TARGET,
+            resource = &*lease.resource,
+            "the leases of a blocked or ended runtime may expire, because a thread with its own connections gets no quorum: {faults}"
+        );
+    }
+    lease.lock().record_failed_rescue(faults.into());
 }

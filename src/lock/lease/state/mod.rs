@@ -64,6 +64,8 @@ pub(super) struct LeaseState<K, V> {
     renewals: u64,
     /// The replies to the last extension, if that extension failed.
     last_failure: Option<Box<Votes>>,
+    /// Why the second client could not rescue the lease, if it has tried since the last renewal (L10).
+    failed_rescue: Option<Arc<str>>,
     /// Whether the last renewal that was logged had failed. Only the first failure in a row causes a warning.
     is_renewal_failing: bool,
     /// Replies that prove that another client had the lock before the deadline (E7). Boxed, because they are rare.
@@ -162,6 +164,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
             },
             renewals: 0,
             last_failure: None,
+            failed_rescue: None,
             is_renewal_failing: false,
             taken_over: None,
         }
@@ -325,6 +328,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
         self.settings.ttl_confirmed(extension.ttl);
         self.renewals += 1;
         self.last_failure = None;
+        self.failed_rescue = None;
         true
     }
 
@@ -332,6 +336,7 @@ impl<K, V: NodeView> LeaseState<K, V> {
     /// the confirmations of the two cannot be compared. The deadline stays until the next renewal.
     pub(super) fn change_client(&mut self) {
         self.is_view_of_former_client = true;
+        self.failed_rescue = None;
         self.seen_clock_jumps = u64::MAX;
     }
 
@@ -353,6 +358,14 @@ impl<K, V: NodeView> LeaseState<K, V> {
     /// (E1).
     pub(super) fn record_failure(&mut self, votes: Votes) {
         self.last_failure = Some(Box::new(votes));
+    }
+
+    pub(super) fn record_failed_rescue(&mut self, faults: Arc<str>) {
+        self.failed_rescue = Some(faults);
+    }
+
+    pub(super) fn failed_rescue(&self) -> Option<Arc<str>> {
+        self.failed_rescue.clone()
     }
 
     /// Sets whether renewals are failing, and returns the previous value.
