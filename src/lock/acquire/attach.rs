@@ -227,8 +227,9 @@ impl Attach<'_> {
     /// Extends once more if a stall has made the first renewal overdue (A5). Returns `None` unless that is decided in time.
     async fn extend_if_overdue(&self, earlier: &Round) -> Result<Option<Extended>, Lost> {
         let settings = &self.settings;
-        let remaining = (earlier.t0 + settings.validity).since(self.context.clock.now());
-        if !settings.watchdog || !is_renewal_overdue(remaining, settings.ttl) {
+        let age = self.context.clock.now().since(earlier.t0);
+        let is_overdue = is_renewal_overdue(settings.validity.saturating_sub(age), settings.ttl);
+        if !settings.watchdog || age < settings.ttl / 3 || !is_overdue {
             return Ok(None);
         }
         let slowest = earlier.nodes().iter().filter_map(|node| node.round_trip()).max();

@@ -69,7 +69,7 @@ impl AcquireCall {
     async fn call_for_work(&mut self, mut admission: Option<Admission>) -> Result<Lease, AcquireError> {
         loop {
             let lease = self.call(admission.take()).await?;
-            if self.settings.watchdog && lease.shared().is_renewal_overdue() {
+            if self.settings.watchdog && lease.shared().has_missed_renewal() {
                 Box::pin(self.await_overdue_renewals(slice::from_ref(&lease))).await;
                 if !lease.is_held() {
                     let failure = AttemptFailure::after(FailureKind::TooLate, lease.votes().clone());

@@ -16,7 +16,7 @@ impl AcquireCall {
     pub(super) async fn await_overdue_renewals(&self, leases: &[impl Borrow<Lease>]) {
         if !leases
             .iter()
-            .any(|lease| lease.borrow().shared().is_renewal_overdue())
+            .any(|lease| lease.borrow().shared().has_missed_renewal())
         {
             return;
         }
@@ -24,7 +24,7 @@ impl AcquireCall {
         for lease in leases {
             let lease: &Lease = lease.borrow();
             lease.start_watchdog();
-            renewals.push(lease.shared().no_longer_overdue());
+            renewals.push(lease.shared().caught_up());
         }
         let limit = self
             .retry

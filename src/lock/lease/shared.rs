@@ -299,11 +299,17 @@ impl SharedLease {
         !state.is_capped() && is_renewal_overdue(state.remaining(self.now()), state.confirmed_ttl())
     }
 
-    /// Waits until no renewal is overdue, or the lease has ended.
-    pub(crate) async fn no_longer_overdue(&self) {
+    /// Returns whether time has made the lease short. With a large allowance for drift, even a new lease looks overdue.
+    pub(crate) fn has_missed_renewal(&self) -> bool {
+        self.now() >= self.started + self.ttl() / 3 && self.is_renewal_overdue()
+    }
+
+    /// Waits until the renewal that was missed is confirmed, or the lease has ended.
+    pub(crate) async fn caught_up(&self) {
+        let renewals = self.lock().renewals();
         loop {
             let changes = self.changes.count();
-            if !self.is_held() || !self.is_renewal_overdue() {
+            if !self.is_held() || !self.has_missed_renewal() || self.lock().renewals() > renewals {
                 return;
             }
             self.changes.after(changes).await;
@@ -446,10 +452,10 @@ impl SharedLease {
         // A running watchdog would by now have had a renewal confirmed, or have recorded a failure. If neither has happened, the watchdog
         // was not scheduled, for example because the process was stopped.
         let settings = state.settings();
-        let has_missed_renewal =
+        let is_long_overdue =
             state.deadline().since(self.now()) + settings.request_timeout < state.confirmed_ttl() / 2;
         let was_stalled =
-            settings.watchdog && has_missed_renewal && reason == LossReason::Expired { last_failure: None };
+            settings.watchdog && is_long_overdue && reason == LossReason::Expired { last_failure: None };
         Lost {
             stall: was_stalled.then(|| {
                 state

@@ -201,10 +201,8 @@ impl Monitor {
         // If the runtime stalls only now and then, the second client stays connected for the next stall.
         let awaited = state.awaited.take();
         let has_ended = self.runtime.has_ended();
-        for lease in leases
-            .iter()
-            .filter(|lease| has_ended || lease.is_renewal_overdue())
-        {
+        let of_first_client = leases.iter().filter(|lease| !lease.clients.has_second());
+        for lease in of_first_client.filter(|lease| has_ended || lease.is_renewal_overdue()) {
             if !is_stalled {
                 state.awaited = awaited;
                 return;
