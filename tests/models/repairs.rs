@@ -1,7 +1,10 @@
 //! Checks the repair after an undecided renewal (E4) in every interleaving on five nodes, and that weaker rules fail.
 //!
 //! The holder begins with a bare majority. It may end a round at any time, so any node can be dead or slow. A repair may arrive at any
-//! later time. No node loses data here: `identity` covers that, with a holder that repairs any free node while its lease is valid.
+//! later time. `identity` covers the loss of data, with a holder that repairs any free node while its lease is valid.
+//!
+//! After a rescue (L10), the other two nodes may have the key, or set it at any later time, because the first client has not read
+//! their replies. In that case, one node may also lose its key here, by a restart or an eviction.
 
 use crate::protocol::quorum::{HoldVerdict, Tally, Vote, quorum};
 use crate::search::search;
@@ -22,6 +25,8 @@ enum Rule {
     UndecidedRoundMovesDeadline,
     ContinuesAfterDeadline,
     ForgetsDenials,
+    RepairsUnreadKeysOnlyAfterQuorum,
+    FirstClientUndoesItsWrite,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,6 +41,7 @@ enum Key {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Reply {
     Extended,
+    Unchecked,
     Missing,
     Foreign,
 }
@@ -48,6 +54,13 @@ struct Node {
     has_had_key: bool,
     reply: Option<Reply>,
     has_repair_in_flight: bool,
+    /// Whether the first client's `SET` may still arrive.
+    has_set_in_flight: bool,
+    /// Whether the first client has yet to read the replies to that `SET`.
+    is_unread: bool,
+    is_unchecked: bool,
+    /// The first tick in which the node grants again after it has lost data (M2).
+    grants_from: u8,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -71,6 +84,7 @@ struct World {
     has_repaired: bool,
     was_denied_before_repairs: bool,
     rival: Rival,
+    may_lose_data: bool,
 }
 
 impl World {
@@ -80,6 +94,19 @@ impl World {
             (node.key, node.counter, node.has_had_key) = (Key::Holder(0), HOLDERS_TOKEN, true);
         }
         world
+    }
+
+    fn after_rescue() -> World {
+        World::with_bare_majority().changed(|world| {
+            for node in &mut world.nodes[quorum(NODES)..] {
+                (node.has_set_in_flight, node.is_unread, node.is_unchecked) = (true, true, true);
+            }
+        })
+    }
+
+    /// Changes a node that has granted the lock in time.
+    fn with_voter(&self, change: impl FnOnce(&mut Node)) -> World {
+        self.changed(|world| change(world.nodes.iter_mut().find(|node| node.has_had_key).unwrap()))
     }
 
     /// Sorts the nodes, because they are interchangeable.
@@ -106,11 +133,12 @@ impl World {
     fn extend(&mut self, number: usize) {
         let node = &mut self.nodes[number];
         node.reply = Some(match node.key {
+            Key::Holder(_) if node.is_unchecked => Reply::Unchecked,
             Key::Holder(_) => Reply::Extended,
             Key::Free => Reply::Missing,
             Key::Rival => Reply::Foreign,
         });
-        if node.reply == Some(Reply::Extended) {
+        if matches!(node.key, Key::Holder(_)) {
             (node.key, node.has_had_key) = (Key::Holder(self.tick + 1), true);
         } else if node.has_had_key {
             self.remembers_denial = true;
@@ -121,10 +149,34 @@ impl World {
     fn execute_repair(&mut self, number: usize) {
         let node = &mut self.nodes[number];
         node.has_repair_in_flight = false;
-        if node.key == Key::Free {
-            node.key = Key::Holder(self.tick + 1);
+        if node.key != Key::Rival {
+            (node.key, node.is_unchecked) = (Key::Holder(self.tick + 1), false);
             node.counter = node.counter.max(HOLDERS_TOKEN);
         }
+    }
+
+    /// The counter stays, because a write that nobody has checked may have failed to raise it.
+    fn execute_set(&mut self, number: usize) {
+        let node = &mut self.nodes[number];
+        node.has_set_in_flight = false;
+        if node.key == Key::Free {
+            node.key = Key::Holder(self.tick + 1);
+        }
+    }
+
+    fn undo(&mut self, number: usize) {
+        let node = &mut self.nodes[number];
+        node.is_unread = false;
+        if node.key != Key::Rival {
+            node.key = Key::Free;
+        }
+    }
+
+    /// The counter stays, because a new one starts from the clock (F5).
+    fn lose_data(&mut self, number: usize) {
+        self.may_lose_data = false;
+        let node = &mut self.nodes[number];
+        (node.key, node.grants_from) = (Key::Free, self.tick + 2);
     }
 
     fn end_round(&mut self, rule: Rule) {
@@ -132,11 +184,15 @@ impl World {
         for node in &self.nodes {
             tally.record(match node.reply {
                 Some(Reply::Extended) => Vote::Yes,
-                Some(Reply::Missing | Reply::Foreign) => Vote::No,
+                Some(Reply::Unchecked | Reply::Missing | Reply::Foreign) => Vote::No,
                 None => Vote::Fault,
             });
         }
-        let counts = |node: &&Node| matches!(node.reply, Some(Reply::Extended | Reply::Missing));
+        let counts = |node: &&Node| match node.reply {
+            Some(Reply::Extended | Reply::Missing) => true,
+            Some(Reply::Unchecked) => rule != Rule::RepairsUnreadKeysOnlyAfterQuorum,
+            Some(Reply::Foreign) | None => false,
+        };
         let is_confirmed = tally.hold_verdict() == HoldVerdict::Confirmed;
         let is_repairable = tally.hold_verdict() == HoldVerdict::Unclear
             && self.nodes.iter().filter(counts).count() >= quorum(NODES)
@@ -147,7 +203,8 @@ impl World {
             self.deadline = self.round_began + 1;
         }
         for node in &mut self.nodes {
-            if node.reply.take() == Some(Reply::Missing) && (is_confirmed || is_repairable) {
+            let lacks_key = matches!(node.reply.take(), Some(Reply::Missing | Reply::Unchecked));
+            if lacks_key && (is_confirmed || is_repairable) {
                 node.has_repair_in_flight = true;
                 self.has_repaired = true;
             }
@@ -194,7 +251,15 @@ fn check(
             if node.has_repair_in_flight {
                 next.push(world.changed(|next| next.execute_repair(number)));
             }
-            if world.rival == Rival::Asking && node.key == Key::Free {
+            if node.has_set_in_flight {
+                next.push(world.changed(|next| next.execute_set(number)));
+            } else if node.is_unread && rule == Rule::FirstClientUndoesItsWrite {
+                next.push(world.changed(|next| next.undo(number)));
+            }
+            if world.may_lose_data && matches!(node.key, Key::Holder(_)) {
+                next.push(world.changed(|next| next.lose_data(number)));
+            }
+            if world.rival == Rival::Asking && node.key == Key::Free && world.tick >= node.grants_from {
                 next.push(world.changed(|next| next.grant_to_rival(number)));
             }
         }
@@ -203,7 +268,11 @@ fn check(
 }
 
 fn beside_rival(rule: Rule) -> Result<usize, &'static str> {
-    let first = World::with_bare_majority().changed(|world| world.rival = Rival::Asking);
+    beside_rival_from(&World::with_bare_majority(), rule)
+}
+
+fn beside_rival_from(first: &World, rule: Rule) -> Result<usize, &'static str> {
+    let first = first.changed(|world| world.rival = Rival::Asking);
     check(first, rule, |world| match world.rival {
         Rival::Holding if world.is_valid() => Some(TWO_HOLDERS),
         Rival::Holding if world.rivals_counters().max() <= Some(HOLDERS_TOKEN) => Some(TOKEN_FALLS),
@@ -236,6 +305,39 @@ fn bare_majority_needs_the_repair_to_outlive_a_node() {
 #[test]
 fn break_lasts_once_a_node_has_denied_the_key() {
     let first = World::with_bare_majority().changed(|world| world.nodes[0].key = Key::Free);
+    let revived =
+        |world: &World| (world.deadline > 0 && world.was_denied_before_repairs).then_some(DENIAL_IGNORED);
+    assert!(check(first.clone(), Rule::Complete, revived).is_ok());
+    assert_eq!(check(first, Rule::ForgetsDenials, revived), Err(DENIAL_IGNORED));
+}
+
+#[test]
+fn repairs_of_unread_keys_keep_one_holder_although_a_node_loses_its_key() {
+    let first = World::after_rescue().changed(|world| world.may_lose_data = true);
+    let states = beside_rival_from(&first, Rule::Complete).unwrap();
+    println!("{states} states");
+    assert!(states > 10_000, "the model has shrunk");
+    let undoing = beside_rival_from(&World::after_rescue(), Rule::FirstClientUndoesItsWrite);
+    assert_eq!(undoing, Err(TWO_HOLDERS));
+}
+
+#[test]
+fn rescued_lease_needs_the_repair_of_unread_keys_to_outlive_a_node() {
+    let first = World::after_rescue().with_voter(|node| node.is_dead = true);
+    let first = first.changed(|world| {
+        for number in 0..NODES {
+            world.execute_set(number);
+        }
+    });
+    let renewed = |world: &World| (world.deadline > 0).then_some(RENEWED);
+    assert_eq!(check(first.clone(), Rule::Complete, renewed), Err(RENEWED));
+    assert!(check(first, Rule::RepairsUnreadKeysOnlyAfterQuorum, renewed).is_ok());
+}
+
+#[test]
+fn break_of_a_rescued_lease_lasts_once_a_node_has_denied_the_key() {
+    // The operator's deletion has reached three nodes. On two of them, it has overtaken the first client's `SET`.
+    let first = World::after_rescue().with_voter(|node| node.key = Key::Free);
     let revived =
         |world: &World| (world.deadline > 0 && world.was_denied_before_repairs).then_some(DENIAL_IGNORED);
     assert!(check(first.clone(), Rule::Complete, revived).is_ok());
