@@ -17,6 +17,8 @@
 //! | `bare_changes/` | a scenario in which leases have a bare majority, one of their nodes fails, and the node set changes |
 //! | `overload.rs` | a scenario with more calls than the nodes can serve |
 //! | `stalls.rs` | a scenario in which the clients' runtimes stall, so that second clients rescue their leases |
+//! | `rescues.rs` | a scenario with one holder, whose runtime stalls at the worst times |
+//! | `gate.rs` | stalls a client's runtime |
 //! | `regressions.rs`, `seeds.txt` | situations and seeds that once failed |
 //! | `slow_nodes.rs` | directed runs with nodes that are far away, slow or down |
 //! | `multi_locks.rs` | directed runs with multi-locks that need several calls to a server, as on a partitioned cluster |
@@ -53,6 +55,7 @@ mod distant;
 mod evictions;
 mod faults;
 mod frozen_reads;
+mod gate;
 mod heartbeats;
 mod jobs;
 mod latency;
@@ -69,6 +72,7 @@ mod process;
 mod queue;
 mod regressions;
 mod replay;
+mod rescues;
 mod scenes;
 mod seeds;
 mod server;

@@ -5,15 +5,15 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::ready;
 
 use fastrand::Rng;
-use quorlock::simulation::{OwnerToken, simulate_stalls_on_this_thread};
+use quorlock::simulation::OwnerToken;
 use quorlock::{LeaseHandle, Redlock, RedlockBuilder};
 use tokio::time::sleep;
 
 use super::faults::Fault;
+use super::gate::{Gate, Uninstall};
 use super::latency::Latency;
 use super::plan::Plan;
 use super::process::{Host, address, ms};
@@ -63,49 +63,9 @@ enum Trouble {
     Breaks,
 }
 
-/// Holds the tasks of one client back.
-#[derive(Clone, Default)]
-struct Gate(Arc<Mutex<Option<Stall>>>);
-
-struct Stall {
-    since: u64,
-    until: u64,
-    tasks: Vec<Waker>,
-}
-
-impl Gate {
-    /// Applies to the clients that are created before the next await.
-    fn install(&self) {
-        let gate = self.clone();
-        simulate_stalls_on_this_thread(Some(Arc::new(move |cx| gate.poll(cx))));
-    }
-
-    fn poll(&self, cx: &Context<'_>) -> Poll<()> {
-        let mut stall = self.0.lock().unwrap();
-        let Some(stall) = &mut *stall else {
-            return Poll::Ready(());
-        };
-        stall.tasks.push(cx.waker().clone());
-        Poll::Pending
-    }
-
-    fn close(&self, now: u64, rng: &mut Rng) {
-        let longest = [TTL / 4, TTL, 3 * TTL][rng.usize(..3)];
-        self.0.lock().unwrap().get_or_insert(Stall {
-            since: now,
-            until: now + rng.u64(1..longest),
-            tasks: Vec::new(),
-        });
-    }
-
-    fn open_if_due(&self, now: u64) {
-        let stall = self.0.lock().unwrap().take_if(|stall| stall.until <= now);
-        stall.into_iter().flat_map(|it| it.tasks).for_each(Waker::wake);
-    }
-
-    fn closed_for(&self, now: u64) -> Option<u64> {
-        Some(now.saturating_sub(self.0.lock().unwrap().as_ref()?.since))
-    }
+fn length_of_stall(rng: &mut Rng) -> u64 {
+    let longest = [TTL / 4, TTL, 3 * TTL][rng.usize(..3)];
+    rng.u64(1..longest)
 }
 
 struct Record {
@@ -160,7 +120,7 @@ impl Worker {
         };
         if lease.votes().yes() < FIRST_LIST.len() && self.rng.bool() {
             self.host.note("stalled with an acquire's reply unread", "");
-            self.gate.close(self.host.now(), &mut self.rng);
+            self.gate.close(self.host.now(), length_of_stall(&mut self.rng));
         }
         self.hold(&[lease.handle()]).await;
         if self.rng.bool() {
@@ -216,12 +176,6 @@ struct Run {
 }
 
 fn run(seed: u64, ledger: SharedLedger) {
-    struct Uninstall;
-    impl Drop for Uninstall {
-        fn drop(&mut self) {
-            simulate_stalls_on_this_thread(None);
-        }
-    }
     let _uninstall = Uninstall;
     let trouble = [Trouble::Restarts, Trouble::Change, Trouble::Breaks, Trouble::None][seed as usize % 4];
     let mut world = World::new(Rng::with_seed(seed), Plan::without_faults(3, TTL), ledger);
@@ -239,7 +193,7 @@ fn run(seed: u64, ledger: SharedLedger) {
         for gate in &gates {
             gate.open_if_due(now);
             if now < until && run.world.one_in(100) {
-                gate.close(now, &mut run.world.rng);
+                gate.close(now, length_of_stall(&mut run.world.rng));
             }
         }
         let is_due = now < until && run.world.one_in(120);
