@@ -6,7 +6,7 @@ use std::task::{Context, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::{connect, tell, unguarded};
+use common::{PATIENCE, connect, tell, unguarded};
 use quorlock::testbed::Testbed;
 use quorlock::{LeaseHandle, LossReason, RunError};
 use tokio::runtime::Builder;
@@ -59,10 +59,71 @@ async fn loss_on_a_stalled_runtime_names_its_cause() {
         let Err(RunError::Lost(lost)) = request.run(async |lease| block_until_renewed(&lease)).await else {
             panic!("not lost")
         };
-        for cause in ["SIGSTOP", "runtime was blocked", "no new connections"] {
+        for cause in ["runtime was blocked", "got no quorum", "max number of clients"] {
             assert_eq!(lost.to_string().contains(cause), has_watchdog, "{lost}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_rescue_that_fails_at_a_full_node_names_the_memory() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let builder = common::builder()
+        .urls(testbed.urls())
+        .guard_window(TTL_FOR_RESCUE);
+    let redlock = builder.ttl(TTL_FOR_RESCUE).connect().await.unwrap();
+    let lease = redlock
+        .lock("job")
+        .node_budget(TTL)
+        .within(PATIENCE)
+        .await
+        .unwrap();
+    tell(&testbed.nodes()[0], &["CONFIG", "SET", "maxmemory", "1"]).await;
+    block_until_renewed(&lease);
+    let lost = lease.check().unwrap_err().to_string();
+    assert!(
+        lost.contains("got no quorum") && lost.contains("memory"),
+        "{lost}"
+    );
+}
+
+#[tokio::test]
+async fn a_token_fires_on_a_blocked_runtime_whenever_the_work_must_stop() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let (plain, limited) = (
+        connect(&testbed).await,
+        unguarded(testbed.urls()).max_stall(TTL / 3),
+    );
+    let limited = limited.connect().await.unwrap();
+    let requests = [
+        plain.lock("capped").ttl(10 * PATIENCE).max_hold(TTL),
+        plain.lock("unrenewed").ttl(TTL).watchdog(false),
+        plain
+            .lock("grace")
+            .ttl(10 * PATIENCE)
+            .max_hold(4 * TTL)
+            .grace_period(TTL),
+        limited.lock("stalled").ttl(10 * PATIENCE),
+    ];
+    for request in requests {
+        let lease = request.await.unwrap();
+        let (token, began) = (lease.cancellation_token(), Instant::now());
+        while !token.is_cancelled() {
+            assert!(began.elapsed() < PATIENCE, "{lease:?}");
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_token_follows_a_paused_clock() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let redlock = connect(&testbed).await;
+    let lease = redlock.lock("job").ttl(TTL).watchdog(false).await.unwrap();
+    let token = lease.cancellation_token();
+    tokio::time::pause();
+    thread::sleep(TTL + TTL / 10);
+    assert!(!token.is_cancelled());
 }
 
 /// A rescue by a client that cannot connect would lose the lease.

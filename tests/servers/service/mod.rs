@@ -1,6 +1,7 @@
 //! The client inside an ordinary service: blocking handlers, shutdowns, and the log.
 
 mod blocked;
+mod blocked_reports;
 mod calls;
 mod credentials;
 mod early_writes;

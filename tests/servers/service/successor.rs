@@ -77,6 +77,65 @@ async fn a_lease_is_renewed_on_the_nodes_that_it_has_moved_to() {
     eventually("the lock is free", async || !has_key(new).await).await;
 }
 
+/// The first client is stalled throughout the change, so only the second client knows the new node.
+#[tokio::test]
+async fn a_drain_frees_rescued_locks_on_the_nodes_that_they_have_moved_to() {
+    const TTL: Duration = Duration::from_secs(9);
+    let testbed = Testbed::start(2).await.unwrap();
+    let [old, new] = testbed.nodes() else {
+        unreachable!()
+    };
+    let builder = || {
+        let builder = Redlock::builder().urls([old.url()]).follow_changes(true);
+        builder.ttl(TTL).guard_window(TTL).node_budget(TTL / 2)
+    };
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.unwrap();
+    let redlock = runtime.spawn(builder().connect()).await.unwrap().unwrap();
+    let lease = redlock.lock("job").within(PATIENCE).await.unwrap();
+    let (unblock, blocked) = mpsc::channel::<()>();
+    runtime.spawn(async move { blocked.recv() });
+    let mut proposer = builder().proposer().unwrap();
+    let plan = proposer.plan([new.addr().to_string()]).await.unwrap();
+    proposer.carry_out(&plan).await.unwrap();
+    let renewals = lease.renewals();
+    eventually("the second client has renewed on the new node", async || {
+        lease.renewals() > renewals + 1
+    })
+    .await;
+
+    // No deletion can be executed, so only a drain that waits for the wrong node succeeds.
+    new.stop().unwrap();
+    drop((lease, unblock));
+    redlock.drain(TTL / 9).await.unwrap_err();
+    new.resume().unwrap();
+    redlock.drain(PATIENCE).await.unwrap();
+    assert!(!has_key(new).await);
+    runtime.shutdown_background();
+}
+
+#[tokio::test]
+async fn a_leadership_ends_with_its_runtime_but_keeps_its_lease() {
+    let testbed = Testbed::start(1).await.unwrap();
+    for has_own_thread in [false, true] {
+        let builder = common::unguarded(testbed.urls()).own_thread(has_own_thread);
+        let (service, _lease) = Service::holding(builder).await;
+        let leadership = service.redlock.election("scheduler").campaign().await.unwrap();
+        assert!(leadership.is_leader());
+        service.end().await;
+        let (log, _guard) = common::log::Log::start();
+        for _ in 0..2 {
+            assert_eq!(leadership.is_leader(), has_own_thread);
+        }
+        assert_eq!(
+            log.lines("ERROR", "no longer leads"),
+            usize::from(!has_own_thread)
+        );
+        leadership.extend().await.unwrap();
+        assert_eq!(leadership.resign().await, ReleaseOutcome::Released);
+    }
+}
+
 #[tokio::test]
 async fn a_promoted_server_renews_a_held_lease_but_attaches_no_handle() {
     let group = Group::start(2).await;
