@@ -159,7 +159,7 @@ impl Attach<'_> {
                 // extension (N9).
                 Extended { requester, round } = self.extend().await?;
             }
-            if let Some(fresh) = self.extend_if_overdue(&round).await? {
+            if let Some(fresh) = self.extend_if_overdue(round.t0).await? {
                 Extended { requester, round } = fresh;
             }
             round.void_stale_votes();
@@ -225,14 +225,19 @@ impl Attach<'_> {
     }
 
     /// Extends once more if a stall has made the first renewal overdue (A5). Returns `None` unless that is decided in time.
-    async fn extend_if_overdue(&self, earlier: &Round) -> Result<Option<Extended>, Lost> {
+    async fn extend_if_overdue(&self, sent: Moment) -> Result<Option<Extended>, Lost> {
         let settings = &self.settings;
-        let age = self.context.clock.now().since(earlier.t0);
+        let age = self.context.clock.now().since(sent);
         let is_overdue = is_renewal_overdue(settings.validity.saturating_sub(age), settings.ttl);
         if !settings.watchdog || age < settings.ttl / 3 || !is_overdue {
             return Ok(None);
         }
-        let slowest = earlier.nodes().iter().filter_map(|node| node.round_trip()).max();
+        let slowest = self
+            .context
+            .nodes()
+            .iter()
+            .filter_map(|node| node.round_trip())
+            .max();
         let limit = extra_time(slowest.unwrap_or_default());
         let fresh = Box::pin(timeout(&self.context.runtime, limit, self.extend())).await;
         let is_decided = |fresh: &Extended| fresh.round.tally().hold_verdict() != HoldVerdict::Unclear;
