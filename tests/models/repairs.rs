@@ -26,7 +26,6 @@ enum Rule {
     ContinuesAfterDeadline,
     ForgetsDenials,
     RepairsUnreadKeysOnlyAfterQuorum,
-    FirstClientUndoesItsWrite,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,8 +55,8 @@ struct Node {
     has_repair_in_flight: bool,
     /// Whether the first client's `SET` may still arrive.
     has_set_in_flight: bool,
-    /// Whether the first client has yet to read the replies to that `SET`.
-    is_unread: bool,
+    /// Whether the first client may yet undo that `SET`, which L10 forbids.
+    may_be_undone: bool,
     is_unchecked: bool,
     /// The first tick in which the node grants again after it has lost data (M2).
     grants_from: u8,
@@ -99,9 +98,13 @@ impl World {
     fn after_rescue() -> World {
         World::with_bare_majority().changed(|world| {
             for node in &mut world.nodes[quorum(NODES)..] {
-                (node.has_set_in_flight, node.is_unread, node.is_unchecked) = (true, true, true);
+                (node.has_set_in_flight, node.is_unchecked) = (true, true);
             }
         })
+    }
+
+    fn with_unread_keys() -> World {
+        World::after_rescue().changed(|world| (0..NODES).for_each(|number| world.execute_set(number)))
     }
 
     /// Changes a node that has granted the lock in time.
@@ -166,7 +169,7 @@ impl World {
 
     fn undo(&mut self, number: usize) {
         let node = &mut self.nodes[number];
-        node.is_unread = false;
+        node.may_be_undone = false;
         if node.key != Key::Rival {
             node.key = Key::Free;
         }
@@ -253,10 +256,11 @@ fn check(
             }
             if node.has_set_in_flight {
                 next.push(world.changed(|next| next.execute_set(number)));
-            } else if node.is_unread && rule == Rule::FirstClientUndoesItsWrite {
+            } else if node.may_be_undone {
                 next.push(world.changed(|next| next.undo(number)));
             }
-            if world.may_lose_data && matches!(node.key, Key::Holder(_)) {
+            // The guard of a later loss would outlast the run.
+            if world.may_lose_data && world.tick == 0 && matches!(node.key, Key::Holder(_)) {
                 next.push(world.changed(|next| next.lose_data(number)));
             }
             if world.rival == Rival::Asking && node.key == Key::Free && world.tick >= node.grants_from {
@@ -312,23 +316,33 @@ fn break_lasts_once_a_node_has_denied_the_key() {
 }
 
 #[test]
+fn repairs_of_unread_keys_keep_one_holder_although_their_writes_are_late() {
+    let states = beside_rival_from(&World::after_rescue(), Rule::Complete).unwrap();
+    println!("{states} states");
+    assert!(states > 10_000, "the model has shrunk");
+}
+
+#[test]
 fn repairs_of_unread_keys_keep_one_holder_although_a_node_loses_its_key() {
-    let first = World::after_rescue().changed(|world| world.may_lose_data = true);
+    let first = World::with_unread_keys().changed(|world| world.may_lose_data = true);
     let states = beside_rival_from(&first, Rule::Complete).unwrap();
     println!("{states} states");
     assert!(states > 10_000, "the model has shrunk");
-    let undoing = beside_rival_from(&World::after_rescue(), Rule::FirstClientUndoesItsWrite);
-    assert_eq!(undoing, Err(TWO_HOLDERS));
+}
+
+#[test]
+fn a_first_client_that_undoes_its_writes_after_the_rescue_gives_two_holders() {
+    let first = World::with_unread_keys().changed(|world| {
+        for node in &mut world.nodes {
+            node.may_be_undone = node.is_unchecked;
+        }
+    });
+    assert_eq!(beside_rival_from(&first, Rule::Complete), Err(TWO_HOLDERS));
 }
 
 #[test]
 fn rescued_lease_needs_the_repair_of_unread_keys_to_outlive_a_node() {
-    let first = World::after_rescue().with_voter(|node| node.is_dead = true);
-    let first = first.changed(|world| {
-        for number in 0..NODES {
-            world.execute_set(number);
-        }
-    });
+    let first = World::with_unread_keys().with_voter(|node| node.is_dead = true);
     let renewed = |world: &World| (world.deadline > 0).then_some(RENEWED);
     assert_eq!(check(first.clone(), Rule::Complete, renewed), Err(RENEWED));
     assert!(check(first, Rule::RepairsUnreadKeysOnlyAfterQuorum, renewed).is_ok());

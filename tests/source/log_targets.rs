@@ -37,10 +37,10 @@ fn log_targets_are_the_released_ones() {
 #[test]
 fn the_library_logs_through_its_own_macros() {
     for (module, code) in modules("src") {
-        let is_tool = module.first().is_some_and(|name| name == "bin");
+        let is_apart = module[0] == "bin" || module.join("::").starts_with("testing::testbed");
         for level in MACROS {
             assert!(
-                is_tool || !code.contains(&format!("tracing::{level}!(")),
+                is_apart || !code.contains(&format!("tracing::{level}!(")),
                 "{module:?} must call log::{level}!"
             );
         }

@@ -239,7 +239,8 @@ impl Attach<'_> {
             .filter_map(|node| node.round_trip())
             .max();
         let limit = extra_time(slowest.unwrap_or_default());
-        let fresh = Box::pin(timeout(&self.context.runtime, limit, self.extend())).await;
+        // After a stall, votes count only once a heartbeat has succeeded (M3), so one extension may not do.
+        let fresh = Box::pin(timeout(&self.context.runtime, limit, self.extend_until_decided())).await;
         let is_decided = |fresh: &Extended| fresh.round.tally().hold_verdict() != HoldVerdict::Unclear;
         Ok(fresh.transpose()?.filter(is_decided))
     }

@@ -18,8 +18,6 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::sys::log;
-
 const LOG_TARGET: &str = "quorlock::testbed::forward";
 
 /// The maximum number of bytes read from a socket at once.
@@ -122,7 +120,7 @@ async fn connect_and_forward(
     };
     for stream in [&client.stream.stream, &server.stream] {
         if let Err(error) = stream.set_nodelay(true) {
-            log::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot set TCP_NODELAY");
+            tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot set TCP_NODELAY");
         }
     }
     let (from_client, to_client) = client.stream.stream.split();
@@ -239,7 +237,7 @@ impl<S: AsRef<TcpStream>> Drop for ResetOnDrop<S> {
         if !self.is_closed_cleanly
             && let Err(error) = self.stream.as_ref().set_zero_linger()
         {
-            log::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot reset a connection");
+            tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot reset a connection");
         }
     }
 }

@@ -74,11 +74,9 @@ use self::{
     reaper::Reaper,
     slot::{NodeSettings, Role, TlsFiles},
 };
-
 pub use self::{
     error::TestbedError, group::SERVICE_NAME, node::TestNode, proxy::Proxy, resp::Value, slot::Data,
 };
-use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::testbed";
 
@@ -161,7 +159,7 @@ impl Testbed {
             .name("quorlock-testbed-end".into())
             .spawn(end)
         {
-            log::warn!(target: LOG_TARGET, %error, "no thread could be started to shut down a testbed, so the shutdown blocked the caller");
+            tracing::warn!(target: LOG_TARGET, %error, "no thread could be started to shut down a testbed, so the shutdown blocked the caller");
         }
         async move {
             let _ = ended.await; // resolves when the sender is dropped
@@ -180,7 +178,7 @@ impl Testbed {
         }
         for server in servers {
             if let Err(error) = server.end() {
-                log::warn!(target: LOG_TARGET, %error, "a testbed server could not be stopped, and may still be running");
+                tracing::warn!(target: LOG_TARGET, %error, "a testbed server could not be stopped, and may still be running");
             }
         }
         self.background = None; // stops the proxies, and any server that is still starting
@@ -189,7 +187,7 @@ impl Testbed {
             && folder.path().exists()
             && let Err(error) = folder.close()
         {
-            log::warn!(target: LOG_TARGET, %error, folder = %self.path.display(), "a testbed directory could not be removed");
+            tracing::warn!(target: LOG_TARGET, %error, folder = %self.path.display(), "a testbed directory could not be removed");
         }
     }
 }

@@ -26,7 +26,6 @@ use super::{
     forward::{self, Client, NetworkState},
     port::Port,
 };
-use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::testbed::proxy";
 
@@ -196,7 +195,7 @@ impl Acceptor {
                 client = accept(self.listener.as_ref()), if !self.is_cut => match client {
                     Ok(client) => self.connect(client),
                     Err(error) => {
-                        log::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot accept connections");
+                        tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot accept connections");
                         sleep(Duration::from_millis(10)).await;
                         self.listen();
                     }
@@ -234,7 +233,7 @@ impl Acceptor {
                 if let Some(listener) = self.listener.take()
                     && let Err(error) = stop_listening(listener)
                 {
-                    log::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot stop listening");
+                    tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot stop listening");
                 }
             }
             Command::Heal => {
@@ -266,7 +265,7 @@ impl Acceptor {
         if self.listener.is_none() {
             match self.port.listen() {
                 Ok(listener) => self.listener = Some(listener),
-                Err(error) => log::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot listen"),
+                Err(error) => tracing::debug!(target: LOG_TARGET, %error, "a testbed proxy cannot listen"),
             }
         }
     }

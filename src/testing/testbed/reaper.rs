@@ -27,7 +27,6 @@ use std::{
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
 use super::polling;
-use crate::sys::log;
 
 const LOG_TARGET: &str = "quorlock::testbed::reaper";
 
@@ -177,7 +176,7 @@ impl Reaper {
 impl Drop for Reaper {
     fn drop(&mut self) {
         if let Err(error) = self.finish() {
-            log::warn!(target: LOG_TARGET, %error, "a testbed process could not be ended properly");
+            tracing::warn!(target: LOG_TARGET, %error, "a testbed process could not be ended properly");
         }
     }
 }
