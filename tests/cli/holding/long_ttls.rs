@@ -203,6 +203,25 @@ async fn the_loss_of_a_shortened_lease_names_the_shortening_even_if_quiet() {
 }
 
 #[tokio::test]
+async fn a_leader_names_the_shortening_of_its_lost_lease_even_if_quiet() {
+    let testbed = crate::behind_proxies(1).await;
+    let mut command = with(
+        &testbed.urls(),
+        &["lead", "-q", "--ttl", "10m", "job", "--", "cat"],
+    );
+    command.env("QUORLOCK_GUARD_WINDOW", "8s");
+    let mut leader = Running::start(command);
+    leader.send_line("leads").await;
+    leader.line().await;
+    testbed.nodes()[0].proxy().unwrap().blackhole();
+    let error = leader.said().await + &leader.said().await;
+    assert!(
+        error.contains("the TTL of 10m was shortened to the guard window of 8s"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
 async fn a_time_limit_is_not_blamed_on_the_shortened_ttl() {
     let testbed = one_node().await;
     let stderr = ends(

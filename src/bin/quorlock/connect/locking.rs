@@ -106,11 +106,6 @@ pub(crate) fn window_below_ttl(redlock: &Redlock, times: &LockTimes) -> Option<D
     Some(window.max(MIN_TTL)).filter(|window| *window < times.ttl)
 }
 
-/// Returns the TTL for a user who has given a short `--guard-window`, but no `--ttl`.
-pub(crate) fn shortened_default_ttl(redlock: &Redlock, times: &LockTimes) -> Option<Duration> {
-    window_below_ttl(redlock, times).filter(|_| times.guard_window.is_some() && !times.is_ttl_given)
-}
-
 /// Returns the wait limits, counted from now. The time already spent connecting is deducted from an explicit
 /// `--wait`.
 pub(crate) fn wait(lock: &Locking) -> WaitLimits {

@@ -19,7 +19,7 @@ use super::times::Times;
 use crate::args::variables::{
     CREDENTIALS_COMMAND, FENCING_TOKEN, HOLDERS, NODES, PERMIT, READ_TOKEN, RESOURCE,
 };
-use crate::args::{Recipient, Supervised};
+use crate::args::{LockTimes, Recipient, Supervised};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, StopCause};
@@ -109,6 +109,7 @@ pub(crate) struct Supervision<'a> {
     pub(crate) subcommand: Subcommand,
     /// The command line and its options, as the user has given them.
     pub(crate) supervised: &'a Supervised,
+    pub(crate) options: &'a LockTimes,
     pub(crate) lease: &'a LeaseHandle,
     pub(crate) times: Times,
     pub(crate) systemd: &'a Systemd,
@@ -248,6 +249,9 @@ impl Supervision<'_> {
                 resource: lease.resource(),
             },
         });
+        if let Wakeup::Expiring(lost) = cause {
+            self.times.explain_loss(lost, self.options, self.report);
+        }
     }
 }
 

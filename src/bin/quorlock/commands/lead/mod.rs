@@ -75,13 +75,10 @@ pub(crate) async fn lead(arguments: Lead, late_files: &LateFiles, report: &Repor
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
-    let mut election = redlock.election(name);
-    if let Some(ttl) = locking::shortened_default_ttl(&redlock, &arguments.times) {
-        election = election.ttl(ttl);
-    }
     let candidate = Candidate {
         redlock: &redlock,
-        election: election
+        election: redlock
+            .election(name)
             .note(&arguments.contender.note)
             .head_start(arguments.contender.head_start),
         lease: watch::Sender::new(None),
@@ -182,6 +179,7 @@ impl Candidate<'_> {
             let supervision = Supervision {
                 subcommand: Subcommand::Lead,
                 supervised: self.job,
+                options: self.lock_times,
                 lease,
                 times,
                 systemd: &self.systemd,

@@ -6,7 +6,6 @@
 mod latecomers;
 pub(crate) mod once;
 
-use std::pin::pin;
 use std::time::Duration;
 
 use quorlock::testbed::Testbed;
@@ -292,22 +291,12 @@ impl HeldLock<'_> {
         let supervision = Supervision {
             subcommand: Subcommand::Run,
             supervised: &arguments.job,
+            options: &arguments.lock.times,
             lease,
             times: self.times,
             systemd: self.systemd,
             report: self.report,
         };
-        let mut supervising = pin!(supervision.run(&mut job, signals, || {}));
-        // Watch from the start, because the lease may be renewed again while the command is being stopped.
-        let lost = tokio::select! {
-            biased;
-            lost = lease.expiring(self.times.lead()) => lost,
-            outcome = &mut supervising => return Ok(outcome),
-        };
-        let outcome = supervising.await;
-        if matches!(outcome, Outcome::Lost { .. }) {
-            self.times.explain_loss(&lost, &arguments.lock.times, self.report);
-        }
-        Ok(outcome)
+        Ok(supervision.run(&mut job, signals, || {}).await)
     }
 }
