@@ -264,7 +264,8 @@ impl AcquireCall {
             self.resource.clone(),
             LockSettings {
                 held_from: parked_for.or(settings.held_from),
-                // The call sets it when it returns the lease.
+                // The call sets these when it returns the lease.
+                watchdog: false,
                 min_hold: Duration::ZERO,
                 ..*settings
             },

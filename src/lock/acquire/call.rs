@@ -1,6 +1,5 @@
 //! The steps of one call to acquire a lock, from its admission to its answer.
 
-use std::slice;
 use std::task::Waker;
 
 use futures_util::future::{BoxFuture, FutureExt};
@@ -70,18 +69,22 @@ impl AcquireCall {
         loop {
             let lease = self.call(admission.take()).await?;
             if self.settings.watchdog && lease.shared().has_missed_renewal() {
-                Box::pin(self.await_overdue_renewals(slice::from_ref(&lease))).await;
+                Box::pin(lease.unused_during(self.renew_overdue(&[lease.shared()]))).await;
                 if !lease.is_held() {
                     let failure = AttemptFailure::after(FailureKind::TooLate, lease.votes().clone());
+                    lease.mark_unused();
                     drop(lease);
                     let retry_at = self.record_failure(failure)?;
                     Box::pin(sleep_until(&self.context.runtime, retry_at)).await;
                     continue;
                 }
             }
-            // After the last await, because a call that is cancelled must free the lock at once.
+            // After the last await, because a call that is cancelled, or no longer polled, must not keep the lock.
             if !self.settings.min_hold.is_zero() {
                 lease.shared().keep_for(self.settings.min_hold);
+            }
+            if self.settings.watchdog {
+                lease.start_watchdog();
             }
             return Ok(lease);
         }

@@ -12,7 +12,7 @@
 //! | `parked.rs` | waits for a release to execute the attempt's parked request |
 //! | `undecided.rs` | waits for the outcome of a split vote before the caller is told "held" |
 //! | `certify.rs` | agrees on the attempt's fencing token |
-//! | `overdue.rs` | waits for the renewal of a lease that a stall has made short |
+//! | `overdue.rs` | renews a lease that a stall has made short |
 //! | `queued.rs` | waits until the local queue allows an attempt |
 //! | `answer.rs` | chooses the caller's error, and logs the outcome |
 //! | `several/` | acquires a multi-lock: several resources, all or nothing |

@@ -2,35 +2,32 @@
 //!
 //! The caller's work may block the runtime before the watchdog has run, and the rescue needs time to connect (L10).
 
-use std::borrow::Borrow;
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::AcquireCall;
-use crate::lock::lease::Lease;
+use crate::lock::lease::shared::SharedLease;
 use crate::sys::join::join_all;
 use crate::sys::timer::timeout;
 
 impl AcquireCall {
-    /// If a renewal is overdue, starts the watchdogs of all `leases`, and waits for the renewals. The caller must
-    /// then check that the leases are still held. Only for a request that wants a watchdog.
-    pub(super) async fn await_overdue_renewals(&self, leases: &[impl Borrow<Lease>]) {
-        if !leases
-            .iter()
-            .any(|lease| lease.borrow().shared().has_missed_renewal())
-        {
-            return;
+    /// Renews those of the `leases` that have missed a renewal. The caller must then check that they are still held.
+    pub(super) async fn renew_overdue(&self, leases: &[&Arc<SharedLease>]) {
+        while leases.iter().any(|lease| lease.has_missed_renewal()) {
+            let limit = self
+                .retry
+                .deadline
+                .whole_extra_time(self.round_trip(Duration::ZERO));
+            let renewals = join_all(Vec::from_iter(leases.iter().map(|lease| lease.catch_up())));
+            let began = Instant::now();
+            // Boxed, so that this rare case does not make every call's future larger.
+            Box::pin(timeout(&self.context.runtime, limit, renewals)).await;
+            // Unless the runtime has stalled again, the nodes have had their time.
+            if began.elapsed() < 2 * limit {
+                return;
+            }
         }
-        let mut renewals = Vec::new();
-        for lease in leases {
-            let lease: &Lease = lease.borrow();
-            lease.start_watchdog();
-            renewals.push(lease.shared().caught_up());
-        }
-        let limit = self
-            .retry
-            .deadline
-            .whole_extra_time(self.round_trip(Duration::ZERO));
-        // Boxed, so that this rare case does not make every call's future larger.
-        Box::pin(timeout(&self.context.runtime, limit, join_all(renewals))).await;
     }
 }

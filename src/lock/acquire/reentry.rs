@@ -106,8 +106,11 @@ impl ScopeLeases {
         )
         .await;
         if settings.watchdog && !held.is_empty() {
-            // The runtime may have stalled during the lengthening, too.
-            parts[0].await_overdue_renewals(&leases).await;
+            // A lease of the scope may get its watchdog only now, and the runtime may have stalled during the lengthening.
+            let mut unwatched = Vec::from_iter(leases.iter().map(Lease::shared));
+            unwatched.extend(held.iter().map(|(_, shared)| shared));
+            unwatched.retain(|lease| !lease.settings().watchdog);
+            parts[0].renew_overdue(&unwatched).await;
         }
         // This request joins the leases that the scope already holds only after its last await, so that it keeps no lock from being
         // released while it waits (S4).

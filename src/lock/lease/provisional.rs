@@ -1,10 +1,15 @@
 //! Provisional leases: those that a multi-lock holds while it is still acquiring its other resources (C5, C6).
 //!
 //! A provisional lease has no watchdog and no minimum or maximum hold. It gets them once all resources are held.
+//! The lease of a single lock gets its watchdog and its minimum hold when its call returns (A5).
+
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
+use super::renew::renew;
 use super::retry::retry_delay;
+use super::shared::SharedLease;
 use super::{Lease, LeaseHandle};
 use crate::options::LockSettings;
 use crate::sys::clock::Moment;
@@ -24,7 +29,29 @@ impl LeaseHandle {
     }
 }
 
+impl SharedLease {
+    /// Returns whether the lease is held, and time has made it short. With a large allowance for drift, even a
+    /// new lease looks overdue.
+    pub(crate) fn has_missed_renewal(&self) -> bool {
+        self.now() >= self.started + self.ttl() / 3 && self.is_renewal_overdue() && self.is_held()
+    }
+
+    /// Makes up for a missed renewal, and retries until one is confirmed or the lease has ended. Cancel safe.
+    pub(crate) async fn catch_up(self: &Arc<Self>) {
+        while self.has_missed_renewal() && renew(self).await.is_err() && self.is_held() {
+            sleep_until(self.runtime(), Instant::now() + retry_delay(self.ttl())).await;
+        }
+    }
+}
+
 impl Lease {
+    /// Excludes the lease from the recorded hold times if it is dropped before `wait` has ended.
+    pub(crate) async fn unused_during(&self, wait: impl Future<Output = ()>) {
+        let held_from = self.shared().change_settings(|own| own.held_from.take());
+        wait.await;
+        self.shared().change_settings(|own| own.held_from = held_from);
+    }
+
     /// Gives one lease of a multi-lock its final settings, once all resources are held. Its minimum and maximum hold count from
     /// `t0`, when the last resource was requested.
     pub(crate) fn finalise(&self, settings: &LockSettings, t0: Moment) {

@@ -299,23 +299,6 @@ impl SharedLease {
         !state.is_capped() && is_renewal_overdue(state.remaining(self.now()), state.confirmed_ttl())
     }
 
-    /// Returns whether time has made the lease short. With a large allowance for drift, even a new lease looks overdue.
-    pub(crate) fn has_missed_renewal(&self) -> bool {
-        self.now() >= self.started + self.ttl() / 3 && self.is_renewal_overdue()
-    }
-
-    /// Waits until the renewal that was missed is confirmed, or the lease has ended.
-    pub(crate) async fn caught_up(&self) {
-        let renewals = self.lock().renewals();
-        loop {
-            let changes = self.changes.count();
-            if !self.is_held() || !self.has_missed_renewal() || self.lock().renewals() > renewals {
-                return;
-            }
-            self.changes.after(changes).await;
-        }
-    }
-
     /// Returns the lease's `tracing` span, or a disabled span once the keys have been given up.
     pub(super) fn span(&self) -> Span {
         self.lock()

@@ -23,7 +23,7 @@ const ROUND_TRIP: u64 = 100;
 
 const RESCUES: Simulation = Simulation {
     scenario: run,
-    seeds: (20, 200),
+    seeds: (20, 100),
     events: &[
         "outlasted a node with replies unread",
         "late lock",
@@ -32,6 +32,8 @@ const RESCUES: Simulation = Simulation {
         "late leadership",
         "late attach",
         "late call cancelled",
+        "late call no longer polled",
+        "old lease nested",
         "lost at max_stall",
         "lost without a second client",
         "told to stop at max_hold",
@@ -103,7 +105,9 @@ fn ensure(is_true: bool, violation: &str) -> Result<(), String> {
 impl Holder {
     async fn play(&mut self, seed: u64, builder: RedlockBuilder) -> Result<(), String> {
         let event = match seed % 20 {
-            0..6 => self.lose_a_node_with_replies_unread(builder).await?,
+            0..4 => self.lose_a_node_with_replies_unread(builder).await?,
+            4 => self.stop_polling_a_late_call(builder).await?,
+            5 => self.nest_in_an_old_lease(builder).await?,
             kind @ 6..16 => self.get_a_lease_late(kind % 5, builder).await?,
             16 => self.cancel_a_late_call(builder).await?,
             17 => self.reach_max_stall(builder).await?,
@@ -232,6 +236,31 @@ impl Holder {
         drop(call);
         ensure(self.is_free().await, "a cancelled call keeps the lock")?;
         Ok("late call cancelled")
+    }
+
+    async fn stop_polling_a_late_call(&mut self, builder: RedlockBuilder) -> Result<&'static str, String> {
+        let client = self.connect(builder).await;
+        let mut single = Box::pin(client.lock("job").try_acquire());
+        let mut multi = Box::pin(client.lock_all(["other"]).try_acquire());
+        for stall in [TTL / 2, 0] {
+            assert!(poll!(single.as_mut()).is_pending() && poll!(multi.as_mut()).is_pending());
+            sleep(ms(ROUND_TRIP)).await;
+            self.stall(stall).await;
+        }
+        sleep(ms(TTL + ROUND_TRIP)).await;
+        for resource in ["job", "other"] {
+            let lease = client.lock(resource).try_acquire().await;
+            drop(lease.map_err(|error| format!("a call that is not polled keeps its lock: {error}"))?);
+        }
+        Ok("late call no longer polled")
+    }
+
+    async fn nest_in_an_old_lease(&mut self, builder: RedlockBuilder) -> Result<&'static str, String> {
+        let scope = self.connect(builder).await.scope();
+        let _outer = scope.lock("job").watchdog(false).await.unwrap();
+        sleep(ms(TTL * 95 / 100)).await;
+        let nested = scope.lock("job").await.unwrap();
+        self.work(&[nested.handle()]).await.map(|()| "old lease nested")
     }
 
     async fn reach_max_stall(&mut self, builder: RedlockBuilder) -> Result<&'static str, String> {

@@ -373,7 +373,8 @@ impl AcquireAll {
                 .await?;
         }
         if self.settings.watchdog {
-            self.parts[0].await_overdue_renewals(&leases).await;
+            let shared = Vec::from_iter(self.held.values().map(Lease::shared));
+            self.parts[0].renew_overdue(&shared).await;
         }
         too_late(&leases, &self.settings).map_or(Ok(()), Err)
     }
@@ -442,7 +443,13 @@ fn latest(leases: &[impl Borrow<Lease>]) -> Option<&Lease> {
 /// Returns the failure of the first of the leases acquired so far with no time left under `settings`. `None` if all are valid.
 pub(super) fn too_late(leases: &[impl Borrow<Lease>], settings: &LockSettings) -> Option<PartFailure> {
     let last = latest(leases)?.shared();
-    let is_over = last.now() >= last.started + settings.first_validity();
+    // With a watchdog, a lease may have been renewed since (A5).
+    let longest = if settings.watchdog {
+        settings.max_hold
+    } else {
+        Some(settings.first_validity())
+    };
+    let is_over = longest.is_some_and(|longest| last.now().since(last.started) >= longest);
     let late = leases
         .iter()
         .position(|lease| is_over || !lease.borrow().is_held())?;
