@@ -102,7 +102,8 @@ impl Leadership {
     /// Returns a handle to the lease, for other tasks.
     ///
     /// To learn whether this process leads, ask the handle. A flag that a drop guard clears is too late while
-    /// the runtime is blocked. The handle stays held while the work stops after a drain.
+    /// the runtime is blocked. The handle stays held while the work stops after a drain, and after the end of the
+    /// runtime. So an endless loop must ask [`is_leader`](Self::is_leader), or watch the cancellation token.
     pub fn handle(&self) -> LeaseHandle {
         self.handle.clone()
     }
@@ -152,7 +153,7 @@ async fn publish_term(lease: Arc<SharedLease>, term: FencingToken) {
             round.settle(|_| false).await;
             if !has_warned && let Some(fault) = round.votes().unknown_format() {
                 has_warned = true;
-                log::warn!(target: LOG_TARGET, "observers may not see this leader, because its term was not stored: {fault}");
+                log::warn!(target: LOG_TARGET, resource = &*lease.resource, "observers may not see this leader, because its term was not stored: {fault}");
             }
             std::future::pending::<()>().await;
         };

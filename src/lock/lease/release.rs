@@ -105,7 +105,7 @@ impl Drop for Lease {
         let lease = self.shared();
         let rescue = lease.leases.rescue.as_ref();
         match rescue.map_or(Stage::Running, |rescue| rescue.runtime_stage()) {
-            Stage::Running => lease.clients.share_view_with_first(),
+            Stage::Running => {}
             // The runtime waits for its blocking threads, so one that the owner has started may still be working.
             Stage::DroppingTasks => {
                 if lease.detach() {

@@ -395,6 +395,7 @@ impl SharedLease {
 
     /// Ends the lease on behalf of its owner, and returns its keys.
     pub(super) fn give_up(&self) -> GivenUp<Keys> {
+        self.clients.share_view_with_first();
         self.expire_if_due();
         let mut state = self.lock();
         let given_up = state.give_up();

@@ -9,6 +9,7 @@ use crate::request::context::one_call::BatchMutex;
 use crate::request::round::Round;
 use crate::sys::clock::{Clock, Moment};
 use crate::sys::deferred::DeferredTasks;
+use crate::sys::reports;
 use crate::sys::runtime::Runtime;
 
 /// The client that rescues leases. Its connections close when it is dropped.
@@ -81,9 +82,13 @@ impl Clients {
 
     /// Tells the first client of a change of the node set that it has missed during its stall.
     pub(crate) fn share_view_with_first(&self) {
-        if let Some((second, _)) = self.second.get().filter(|_| can_enter_runtime()) {
+        if let Some((second, _)) = self.second.get()
+            && !self.first.runtime().has_ended()
+            && can_enter_runtime()
+        {
             let _entered = self.first.runtime().enter();
-            self.first.0.set.inherit(second.nodes().view());
+            // The caller may be a destructor on a thread that exits.
+            reports::without_waiting(|| self.first.0.set.inherit(second.nodes().view()));
         }
     }
 

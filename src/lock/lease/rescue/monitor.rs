@@ -156,6 +156,7 @@ impl Monitor {
         if is_stalled || is_review_due || state.awaited.is_some() {
             let leases = self.review_interval(&mut state, &leases);
             if self.has_reached_max_stall(&state) {
+                state.awaited = None;
                 stalled_too_long = leases;
             } else {
                 self.rescue_overdue(&mut state, &leases, is_stalled);
