@@ -169,12 +169,11 @@ async fn an_explicit_recipient_is_taken_literally() {
 }
 
 #[tokio::test]
-async fn an_inner_script_that_traps_term_keeps_the_lock_unless_the_group_is_signalled() {
+async fn a_service_stops_behind_an_inner_script_that_traps_term() {
     let testbed = one_node().await;
     let script = r#"sh -c "trap : TERM; $START"; exit"#;
     let mut leader = Leader::start(&testbed, &[], script).await;
-    leader.tool.signal(Signal::TERM);
-    while !leader.tool.said().await.contains("needs --signal group") {}
+    leader.assert_server_gets(Signal::TERM, "TERM").await;
     assert_eq!(leader.finish_work().await, Some(143));
 
     let mut leader = Leader::start(&testbed, &["--signal=group"], script).await;

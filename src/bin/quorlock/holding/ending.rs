@@ -97,6 +97,15 @@ pub(super) struct LeftoverPlan {
     pub(super) feed_for: Option<Duration>,
 }
 
+impl LeftoverPlan {
+    /// Returns when the children of a shell are no longer spared. A script's trap waits for the command in the
+    /// foreground, so a service behind such a script would never hear of the stop.
+    pub(super) fn pass_shells_after(self) -> Option<Duration> {
+        let time = self.kill_after.map_or(self.notice_after, |limit| limit / 2);
+        self.spares_workers.then_some(time)
+    }
+}
+
 pub(super) fn decide(facts: Facts<'_>) -> Decision {
     let ended = match (facts.command, facts.lease) {
         (_, LeaseState::Lost) | (CommandState::Running, LeaseState::Expiring) => return Decision::StopAll,

@@ -18,6 +18,7 @@ pub(super) struct LeftoverWait {
     began: Instant,
     is_notice_printed: bool,
     has_failed: bool,
+    has_passed_shells: bool,
 }
 
 impl LeftoverWait {
@@ -26,6 +27,7 @@ impl LeftoverWait {
             began: Instant::now(),
             is_notice_printed: false,
             has_failed: false,
+            has_passed_shells: false,
         }
     }
 
@@ -55,6 +57,10 @@ impl LeftoverWait {
             }
             job.terminate_rest();
         }
+        if plan.pass_shells_after().is_some_and(|time| time <= waited) && !self.has_passed_shells {
+            self.has_passed_shells = true;
+            job.terminate_behind_shells();
+        }
         if plan.kill_after.is_some_and(|time| time <= waited) {
             job.kill_rest();
         }
@@ -63,6 +69,7 @@ impl LeftoverWait {
         let steps = [
             Some(plan.notice_after),
             Some(plan.terminate_after),
+            plan.pass_shells_after(),
             plan.kill_after,
             plan.feed_for,
         ];
@@ -104,7 +111,7 @@ pub(super) fn print_notice(
         ),
         Subcommand::Lead if plan.kill_after.is_none() => format!(
             "the command has ended, but {resource} stays locked until its other processes have stopped{pids}; \
-             --kill-after limits that time, and a script that traps TERM without passing it on needs --signal group"
+             --kill-after limits that time"
         ),
         Subcommand::Lead => format!(
             "the command has ended, so its other processes get TERM, and KILL after --kill-after, before another host \

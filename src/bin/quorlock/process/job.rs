@@ -268,6 +268,20 @@ impl Job {
         }
     }
 
+    /// Sends SIGTERM to the children of each shell that has taken the command's place, and on through further shells.
+    pub(crate) fn terminate_behind_shells(&mut self) {
+        if !self.spares_workers {
+            return;
+        }
+        for successor in self.processes.successors() {
+            for child in self.processes.behind_shells(successor.pid) {
+                if self.terminated_successors.insert(child.id()) {
+                    child.signal(Signal::TERM);
+                }
+            }
+        }
+    }
+
     fn terminate_group(&mut self) {
         if !self.has_group_had_term {
             self.signal(Signal::TERM);
