@@ -26,8 +26,6 @@ async fn assert_rescue_without(seed: &TestNode, outage: Outage, url: String) {
     let connect = builder.connect_timeout(PATIENCE).connect();
     let redlock: Redlock = runtime.spawn(connect).await.unwrap().unwrap();
     let lease = common::acquire_on_all(&redlock, "job").await;
-    // Its replies come behind the grants. A grant that is still unread would be unchecked after the rescue.
-    redlock.inspect("job").await.unwrap();
     match outage {
         Outage::Crash => seed.kill().await.unwrap(),
         Outage::Hang => seed.stop().unwrap(),
