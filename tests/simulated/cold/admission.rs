@@ -415,12 +415,12 @@ async fn flood<F: Future<Output = &'static str>>(
     counted(steady_calls(host, 18, call).await.split_off(30_000))
 }
 
-/// At the rate of the slow seconds, two thirds of the batch would miss their limit.
+/// At the rate of the slow seconds, much of the batch would miss their limit.
 #[test]
 fn a_batch_is_served_after_slow_seconds() {
     let mut world = slow_world();
     start(&mut world, async |host, builder| {
-        let redlock = builder.connect().await.unwrap();
+        let redlock = builder.within(ms(5_000)).connect().await.unwrap();
         let call = |number: u64| redlock.lock(number.to_string()).acquire().map(kind);
         let outcomes = counted(steady_calls(&host, 5, call).await);
         assert_eq!(outcomes, [(("acquired", false), 10_000)].into());

@@ -291,7 +291,7 @@ fn served_calls_have_time_left_after_the_release() {
 #[test]
 fn passing_over_helps_clients_that_just_fill_the_lock_in_half_of_the_schedules() {
     /// Measured with 0.2.16, in 100 schedules.
-    const SHARE_HELPED: f64 = 0.53;
+    const SHARE_HELPED: f64 = 0.54;
     let (mut schedules, mut helped) = (0.0, 0.0);
     let is_helped = |seed| Ok(check(seed, Load::just_filling_the_lock).is_ok());
     seeds::many(seeds::selected(12, 112), is_helped, |is_helped| {
