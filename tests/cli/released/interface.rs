@@ -91,7 +91,8 @@ async fn cli_interface_is_unchanged() {
 
     let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().unwrap();
     let features = manifest["features"].as_table().unwrap().keys();
-    facts.extend(features.map(|feature| format!("feature {feature}")));
+    let public = features.filter(|feature| !feature.starts_with('_'));
+    facts.extend(public.map(|feature| format!("feature {feature}")));
     assert_kept("tool.txt", &facts);
 }
 
