@@ -16,8 +16,6 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1_250);
 const BYTES_PER_INTERVAL: u64 = 1_000;
 /// How long a lock is held before its holder subscribes to requests to stop.
 const SUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
-/// How long the library waits for the other nodes once a quorum is connected.
-const LONG_GRACE: Duration = Duration::from_millis(250);
 
 /// Returns `run` with its default grace.
 fn run(testbed: &Testbed, arguments: &[&str]) -> Command {
@@ -110,21 +108,6 @@ async fn cached_script_is_not_resent() {
         sent < 3_000 + intervals * BYTES_PER_INTERVAL,
         "{sent} bytes in {took:?}"
     );
-}
-
-/// A busy machine only makes the wait longer.
-#[tokio::test]
-async fn slow_node_is_awaited_if_it_may_decide() {
-    let testbed = used_testbed(3).await;
-    testbed.nodes()[2].stop().unwrap();
-    for (resource, option) in [("once", "--once-for=today"), ("hasty", "--no-wait")] {
-        let started = Instant::now();
-        let mut running = Running::start(run(&testbed, &[option, resource, "--", "echo", "ran"]));
-        assert_eq!(running.line().await, "ran");
-        let waited = started.elapsed();
-        assert!(waited >= LONG_GRACE, "{option}: {waited:?}");
-        assert_eq!(running.end().await.0, Some(0));
-    }
 }
 
 #[tokio::test]

@@ -1,10 +1,11 @@
 //! Jobs on nodes that are slow or down.
 
 use std::os::unix::process::ExitStatusExt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use common::server::{slow_disk, tampered};
 use common::tell;
+use futures_util::{StreamExt, stream};
 use quorlock::simulation::OwnerToken;
 use quorlock::testbed::Testbed;
 use rustix::process::Signal;
@@ -15,6 +16,8 @@ use crate::support::{
     AWAIT_ALL_NODES, Running, ends, eventually, finish, holder, json, on_all, outcome, path_with_tool,
     spread, text, with,
 };
+use Effect::{Deletes, Extends, Nothing, Prints, Runs, Sets};
+use Minority::{Dead, Distant, Hung};
 
 const WAITS: &str = "waiting for the nodes that are still connecting";
 const GAVE_UP: &str = "continuing without the nodes that are still connecting";
@@ -76,53 +79,14 @@ async fn a_longer_connect_timeout_lets_status_wait_for_a_slow_write() {
     ends(&urls, "status --connect-timeout 1m", 0).await;
 }
 
-#[tokio::test]
-async fn acquire_sets_its_key_on_distant_nodes() {
-    let testbed = common::set_up("the nodes connect within the tool's second", async || {
-        let testbed = crate::behind_proxies(5).await;
-        let urls = testbed.urls();
-        ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
-        for node in &testbed.nodes()[3..] {
-            node.proxy().unwrap().delay(Duration::from_millis(40));
-        }
-        let output = ends(&urls, "acquire -vv --ttl 5m --guard-window 5m job", 0).await;
-        (!output.contains(GAVE_UP)).then_some(testbed)
-    })
-    .await;
-    spread(&testbed, "job").await;
-}
-
-#[tokio::test]
-async fn acquire_locks_without_a_hung_node() {
-    let testbed = crate::testbed().await;
-    let urls = testbed.urls();
-    ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
-    testbed.nodes()[2].stop().unwrap();
-    // The connect timeout outlasts the test's patience, so only the tool's own limit can end the wait.
-    let output = ends(&urls, "acquire -vv --no-wait --connect-timeout 5m job", 0).await;
-    assert!(output.contains(GAVE_UP), "{output}");
-}
-
 /// Returns nodes behind proxies, and the handle of a lock that has its key on all of them.
 async fn acquire_on_all(nodes: usize) -> (Testbed, String) {
     common::set_up("the nodes connect within the tool's second", async || {
         let testbed = crate::behind_proxies(nodes).await;
         let urls = testbed.urls();
         ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
-        let output = finish(with(
-            &urls,
-            &[
-                "acquire",
-                "-vv",
-                "--wait",
-                "1m",
-                "--ttl",
-                "5m",
-                "--guard-window=5m",
-                "job",
-            ],
-        ))
-        .await;
+        let line = "acquire -vv --wait 1m --ttl 5m --guard-window=5m job";
+        let output = finish(with(&urls, &Vec::from_iter(line.split(' ')))).await;
         if text(&output.stderr).contains(GAVE_UP) {
             return None;
         }
@@ -132,36 +96,130 @@ async fn acquire_on_all(nodes: usize) -> (Testbed, String) {
     .await
 }
 
-/// Runs `command` on five nodes, of which the last two are distant. Each key has 200 s left before the command.
-async fn run_with_distant_nodes(command: &str) -> Testbed {
-    common::set_up("the nodes connect within the tool's second", async || {
-        let (testbed, handle) = acquire_on_all(5).await;
-        on_all(&testbed, &["PEXPIRE", "quorlock:job", "200000"]).await;
-        for node in &testbed.nodes()[3..] {
-            node.proxy().unwrap().delay(Duration::from_millis(65));
-        }
-        let line = format!("{command} -vv --guard-window 5m {handle}");
-        let output = ends(&testbed.urls(), &line, 0).await;
-        (!output.contains(GAVE_UP)).then_some(testbed)
-    })
-    .await
+/// The state of the last two of five nodes.
+#[derive(Clone, Copy, Debug)]
+enum Minority {
+    Distant,
+    Hung,
+    Dead,
 }
 
+/// What a command must achieve. All but `Runs` show that the command has reached the distant nodes.
+#[derive(Clone, Copy)]
+enum Effect {
+    Nothing,
+    Runs,
+    Prints(&'static str),
+    Sets,
+    Extends,
+    Deletes,
+}
+
+/// The lock `job` and the semaphore `pool` are held. The columns are:
+/// * the command;
+/// * its exit code beside distant nodes, and beside hung or dead nodes;
+/// * how many milliseconds hung nodes delay its output at least, and whether it logs a wait for them;
+/// * the distant nodes' delay in milliseconds;
+/// * the command's effect.
+type Row = (&'static str, i32, i32, u64, bool, u64, Effect);
+
+#[rustfmt::skip]
+const COMMANDS: [Row; 17] = [
+    ("acquire --ttl 5m --guard-window 5m new",  0,  0, 1_250, true,  40, Sets),
+    ("acquire --no-wait new",                   0,  0, 1_250, true,  40, Sets),
+    ("extend --guard-window 5m HANDLE",         0,  0, 1_250, true,  65, Extends),
+    ("release --guard-window 5m HANDLE",        0,  0,   250, true,  65, Deletes),
+    ("run new -- echo ran",                     0,  0,     0, false, 40, Runs),
+    ("run --no-wait new -- echo ran",           0,  0,   250, false, 40, Runs),
+    ("run --once-for today new -- echo ran",    0,  0, 1_250, true,  40, Runs),
+    ("run --no-wait --permits 1 pool -- true", 75, 75,   250, false, 40, Nothing),
+    ("hold --no-wait job",                     75, 75,   250, false, 40, Nothing),
+    ("wait --no-wait job",                     75, 75,   250, false, 40, Nothing),
+    ("status --all --json",                     0, 69, 2_000, false, 50, Prints("\"ready\":5")),
+    ("locks",                                   0,  0, 2_000, false, 50, Prints("on 5 of 5 nodes")),
+    ("show job",                                0,  0, 2_000, false, 50, Prints("on 5 of 5 nodes")),
+    ("break --now --owner OWNER job",           0,  0, 2_000, false, 50, Deletes),
+    ("leader job",                              1,  1, 2_000, false, 50, Nothing),
+    ("window --connect-timeout 3s",             0,  0, 2_000, false, 50, Nothing),
+    ("window --connect-timeout 5s 10m",         0, 69, 5_000, false, 50, Nothing),
+];
+
 #[tokio::test]
-async fn extend_prolongs_the_keys_on_distant_nodes() {
-    let testbed = run_with_distant_nodes("extend").await;
+async fn each_command_follows_the_table_beside_distant_hung_and_dead_nodes() {
+    let cases = COMMANDS.map(|row| [Distant, Hung, Dead].map(|minority| (row, minority)));
+    let checks = stream::iter(cases.concat()).for_each_concurrent(3, async |(row, minority)| {
+        let precondition = "the nodes connect within the tool's second";
+        common::set_up(precondition, async || check_command(row, minority).await).await;
+    });
+    checks.await;
+}
+
+/// Returns `None` if the distant nodes were too late for the tool.
+async fn check_command(row: Row, minority: Minority) -> Option<()> {
+    let (line, usual_code, code_without_minority, least_ms, waits, delay_ms, effect) = row;
+    let (testbed, handle) = acquire_on_all(5).await;
+    on_all(&testbed, &["PEXPIRE", "quorlock:job", "200000"]).await;
+    let owner = tell(&testbed.nodes()[0], &["GET", "quorlock:job"]).await;
+    for node in &testbed.nodes()[3..] {
+        match minority {
+            Distant => node.proxy().unwrap().delay(Duration::from_millis(delay_ms)),
+            Hung => node.stop().unwrap(),
+            Dead => node.kill().await.unwrap(),
+        }
+    }
+    if line.contains("pool") {
+        ends(&testbed.urls(), "acquire --permits 1 pool", 0).await;
+    }
+    let line = format!("-vv {line}").replace("HANDLE", &handle);
+    let line = line.replace("OWNER", owner.as_str().unwrap());
+    let mut tool = with(&testbed.urls(), &Vec::from_iter(line.split(' ')));
+    // The connect timeout outlasts the test's patience, so only the tool's own limit can end a wait.
+    tool.env("QUORLOCK_CONNECT_TIMEOUT", "5m");
+    tool.env_remove("QUORLOCK_CONNECT_GRACE");
+
+    let started = Instant::now();
+    let mut running = Running::start(tool);
+    let first_line = running.out().await.unwrap_or_default();
+    let delay = started.elapsed();
+    let stdout = first_line + &running.rest().await;
+    let (code, stderr) = running.end().await;
+
+    let case = format!("{line}, {minority:?}, after {delay:?}: {stdout}{stderr}");
+    let gave_up = stderr.contains(GAVE_UP);
+    let expected_code = match minority {
+        Distant => usual_code,
+        Hung | Dead => code_without_minority,
+    };
+    assert_eq!(code, Some(expected_code), "{case}");
+    match (minority, effect) {
+        (Distant, _) if gave_up => return None,
+        (Distant, Prints(expected)) => assert!(stdout.contains(expected), "{case}"),
+        (Distant, Sets) => spread(&testbed, "new").await,
+        (Distant, Extends) => await_extension_on_all(&testbed).await,
+        (Distant, Deletes) => await_deletion_on_all(&testbed).await,
+        (Distant, Nothing | Runs) => {}
+        (Hung, _) => {
+            assert!(delay >= Duration::from_millis(least_ms), "{case}");
+            let has_waited = stderr.contains(&format!("{WAITS}, for up to 1s"));
+            assert_eq!(
+                [stderr.contains(WAITS), has_waited, gave_up],
+                [waits; 3],
+                "{case}"
+            );
+        }
+        (Dead, _) => assert!(!gave_up && !stderr.contains(EXTENDS_AGAIN), "{case}"),
+    }
+    assert_eq!(stdout == "ran", matches!(effect, Runs), "{case}");
+    Some(())
+}
+
+async fn await_extension_on_all(testbed: &Testbed) {
     for node in testbed.nodes() {
         eventually("the key has a new TTL", async || {
             tell(node, &["PTTL", "quorlock:job"]).await.as_int() > Some(200_000)
         })
         .await;
     }
-}
-
-#[tokio::test]
-async fn release_deletes_the_keys_on_distant_nodes() {
-    let testbed = run_with_distant_nodes("release").await;
-    await_deletion_on_all(&testbed).await;
 }
 
 async fn await_deletion_on_all(testbed: &Testbed) {
@@ -259,31 +317,6 @@ async fn late_nodes_with_the_deciding_keys_are_awaited() {
         })
         .await;
         assert_eq!(code, Some(expected), "{command}: {stdout}");
-    }
-}
-
-#[tokio::test]
-async fn a_full_semaphore_is_reported_without_a_wait_for_a_hung_node() {
-    let testbed = crate::testbed().await;
-    let urls = testbed.urls();
-    ends(&urls, &format!("run {AWAIT_ALL_NODES} first -- true"), 0).await;
-    testbed.nodes()[2].stop().unwrap();
-    ends(&urls, "acquire --permits 1 pool", 0).await;
-    let output = ends(&urls, "run -vv --no-wait --permits 1 pool -- true", 75).await;
-    assert!(!output.contains(WAITS), "{output}");
-}
-
-#[tokio::test]
-async fn ready_and_refusing_nodes_cause_no_timeout_and_no_second_extension() {
-    let (testbed, handle) = acquire_on_all(3).await;
-    testbed.nodes()[2].kill().await.unwrap();
-    for command in ["extend", "release"] {
-        let line = format!("{command} -vv {handle}");
-        let output = ends(&testbed.urls(), &line, 0).await;
-        assert!(
-            !output.contains(GAVE_UP) && !output.contains(EXTENDS_AGAIN),
-            "{output}"
-        );
     }
 }
 

@@ -1,12 +1,10 @@
 //! `quorlock status`: a quorum is said to give locks only if it accepts a write now.
 
-use std::time::Duration;
-
 use quorlock::testbed::Testbed;
 use serde_json::Value as Json;
 
 use crate::support::{eventually, finish, text, with};
-use crate::{behind_proxies, one_node, testbed};
+use crate::{one_node, testbed};
 
 /// Runs `status`. Returns its exit code and its document.
 async fn status(urls: &[String], options: &[&str]) -> (Option<i32>, Json) {
@@ -143,44 +141,4 @@ async fn status_shows_warnings_and_guard_when_degraded() {
     let node = &told["nodes"][0];
     assert_eq!(node["reason"], "restart_guard", "{node}");
     assert_eq!(node["warnings"].as_array().unwrap().len(), 1, "{node}");
-}
-
-/// Connecting takes several round trips, so a node in another region is up much later than the quorum.
-#[tokio::test]
-async fn a_distant_node_is_reported_like_the_others() {
-    let testbed = behind_proxies(3).await;
-    let urls = testbed.urls();
-    let distant = &testbed.nodes()[2];
-    distant.proxy().unwrap().delay(Duration::from_millis(50));
-    let (code, told) = status(&urls, &["--all"]).await;
-    assert_eq!((code, &told["ready"]), (Some(0), &3.into()), "{told}");
-
-    for node in testbed.nodes() {
-        common::tell(node, &["SET", "quorlock:job", "somebody", "PX", "600000"]).await;
-    }
-    for command in [&["locks"][..], &["show", "job"]] {
-        let shown = text(&finish(with(&urls, command)).await.stdout);
-        assert!(shown.contains("on 3 of 3 nodes"), "{shown}");
-    }
-}
-
-#[tokio::test]
-async fn a_distant_node_is_written_to_like_the_others() {
-    let testbed = behind_proxies(3).await;
-    testbed.nodes()[2]
-        .proxy()
-        .unwrap()
-        .delay(Duration::from_millis(50));
-    let owner = &*quorlock::node::OwnerToken::random().value();
-    for node in testbed.nodes() {
-        common::tell(node, &["SET", "quorlock:job", owner, "PX", "600000"]).await;
-    }
-    for command in [
-        &["break", "--now", "--owner", owner, "job"][..],
-        &["window", "1m"],
-    ] {
-        let output = finish(with(&testbed.urls(), command)).await;
-        assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-        assert_eq!(common::keys(&testbed.nodes()[2]).await, 0);
-    }
 }

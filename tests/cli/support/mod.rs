@@ -160,7 +160,8 @@ impl Running {
         }
     }
 
-    async fn out(&mut self) -> Option<String> {
+    /// Returns the next line of standard output, or `None` at its end.
+    pub(crate) async fn out(&mut self) -> Option<String> {
         let line = next(&mut self.out).await?;
         if let Some(printed) = &self.printed {
             printed.check_stdout(&line);
