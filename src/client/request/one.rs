@@ -513,7 +513,7 @@ impl LockRequest<One> {
         self.wait_for_release_boxed().await
     }
 
-    /// The future was released as `Sync`, which a `BoxFuture` is not.
+    /// Callers may rely on the public future being `Sync`, which a `BoxFuture` is not.
     #[inline(never)]
     fn wait_for_release_boxed(
         self,

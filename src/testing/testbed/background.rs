@@ -10,7 +10,7 @@ use tokio::{runtime, sync::oneshot};
 
 use super::error::TestbedError;
 
-/// A `BoxFuture` for public calls whose futures were released as `Sync`.
+/// A `BoxFuture` that is also `Sync`, because callers may rely on that in the future of a public call.
 pub(super) type SyncBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 
 /// Owns the background thread. Dropping this value cancels all tasks on the thread, and joins the thread.
