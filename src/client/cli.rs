@@ -16,7 +16,7 @@ use crate::error::{PeriodError, ReleaseOutcome};
 use crate::lock::inspect::Inspector;
 use crate::lock::lease::{DetachedLease, LeaseHandle};
 use crate::node::votes::Votes;
-use crate::node::{Fault, GuardAdvice, KeyValue};
+use crate::node::{Fault, GuardAdvice, KeyValue, NodeState};
 use crate::options::{self, ConfigError};
 use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::quorum::quorum;
@@ -183,6 +183,11 @@ impl FaultExt for Fault {
         };
         reason.causes().contains(&Cause::Credentials)
     }
+}
+
+/// Returns whether the node is on its way to granting locks: it is connecting, or has just connected.
+pub fn is_late(node: &NodeStatus) -> bool {
+    is_connecting_or_unregistered(node) && !matches!(node.state, NodeState::Down(_))
 }
 
 /// Lets a reader acquire the lock although writers are waiting. If an enclosing command already holds the

@@ -293,6 +293,7 @@ fn is_connecting(node: &NodeStatus) -> bool {
     node.state == NodeState::Connecting
 }
 
+/// A node that has just connected gets no key until a heartbeat has registered this client there.
 pub(super) fn is_connecting_or_unregistered(node: &NodeStatus) -> bool {
     is_connecting(node) || node.left_out == Some(Fault::Unregistered)
 }

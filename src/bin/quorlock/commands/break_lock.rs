@@ -12,7 +12,7 @@ use quorlock::{Inspection, KeyValue, LockStatus, NodeVote, Redlock, Share, Votes
 use serde_json::json;
 
 use crate::args::Break;
-use crate::connect::nodes::{REPORT_CONNECT_GRACE, connect_to_all};
+use crate::connect::{late_nodes, nodes};
 use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out, question, scanning};
@@ -23,7 +23,8 @@ use crate::survey::marks;
 pub(crate) async fn break_lock(arguments: Break, report: &Report) -> Result<u8, Failure> {
     let given_owner = arguments.owner.as_deref().map(parse_owner).transpose()?;
     let resource = &*arguments.resource;
-    let redlock = connect_to_all(&arguments.existing, Some(resource), REPORT_CONNECT_GRACE).await?;
+    let redlock =
+        nodes::connect_to_all(&arguments.existing, Some(resource), late_nodes::REPORT_GRACE).await?;
     if let Some(mark) = &arguments.mark {
         return break_mark(&redlock, resource, mark, report).await;
     }

@@ -64,11 +64,8 @@ pub(crate) async fn acquire(arguments: Acquire, report: &Report) -> Result<End, 
     }
     let acquiring = async {
         let wait = locking::wait(&arguments.lock).wait;
-        late_nodes::wait(
-            &redlock,
-            late_nodes::limit_before_acquire(wait, arguments.nodes.connect_timeout),
-        )
-        .await;
+        let limit = late_nodes::limit_before_acquire(wait, arguments.nodes.connect_timeout);
+        late_nodes::wait(&redlock, limit).await;
         check_window(&redlock, &arguments).await?;
         acquire::acquire(&redlock, &arguments.resource, request, &arguments.lock, report).await
     };
@@ -379,7 +376,8 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
     // Afterwards, a missing key may be one that this release has deleted, so the first replies must decide.
     let trimmed = cli::without_line_end(handle);
     let name = trimmed.as_ref().unwrap_or(handle).resource();
-    late_nodes::wait_unless_decided(&redlock, name, wait_limit(&arguments, handle)).await;
+    let limit = wait_limit(&arguments, handle);
+    late_nodes::wait_unless_decided(&redlock, name, limit).await;
     let late = late_nodes::names(&redlock);
     let (first, resource) = redlock.release_and_name(handle).await.map_err(Failure::usage)?;
     let mut names = vec![&*resource, handle.resource()];
@@ -421,7 +419,6 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
     );
     if let Some(signals) = &mut signals {
         let second_release = async {
-            let limit = wait_limit(&arguments, handle);
             late_nodes::wait(&redlock, limit).await;
             // The library retries the deletion, too, but its backoff can outlast this process.
             if late_nodes::is_any_up(&redlock, &late) {
@@ -467,8 +464,7 @@ fn builder(arguments: &Handle, handle: &DetachedLease) -> Result<RedlockBuilder,
 
 /// Connects with automatic renewal disabled, because the process exits while the lock is still held.
 async fn connect(builder: RedlockBuilder) -> Result<Redlock, Failure> {
-    let connected = builder.watchdog(false).connect().await;
-    connected.map_err(|error| nodes::not_connected(&error))
+    nodes::connect(builder.watchdog(false), late_nodes::LOCK_GRACE).await
 }
 
 #[cfg(test)]

@@ -14,8 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep_until, timeout_at};
 
 use crate::args::{Hold, LockTimes};
-use crate::connect::locking;
-use crate::connect::nodes;
+use crate::connect::{late_nodes, locking, nodes};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire;
@@ -41,8 +40,8 @@ pub(crate) async fn hold(arguments: Hold, report: &Report) -> Result<End, Failur
         &arguments.lock,
         "quorlock hold".to_owned(),
     )?;
-    let redlock = match signals.or(builder.connect()).await {
-        Ok(redlock) => redlock.map_err(|error| nodes::not_connected(&error))?,
+    let redlock = match signals.or(nodes::connect(builder, late_nodes::LOCK_GRACE)).await {
+        Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
     let mut releaser = Releaser::new(&redlock, report);

@@ -1,11 +1,10 @@
 //! `quorlock status`: shows which nodes can grant locks, and why the others cannot.
 
 use quorlock::ConnectError;
-use quorlock::cli::BuilderExt;
 use quorlock::node::Fault;
 
 use crate::args::Status;
-use crate::connect::{locking, nodes};
+use crate::connect::{late_nodes, locking, nodes};
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
 use crate::output::out;
@@ -14,11 +13,8 @@ use crate::survey::node_states::{Verdict, document, lines, text};
 
 pub(crate) async fn status(arguments: Status, report: &Report) -> Result<u8, Failure> {
     let builder = nodes::builder_for(&arguments.existing)?.observe();
-    let (redlock, error) = locking::with_times(builder, &arguments.times)
-        .connect_grace(nodes::REPORT_CONNECT_GRACE)
-        .connect_without_quorum()
-        .await
-        .map_err(|error| nodes::not_connected(&error))?;
+    let builder = locking::with_times(builder, &arguments.times);
+    let (redlock, error) = nodes::connect_despite_errors(builder, late_nodes::REPORT_GRACE).await?;
     if let Some(window) = locking::window_below_ttl(&redlock, &arguments.times)
         && arguments.times.is_ttl_given
     {

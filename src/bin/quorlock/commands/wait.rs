@@ -12,14 +12,12 @@ use crate::exit::{self, Failure};
 use crate::output::report::{Report, escape_control_characters};
 use crate::output::{holder, out};
 
-/// Short, because the holder may change while a node that hangs is waited for.
-const CONNECT_GRACE: Duration = Duration::from_millis(250);
-
 pub(crate) async fn wait(arguments: WaitForRelease, report: &Report) -> Result<u8, Failure> {
     let resource = &arguments.resource;
     let started = Instant::now();
-    let builder = nodes::inspector(&arguments.inspected, Some(resource))?.connect_grace(CONNECT_GRACE);
-    let redlock = nodes::connect_to_any(builder.fail_when_refused(arguments.no_wait)).await?;
+    let builder =
+        nodes::inspector(&arguments.inspected, Some(resource))?.fail_when_refused(arguments.no_wait);
+    let redlock = nodes::connect_to_any(builder, late_nodes::LOCK_GRACE).await?;
     // A single reading gets no second chance to ask a slow node.
     if arguments.no_wait {
         redlock.wait_for_needed_nodes().await;
@@ -27,11 +25,8 @@ pub(crate) async fn wait(arguments: WaitForRelease, report: &Report) -> Result<u
     let wait = (!arguments.no_wait)
         .then_some(arguments.wait)
         .filter(|wait| !wait.limit().is_zero());
-    if late_nodes::is_too_short(wait) {
-        let connect_timeout = arguments.inspected.existing.nodes.connect_timeout;
-        let limit = late_nodes::limit_before_acquire(wait, connect_timeout);
-        late_nodes::wait_unless_decided(&redlock, resource, limit).await;
-    }
+    let connect_timeout = arguments.inspected.existing.nodes.connect_timeout;
+    late_nodes::wait_if_hasty(&redlock, resource, wait, connect_timeout).await;
     let request = redlock.lock(resource);
     let request = match arguments.wait {
         _ if arguments.no_wait => request.within(Duration::ZERO),

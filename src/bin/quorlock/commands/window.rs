@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Existing, Window};
 use crate::connect::locking::LIBRARY_DEFAULT_GUARD_WINDOW;
-use crate::connect::nodes;
+use crate::connect::{late_nodes, nodes};
 use crate::exit::{self, Failure};
 use crate::holding::ready;
 use crate::output::event::{Event, EventLevel};
@@ -46,7 +46,7 @@ pub(crate) async fn window(arguments: Window, report: &Report) -> Result<u8, Fai
     // Changing the stored guard window needs all nodes, so wait for them longer than when only showing it.
     let grace = match arguments.window {
         Some(_) => existing.nodes.connect_timeout,
-        None => nodes::REPORT_CONNECT_GRACE,
+        None => late_nodes::REPORT_GRACE,
     };
     let redlock = nodes::connect_to_all(existing, None, grace).await?;
     let stored_before = redlock.guard_window();
@@ -145,7 +145,7 @@ fn longest_window_below(window: Option<Duration>, clients: &ClientWindows) -> Du
 ///
 /// Connects again, because the client that has stored the window only adopts it with a later heartbeat.
 async fn current_pause(existing: &Existing) -> Option<Duration> {
-    let redlock = nodes::connect_to_all(existing, None, nodes::REPORT_CONNECT_GRACE).await;
+    let redlock = nodes::connect_to_all(existing, None, late_nodes::REPORT_GRACE).await;
     ready::remaining(&redlock.ok()?)
 }
 

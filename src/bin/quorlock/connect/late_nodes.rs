@@ -1,7 +1,7 @@
 //! Waits for the nodes that are still connecting when a quorum is ready.
 //!
-//! Such a node may have the deciding key, or the only completion mark, so a command that decides from one read
-//! or one attempt waits for it first.
+//! Such a node may have the deciding key, or the only completion mark. So each function that connects, in
+//! `nodes.rs`, demands a grace period, and a command that decides from one read or one attempt waits longer.
 //!
 //! `acquire`, `extend` and `release` also leave no process behind, so they cannot set, extend or delete a key on such
 //! a node afterwards. A lease with keys on a bare majority ends with the failure of one node, and keys that stay
@@ -10,12 +10,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorlock::cli::{InspectionExt, RedlockExt};
-use quorlock::node::{Fault, NodeState};
-use quorlock::{NodeStatus, Redlock};
+use quorlock::Redlock;
+use quorlock::cli::{InspectionExt, RedlockExt, is_late};
+use quorlock::node::NodeState;
 use tokio::time::{Instant, timeout};
 
 use crate::args::Wait;
+
+/// Long enough for a slightly slower node in the same network, and short enough not to delay a short job.
+pub(crate) const SHORT_GRACE: Duration = Duration::from_millis(3);
+/// For commands that take or watch a lock. Short, because the holder may change while a hung node is awaited.
+pub(crate) const LOCK_GRACE: Duration = Duration::from_millis(250);
+/// For commands that report on nodes. Connecting to a node in another region can take almost a second.
+pub(crate) const REPORT_GRACE: Duration = Duration::from_secs(2);
 
 /// Long enough to connect to a node in another region. A hung node delays each command by up to this time.
 /// It covers round trips of up to about 140 ms. `acquire` can miss a more distant node, and also misses a
@@ -40,13 +47,9 @@ pub(crate) fn limit_for_lease(ttl: Duration, connect_timeout: Duration) -> Durat
     MAX_WAIT.min(connect_timeout).min(ttl / 10)
 }
 
-fn is_any_connecting(redlock: &Redlock) -> bool {
-    redlock.nodes().iter().any(is_connecting)
-}
-
 /// Returns the names of the nodes that are still connecting.
 pub(crate) fn names(redlock: &Redlock) -> Vec<Arc<str>> {
-    let late = redlock.nodes().into_iter().filter(is_connecting);
+    let late = redlock.nodes().into_iter().filter(is_late);
     late.map(|node| node.name).collect()
 }
 
@@ -69,20 +72,21 @@ fn states(redlock: &Redlock, names: &[Arc<str>]) -> impl Iterator<Item = NodeSta
 
 /// Waits until no node is connecting, for `limit` at most.
 pub(crate) async fn wait(redlock: &Redlock, limit: Duration) {
-    if !is_any_connecting(redlock) {
+    if names(redlock).is_empty() {
         return;
     }
     tracing::debug!("waiting for the nodes that are still connecting, for up to {limit:?}");
-    let have_all_connected = |nodes: &[NodeStatus]| !nodes.iter().any(is_connecting);
-    redlock.wait_for_nodes(limit, have_all_connected).await;
-    if is_any_connecting(redlock) {
+    redlock
+        .wait_for_nodes(limit, |nodes| !nodes.iter().any(is_late))
+        .await;
+    if !names(redlock).is_empty() {
         tracing::debug!("continuing without the nodes that are still connecting");
     }
 }
 
 /// Waits as [`wait`] does, unless the connected nodes already show who holds the lock.
 pub(crate) async fn wait_unless_decided(redlock: &Redlock, resource: &str, limit: Duration) {
-    if !is_any_connecting(redlock) {
+    if names(redlock).is_empty() {
         return;
     }
     let started = Instant::now();
@@ -95,12 +99,10 @@ pub(crate) async fn wait_unless_decided(redlock: &Redlock, resource: &str, limit
     }
 }
 
-/// A node that has just connected gets no key until a heartbeat has registered this client there.
-fn is_connecting(node: &NodeStatus) -> bool {
-    match node.state {
-        NodeState::Connecting => true,
-        NodeState::Up { .. } => node.left_out == Some(Fault::Unregistered),
-        _ => false,
+/// Waits as [`wait_unless_decided`] does, for `limit` at most, if `wait` is too short for a slow node.
+pub(crate) async fn wait_if_hasty(redlock: &Redlock, resource: &str, wait: Option<Wait>, limit: Duration) {
+    if is_too_short(wait) {
+        wait_unless_decided(redlock, resource, limit_before_acquire(wait, limit)).await;
     }
 }
 

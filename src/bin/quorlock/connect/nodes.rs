@@ -14,6 +14,7 @@ use quorlock::testbed::{Testbed, TestbedBuilder, TestbedError};
 use quorlock::{AddressMap, ConfigError, ConnectError, NodeConfig, NodeStatus, Redlock, RedlockBuilder};
 use tokio::time::timeout;
 
+use super::late_nodes::REPORT_GRACE;
 use super::{credentials, guard};
 use crate::args::variables::{
     ACKNOWLEDGED_BY, ADDRESS_MAP, CONFIG, CREDENTIALS_COMMAND, NODES, PASSWORD_FILE, SENTINEL_PASSWORD_FILE,
@@ -25,10 +26,6 @@ use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::signals::Signals;
-
-/// How long subcommands that report on nodes (`status`, `top`, ...) wait for the remaining nodes once a
-/// quorum is connected. Connecting to a node in another region can take almost a second.
-pub(crate) const REPORT_CONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// How long the CLI waits before exiting for slow nodes to delete lock keys. Keys that remain expire with
 /// their TTL.
@@ -161,7 +158,7 @@ pub(crate) fn builder_for(existing: &Existing) -> Result<RedlockBuilder, Failure
 /// Connects as an observer: a client that inspects locks but acquires none. Succeeds even without a quorum.
 /// `resource` is the lock to inspect, or `None` for all locks.
 pub(crate) async fn observe_nodes(inspected: &Inspected, resource: Option<&str>) -> Result<Redlock, Failure> {
-    connect_to_any(inspector(inspected, resource)?.connect_grace(REPORT_CONNECT_GRACE)).await
+    connect_to_any(inspector(inspected, resource)?, REPORT_GRACE).await
 }
 
 /// Returns the builder of an observer that knows the clients' guard window.
@@ -173,12 +170,24 @@ pub(crate) fn inspector(inspected: &Inspected, resource: Option<&str>) -> Result
     Ok(builder)
 }
 
-/// Connects, and succeeds even if fewer nodes than a quorum are reachable. Configuration errors still fail.
-pub(crate) async fn connect_to_any(builder: RedlockBuilder) -> Result<Redlock, Failure> {
-    let (redlock, error) = builder
-        .connect_without_quorum()
-        .await
-        .map_err(|error| not_connected(&error))?;
+/// Connects to a quorum of nodes, and waits up to `grace` for the others. See `late_nodes.rs` for the times.
+pub(crate) async fn connect(builder: RedlockBuilder, grace: Duration) -> Result<Redlock, Failure> {
+    let connected = builder.connect_grace(grace).connect().await;
+    connected.map_err(|error| not_connected(&error))
+}
+
+/// As [`connect`], but keeps the nodes that are up, and returns the connection error beside the client.
+pub(crate) async fn connect_despite_errors(
+    builder: RedlockBuilder,
+    grace: Duration,
+) -> Result<(Redlock, Option<ConnectError>), Failure> {
+    let connected = builder.connect_grace(grace).connect_without_quorum().await;
+    connected.map_err(|error| not_connected(&error))
+}
+
+/// As [`connect`], but succeeds without a quorum of reachable nodes. Configuration errors still fail.
+pub(crate) async fn connect_to_any(builder: RedlockBuilder, grace: Duration) -> Result<Redlock, Failure> {
+    let (redlock, error) = connect_despite_errors(builder, grace).await?;
     match error {
         None | Some(ConnectError::NoQuorum { .. }) => Ok(redlock),
         Some(error) => Err(not_connected(&error)),
@@ -192,8 +201,7 @@ pub(crate) async fn connect_to_all(
     resource: Option<&str>,
     grace: Duration,
 ) -> Result<Redlock, Failure> {
-    let builder = observer(existing, resource)?.connect_grace(grace);
-    builder.connect().await.map_err(|error| not_connected(&error))
+    connect(observer(existing, resource)?, grace).await
 }
 
 fn observer(existing: &Existing, resource: Option<&str>) -> Result<RedlockBuilder, Failure> {

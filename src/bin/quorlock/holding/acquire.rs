@@ -34,9 +34,8 @@ pub(crate) async fn acquire(
     }
     let wait = locking::wait(lock).wait;
     // An attempt counts a node that is still connecting as having no free permit (B9).
-    if lock.permits.is_some() && late_nodes::is_too_short(wait) {
-        let limit = late_nodes::limit_before_acquire(wait, Duration::MAX);
-        late_nodes::wait_unless_decided(redlock, resource, limit).await;
+    if lock.permits.is_some() {
+        late_nodes::wait_if_hasty(redlock, resource, wait, Duration::MAX).await;
     }
     let acquiring = after_the_guard(redlock, resource, request, lock, report);
     let wanted = nested::Wanted {

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use quorlock::cli::{self, BuilderExt, CheckUp, ScanProgress};
+use quorlock::cli::{self, CheckUp, ScanProgress};
 use quorlock::{Inspection, Redlock, RedlockBuilder};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::listing::{Listing, Locks, subtract_elapsed};
 use super::node_states::{self, Line};
 use crate::args::{Existing, LockTimes};
-use crate::connect::{locking, nodes};
+use crate::connect::{late_nodes, locking, nodes};
 use crate::exit::Failure;
 use crate::output::format::{counted, short};
 
@@ -144,11 +144,8 @@ impl Surveyor {
         max_age: Duration,
     ) -> Result<Arc<Surveyor>, Failure> {
         let builder = builder(existing, times)?.observe();
-        let builder = builder
-            .connect_grace(nodes::REPORT_CONNECT_GRACE)
-            .connect_without_quorum();
         // A missing quorum is not an error here, because the nodes may become reachable later.
-        let (redlock, _) = builder.await.map_err(|error| nodes::not_connected(&error))?;
+        let (redlock, _) = nodes::connect_despite_errors(builder, late_nodes::REPORT_GRACE).await?;
         Ok(Arc::new(Surveyor {
             redlock,
             existing: existing.clone(),

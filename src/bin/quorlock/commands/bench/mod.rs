@@ -32,7 +32,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::args::Bench;
-use crate::connect::nodes;
+use crate::connect::{late_nodes, nodes};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::output::event::Event;
@@ -118,11 +118,9 @@ async fn with_nodes(
 ) -> Result<End, Failure> {
     let args = &plan.args;
 
-    let redlock = match signals
-        .or(configure(nodes::builder(&args.nodes, urls)?, args).connect())
-        .await
-    {
-        Ok(redlock) => redlock.map_err(|error| nodes::not_connected(&error))?,
+    let builder = configure(nodes::builder(&args.nodes, urls)?, args);
+    let redlock = match signals.or(nodes::connect(builder, late_nodes::LOCK_GRACE)).await {
+        Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),
     };
     let single_node_builders: Vec<_> = nodes::each(&args.nodes, urls)?

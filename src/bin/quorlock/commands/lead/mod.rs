@@ -17,9 +17,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::args::variables::PERIOD;
 use crate::args::{Lead, LockTimes, Supervised, Wait};
-use crate::connect::locking;
-use crate::connect::nodes;
 use crate::connect::password_files::LateFiles;
+use crate::connect::{late_nodes, locking, nodes};
 use crate::exit::end::End;
 use crate::exit::{self, Failure};
 use crate::holding::acquire::not_acquired;
@@ -70,7 +69,7 @@ pub(crate) async fn lead(arguments: Lead, late_files: &LateFiles, report: &Repor
     let mut signals = Signals::for_command()?;
     let rejection = Rejection::new(&arguments.existing.nodes);
     let systemd = Systemd::start(true, rejection.beside(late_files.obstacles()));
-    let connect = nodes::connect_to_any(builder);
+    let connect = nodes::connect_to_any(builder, late_nodes::LOCK_GRACE);
     let redlock = match signals.or_ignoring(ignored_by_standby, connect).await {
         Ok(redlock) => redlock?,
         Err(signal) => return Ok(End::by(signal)),

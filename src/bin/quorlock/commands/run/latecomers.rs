@@ -9,15 +9,12 @@ use quorlock::{LeaseHandle, NodeStatus, Redlock};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::args::Run;
-use crate::connect::{guard, late_nodes};
+use crate::connect::guard;
+use crate::connect::late_nodes::{self, LOCK_GRACE, SHORT_GRACE};
 
-/// How long to wait for the remaining nodes once a quorum is connected. Long enough for a slightly slower node in the same
-/// network, and short enough not to delay a short job.
-const SHORT_GRACE: Duration = Duration::from_millis(3);
-
-/// Returns how long to wait for slow nodes once a quorum is connected. Returns `None`, which selects the library's longer default, if
-/// a slow node could change the outcome.
-pub(super) fn grace(arguments: &Run, is_once: bool) -> Option<Duration> {
+/// Returns how long to wait for slow nodes once a quorum is connected. The time is longer if a slow node
+/// could change the outcome.
+pub(super) fn grace(arguments: &Run, is_once: bool) -> Duration {
     let lock = &arguments.lock;
     // If another node has a stale key, the slow node has the deciding vote, and there is no time for a second attempt.
     let has_short_wait = late_nodes::is_too_short((!lock.no_wait).then_some(lock.wait));
@@ -27,9 +24,8 @@ pub(super) fn grace(arguments: &Run, is_once: bool) -> Option<Duration> {
     // With `--min-hold`, the lock stays held after this process exits, so nobody could set the key on the slow node later.
     let has_min_hold = !arguments.min_hold.is_zero();
     let needs_all_nodes = has_short_wait || may_know_more || has_min_hold;
-    arguments
-        .connect_grace
-        .or((!needs_all_nodes).then_some(SHORT_GRACE))
+    let default = if needs_all_nodes { LOCK_GRACE } else { SHORT_GRACE };
+    arguments.connect_grace.unwrap_or(default)
 }
 
 /// Waits for the nodes that are still connecting, because after data loss, any one of them may have a scheduled

@@ -211,11 +211,7 @@ async fn connect(arguments: &Run, urls: &[String], is_once: bool) -> Result<Redl
     if let Some(max_hold) = arguments.max_hold {
         builder = builder.max_hold(max_hold);
     }
-    if let Some(grace) = latecomers::grace(arguments, is_once) {
-        builder = builder.connect_grace(grace);
-    }
-    let connected = builder.connect().await;
-    let redlock = connected.map_err(|error| nodes::not_connected(&error))?;
+    let redlock = nodes::connect(builder, latecomers::grace(arguments, is_once)).await?;
     if is_once {
         latecomers::wait_for_marks(&redlock, arguments).await;
     }
