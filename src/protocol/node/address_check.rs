@@ -15,6 +15,18 @@ use super::uptime::Uptime;
 
 /// A server counts its uptime in whole seconds of its clock, so it can report up to a second too much.
 const UPTIME_ERROR: Duration = Duration::from_secs(1);
+/// A third of the default TTL. A long guard window does not mean that the running leases are long.
+const MAX_DOUBT: Duration = Duration::from_secs(10);
+
+/// How long a check lasts. Each call passes the current values, because a client learns the stored window only
+/// after its first heartbeat.
+#[derive(Clone, Copy)]
+pub(crate) struct Windows {
+    pub(crate) guard: Duration,
+    /// For a check that only a backlog has started. Every backup leaves a backlog, so a long TTL does not
+    /// prolong that check.
+    pub(crate) after_backlog: Duration,
+}
 
 /// What a heartbeat has read from the connected master.
 pub(crate) struct Reading {
@@ -58,7 +70,7 @@ pub(crate) struct AddressCheck {
     /// When the heartbeat began that has read `replicas`.
     counted_at: Option<Uptime>,
     /// Set while heartbeats dial the address again.
-    dials_until: Option<Uptime>,
+    dialling: Option<Dialling>,
     /// When the last heartbeat began that has dialled. One heartbeat may ask a node several times.
     last_dial: Option<Uptime>,
     was_started: bool,
@@ -67,6 +79,24 @@ pub(crate) struct AddressCheck {
     /// For each restarted master that this check has found: from when the client leaves for it.
     deadlines: BTreeMap<Arc<str>, Uptime>,
     doubt: Option<Doubt>,
+}
+
+/// Why heartbeats dial, and since when.
+#[derive(Clone, Copy)]
+enum Dialling {
+    /// The master has a backlog, but no replica.
+    AfterBacklog(Uptime),
+    /// The master has lost a replica, or a dial has found a restarted master.
+    AfterLoss(Uptime),
+}
+
+impl Dialling {
+    fn end(self, windows: Windows) -> Uptime {
+        match self {
+            Dialling::AfterBacklog(start) => start + windows.after_backlog,
+            Dialling::AfterLoss(start) => start + windows.guard,
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -82,8 +112,8 @@ impl AddressCheck {
         self.doubt.is_some()
     }
 
-    /// Returns whether this heartbeat must dial the address again. `window` is the guard window.
-    pub(crate) fn must_dial(&mut self, reading: Reading, now: Uptime, window: Duration) -> bool {
+    /// Returns whether this heartbeat must dial the address again.
+    pub(crate) fn must_dial(&mut self, reading: Reading, now: Uptime, windows: Windows) -> bool {
         if self.run_id != reading.run_id {
             *self = AddressCheck {
                 run_id: reading.run_id,
@@ -91,14 +121,16 @@ impl AddressCheck {
             };
         }
         let has_lost_all = reading.has_backlog && reading.replicas == 0;
-        if reading.replicas < self.replicas || (has_lost_all && !self.was_started) {
-            self.start(now + window);
+        if reading.replicas < self.replicas {
+            self.start(Dialling::AfterLoss(now));
+        } else if has_lost_all && !self.was_started {
+            self.start(Dialling::AfterBacklog(now));
         }
         self.replicas = reading.replicas;
         self.counted_at = Some(reading.started);
         self.confirm(reading.dialled_at);
 
-        let is_checking = self.dials_until.is_some() || self.is_in_doubt();
+        let is_checking = self.dialling.is_some() || self.is_in_doubt();
         // A backlog can stay for good, so it must not cost each short job a second connection.
         let has_just_dialled = reading.is_connection_new && self.lost_after.is_none();
         if !is_checking || has_just_dialled || self.last_dial == Some(reading.started) {
@@ -106,12 +138,12 @@ impl AddressCheck {
         }
         self.last_dial = Some(reading.started);
         // The first heartbeat after the window dials, too, because the process may have been paused until then.
-        self.dials_until.take_if(|until| *until <= now);
+        self.dialling.take_if(|dialling| dialling.end(windows) <= now);
         true
     }
 
     /// Returns whether the client must leave its master.
-    pub(crate) fn must_leave(&mut self, dial: Dial, now: Uptime, window: Duration) -> bool {
+    pub(crate) fn must_leave(&mut self, dial: Dial, now: Uptime, windows: Windows) -> bool {
         if dial.expected != self.run_id {
             return false;
         }
@@ -122,24 +154,25 @@ impl AddressCheck {
                 self.confirm(dial.started);
                 return false;
             }
-            Some(other) if self.may_be_lost_replica(&other, now, window) => {
+            Some(other) if self.may_be_lost_replica(&other, now) => {
+                let longest = MAX_DOUBT.min(windows.guard / 3);
                 // A dial that reaches the old master in between does not move the deadline. Otherwise a balancer
                 // that alternates between two masters would keep their clients apart for good.
-                let deadline = *self.deadlines.entry(other.run_id).or_insert(now + window / 3);
+                let deadline = *self.deadlines.entry(other.run_id).or_insert(now + longest);
                 self.doubt = Some(Doubt { since: now, deadline });
-                self.dials_until = Some(now + window);
+                self.dialling = Some(Dialling::AfterLoss(now));
             }
             Some(_) => return true,
         }
         self.doubt.is_some_and(|doubt| doubt.deadline <= now)
     }
 
-    fn start(&mut self, until: Uptime) {
-        if self.dials_until.is_none() {
+    fn start(&mut self, dialling: Dialling) {
+        if self.dialling.is_none() {
             self.lost_after = self.counted_at;
             self.deadlines.clear();
         }
-        self.dials_until = Some(until);
+        self.dialling = Some(dialling);
         self.was_started = true;
     }
 
@@ -149,9 +182,13 @@ impl AddressCheck {
     }
 
     /// Returns whether `other` may be a master only because it has started since the replica was lost.
-    fn may_be_lost_replica(&self, other: &Reached, now: Uptime, window: Duration) -> bool {
-        let longest = self.lost_after.map_or(window, |lost| now.since(lost)) + UPTIME_ERROR;
-        other.is_master && !other.has_run_replicaof && other.uptime.is_some_and(|uptime| uptime <= longest)
+    fn may_be_lost_replica(&self, other: &Reached, now: Uptime) -> bool {
+        let has_started_since = |lost| {
+            let longest = now.since(lost) + UPTIME_ERROR;
+            other.uptime.is_some_and(|uptime| uptime <= longest)
+        };
+        // A loss that the client has not seen may be of any age.
+        other.is_master && !other.has_run_replicaof && self.lost_after.is_none_or(has_started_since)
     }
 }
 
@@ -159,7 +196,16 @@ impl AddressCheck {
 mod tests {
     use super::*;
 
-    const WINDOW: Duration = Duration::from_secs(30);
+    const DEFAULT: Windows = windows(30, 30);
+    const STORED: Windows = windows(300, 300);
+    const LONG_TTL: Windows = windows(600, 30);
+
+    const fn windows(guard: u64, after_backlog: u64) -> Windows {
+        Windows {
+            guard: Duration::from_secs(guard),
+            after_backlog: Duration::from_secs(after_backlog),
+        }
+    }
 
     fn at(seconds: u64) -> Uptime {
         Uptime(Duration::from_secs(seconds))
@@ -196,16 +242,20 @@ mod tests {
 
         fn beat(&mut self, reading: Reading) -> bool {
             let now = reading.started;
-            self.must_dial(reading, now, WINDOW)
+            self.must_dial(reading, now, DEFAULT)
         }
 
         fn dial(&mut self, time: u64, reached: impl Into<Option<Reached>>) -> bool {
+            self.dial_with(DEFAULT, time, reached)
+        }
+
+        fn dial_with(&mut self, windows: Windows, time: u64, reached: impl Into<Option<Reached>>) -> bool {
             let dial = Dial {
                 expected: "old".into(),
                 started: at(time),
                 reached: reached.into(),
             };
-            self.must_leave(dial, at(time), WINDOW)
+            self.must_leave(dial, at(time), windows)
         }
     }
 
@@ -232,6 +282,29 @@ mod tests {
             has_backlog: false,
             ..reading(0, 0)
         }));
+    }
+
+    #[test]
+    fn a_check_lasts_for_a_stored_window_that_the_client_learns_after_its_start() {
+        let mut check = AddressCheck::default();
+        assert!(check.beat(reading(0, 0)));
+        let dials = [30, 60, 299, 300, 302].map(|time| check.must_dial(reading(time, 0), at(time), STORED));
+        assert_eq!(dials, [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn a_long_ttl_prolongs_only_a_check_that_has_more_cause_than_a_backlog() {
+        let dials = |mut check: AddressCheck| {
+            [104, 134, 136, 800, 802].map(|time| check.must_dial(reading(time, 0), at(time), LONG_TTL))
+        };
+        assert_eq!(dials(AddressCheck::default()), [true, true, false, false, false]);
+        assert_eq!(dials(AddressCheck::after_loss()), [true, true, true, true, false]);
+
+        let mut misled = AddressCheck::default();
+        misled.beat(reading(100, 0));
+        misled.dial(100, master("new", 1));
+        misled.dial(102, master("old", 900));
+        assert_eq!(dials(misled), [true, true, true, true, false]);
     }
 
     #[test]
@@ -275,11 +348,26 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_has_not_seen_the_loss_waits_for_a_master_younger_than_the_window() {
+    fn a_client_that_has_not_seen_the_loss_waits_for_any_master_that_was_not_promoted() {
         let mut check = AddressCheck::default();
         check.beat(reading(0, 0));
-        assert!(!check.dial(2, master("new", 30)));
-        assert!(check.dial(2, master("older", 32)));
+        assert!(!check.dial(2, master("new", 3_000)) && check.is_in_doubt());
+        assert!(!check.dial(4, master("old", 9_000)) && !check.is_in_doubt());
+        let promoted = Reached {
+            has_run_replicaof: true,
+            ..master("promoted", 3_000)
+        };
+        assert!(check.dial(6, promoted));
+    }
+
+    #[test]
+    fn a_long_window_does_not_prolong_the_doubt() {
+        for (windows, seconds) in [(windows(9, 9), 3), (STORED, 10), (LONG_TTL, 10)] {
+            let mut check = AddressCheck::after_loss();
+            let leaves =
+                [0, seconds - 1, seconds].map(|time| check.dial_with(windows, 104 + time, master("new", 1)));
+            assert_eq!(leaves, [false, false, true]);
+        }
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub(crate) enum Event {
     /// The data or the clock of the server with this incarnation has gone back in time. It may have lost locks, although the
     /// incarnation is unchanged.
     RolledBack(IncarnationId),
-    /// The node's address has begun, or has ceased, to lead to another master that has just started (M9).
+    /// The node's address has begun, or has ceased, to lead to another master that may have restarted (M9).
     AddressInDoubt(bool),
     /// A heartbeat has decided which votes count from the server with this incarnation.
     HeartbeatSucceeded(IncarnationId, Eligibility),

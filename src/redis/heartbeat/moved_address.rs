@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::register::Registered;
 use crate::node::Fault;
-use crate::protocol::node::address_check::{AddressCheck, Dial, Reached, Reading};
+use crate::protocol::node::address_check::{AddressCheck, Dial, Reached, Reading, Windows};
 use crate::protocol::node::event::Event;
 use crate::protocol::node::uptime::Uptime;
 use crate::redis::admin::handle::NodeHandle;
@@ -57,8 +57,8 @@ impl AddressChecks {
             dialled_at: link.dialled_at,
         };
         let check = lock(&self.0).entry(endpoint.number).or_default().clone();
-        if !update(node, &check, |check, now, window| {
-            check.must_dial(reading, now, window)
+        if !update(node, &check, |check, now, windows| {
+            check.must_dial(reading, now, windows)
         }) {
             return false;
         }
@@ -69,17 +69,22 @@ impl AddressChecks {
     }
 }
 
-/// Calls `decide` with the time and the guard window, and stops or resumes the node's votes accordingly.
+/// Calls `decide` with the time and the current windows, and stops or resumes the node's votes accordingly.
 fn update(
     node: &NodeHandle,
     check: &Mutex<AddressCheck>,
-    decide: impl FnOnce(&mut AddressCheck, Uptime, Duration) -> bool,
+    decide: impl FnOnce(&mut AddressCheck, Uptime, Windows) -> bool,
 ) -> bool {
     let endpoint = &node.endpoint;
-    let window = endpoint.rules.window(endpoint.window.seen());
+    let (rules, stored) = (&endpoint.rules, endpoint.window.seen());
+    let guard = rules.window(stored);
+    let windows = Windows {
+        guard,
+        after_backlog: if stored.is_some() { guard } else { rules.window },
+    };
     let mut check = lock(check);
     let was_in_doubt = check.is_in_doubt();
-    let decision = decide(&mut check, endpoint.time.uptime(Instant::now()), window);
+    let decision = decide(&mut check, endpoint.time.uptime(Instant::now()), windows);
     let is_in_doubt = check.is_in_doubt();
     if is_in_doubt != was_in_doubt {
         // Under the mutex, so that the results of concurrent dials reach the node in their order.
@@ -110,8 +115,8 @@ async fn leave_if_moved(
         started,
         reached,
     };
-    if update(&node, &check, |check, now, window| {
-        check.must_leave(dial, now, window)
+    if update(&node, &check, |check, now, windows| {
+        check.must_leave(dial, now, windows)
     }) {
         node.pipeline.report(Event::ServerChanged(link.id));
         let _ = on_move.send(());
@@ -123,7 +128,7 @@ async fn leave_if_moved(
         log::warn!(
             target: LOG_TARGET,
             node = &*endpoint.name,
-            "the address leads to another master, which has just started: the node does not vote until the \
+            "the address leads to another master, which may have restarted: the node does not vote until the \
              address leads back, or the client follows it. If that server is a restarted replica, make it a \
              replica again"
         );

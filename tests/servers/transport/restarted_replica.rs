@@ -80,7 +80,7 @@ impl Deployment {
 }
 
 async fn assert_lease_outlasts(restart: Restart) {
-    // The test has a third of it to lead the address back.
+    // The test has 10 s to lead the address back.
     let deployment = Deployment::start(restart, 6 * PATIENCE).await;
     let Deployment { redlock, lease, .. } = &deployment;
     let [master, replica] = deployment.testbed.nodes() else {
@@ -88,10 +88,10 @@ async fn assert_lease_outlasts(restart: Restart) {
     };
     deployment.mislead().await;
     eventually("the votes pause", async || deployment.is_in_doubt()).await;
-    let error = lease.extend().await.unwrap_err();
+    let (extended, acquired) = tokio::join!(lease.extend(), redlock.lock("other").try_acquire());
+    let error = extended.unwrap_err();
     assert!(error.to_string().contains("leads to another master"), "{error}");
-    let error = redlock.lock("other").try_acquire().await.unwrap_err();
-    assert_eq!(error.kind(), "no_quorum");
+    assert_eq!(acquired.unwrap_err().kind(), "no_quorum");
 
     master.proxy().unwrap().lead_to(master.direct_addr());
     eventually("the votes resume", async || !deployment.is_in_doubt()).await;

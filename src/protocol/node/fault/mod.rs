@@ -322,7 +322,7 @@ impl Fault {
     /// Returns the fault of a master whose address may have moved (M9).
     pub(crate) fn address_in_doubt() -> Fault {
         Fault::disconnected(
-            "the address leads to another master, which has just started, so the client waits to see which server stays",
+            "the address leads to another master, which may have restarted, so the client waits to see which server stays",
         )
     }
 
