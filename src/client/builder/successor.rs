@@ -10,6 +10,7 @@ use crate::client::Redlock;
 use crate::lock::lease::rescue::clients::{Connect, SecondClient};
 use crate::node::ClientId;
 use crate::protocol::set::restart_guard::heartbeat_period;
+use crate::redis::NodeConfig;
 use crate::request::cleanup::Cleanup;
 use crate::request::context::Context;
 use crate::sys::join::join_all;
@@ -33,9 +34,10 @@ impl RedlockBuilder {
     }
 
     fn for_successor(&self) -> RedlockBuilder {
+        let mark = |node: Result<NodeConfig, _>| node.map(NodeConfig::for_second_client);
         RedlockBuilder {
-            nodes: self.nodes.clone(),
-            spare_nodes: self.spare_nodes.clone(),
+            nodes: self.nodes.iter().cloned().map(mark).collect(),
+            spare_nodes: self.spare_nodes.iter().cloned().map(mark).collect(),
             last_polls: self.last_polls.clone(),
             first_resources: self.first_resources.clone(),
             password_files: Vec::new(),

@@ -8,7 +8,6 @@ use std::env;
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -25,14 +24,19 @@ static PIPES: Mutex<BTreeMap<PathBuf, Arc<Pipe>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Default)]
 struct Pipe {
-    /// Outside the mutex, which is held while a read blocks.
-    is_rejected: AtomicBool,
+    /// Apart from `reader`, whose mutex is held while a read blocks.
+    content: Mutex<Content>,
     reader: Mutex<Reader>,
+}
+
+#[derive(Clone, Default)]
+struct Content {
+    bytes: Vec<u8>,
+    is_rejected: bool,
 }
 
 #[derive(Default)]
 struct Reader {
-    content: Vec<u8>,
     unfinished_read: Option<mpsc::Receiver<io::Result<Vec<u8>>>>,
 }
 
@@ -71,9 +75,18 @@ pub(crate) fn read_file(path: &Path, megabytes: u64) -> io::Result<Vec<u8>> {
     }
     let pipe = lock(&PIPES).entry(path.to_owned()).or_default().clone();
     let mut reader = lock(&pipe.reader);
-    if reader.content.is_empty() {
-        reader.content = read_up_to(path, megabytes)?;
-    } else if pipe.is_rejected.load(SeqCst) && !is_terminal(path) {
+    let keep = |bytes: Vec<u8>| {
+        *lock(&pipe.content) = Content {
+            bytes: bytes.clone(),
+            is_rejected: false,
+        };
+        bytes
+    };
+    let kept = lock(&pipe.content).clone();
+    if kept.bytes.is_empty() {
+        return read_up_to(path, megabytes).map(keep);
+    }
+    if kept.is_rejected && !is_terminal(path) {
         let read = match reader.unfinished_read.take() {
             Some(read) => read,
             None => {
@@ -84,21 +97,21 @@ pub(crate) fn read_file(path: &Path, megabytes: u64) -> io::Result<Vec<u8>> {
         };
         match read.recv_timeout(PIPE_WAIT) {
             Ok(Ok(bytes)) if bytes.is_empty() => {}
-            Ok(bytes) => {
-                reader.content = bytes?;
-                pipe.is_rejected.store(false, SeqCst);
-            }
+            Ok(bytes) => return bytes.map(keep),
             Err(_) => reader.unfinished_read = Some(read),
         }
     }
-    Ok(reader.content.clone())
+    Ok(kept.bytes)
 }
 
-/// Lets [`read_file`] read a pipe again, because its content is of no use. Never blocks, and has no effect on
-/// other files.
-pub(crate) fn mark_rejected(path: &Path) {
+/// Lets [`read_file`] read a pipe again, if `is_rejected` holds for its current content: a rejection can
+/// arrive after the pipe has given its next content. Waits for no read, and has no effect on other files.
+pub(crate) fn mark_rejected(path: &Path, is_rejected: impl FnOnce(&[u8]) -> bool) {
     if let Some(pipe) = lock(&PIPES).get(path) {
-        pipe.is_rejected.store(true, SeqCst);
+        let mut content = lock(&pipe.content);
+        if is_rejected(&content.bytes) {
+            content.is_rejected = true;
+        }
     }
 }
 

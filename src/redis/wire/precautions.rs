@@ -49,7 +49,9 @@ impl Precautions {
     /// ends no wait, because the source may soon give the right one.
     pub(crate) fn explain(&self, fault: Fault) -> Fault {
         if fault::is_tls_rejection(&fault) {
-            self.tls_files.iter().for_each(|path| mark_rejected(path));
+            for path in &self.tls_files {
+                mark_rejected(path, |_| true);
+            }
         }
         match (&fault, &self.tls_failure) {
             (Fault::Tls { .. }, Some(failure)) => {

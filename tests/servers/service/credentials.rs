@@ -143,17 +143,25 @@ async fn the_second_client_gets_a_password_that_has_changed_meanwhile() {
     renewed(&lease).await;
 }
 
-/// Such a client cannot be told from a second client, and has only one attempt for some calls.
+/// The old password stays valid, so no rejection makes the client call the provider.
 #[tokio::test]
 async fn a_client_on_another_runtime_follows_a_rotation_of_a_shared_provider_at_once() {
     let service = Service::start().await;
     let provider = service.provider();
     let lease = service.lease(provider.clone()).await;
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    let server = &service.testbed.nodes()[0];
+    tell(
+        server,
+        &["ACL", "SETUSER", "next", "on", ">new", "~*", "&*", "+@all"],
+    )
+    .await;
     *service.vault.lock().unwrap() = "new";
-    set_password(service.testbed.nodes(), "new").await;
-    let url = format!("redis://app@{}", service.testbed.nodes()[0].addr());
+    // Only the new password suits this user, and a try of the old one would be logged.
+    let url = format!("redis://next@{}", server.addr());
     let node = NodeConfig::from_url(&url).unwrap().with_credentials(provider);
     let builder = common::builder().node(node).key_prefix("other:");
     builder.connect_timeout(PATIENCE).connect().await.unwrap();
+    let rejections = tell(server, &["ACL", "LOG"]).await;
+    assert!(rejections.as_array().unwrap().is_empty(), "{rejections:?}");
 }

@@ -569,6 +569,15 @@ impl NodeConfig {
         }
     }
 
+    /// Returns the configuration for the second client, whose connections begin with the last accepted
+    /// credentials (T19).
+    pub(crate) fn for_second_client(mut self) -> NodeConfig {
+        for provider in [&mut self.credentials, &mut self.sentinel_credentials] {
+            *provider = provider.take().map(CredentialsProvider::for_second_client);
+        }
+        self
+    }
+
     /// Returns a copy that logs in with the last accepted credentials, if they are valid, and calls no
     /// provider.
     pub(crate) fn with_accepted_credentials(&self) -> NodeConfig {
