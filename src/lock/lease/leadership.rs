@@ -92,8 +92,9 @@ impl Leadership {
             log::error!(
                 target: LOG_TARGET,
                 resource = &*lease.resource,
-                "this process no longer leads, because the client's runtime has ended. Call drain before that end, or \
-                 set own_thread(true) if the leadership must outlive the runtime"
+                "this process no longer leads, because the client's runtime has ended; standbys wait until the \
+                 leadership is dropped. Call drain before that end, or set own_thread(true) if the leadership \
+                 must outlive the runtime"
             );
         }
         false

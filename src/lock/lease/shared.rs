@@ -438,14 +438,12 @@ impl SharedLease {
         let settings = state.settings();
         let is_long_overdue =
             state.deadline().since(self.now()) + settings.request_timeout < state.confirmed_ttl() / 2;
-        let was_stalled =
-            settings.watchdog && is_long_overdue && reason == LossReason::Expired { last_failure: None };
+        let stall = match state.failed_rescue() {
+            Some(faults) => Some(Stall::RescueFailed(faults)),
+            None => (settings.watchdog && is_long_overdue).then_some(Stall::Unexplained),
+        };
         Lost {
-            stall: was_stalled.then(|| {
-                state
-                    .failed_rescue()
-                    .map_or(Stall::Unexplained, Stall::RescueFailed)
-            }),
+            stall: stall.filter(|_| reason == LossReason::Expired { last_failure: None }),
             ..Lost::new(self.resource.clone(), reason)
         }
     }

@@ -66,6 +66,22 @@ async fn loss_on_a_stalled_runtime_names_its_cause() {
 }
 
 #[tokio::test]
+async fn an_early_stop_names_the_failed_rescue_too() {
+    let testbed = Testbed::start(1).await.unwrap();
+    let redlock = connect(&testbed).await;
+    tell(&testbed.nodes()[0], &["CONFIG", "SET", "maxclients", "1"]).await;
+    let request = redlock.lock("job").ttl(TTL_FOR_RESCUE).node_budget(TTL);
+    let work = async |lease: LeaseHandle| {
+        let token = lease.cancellation_token();
+        while !token.is_cancelled() {
+            thread::sleep(Duration::from_millis(10));
+        }
+    };
+    let error = request.grace_period(TTL).run(work).await.unwrap_err();
+    assert!(error.to_string().contains("got no quorum"), "{error}");
+}
+
+#[tokio::test]
 async fn a_rescue_that_fails_at_a_full_node_names_the_memory() {
     let testbed = Testbed::start(1).await.unwrap();
     let builder = common::builder()
