@@ -63,11 +63,8 @@ impl Trial<'_> {
     async fn lock_and_release(&self, ttl: Duration, counting: Option<Counting>) -> Result<(), Fault> {
         let owner = OwnerToken::random();
         let renewed = async {
-            self.send(Operation::Acquire(Acquire {
-                is_trial: true,
-                ..Acquire::exclusive(owner, ttl, counting)
-            }))
-            .await?;
+            self.send(Operation::Acquire(Acquire::exclusive(owner, ttl, counting)))
+                .await?;
             self.send(Operation::Extend {
                 owner,
                 ttl,

@@ -126,8 +126,6 @@ pub(crate) struct Acquire {
     pub(crate) overtakes: bool,
     /// The waiter's entry in the queue (W2).
     pub(crate) queue: Option<QueueChange>,
-    /// Whether this is the trial lock of `quorlock doctor`, which even a client that only observes may acquire.
-    pub(crate) is_trial: bool,
 }
 
 #[cfg(any(test, feature = "cli", feature = "simulation"))]
@@ -142,7 +140,6 @@ impl Acquire {
             share: None,
             overtakes: false,
             queue: None,
-            is_trial: false,
         }
     }
 }

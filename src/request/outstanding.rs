@@ -59,8 +59,16 @@ impl Outstanding {
         &self.numbers
     }
 
-    /// Notes the request with its tracked key, and then queues it on these nodes' connections.
-    pub(crate) fn send(&mut self, nodes: &Nodes, numbers: Range<usize>, now: Instant, timeout: Duration) {
+    /// Notes the request with its tracked key, and then queues it on these nodes' connections. With a
+    /// `refusal`, each node fails with that fault instead.
+    pub(crate) fn send(
+        &mut self,
+        nodes: &Nodes,
+        numbers: Range<usize>,
+        now: Instant,
+        timeout: Duration,
+        refusal: Option<&Fault>,
+    ) {
         if let Some(tracked) = &self.broadcast.tracked
             && let Some(ttl) = self.request().ttl()
         {
@@ -81,9 +89,10 @@ impl Outstanding {
         for number in numbers {
             let node = &nodes[number];
             // A server that lost its data is not the member that the node set names, so it may only execute deletions (N10).
-            if !self.request().is_unconditional() && nodes.excludes(number) {
+            let is_excluded = !self.request().is_unconditional() && nodes.excludes(number);
+            if let Some(fault) = is_excluded.then_some(&Fault::NoMember).or(refusal) {
                 self.expect(number, NodeId::of(node), now, timeout)
-                    .answer(Err(Fault::NoMember));
+                    .answer(Err(fault.clone()));
             } else {
                 self.submit(number, node, now, timeout);
             }

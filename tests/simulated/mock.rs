@@ -5,7 +5,10 @@ use std::time::Duration;
 use quorlock::mock::Mock;
 use quorlock::mock::server::Resp;
 use quorlock::simulation::lock_script::record_key;
-use quorlock::{AttachError, Calendar, CalendarUnit, LeaseHandle, LossReason, Occurrence, Period, RunError};
+use quorlock::{
+    AttachError, Calendar, CalendarUnit, ConfigError, ConnectError, LeaseHandle, LossReason, Occurrence,
+    Period, RunError,
+};
 use tokio::time::{Instant, sleep};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -343,4 +346,23 @@ async fn the_table_rejects_an_unissued_token_and_stays_unchanged() {
         assert_eq!(read("quorlock:job")[0], Resp::Nil);
     }
     assert!(other.attach(&detached).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_observer_takes_no_lock() {
+    let mock = seeded_mock();
+    let observer = mock.builder().observe().connect().await.unwrap();
+    let refusal = observer.lock("job").try_acquire().await.unwrap_err();
+    assert!(refusal.to_string().contains("observe()"), "{refusal}");
+    assert!(!mock.is_held("job"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connect_timeout_of_zero_is_refused() {
+    let builder = seeded_mock().builder().connect_timeout(Duration::ZERO);
+    let error = builder.connect().await.unwrap_err();
+    assert!(
+        matches!(error, ConnectError::Config(ConfigError::ConnectTimeout { .. })),
+        "{error}"
+    );
 }

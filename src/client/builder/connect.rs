@@ -132,7 +132,7 @@ impl RedlockBuilder {
     fn start(mut self) -> Result<(Redlock, QuorumWait), ConnectError> {
         metrics::describe(&LossReason::KINDS, &AcquireError::FAILURES);
         if let Some(in_memory) = self.in_memory.take() {
-            let client = self.client()?;
+            let client = self.client();
             let id = client.id;
             let (period, prefix) = (heartbeat_period(self.defaults.own_window()), self.prefix.clone());
             let nodes = |runtime| (in_memory.nodes)(client, period, &prefix, runtime);
@@ -153,7 +153,7 @@ impl RedlockBuilder {
              masters. If no other library uses these names, set a key prefix"
             );
         }
-        let count = books.len();
+        let (count, limits) = (books.len(), self.limits());
         let client = settings.client.id;
         let successor = self.successor(&runtime, client);
         let dialler = Dialler {
@@ -184,10 +184,7 @@ impl RedlockBuilder {
             sets[0].clone(),
             client,
             owner_token_source(client),
-            Limits {
-                connect_timeout: self.connect_timeout.min(MAX_TTL),
-                max_waiting_calls: self.max_waiting_calls,
-            },
+            limits,
         );
         let contexts = sets.into_iter().map(|set| first.with_set(set, &connecting));
         let partitions = Partitions::new(
@@ -219,16 +216,30 @@ impl RedlockBuilder {
         Ok((redlock, Box::pin(quorum)))
     }
 
-    /// Validates all settings. Returns the node addresses of each partition, and the connection settings that they share.
-    pub(crate) fn node_settings(&self) -> Result<(Vec<AddressBook>, Settings), ConfigError> {
+    /// Validates the settings that apply to every kind of node.
+    fn check_settings(&self) -> Result<(), ConfigError> {
         let timeout = self.connect_timeout;
         if timeout.is_zero() || timeout > MAX_CONNECT_TIMEOUT {
             return Err(ConfigError::ConnectTimeout { timeout });
         }
-        let defaults = self.defaults.clone().into_client_defaults();
-        defaults.settings()?;
+        self.defaults.clone().into_client_defaults().settings()?;
         options::check_prefix(&self.prefix)?;
-        let client = self.client()?;
+        options::check_name(self.name.as_deref())
+    }
+
+    fn limits(&self) -> Limits {
+        Limits {
+            connect_timeout: self.connect_timeout.min(MAX_TTL),
+            max_waiting_calls: self.max_waiting_calls,
+            only_observes: self.defaults.only_observes,
+        }
+    }
+
+    /// Validates all settings. Returns the node addresses of each partition, and the connection settings that they share.
+    pub(crate) fn node_settings(&self) -> Result<(Vec<AddressBook>, Settings), ConfigError> {
+        self.check_settings()?;
+        let timeout = self.connect_timeout;
+        let defaults = self.defaults.clone().into_client_defaults();
         let book = AddressBook {
             own: check_nodes(self.nodes.clone())?,
             spare: self.spare_nodes.iter().cloned().collect::<Result<_, _>>()?,
@@ -256,7 +267,7 @@ impl RedlockBuilder {
                 eviction_advice: self.eviction_advice,
                 participation: self.participation,
             },
-            client,
+            client: self.client(),
         };
         Ok((books, settings))
     }
@@ -271,12 +282,11 @@ impl RedlockBuilder {
 
     /// Creates this client's identity: a new random ID and, unless the client is anonymous, its description (name, host, process
     /// ID).
-    fn client(&self) -> Result<LocalClient, ConfigError> {
-        options::check_name(self.name.as_deref())?;
-        Ok(LocalClient {
+    fn client(&self) -> LocalClient {
+        LocalClient {
             id: ClientId::random(),
             info: (!self.is_anonymous).then(|| this_process(self.name.clone())),
-        })
+        }
     }
 }
 
@@ -371,9 +381,9 @@ impl RedlockBuilder {
         clock: Clock,
     ) -> Result<Redlock, ConnectError> {
         let runtime = self.runtime(Runtime::current)?;
+        self.check_settings()?;
+        let limits = self.limits();
         let defaults = self.defaults.into_client_defaults();
-        defaults.settings()?;
-        options::check_prefix(&self.prefix)?;
         let owners = self.owners.unwrap_or_else(|| owner_token_source(client));
         let set = Arc::new(node_set(Handle::clone(&runtime)));
         let context = Context::new(
@@ -383,10 +393,7 @@ impl RedlockBuilder {
             set,
             client,
             owners,
-            Limits {
-                connect_timeout: self.connect_timeout.min(MAX_TTL),
-                max_waiting_calls: self.max_waiting_calls,
-            },
+            limits,
         );
         let partitions = Partitions::single(&self.prefix, context.clone());
         let leases = Arc::new(Leases::new(None));

@@ -136,7 +136,7 @@ impl Heartbeat {
         self.trigger();
     }
 
-    pub(super) fn only_observes(&self) -> bool {
+    fn only_observes(&self) -> bool {
         self.rules.participation == Participation::Observer
     }
 

@@ -115,17 +115,7 @@ impl Voter for RedisNode {
     }
 
     fn submit(&self, responder: Responder) -> Option<BoxFuture<'static, ()>> {
-        let takes_lock = responder
-            .request()
-            .acquire()
-            .is_some_and(|acquire| !acquire.is_trial);
-        if takes_lock && self.heartbeat.only_observes() {
-            responder.answer(Err(Fault::disconnected(
-                "this client was built with observe(), and cannot take locks",
-            )));
-        } else {
-            self.handle.pipeline.submit(responder);
-        }
+        self.handle.pipeline.submit(responder);
         None
     }
 

@@ -267,7 +267,6 @@ impl PendingClaim {
             share: requester.share,
             overtakes: settings.overtakes,
             queue,
-            is_trial: false,
         }));
         let round = requester.round(request, acquire_timeout(&requester.nodes, settings));
         requester.started = round.started;

@@ -45,6 +45,8 @@ pub(crate) struct Shared {
     /// How long a node may take to answer a request that has no TTL to derive a timeout from, such as an inspection.
     pub(crate) read_timeout: Duration,
     pub(crate) connect_timeout: Duration,
+    /// Whether the client may take no locks.
+    pub(crate) only_observes: bool,
     /// Set once the initial wait for a quorum of these nodes has succeeded or timed out.
     is_connected: Arc<SetOnce<()>>,
     history: Arc<Mutex<History>>,
@@ -59,6 +61,7 @@ pub(crate) struct Shared {
 pub(crate) struct Limits {
     pub(crate) connect_timeout: Duration,
     pub(crate) max_waiting_calls: usize,
+    pub(crate) only_observes: bool,
 }
 
 /// Generates a unique owner token on each call.
@@ -102,6 +105,7 @@ impl Context {
         Limits {
             connect_timeout,
             max_waiting_calls,
+            only_observes,
         }: Limits,
     ) -> Self {
         Context(Arc::new(Shared {
@@ -113,6 +117,7 @@ impl Context {
             set,
             read_timeout: MIN_READ_TIMEOUT.max(connect_timeout / 5 * 2),
             connect_timeout,
+            only_observes,
             is_connected: Arc::new(SetOnce::new_with(Some(()))),
             history: Arc::default(),
             batch_mutex: Arc::default(),
@@ -133,6 +138,7 @@ impl Context {
             deferred: self.deferred.clone(),
             read_timeout: self.read_timeout,
             connect_timeout: self.connect_timeout,
+            only_observes: self.only_observes,
             is_connected: connecting.0.clone(),
             history: self.history.clone(),
             batch_mutex: self.batch_mutex.clone(),

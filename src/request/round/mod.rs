@@ -74,7 +74,7 @@ pub(crate) fn ask(
     timeout: Duration,
 ) -> Outstanding {
     let mut outstanding = Outstanding::new(nodes, request, tracked);
-    outstanding.send(nodes, numbers, Instant::now(), timeout);
+    outstanding.send(nodes, numbers, Instant::now(), timeout, None);
     outstanding
 }
 
@@ -121,7 +121,10 @@ impl Round {
         if self.sent_at > self.started {
             self.later_requests.push((numbers.clone(), self.sent_at));
         }
-        self.outstanding.send(&self.nodes, numbers, self.sent_at, timeout);
+        let refusal = (self.context.only_observes && self.outstanding.request().acquire().is_some())
+            .then(|| Fault::disconnected("this client was built with observe(), and cannot take locks"));
+        self.outstanding
+            .send(&self.nodes, numbers, self.sent_at, timeout, refusal.as_ref());
     }
 
     /// Sends the request to the members of the node set. Nodes that are joining get it only once a quorum of the members has granted
