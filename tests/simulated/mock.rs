@@ -7,8 +7,9 @@ use quorlock::mock::server::Resp;
 use quorlock::simulation::lock_script::record_key;
 use quorlock::{
     AttachError, Calendar, CalendarUnit, ConfigError, ConnectError, LeaseHandle, LossReason, Occurrence,
-    Period, RunError,
+    Period, ReleaseOutcome, RunError,
 };
+use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -365,4 +366,56 @@ async fn a_connect_timeout_of_zero_is_refused() {
         matches!(error, ConnectError::Config(ConfigError::ConnectTimeout { .. })),
         "{error}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn locks_are_granted_right_after_an_outage() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    mock.stop_all();
+    redlock.lock("job").try_acquire().await.unwrap_err();
+    mock.start_all();
+    assert!(redlock.lock("job").try_acquire().await.is_ok());
+}
+
+/// Otherwise a loop of acquires would starve the other tasks of a test.
+#[tokio::test(start_paused = true)]
+async fn an_acquire_and_a_release_each_let_other_tasks_run() {
+    let redlock = seeded_mock().connect().await.unwrap();
+    let other = tokio::spawn(async {});
+    let lease = redlock.lock("job").try_acquire().await.unwrap();
+    assert!(other.is_finished());
+    let other = tokio::spawn(async {});
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    assert!(other.is_finished());
+}
+
+/// Returns a runtime whose tasks run only within its `block_on`.
+fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_time().build().unwrap()
+}
+
+#[test]
+fn nodes_answer_while_the_runtime_of_their_client_is_blocked() {
+    let (mock, blocked) = (seeded_mock(), runtime());
+    let redlock = blocked.block_on(mock.connect()).unwrap();
+    runtime().block_on(async {
+        let lease = redlock.lock("job").try_acquire().await.unwrap();
+        lease.extend().await.unwrap();
+        assert_eq!(lease.release().await, ReleaseOutcome::Released);
+        drop(redlock.lock("job").try_acquire().await.unwrap());
+    });
+    assert!(!mock.is_held("job"));
+}
+
+#[test]
+fn nodes_answer_after_the_runtime_of_their_client_has_ended() {
+    let (mock, ended) = (seeded_mock(), runtime());
+    let redlock = ended.block_on(mock.connect()).unwrap();
+    let lease = ended.block_on(redlock.lock("job").acquire()).unwrap();
+    drop(ended);
+    assert!(mock.is_held("job"));
+    let outcome = runtime().block_on(async { lease.release().await });
+    assert_eq!(outcome, ReleaseOutcome::Released);
+    assert!(!mock.is_held("job"));
 }
