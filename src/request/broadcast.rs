@@ -1,12 +1,14 @@
 //! Fans one request out to several nodes, and collects their answers. Each node answers through its own [`Responder`].
 
+use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::task::Waker;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use smallvec::SmallVec;
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::key::{KeyMachine, NodeId, PerNode, TrackedKey, answer_after_resend};
@@ -34,8 +36,14 @@ struct ReceivedAnswers {
     /// The number of answers that wakes the caller. A refusal or a fault wakes it sooner.
     needed: usize,
     wakers: SmallVec<[Waker; 1]>,
-    callback: Option<Box<dyn FnOnce() + Send>>,
+    callback: Option<Callback>,
+    /// What nodes want done when the caller stops waiting for them, with the nodes' numbers.
+    cancellers: Vec<(usize, Callback)>,
+    /// Whether a caller that waits must yield once before it takes an answer.
+    must_yield: bool,
 }
+
+type Callback = Box<dyn FnOnce() + Send>;
 
 /// A request's encoded bytes. A plain acquire has two parts: arguments for its `SET`, and arguments for the batch's `BITFIELD`.
 #[derive(Debug)]
@@ -76,6 +84,13 @@ impl Broadcast {
 
     pub(super) fn abandon(&self, number: usize) {
         self.is_abandoned[number].store(true, Release);
+        let cancellers: Vec<_> = lock(&self.received)
+            .cancellers
+            .extract_if(.., |(own, _)| *own == number)
+            .collect();
+        for (_, cancel) in cancellers {
+            cancel();
+        }
     }
 
     /// Removes and returns an answer from one of the nodes in `numbers`. If there is none yet, `waker` is woken once `needed` answers have
@@ -87,6 +102,14 @@ impl Broadcast {
         waker: Option<&Waker>,
     ) -> Option<(usize, Answer)> {
         let mut received = lock(&self.received);
+        if let Some(waker) = waker
+            && std::mem::take(&mut received.must_yield)
+        {
+            drop(received);
+            // Unlike a plain wake-up, this lets the runtime's timers and other tasks run first.
+            let _ = pin!(yield_now()).poll(&mut Context::from_waker(waker));
+            return None;
+        }
         if let Some(index) = received
             .answers
             .iter()
@@ -169,6 +192,21 @@ impl Responder {
                     .tracked
                     .as_ref()
                     .is_some_and(|tracked| tracked.is_given_up()))
+    }
+
+    /// Runs `cancel` when the caller stops waiting for this node. Call this within `submit`, before the
+    /// caller can give up.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn on_abandon(&self, cancel: impl FnOnce() + Send + 'static) {
+        let mut received = lock(&self.broadcast.received);
+        received.cancellers.push((self.number, Box::new(cancel)));
+    }
+
+    /// Makes the caller yield once. Call this before a reply within `submit`: a call that returns a lease
+    /// spends no cooperative budget (T14), so a loop of such calls would starve the other tasks.
+    #[cfg(feature = "mock")]
+    pub(crate) fn make_caller_yield(&self) {
+        lock(&self.broadcast.received).must_yield = true;
     }
 
     pub(crate) fn is_acquire(&self) -> bool {

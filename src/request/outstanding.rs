@@ -1,14 +1,11 @@
 //! The caller's end of a [`Broadcast`]: sends the request to nodes, and takes their answers. The caller enforces the timeout.
 
-use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
-use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::broadcast::{Broadcast, Responder};
@@ -18,8 +15,6 @@ use super::outcome::Answer;
 use super::voters::nodes::Nodes;
 use super::voters::voter::Voter;
 use crate::node::Fault;
-use crate::sys::mutex::lock;
-use crate::sys::runtime::Runtime;
 
 /// The nodes that owe an answer to one request. Dropping this cancels the request where it is not sent yet (T3).
 ///
@@ -27,8 +22,6 @@ use crate::sys::runtime::Runtime;
 pub(crate) struct Outstanding {
     broadcast: Arc<Broadcast>,
     numbers: PerNode<usize>,
-    /// The calls of custom nodes, which answer only while they are polled.
-    calls: Vec<(usize, BoxFuture<'static, ()>)>,
 }
 
 impl Outstanding {
@@ -47,7 +40,6 @@ impl Outstanding {
         Outstanding {
             broadcast,
             numbers: PerNode::new(),
-            calls: Vec::new(),
         }
     }
 
@@ -101,10 +93,7 @@ impl Outstanding {
 
     /// Hands the request to one node.
     pub(crate) fn submit(&mut self, number: usize, node: &Arc<dyn Voter>, now: Instant, timeout: Duration) {
-        let responder = self.expect(number, NodeId::of(node), now, timeout);
-        if let Some(call) = node.submit(responder) {
-            self.calls.push((number, call));
-        }
+        node.submit(self.expect(number, NodeId::of(node), now, timeout));
     }
 
     /// Returns the way by which one more node answers.
@@ -113,19 +102,11 @@ impl Outstanding {
         self.broadcast.responder(number, node, now, timeout)
     }
 
-    /// Lets custom nodes answer.
-    pub(crate) fn poll_calls(&mut self, cx: &mut Context<'_>) {
-        self.calls
-            .retain_mut(|(_, call)| call.poll_unpin(cx).is_pending());
-    }
-
     /// Takes an answer. If there is none, `waker` is woken after `needed` more answers, or by any but a "yes".
     pub(crate) fn take(&mut self, needed: usize, waker: Option<&Waker>) -> Option<(usize, Answer)> {
         if self.numbers.is_empty() {
             return None;
         }
-        // Custom nodes wake the task themselves, and answer while it polls them. A second wake-up would find nothing.
-        let waker = waker.filter(|_| self.calls.len() < self.numbers.len());
         let (number, answer) = self
             .broadcast
             .take(&self.numbers, needed.min(self.numbers.len()), waker)?;
@@ -144,55 +125,22 @@ impl Outstanding {
         Outstanding {
             broadcast: self.broadcast.clone(),
             numbers,
-            calls: self
-                .calls
-                .extract_if(.., |(number, _)| is_chosen(*number))
-                .collect(),
         }
     }
 
-    /// Runs `callback`, which must not block, once all nodes have answered or one has failed. That needs no task. If a custom node
-    /// needs a task, the callback runs at once.
+    /// Runs `callback`, which must not block, once all nodes have answered or one has failed. That needs no
+    /// task.
     pub(crate) fn when_answered(self, callback: impl FnOnce(Outstanding) + Send + 'static) {
-        if !self.calls.is_empty() {
-            return callback(self);
-        }
         self.broadcast
             .clone()
             .call_after(self.numbers.len(), move || callback(self));
     }
 
-    /// Lets the request continue. Only the tracked key learns the answers. Returns the task that polls custom nodes, if any.
-    pub(crate) fn detach(mut self, runtime: &Runtime) -> Option<DetachedCalls> {
+    /// Lets the request continue. Only the tracked key learns the answers.
+    pub(crate) fn detach(mut self) {
         if !std::mem::take(&mut self.numbers).is_empty() {
             self.broadcast.forget_wakers();
         }
-        if self.calls.is_empty() {
-            return None;
-        }
-        let outstanding = Arc::new(Mutex::new(self));
-        let polled = outstanding.clone();
-        let task = runtime.spawn(poll_fn(move |cx| {
-            let mut polled = lock(&polled);
-            polled.poll_calls(cx);
-            if polled.calls.is_empty() {
-                Poll::Ready(())
-            } else {
-                Poll::Pending
-            }
-        }));
-        Some(DetachedCalls(outstanding, task.abort_handle()))
-    }
-}
-
-/// Calls of custom nodes that a task polls.
-pub(crate) struct DetachedCalls(Arc<Mutex<Outstanding>>, AbortHandle);
-
-impl DetachedCalls {
-    /// Drops the calls before returning, so that a node sends none of them behind a later request.
-    pub(crate) fn cancel(&self) {
-        lock(&self.0).calls.clear();
-        self.1.abort();
     }
 }
 
@@ -200,7 +148,6 @@ impl Future for Outstanding {
     type Output = (usize, Answer);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.poll_calls(cx);
         self.take(1, Some(cx.waker())).map_or(Poll::Pending, Poll::Ready)
     }
 }

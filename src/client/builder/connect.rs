@@ -9,7 +9,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::RedlockBuilder;
@@ -135,7 +134,7 @@ impl RedlockBuilder {
             let client = self.client();
             let id = client.id;
             let (period, prefix) = (heartbeat_period(self.defaults.own_window()), self.prefix.clone());
-            let nodes = |runtime| (in_memory.nodes)(client, period, &prefix, runtime);
+            let nodes = |_| (in_memory.nodes)(client, period, &prefix);
             let clock = Clock::new(self.slept.clone()).with_wall_clock(in_memory.wall_clock);
             let redlock = self.with_nodes(nodes, id, clock)?;
             let outage = missing_quorum(&redlock.inner.context.set);
@@ -376,7 +375,7 @@ impl RedlockBuilder {
     /// Returns a client of nodes that need no connections: those of a mock or a simulation.
     pub(crate) fn with_nodes(
         self,
-        node_set: impl FnOnce(Handle) -> NodeSet,
+        node_set: impl FnOnce(Runtime) -> NodeSet,
         client: ClientId,
         clock: Clock,
     ) -> Result<Redlock, ConnectError> {
@@ -385,7 +384,7 @@ impl RedlockBuilder {
         let limits = self.limits();
         let defaults = self.defaults.into_client_defaults();
         let owners = self.owners.unwrap_or_else(|| owner_token_source(client));
-        let set = Arc::new(node_set(Handle::clone(&runtime)));
+        let set = Arc::new(node_set(runtime.clone()));
         let context = Context::new(
             runtime,
             clock,

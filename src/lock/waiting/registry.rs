@@ -232,11 +232,7 @@ mod tests {
 
     #[tokio::test]
     async fn queue_that_two_threads_drop_at_once_is_removed() {
-        let set = node_set(
-            Vec::new(),
-            Arc::new(Vec::new()),
-            tokio::runtime::Handle::current(),
-        );
+        let set = node_set(Vec::new(), Arc::new(Vec::new()), Runtime::current().unwrap());
         let context = Context::new(
             Runtime::current().unwrap(),
             Clock::new(Arc::new(|| Duration::ZERO)),

@@ -114,9 +114,8 @@ impl Voter for RedisNode {
         &self.handle.endpoint.name
     }
 
-    fn submit(&self, responder: Responder) -> Option<BoxFuture<'static, ()>> {
+    fn submit(&self, responder: Responder) {
         self.handle.pipeline.submit(responder);
-        None
     }
 
     fn batch(&self) -> Option<Box<dyn Send + '_>> {

@@ -205,7 +205,7 @@ mod tests {
     #[tokio::test]
     async fn a_new_acquire_counts_as_waiting_until_its_task_has_run() {
         let runtime = Runtime::current().unwrap();
-        let set = node_set(Vec::new(), Arc::new(Vec::new()), (*runtime).clone());
+        let set = node_set(Vec::new(), Arc::new(Vec::new()), runtime.clone());
         let control = AdmissionControl::new(Arc::new(set), runtime, CancellationToken::new(), 10);
         let calls = [Lane::NewAcquires, Lane::Waiters, Lane::Reads].map(|lane| {
             let demand = Demand {

@@ -15,7 +15,7 @@ use super::cleanup::{Cleanup, DeletionListener};
 use super::context::Context;
 use super::key::NodeId;
 use super::operation::{Acquire, Deletion, Operation, time_left};
-use super::outstanding::{DetachedCalls, Outstanding};
+use super::outstanding::Outstanding;
 use super::round::Round;
 use crate::node::{Entry, OwnerToken, QueueChange, ReleaseNotice};
 use crate::options::LockSettings;
@@ -68,8 +68,6 @@ pub(crate) struct Claim {
     claimant: Claimant,
     /// Whether nodes may have parked the acquire: stored it for the holder's release to execute (P1).
     may_be_parked: bool,
-    /// Polls the acquires of custom nodes (the user's own `Node` implementations) that had not answered when the lock was won.
-    slow_acquires: Option<DetachedCalls>,
     /// The end of the minimum hold. An earlier release lets the keys expire at this time instead of deleting them (L4).
     keep_until: Option<Instant>,
     /// The lease's `tracing` span. It closes with the claim, even if handles to the lease live on.
@@ -85,7 +83,6 @@ impl Claim {
             requester,
             claimant,
             may_be_parked: false,
-            slow_acquires: None,
             keep_until: None,
             span: Span::none(),
             is_responsible: true,
@@ -188,9 +185,6 @@ impl Claim {
         debug_assert!(self.is_responsible, "the key is deleted only once");
         self.is_responsible = false;
         self.requester.tracked.give_up(self.keep_until);
-        if let Some(calls) = &self.slow_acquires {
-            calls.cancel();
-        }
         let deletion = Deletion {
             owner: self.requester.owner(),
             notice,
@@ -354,7 +348,7 @@ impl PendingClaim {
         drop(tracked);
         claim.requester.set_fencing_token(token);
         claim.claimant = Claimant::Owner;
-        claim.slow_acquires = round.outstanding.detach(&claim.requester.context.runtime);
+        round.outstanding.detach();
         claim
     }
 

@@ -30,6 +30,7 @@ pub(crate) type PerNode<T> = SmallVec<[T; 5]>;
 pub(crate) type AbandonedConnection = dyn Fn(&Request) + Send + Sync;
 
 /// A lease or an attach that rests on a tracked key. With a detached lease's handle, a client can have several for one key (H6).
+/// A node may also register an acquire that it must discard before the deletion.
 pub(crate) trait Dependent: Send + Sync {
     /// Called before the first deletion is sent.
     fn keys_given_up(&self);

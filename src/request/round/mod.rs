@@ -190,15 +190,10 @@ impl Round {
 
     /// Takes the answers that have arrived. `cx` is woken when a quorum has answered, or sooner by a refusal or a fault.
     fn take_answers(&mut self, cx: &mut task::Context<'_>) {
-        self.outstanding.poll_calls(cx);
         let mut has_answer = false;
         while let Some((number, answer)) = self.outstanding.take(self.missing_for_quorum(), Some(cx.waker()))
         {
-            let was_deferred = self.is_deferred;
             self.accept(number, answer);
-            if was_deferred {
-                self.outstanding.poll_calls(cx);
-            }
             has_answer = true;
         }
         // Grants from a minority do not wake the task. So if the timeout has woken the task, the elapsed time is not a round-trip time.

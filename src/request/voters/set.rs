@@ -31,19 +31,27 @@ pub(crate) trait Connector: Send + Sync + 'static {
     fn health_changed(&self) -> Option<BoxFuture<'static, ()>>;
 
     /// Returns the guard window that the nodes store, if any.
-    fn window(&self) -> Option<Window>;
+    fn window(&self) -> Option<Window> {
+        None
+    }
 
     /// Returns whether a configured node replaces a failed master by itself, as a Sentinel group or a cluster does.
-    fn fails_over(&self) -> bool;
+    fn fails_over(&self) -> bool {
+        false
+    }
 
     /// Returns whether the nodes are known to have been in use, as opposed to new.
-    fn was_used(&self) -> bool;
+    fn was_used(&self) -> bool {
+        false
+    }
 
     /// Records that a lease's keys may stay for `min_hold` from now, even if the lease is released earlier. `leave` allows for that (M4).
     fn record_min_hold(&self, _min_hold: Duration) {}
 
     /// Called at shutdown. Withdraws the client's registration, if it would block clients with a different list for long (M4).
-    fn leave(&self) -> BoxFuture<'static, ()>;
+    fn leave(&self) -> BoxFuture<'static, ()> {
+        ready(()).boxed()
+    }
 }
 
 /// The nodes of one client.
@@ -157,9 +165,8 @@ impl Voter for UnknownNode {
         &self.name
     }
 
-    fn submit(&self, responder: Responder) -> Option<BoxFuture<'static, ()>> {
+    fn submit(&self, responder: Responder) {
         responder.answer(Err(self.fault.clone()));
-        None
     }
 
     fn health(&self, _: Option<Duration>) -> NodeHealth {

@@ -17,9 +17,9 @@ pub(crate) trait Voter: Inspect + fmt::Debug + Send + Sync + 'static {
     /// Returns the node's address, without credentials.
     fn name(&self) -> &Arc<str>;
 
-    /// Takes a request. As long as the connection lasts, the node executes requests in the order of these calls (T1). A user's node
-    /// returns a future, and answers only while that future is polled.
-    fn submit(&self, responder: Responder) -> Option<BoxFuture<'static, ()>>;
+    /// Takes a request. As long as the connection lasts, the node executes requests in the order of these
+    /// calls (T1).
+    fn submit(&self, responder: Responder);
 
     /// Holds requests back until the result is dropped, and then sends them together (C1).
     fn batch(&self) -> Option<Box<dyn Send + '_>> {

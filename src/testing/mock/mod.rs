@@ -46,11 +46,11 @@ use crate::error::ConnectError;
 use crate::node::owner::OwnerTokens;
 use crate::node::{ClientId, KeyValue, LocalClient, OwnerToken};
 use crate::protocol::group::{GROUP_HEADER, MAX_PERMITS, Share};
+use crate::request::{NodeSet, Nodes, Voter};
 use crate::sys::millis;
 use crate::sys::mutex::lock;
-use crate::testing::simulation::adapter::node_set;
-use crate::testing::simulation::{Node, lock_script};
-use node::{Descriptions, MockNode, Time};
+use crate::testing::simulation::lock_script;
+use node::{Descriptions, MockConnector, MockNode, Time};
 use server::{Keyspace, Resp};
 
 /// The TTL of a lock that a test holds on behalf of an imaginary other client: ten years, in milliseconds. A key without an
@@ -127,10 +127,10 @@ impl Mock {
         let (mock, time) = (self.clone(), self.time);
         let mut builder = Redlock::builder().key_prefix(&*self.prefix);
         builder.in_memory = Some(InMemory {
-            nodes: Box::new(move |client, heartbeat_period, prefix, runtime| {
+            nodes: Box::new(move |client, heartbeat_period, prefix| {
                 mock.add_prefix(prefix);
                 let nodes = mock.nodes_for(client, heartbeat_period);
-                node_set(nodes.clone(), Arc::new(nodes), runtime)
+                NodeSet::new(Nodes::initial(nodes.clone()), Arc::new(MockConnector { nodes }))
             }),
             wall_clock: Arc::new(move || time.now()),
         });
@@ -147,10 +147,10 @@ impl Mock {
         }
     }
 
-    fn nodes_for(&self, client: LocalClient, heartbeat_period: Duration) -> Vec<Arc<dyn Node>> {
+    fn nodes_for(&self, client: LocalClient, heartbeat_period: Duration) -> Vec<Arc<dyn Voter>> {
         lock(&self.clients).extend(client.info.map(|info| (client.id, info)));
         let nodes = self.nodes.iter().map(|node| node.for_client(heartbeat_period));
-        nodes.map(|node| Arc::new(node) as Arc<dyn Node>).collect()
+        nodes.map(|node| Arc::new(node) as Arc<dyn Voter>).collect()
     }
 
     /// Returns the date and time of the nodes and their clients. It begins at the system's time, and follows tokio's clock. Give it to
@@ -283,8 +283,8 @@ impl Mock {
                 });
             }
             if value.is_none() {
-                // A mock's node executes the request during the call.
-                drop(node.call(lock_script::request_to_wake_queue(key), Duration::from_secs(1)));
+                // A stopped node has no waiters to wake.
+                let _ = node.execute(lock_script::request_to_wake_queue(key), Duration::from_secs(1));
             }
         }
     }

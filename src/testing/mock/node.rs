@@ -13,10 +13,12 @@ use crate::node::inspection::{Note, StoredQueue};
 use crate::node::{
     Admin, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, NodeState, Reply,
 };
+use crate::protocol::set::agreed_view::AgreedView;
+use crate::request::{Baseline, Connector, Delivery, Inspect, NodeHealth, Responder, Voter};
 use crate::sys::micros;
 use crate::sys::mutex::lock;
 use crate::testing::simulation::lock_script::{self, Exchange, Incarnation};
-use crate::testing::simulation::{Node, Request};
+use crate::testing::simulation::{Request, outcome_of};
 
 /// The details by which each of a mock's clients is identified as a lock holder, by client ID.
 pub(super) type Descriptions = Arc<Mutex<HashMap<ClientId, ClientInfo>>>;
@@ -152,7 +154,21 @@ impl MockNode {
         done
     }
 
-    /// Runs `work` immediately, unless the node is down. The future yields once, so that a loop of acquires cannot starve other tasks.
+    /// Executes a request, unless the node is down.
+    pub(super) fn execute(&self, request: Request, timeout: Duration) -> Result<Reply, Fault> {
+        if lock(&self.state).is_down {
+            return Err(down());
+        }
+        self.with_keyspace(|keyspace| {
+            let incarnation = &self.incarnation(keyspace).ok_or(Fault::OtherMemory)?;
+            let latest = keyspace.now.saturating_add(micros(timeout));
+            let (mut replies, _) = server::serve(keyspace, incarnation, &Exchange { request, latest })?;
+            replies.remove(0)
+        })
+    }
+
+    /// Runs `work` immediately, unless the node is down. The future yields once, so that a loop of reads
+    /// cannot starve other tasks.
     fn answer<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Keyspace) -> Result<T, Fault>,
@@ -190,32 +206,51 @@ fn down() -> Fault {
     Fault::disconnected("the test has stopped this node")
 }
 
-impl Node for MockNode {
+/// The nodes of one client. They never change.
+pub(super) struct MockConnector {
+    pub(super) nodes: Vec<Arc<dyn Voter>>,
+}
+
+impl Connector for MockConnector {
+    fn connect(&self, addresses: &[Arc<str>], _: &Arc<AgreedView>) -> Vec<Arc<dyn Voter>> {
+        let known = self.nodes.iter().filter(|node| addresses.contains(node.name()));
+        known.cloned().collect()
+    }
+
+    fn health_changed(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+}
+
+impl Voter for MockNode {
     fn name(&self) -> &Arc<str> {
         &self.name
     }
 
-    fn call(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
-        self.answer(|keyspace| {
-            let incarnation = &self.incarnation(keyspace).ok_or(Fault::OtherMemory)?;
-            let latest = keyspace.now.saturating_add(micros(timeout));
-            let (mut replies, _) = server::serve(keyspace, incarnation, &Exchange { request, latest })?;
-            replies.remove(0)
-        })
+    /// Needs no task, so that a test gets its answers although the client's runtime is blocked or has ended.
+    fn submit(&self, responder: Responder) {
+        let reply = self.execute(Request::of(responder.request().clone()), responder.timeout);
+        if reply.is_ok() {
+            responder.make_caller_yield();
+        }
+        let answer = reply.and_then(|reply| outcome_of(reply, responder.request()));
+        responder.answer(answer);
     }
 
-    /// Requests are executed inside `call`, so they stay in order, as on a single connection that never breaks.
-    fn connection(&self) -> Option<u64> {
-        Some(1)
+    /// Requests are executed inside `submit`, so they stay in order, as on a single connection that never
+    /// breaks.
+    fn delivery(&self) -> Delivery {
+        Delivery {
+            connection: Some(1),
+            ..Delivery::default()
+        }
     }
 
-    fn epoch(&self) -> u64 {
-        lock(&self.state).flushes
-    }
-
-    fn left_out(&self, guard: Option<Duration>) -> Option<Fault> {
-        let incarnation = self.incarnation(&lock(&self.state).keyspace)?;
-        incarnation.left_out(guard, self.time.micros())
+    fn baseline(&self) -> Baseline {
+        Baseline {
+            epoch: lock(&self.state).flushes,
+            ..Baseline::default()
+        }
     }
 
     fn clock(&self) -> Option<u64> {
@@ -235,24 +270,33 @@ impl Node for MockNode {
         Some(Box::new(Subscription(self.state.clone(), number)))
     }
 
+    fn health(&self, guard: Option<Duration>) -> NodeHealth {
+        let state = lock(&self.state);
+        let incarnation = self.incarnation(&state.keyspace);
+        NodeHealth {
+            name: self.name.clone(),
+            state: if state.is_down {
+                NodeState::Down(down())
+            } else {
+                NodeState::Up { warnings: Vec::new() }
+            },
+            left_out: incarnation.and_then(|incarnation| incarnation.left_out(guard, self.time.micros())),
+            is_recovering: false,
+        }
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+}
+
+impl Inspect for MockNode {
     fn client_info(&self, client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
         self.answer(|_| Ok(lock(&self.clients).get(&client).cloned()))
     }
 
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
         self.answer(|keyspace| server::inspect(keyspace, &keys))
-    }
-
-    fn status(&self) -> NodeState {
-        if lock(&self.state).is_down {
-            NodeState::Down(down())
-        } else {
-            NodeState::Up { warnings: Vec::new() }
-        }
-    }
-
-    fn admin(&self) -> &dyn Admin {
-        self
     }
 }
 

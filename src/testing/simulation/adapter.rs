@@ -4,23 +4,32 @@ use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use tokio::runtime::Handle;
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::task::yield_now;
+use tokio::time::timeout_at;
 
+use super::call::Call;
 use super::node::{Connector, Node};
 use super::reply::outcome_of;
 use super::request::Request;
-use crate::node::{Admin, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, NodeState};
+use crate::node::{Admin, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, NodeState, Reply};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
-use crate::request::{self, Baseline, Delivery, Inspect, NodeHealth, NodeSet, Nodes, Responder, Voter};
+use crate::request::{
+    self, Answer, Baseline, Delivery, Inspect, NodeHealth, NodeSet, Nodes, Responder, Voter,
+};
 use crate::sys::mutex::lock;
+use crate::sys::runtime::Runtime;
 
-type Call<T> = BoxFuture<'static, Result<T, Fault>>;
+type Pending<T> = BoxFuture<'static, Result<T, Fault>>;
 
 /// Returns the set that begins with these nodes. After a change of the set, its nodes come from `connector`.
-pub(crate) fn node_set(nodes: Vec<Arc<dyn Node>>, connector: Arc<dyn Connector>, runtime: Handle) -> NodeSet {
+pub(crate) fn node_set(
+    nodes: Vec<Arc<dyn Node>>,
+    connector: Arc<dyn Connector>,
+    runtime: Runtime,
+) -> NodeSet {
     let connector = CustomConnector::new(connector, runtime);
     let voters = nodes.into_iter().map(|node| connector.voter(node)).collect();
     NodeSet::new(Nodes::initial(voters), connector)
@@ -28,13 +37,13 @@ pub(crate) fn node_set(nodes: Vec<Arc<dyn Node>>, connector: Arc<dyn Connector>,
 
 pub(super) struct CustomConnector {
     connector: Arc<dyn Connector>,
-    runtime: Handle,
+    runtime: Runtime,
     /// A node keeps its voter, because the library tells nodes apart by their voters' addresses.
     voters: Mutex<Vec<Weak<CustomNode>>>,
 }
 
 impl CustomConnector {
-    pub(super) fn new(connector: Arc<dyn Connector>, runtime: Handle) -> Arc<CustomConnector> {
+    pub(super) fn new(connector: Arc<dyn Connector>, runtime: Runtime) -> Arc<CustomConnector> {
         Arc::new(CustomConnector {
             connector,
             runtime,
@@ -89,7 +98,7 @@ impl request::Connector for CustomConnector {
 struct CustomNode {
     node: Arc<dyn Node>,
     /// `Node::call` is promised a tokio runtime, but callers may have none (T6).
-    runtime: Handle,
+    runtime: Runtime,
 }
 
 impl fmt::Debug for CustomNode {
@@ -99,13 +108,44 @@ impl fmt::Debug for CustomNode {
 }
 
 impl CustomNode {
-    fn call(&self, responder: &Responder, is_resent: bool) -> Call<crate::node::Reply> {
+    fn call(&self, responder: &Responder, is_resent: bool) -> Pending<Reply> {
         let _entered = self.runtime.enter();
         let request = Request {
             is_resent,
             ..Request::of(responder.request().clone())
         };
         self.node.call(request, responder.timeout)
+    }
+
+    /// Sends the request, and returns a future of the answer. The future drops the node's own at the timeout.
+    fn ask(&self, mut responder: Responder) -> BoxFuture<'static, (Responder, Answer)> {
+        let (this, connection) = (self.clone(), self.node.connection());
+        let (made, after) = (responder.made, responder.timeout);
+        let first = self.call(&responder, false);
+        async move {
+            let replied = timeout_at(made + after, async {
+                let reply = first.await;
+                if let Err(fault) = &reply
+                    && connection.is_some()
+                    && connection < this.node.connection()
+                    && matches!(this.node.status(), NodeState::Up { .. })
+                    && responder.prepare_resend(fault)
+                {
+                    return this.call(&responder, true).await;
+                }
+                reply
+            })
+            .await;
+            let answer = if let Ok(reply) = replied {
+                reply.and_then(|reply| outcome_of(reply, responder.request()))
+            } else {
+                // The caller's own timer comes first, so that it sees a silent node (T3).
+                yield_now().await;
+                Err(Fault::Timeout { after })
+            };
+            (responder, answer)
+        }
+        .boxed()
     }
 }
 
@@ -114,22 +154,8 @@ impl Voter for CustomNode {
         self.node.name()
     }
 
-    fn submit(&self, mut responder: Responder) -> Option<BoxFuture<'static, ()>> {
-        let (this, connection) = (self.clone(), self.node.connection());
-        let first = self.call(&responder, false);
-        Some(Box::pin(async move {
-            let mut reply = first.await;
-            if let Err(fault) = &reply
-                && connection.is_some()
-                && connection < this.node.connection()
-                && matches!(this.node.status(), NodeState::Up { .. })
-                && responder.prepare_resend(fault)
-            {
-                reply = this.call(&responder, true).await;
-            }
-            let answer = reply.and_then(|reply| outcome_of(reply, responder.request()));
-            responder.answer(answer);
-        }))
+    fn submit(&self, responder: Responder) {
+        Call::spawn(&self.runtime, responder, |responder| self.ask(responder));
     }
 
     fn batch(&self) -> Option<Box<dyn Send + '_>> {
@@ -178,15 +204,15 @@ impl Voter for CustomNode {
 }
 
 impl Inspect for CustomNode {
-    fn inspect(&self, keys: Arc<[Arc<str>]>) -> Call<Vec<KeyState>> {
+    fn inspect(&self, keys: Arc<[Arc<str>]>) -> Pending<Vec<KeyState>> {
         self.node.inspect(keys)
     }
 
-    fn client_info(&self, client: ClientId) -> Call<Option<ClientInfo>> {
+    fn client_info(&self, client: ClientId) -> Pending<Option<ClientInfo>> {
         self.node.client_info(client)
     }
 
-    fn keep_client_info(&self, client: ClientId, ttl: Duration) -> Call<()> {
+    fn keep_client_info(&self, client: ClientId, ttl: Duration) -> Pending<()> {
         self.node.keep_client_info(client, ttl)
     }
 }

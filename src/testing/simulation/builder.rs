@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::runtime::Handle;
-
 use super::adapter::{CustomConnector, node_set};
 use super::node::{Connector, Node};
 use crate::change::Proposer;
@@ -55,7 +53,7 @@ impl RedlockBuilder {
     ) -> Result<Proposer, ConnectError> {
         options::check_addresses(&addresses)?;
         let runtime = Runtime::current()?;
-        let connector = CustomConnector::new(connector, Handle::clone(&runtime));
+        let connector = CustomConnector::new(connector, runtime.clone());
         Ok(self.proposer_of(addresses, connector, runtime))
     }
 

@@ -3,14 +3,16 @@
 
 // | file | job |
 // |---|---|
-// | `node.rs` | the traits `Node` and `Connector`, which users and the mock implement |
+// | `node.rs` | the traits `Node` and `Connector`, which users implement |
 // | `adapter.rs` | makes a `Node` a voter |
+// | `call.rs` | the task that polls one call of a `Node` |
 // | `builder.rs` | the builder's methods that take such nodes |
 // | `request.rs`, `reply.rs` | translate between operations and outcomes, and a node's `Action` and `Reply` |
 // | `lock_script.rs` | lets simulated nodes run the real commands |
 
 pub(crate) mod adapter;
 mod builder;
+mod call;
 #[doc(hidden)]
 pub mod lock_script;
 mod node;
@@ -34,4 +36,6 @@ pub use crate::request::operation::SetMark;
 #[doc(hidden)]
 pub use crate::sys::host::{Stalls, simulate_host_on_this_thread, simulate_stalls_on_this_thread};
 pub use node::{Connector, Node};
+#[cfg(feature = "mock")]
+pub(super) use reply::outcome_of;
 pub use request::{Action, Fencing, Request};

@@ -21,9 +21,9 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// Returns the node's name for messages: its address, without credentials.
     fn name(&self) -> &Arc<str>;
 
-    /// Sends `request`, and returns a future of the reply.
+    /// Sends `request`, and returns a future of the reply. A task on the client's runtime polls that future.
     ///
-    /// * **Timeout.** The caller waits for `timeout`, and then drops the future.
+    /// * **Timeout.** The future is dropped after `timeout`, or earlier if the caller gives up.
     /// * **Order.** The request is queued *during this call*, not when the future is first polled. As long as the connection lasts,
     ///   requests are executed in the order of the calls.
     /// * **Cancellation.** Dropping the future does not undo a request that was sent. A request that is still queued is discarded.

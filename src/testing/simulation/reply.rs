@@ -4,7 +4,7 @@ use crate::node::{Fault, Reply};
 use crate::request::{Answer, Operation, Outcome, Refusal, Request, WaitersLeft};
 
 /// Returns what a custom node's reply means. Fails if that kind of reply is impossible for the request.
-pub(super) fn outcome_of(reply: Reply, request: &Request) -> Answer {
+pub(crate) fn outcome_of(reply: Reply, request: &Request) -> Answer {
     let invalid = || Fault::protocol(format!("{reply:?} is not a valid reply to this request"));
     let refused = |remaining, holder, refusal_reason, place| {
         Outcome::Refused(Refusal {

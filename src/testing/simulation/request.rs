@@ -32,7 +32,7 @@ pub struct Request {
 }
 
 impl Request {
-    pub(super) fn of(original: request::Request) -> Request {
+    pub(crate) fn of(original: request::Request) -> Request {
         Request {
             key: original.key.clone(),
             owner: original.owner().unwrap_or(OwnerToken::NOBODY),

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::scripted::nodes::{Server, ms, redlock};
 use crate::scripted::runs::size;
-use common::polled::polled;
+use common::polled::{polled, polled_often};
 
 const TTL: Duration = ms(60_000);
 
@@ -38,7 +38,7 @@ async fn an_acquire_dropped_at_any_poll_leaves_nothing() {
         let servers = servers();
         let client = redlock(&servers, Redlock::builder().ttl(TTL).guard_window(TTL));
         let started = Instant::now();
-        let acquired = polled(client.lock("job").acquire(), polls).await;
+        let acquired = polled_often(client.lock("job").acquire(), polls).await;
         let done = acquired.is_some();
         drop(acquired);
         client.shutdown().await;
@@ -59,7 +59,7 @@ async fn shutdown_cleans_up_unpolled_acquire() {
         let servers = servers();
         let client = redlock(&servers, Redlock::builder().ttl(TTL).guard_window(TTL));
         let mut kept = Box::pin(client.lock("job").acquire());
-        let acquired = polled(&mut kept, polls).await;
+        let acquired = polled_often(&mut kept, polls).await;
         let started = Instant::now();
         client.shutdown().await;
         assert!(started.elapsed() < ms(1_000), "after {polls} polls");
@@ -81,7 +81,7 @@ async fn acquire_dropped_during_raise_leaves_nothing() {
             server.set_counter_ahead("quorlock:job", counter);
         }
         let client = redlock(&servers, Redlock::builder().ttl(TTL).guard_window(TTL));
-        let acquired = polled(client.lock("job").acquire(), polls).await;
+        let acquired = polled_often(client.lock("job").acquire(), polls).await;
         let done = acquired.is_some();
         drop(acquired);
         client.shutdown().await;
@@ -120,7 +120,7 @@ async fn a_release_dropped_at_any_poll_goes_on() {
         let client = redlock(&servers, Redlock::builder().ttl(TTL).guard_window(TTL));
         let lease = client.lock("job").acquire().await.unwrap();
         let handle = lease.handle();
-        let done = polled(lease.release(), polls).await;
+        let done = polled_often(lease.release(), polls).await;
         assert!(!handle.is_held());
         client.shutdown().await;
         assert_clean(&servers, polls);
@@ -142,7 +142,7 @@ async fn dropped_extension_leaves_lease_unchanged() {
         let lease = client.lock("job").acquire().await.unwrap();
         let before = lease.deadline();
         sleep(ms(100)).await;
-        let done = polled(lease.extend(), polls).await;
+        let done = polled_often(lease.extend(), polls).await;
         assert!(lease.is_held());
         assert_eq!(lease.deadline() > before, done.is_some());
         assert_eq!(lease.release().await, ReleaseOutcome::Released);
@@ -164,7 +164,7 @@ async fn a_run_dropped_at_any_poll_leaves_nothing() {
             sleep(ms(50)).await;
             7
         });
-        let done = polled(running, polls).await;
+        let done = polled_often(running, polls).await;
         client.shutdown().await;
         assert_clean(&servers, polls);
         if let Some(outcome) = done {

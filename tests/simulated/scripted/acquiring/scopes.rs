@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::scripted::nodes::{Plan, at_once, ms, redlock, scripted_nodes, yes};
 use crate::scripted::waiting::crowd::{assert_nothing_left, is_free, new_client, scattered, servers};
-use common::polled::polled;
+use common::polled::polled_often;
 
 #[tokio::test(start_paused = true)]
 async fn the_last_lease_releases_once_in_any_order() {
@@ -47,7 +47,7 @@ async fn nested_work_dropped_at_any_poll_leaves_nothing() {
             .lock("x")
             .ttl(ms(5_000))
             .run(|_| scope.lock_all(["w", "x"]).run(|_| sleep(ms(5))));
-        let outcome = polled(work, polls).await;
+        let outcome = polled_often(work, polls).await;
         assert_nothing_left(&client, &servers).await;
         if let Some(outcome) = outcome {
             outcome.unwrap().unwrap();

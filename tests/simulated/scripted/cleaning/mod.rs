@@ -228,6 +228,45 @@ async fn slow_acquire_is_cancelled_before_the_release() {
     assert_eq!(entries.lock().unwrap()[..2], ["acquire given up", "release sent"]);
 }
 
+/// The lease keeps the acquire going, so nothing else ends it.
+#[tokio::test(start_paused = true)]
+async fn slow_acquire_is_cancelled_at_its_timeout() {
+    let entries = Arc::new(Mutex::new(Vec::new()));
+    let mut nodes: Vec<Arc<dyn Node>> = vec![Arc::new(RecordingNode {
+        name: "slow".into(),
+        entries: entries.clone(),
+    })];
+    for node in scripted_nodes(2, |_, action| at_once(Ok(yes(action)))) {
+        nodes.push(node);
+    }
+    let redlock = Redlock::builder().custom_nodes(nodes).unwrap();
+    let request = redlock.lock("job").node_budget(ms(100)).watchdog(false);
+    let _lease = request.acquire().await.unwrap();
+    sleep(ms(99)).await;
+    assert!(entries.lock().unwrap().is_empty());
+    sleep(ms(2)).await;
+    assert_eq!(*entries.lock().unwrap(), ["acquire given up"]);
+}
+
+/// No task awaits the slow node: the answer itself must run the callback that passes the key to the cleanup.
+#[tokio::test(start_paused = true)]
+async fn deletion_that_fails_after_the_release_has_returned_is_repeated() {
+    let mut has_failed = false;
+    let nodes = scripted_nodes(3, move |node, action| match action {
+        Action::Release { .. } if node == 2 && !std::mem::replace(&mut has_failed, true) => {
+            Plan::Answer(ms(10), Err(Fault::Busy))
+        }
+        other => at_once(Ok(yes(other))),
+    });
+    let redlock = redlock(&nodes, Redlock::builder());
+    let lease = redlock.lock("job").acquire().await.unwrap();
+    let deletions = || nodes[2].calls().iter().filter(|call| call.is_release()).count();
+    assert_eq!(lease.release().await, ReleaseOutcome::Released);
+    assert_eq!(deletions(), 1);
+    sleep(ms(100)).await;
+    assert_eq!(deletions(), 2);
+}
+
 /// If one node's `call` panics, the keys on the other nodes are still deleted (A6).
 #[tokio::test(start_paused = true)]
 async fn panicking_node_leaves_no_keys_on_the_others() {

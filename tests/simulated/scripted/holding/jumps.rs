@@ -316,7 +316,8 @@ async fn lease_seen_as_expired_is_not_revived() {
     });
     let lease = acquire(&redlock(&nodes, machine), false).await;
     watched.set(lease.handle()).ok().unwrap();
-    sleep(ms(1_500)).await;
+    // Between two checks for a suspension, which read the clock, too.
+    sleep(ms(1_550)).await;
     let outcome = lease.extend().await;
     assert!(
         !seen.load(SeqCst),

@@ -186,6 +186,8 @@ async fn gauges_track_leases_waiters_and_leftovers() {
         let given_up = timeout(ms(100), redlock.lock("b").acquire()).await;
         assert!(given_up.is_err());
         let _ = first.release().await;
+        // The cleanup gets the key once the silent node's deletion has failed.
+        sleep(ms(5_000)).await;
     })
     .await;
     let of = |name| count(&counts, name);
