@@ -276,7 +276,7 @@ async fn recovers(context: &Context, nodes: &Nodes, node: usize, fault: &Fault, 
         has_recovered(health) || !health.is_recovering || health.state == NodeState::Connecting
     };
     let health = health::wait_until(&context.runtime, &context.set, nodes, limit, is_settled).await;
-    health.can_recover() && has_recovered(&health.nodes[node])
+    health.nodes[node].is_monitored && has_recovered(&health.nodes[node])
 }
 
 /// Waits for the admission of a user's read, for as long as the read itself may take (O4).

@@ -78,8 +78,6 @@ pub(crate) const RECONNECT_GRACE: Duration = Duration::from_millis(50);
 pub(crate) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A timeout that is noticed later than this shows a frozen process, and not a server that hangs (D3).
 pub(crate) const MAX_TIMER_DELAY: Duration = Duration::from_secs(1);
-/// How often the state of user-implemented nodes is read during a wait. Unlike Redis nodes, they cannot signal a change.
-pub(crate) const CUSTOM_NODE_REFRESH: Duration = Duration::from_millis(50);
 
 // The pub/sub connection on which waiters learn that a lock was released (T5).
 

@@ -378,6 +378,19 @@ async fn locks_are_granted_right_after_an_outage() {
     assert!(redlock.lock("job").try_acquire().await.is_ok());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_wait_for_the_nodes_ends_with_the_outage() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    mock.stop_all();
+    let ready = tokio::spawn(async move { redlock.ready().await });
+    sleep(Duration::from_millis(10)).await;
+    mock.start_all();
+    let started = Instant::now();
+    ready.await.unwrap().unwrap();
+    assert_eq!(started.elapsed(), Duration::ZERO);
+}
+
 /// Otherwise a loop of acquires would starve the other tasks of a test.
 #[tokio::test(start_paused = true)]
 async fn an_acquire_and_a_release_each_let_other_tasks_run() {

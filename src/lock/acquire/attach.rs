@@ -390,14 +390,8 @@ impl Attach<'_> {
 
     async fn read_counter(&self, node: &dyn Voter) -> Result<Option<Counter>, Fault> {
         let after = self.settings.request_timeout;
-        let read = node.inspect(Arc::from([self.key.clone()]));
-        match timeout(&self.context.runtime, after, read).await {
-            Some(Ok(states)) => Ok(states.first().and_then(|state| state.counter)),
-            // A custom node may implement no reads, so no retry would help. The nodes' clocks alone then limit the token.
-            Some(Err(fault)) if fault == Fault::not_inspectable() => Ok(None),
-            Some(Err(fault)) => Err(fault),
-            None => Err(Fault::Timeout { after }),
-        }
+        let read = timeout(&self.context.runtime, after, node.counter(&self.key)).await;
+        read.unwrap_or(Err(Fault::Timeout { after }))
     }
 
     /// Releases the lock without attaching it.

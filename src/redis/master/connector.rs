@@ -231,10 +231,10 @@ impl Connector for RedisConnector {
         nodes.iter().map(|node| node.clone() as Arc<dyn Voter>).collect()
     }
 
-    fn health_changed(&self) -> Option<BoxFuture<'static, ()>> {
+    fn health_changed(&self) -> BoxFuture<'static, ()> {
         let changes = self.health_changes.clone();
         let seen = changes.count();
-        Some(async move { changes.after(seen).await }.map(drop).boxed())
+        async move { changes.after(seen).await }.map(drop).boxed()
     }
 
     fn window(&self) -> Option<Window> {

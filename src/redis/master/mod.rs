@@ -171,6 +171,7 @@ impl Voter for RedisNode {
         let pipeline = &self.handle.pipeline;
         NodeHealth {
             is_recovering: pipeline.is_recovering(),
+            is_monitored: true,
             name: self.name().clone(),
             state: pipeline.status(),
             left_out: pipeline.left_out(guard),

@@ -28,7 +28,7 @@ pub(crate) fn may_retry<'a>(votes: &'a Votes, limit: Duration, context: &'a Cont
             });
         if !was_outdated {
             let was_closed = votes.any_fault(Fault::is_connection_closed);
-            if !was_closed || !Health::of(&context.set, &nodes, None).can_recover() {
+            if !was_closed || !nodes.iter().all(|node| node.health(None).is_monitored) {
                 return false;
             }
         }
@@ -71,8 +71,7 @@ pub(crate) async fn wait_for_flushed_node(votes: &Votes, limit: Duration, contex
 /// Returns whether a node grants locks now that could not be asked for `votes`. `guard` is the guard window, if that is on.
 pub(crate) fn has_returned_node(votes: &Votes, guard: Option<Duration>, context: &Context) -> bool {
     let health = Health::of(&context.set, &context.nodes(), guard);
-    // A user's node may call itself up whatever happens.
-    health.can_recover() && absent(&health, votes).any(NodeHealth::grants_locks)
+    absent(&health, votes).any(|node| node.is_monitored && node.grants_locks())
 }
 
 /// As [`has_returned_node`], but waits up to `limit` while such a node is connecting.

@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use super::nodes::Nodes;
 use super::set::NodeSet;
 use super::voter::NodeHealth;
-use crate::protocol::timeouts::CUSTOM_NODE_REFRESH;
 use crate::sys::runtime::Runtime;
 use crate::sys::timer::sleep_until;
 
@@ -22,8 +21,8 @@ const MIN_SLEEP: Duration = Duration::from_millis(1);
 pub(crate) struct Health {
     /// In the order of the [`Nodes`] that the snapshot was taken of.
     pub(crate) nodes: Vec<NodeHealth>,
-    /// Completes at the first change after the snapshot. `None` for user-implemented nodes, which cannot signal changes.
-    changed: Option<BoxFuture<'static, ()>>,
+    /// Completes at the first change after the snapshot.
+    changed: BoxFuture<'static, ()>,
 }
 
 impl Health {
@@ -42,14 +41,9 @@ impl Health {
         (nodes, health)
     }
 
-    fn read(nodes: &Nodes, guard: Option<Duration>, changed: Option<BoxFuture<'static, ()>>) -> Health {
+    fn read(nodes: &Nodes, guard: Option<Duration>, changed: BoxFuture<'static, ()>) -> Health {
         let nodes = nodes.iter().map(|node| node.health(guard)).collect();
         Health { nodes, changed }
-    }
-
-    /// Returns whether the nodes reconnect and recheck their servers on their own, as Redis nodes do.
-    pub(crate) fn can_recover(&self) -> bool {
-        self.changed.is_some()
     }
 
     /// Returns the time after which the snapshot is outdated even without a signal.
@@ -58,8 +52,7 @@ impl Health {
             .nodes
             .iter()
             .filter_map(|node| node.left_out.as_ref()?.gives_locks_in());
-        let refresh = self.changed.is_none().then_some(CUSTOM_NODE_REFRESH);
-        waits.chain(refresh).min().map(|wait| wait.max(MIN_SLEEP))
+        waits.min().map(|wait| wait.max(MIN_SLEEP))
     }
 }
 
@@ -69,10 +62,7 @@ pub(crate) async fn outdated(runtime: &Runtime, snapshots: Vec<Health>, limit: D
         .iter()
         .filter_map(Health::valid_for)
         .fold(limit, Duration::min);
-    let signals: Vec<_> = snapshots
-        .into_iter()
-        .filter_map(|health| health.changed)
-        .collect();
+    let signals: Vec<_> = snapshots.into_iter().map(|health| health.changed).collect();
     let has_signals = !signals.is_empty();
     let timer = async {
         match Instant::now().checked_add(sleep_for) {

@@ -27,8 +27,8 @@ pub(crate) trait Connector: Send + Sync + 'static {
     /// client may not connect to. An address that was also in the previous call keeps its node.
     fn connect(&self, addresses: &[Arc<str>], view: &Arc<AgreedView>) -> Vec<Arc<dyn Voter>>;
 
-    /// Returns a future that completes at the next change of any node's health. `None` if the nodes cannot signal changes.
-    fn health_changed(&self) -> Option<BoxFuture<'static, ()>>;
+    /// Returns a future that completes when any node's health may have changed.
+    fn health_changed(&self) -> BoxFuture<'static, ()>;
 
     /// Returns the guard window that the nodes store, if any.
     fn window(&self) -> Option<Window> {
@@ -175,6 +175,7 @@ impl Voter for UnknownNode {
             state: NodeState::Down(self.fault.clone()),
             left_out: None,
             is_recovering: false,
+            is_monitored: true,
         }
     }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use tokio::time::Instant;
 
-use crate::node::{Admin, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, NodeState};
+use crate::node::{Admin, ClientId, ClientInfo, Counter, Fault, KeyState, Listener, Listening, NodeState};
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::request::broadcast::Responder;
 
@@ -77,6 +77,12 @@ pub(crate) trait Voter: Inspect + fmt::Debug + Send + Sync + 'static {
 pub(crate) trait Inspect {
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>>;
 
+    /// Reads a lock's fencing counter. `None` if the node knows of none.
+    fn counter(&self, key: &Arc<str>) -> BoxFuture<'static, Result<Option<Counter>, Fault>> {
+        let read = self.inspect(Arc::from([key.clone()]));
+        read.map_ok(|states| states.first()?.counter).boxed()
+    }
+
     /// Reads a client's description. `None` if that client is unknown or anonymous.
     fn client_info(&self, _client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
         Box::pin(async { Ok(None) })
@@ -130,6 +136,9 @@ pub(crate) struct NodeHealth {
     /// Whether the node only lacks a new connection or the next heartbeat, so that it may be usable again soon. Read this first:
     /// a node that recovers between the reads then does not look down for good.
     pub(crate) is_recovering: bool,
+    /// Whether a closed connection shows in `state`. Only then has a node recovered if it is up after such a
+    /// fault.
+    pub(crate) is_monitored: bool,
 }
 
 impl NodeHealth {

@@ -47,6 +47,7 @@ use crate::node::owner::OwnerTokens;
 use crate::node::{ClientId, KeyValue, LocalClient, OwnerToken};
 use crate::protocol::group::{GROUP_HEADER, MAX_PERMITS, Share};
 use crate::request::{NodeSet, Nodes, Voter};
+use crate::sys::changes::ChangeCount;
 use crate::sys::millis;
 use crate::sys::mutex::lock;
 use crate::testing::simulation::lock_script;
@@ -64,6 +65,7 @@ const RIVAL_TTL: u64 = 315_360_000_000;
 pub struct Mock {
     nodes: Arc<[Arc<MockNode>]>,
     clients: Descriptions,
+    changes: Arc<ChangeCount>,
     time: Time,
     prefix: Arc<str>,
     /// The other key prefixes that clients of this value have set on their builders.
@@ -89,14 +91,16 @@ impl Mock {
     /// Returns three empty nodes. To follow a paused clock, call it within the test's runtime.
     pub fn new() -> Mock {
         let (time, clients) = (Time::start(), Descriptions::default());
+        let changes = Arc::<ChangeCount>::default();
         Mock {
             nodes: (0..3)
-                .map(|number| Arc::new(MockNode::new(number, time, clients.clone())))
+                .map(|number| Arc::new(MockNode::new(number, time, clients.clone(), changes.clone())))
                 .collect(),
             prefix: RedlockBuilder::new().prefix.into(),
             client_prefixes: Arc::default(),
             rivals: Arc::default(),
             clients,
+            changes,
             time,
         }
     }
@@ -130,7 +134,11 @@ impl Mock {
             nodes: Box::new(move |client, heartbeat_period, prefix| {
                 mock.add_prefix(prefix);
                 let nodes = mock.nodes_for(client, heartbeat_period);
-                NodeSet::new(Nodes::initial(nodes.clone()), Arc::new(MockConnector { nodes }))
+                let changes = mock.changes.clone();
+                NodeSet::new(
+                    Nodes::initial(nodes.clone()),
+                    Arc::new(MockConnector { nodes, changes }),
+                )
             }),
             wall_clock: Arc::new(move || time.now()),
         });

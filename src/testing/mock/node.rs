@@ -15,6 +15,7 @@ use crate::node::{
 };
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::request::{Baseline, Connector, Delivery, Inspect, NodeHealth, Responder, Voter};
+use crate::sys::changes::ChangeCount;
 use crate::sys::micros;
 use crate::sys::mutex::lock;
 use crate::testing::simulation::lock_script::{self, Exchange, Incarnation};
@@ -52,6 +53,8 @@ pub(super) struct MockNode {
     /// The heartbeat period of a real client, which is added to the restart guard.
     heartbeat_period: Duration,
     clients: Descriptions,
+    /// Counts the stops, starts and flushes of all the mock's nodes.
+    changes: Arc<ChangeCount>,
     state: Arc<Mutex<State>>,
 }
 
@@ -69,7 +72,12 @@ struct State {
 impl MockNode {
     /// Returns a node that appears to have been running since 1970, so that it grants locks at once, unlike a freshly started
     /// server.
-    pub(super) fn new(number: usize, time: Time, clients: Descriptions) -> MockNode {
+    pub(super) fn new(
+        number: usize,
+        time: Time,
+        clients: Descriptions,
+        changes: Arc<ChangeCount>,
+    ) -> MockNode {
         let mut state = State::default();
         store_record(&mut state.keyspace, &lock_script::record(number as u128 + 1, 1));
         MockNode {
@@ -77,6 +85,7 @@ impl MockNode {
             time,
             heartbeat_period: Duration::ZERO,
             clients,
+            changes,
             state: Arc::new(Mutex::new(state)),
         }
     }
@@ -96,6 +105,8 @@ impl MockNode {
         let record = lock_script::record(u128::from(state.flushes) << 64, self.time.micros());
         state.keyspace.restore(Snapshot::default());
         store_record(&mut state.keyspace, &record);
+        drop(state);
+        self.changes.add();
     }
 
     /// Restarts the server with all its data, which ends its connections.
@@ -131,6 +142,7 @@ impl MockNode {
             state.is_down = is_down;
             state.listeners.clone()
         };
+        self.changes.add();
         for (_, listener) in listeners.values() {
             if is_down {
                 listener.unsubscribed();
@@ -209,6 +221,7 @@ fn down() -> Fault {
 /// The nodes of one client. They never change.
 pub(super) struct MockConnector {
     pub(super) nodes: Vec<Arc<dyn Voter>>,
+    pub(super) changes: Arc<ChangeCount>,
 }
 
 impl Connector for MockConnector {
@@ -217,8 +230,9 @@ impl Connector for MockConnector {
         known.cloned().collect()
     }
 
-    fn health_changed(&self) -> Option<BoxFuture<'static, ()>> {
-        None
+    fn health_changed(&self) -> BoxFuture<'static, ()> {
+        let (changes, seen) = (self.changes.clone(), self.changes.count());
+        async move { changes.after(seen).await }.map(drop).boxed()
     }
 }
 
@@ -282,6 +296,7 @@ impl Voter for MockNode {
             },
             left_out: incarnation.and_then(|incarnation| incarnation.left_out(guard, self.time.micros())),
             is_recovering: false,
+            is_monitored: true,
         }
     }
 

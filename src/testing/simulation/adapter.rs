@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::task::yield_now;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::call::Call;
 use super::node::{Connector, Node};
 use super::reply::outcome_of;
 use super::request::Request;
-use crate::node::{Admin, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, NodeState, Reply};
+use crate::node::{
+    Admin, ClientId, ClientInfo, Counter, Fault, KeyState, Listener, Listening, NodeState, Reply,
+};
 use crate::protocol::set::agreed_view::AgreedView;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
@@ -21,6 +23,10 @@ use crate::request::{
 };
 use crate::sys::mutex::lock;
 use crate::sys::runtime::Runtime;
+use crate::sys::timer::sleep_until;
+
+/// How often a wait reads the state of nodes that cannot signal a change.
+const REFRESH: Duration = Duration::from_millis(50);
 
 type Pending<T> = BoxFuture<'static, Result<T, Fault>>;
 
@@ -61,6 +67,7 @@ impl CustomConnector {
         let voter = Arc::new(CustomNode {
             node,
             runtime: self.runtime.clone(),
+            is_monitored: self.connector.health_changed().is_some(),
         });
         voters.push(Arc::downgrade(&voter));
         voter
@@ -73,8 +80,9 @@ impl request::Connector for CustomConnector {
         nodes.into_iter().map(|node| self.voter(node)).collect()
     }
 
-    fn health_changed(&self) -> Option<BoxFuture<'static, ()>> {
-        self.connector.health_changed()
+    fn health_changed(&self) -> BoxFuture<'static, ()> {
+        let refresh = || sleep_until(&self.runtime, Instant::now() + REFRESH).boxed();
+        self.connector.health_changed().unwrap_or_else(refresh)
     }
 
     fn window(&self) -> Option<Window> {
@@ -99,6 +107,8 @@ struct CustomNode {
     node: Arc<dyn Node>,
     /// `Node::call` is promised a tokio runtime, but callers may have none (T6).
     runtime: Runtime,
+    /// A node whose connector signals no changes may call itself up whatever happens.
+    is_monitored: bool,
 }
 
 impl fmt::Debug for CustomNode {
@@ -192,6 +202,7 @@ impl Voter for CustomNode {
     fn health(&self, guard: Option<Duration>) -> NodeHealth {
         NodeHealth {
             is_recovering: self.node.is_recovering(),
+            is_monitored: self.is_monitored,
             name: self.name().clone(),
             state: self.node.status(),
             left_out: self.node.left_out(guard),
@@ -206,6 +217,17 @@ impl Voter for CustomNode {
 impl Inspect for CustomNode {
     fn inspect(&self, keys: Arc<[Arc<str>]>) -> Pending<Vec<KeyState>> {
         self.node.inspect(keys)
+    }
+
+    fn counter(&self, key: &Arc<str>) -> Pending<Option<Counter>> {
+        let read = self.node.inspect(Arc::from([key.clone()]));
+        read.map(|read| match read {
+            // The node implements no reads, so no retry would help. The nodes' clocks alone then limit a
+            // token.
+            Err(fault) if fault == Fault::not_inspectable() => Ok(None),
+            read => read.map(|states| states.first()?.counter),
+        })
+        .boxed()
     }
 
     fn client_info(&self, client: ClientId) -> Pending<Option<ClientInfo>> {

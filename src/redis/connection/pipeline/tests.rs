@@ -63,7 +63,7 @@ async fn resent_acquire_changes_the_generation() {
     connector.start_heartbeats(Default::default());
     let node = &nodes[0];
     loop {
-        let changed = connector.health_changed().unwrap();
+        let changed = connector.health_changed();
         if matches!(node.health(None).state, NodeState::Up { .. }) {
             break;
         }
