@@ -35,6 +35,8 @@ mod lua;
 mod node;
 #[doc(hidden)]
 pub mod server;
+#[doc(hidden)]
+pub mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -1,14 +1,16 @@
 //! One node of a mock: an in-memory server that executes each request immediately, unless the test has stopped it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::future::ready;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
-use super::server::{self, Keyspace, Snapshot};
+use super::server::{self, Effects, Keyspace};
+use super::state::{State, Subscription};
 use crate::node::inspection::{Note, StoredQueue};
 use crate::node::{
     Admin, ClientId, ClientInfo, Fault, KeyPage, KeyState, Listener, Listening, MarkPage, NodeState, Reply,
@@ -18,7 +20,7 @@ use crate::request::{Baseline, Connector, Delivery, Inspect, NodeHealth, Respond
 use crate::sys::changes::ChangeCount;
 use crate::sys::micros;
 use crate::sys::mutex::lock;
-use crate::testing::simulation::lock_script::{self, Exchange, Incarnation};
+use crate::testing::simulation::lock_script::{self, Exchange};
 use crate::testing::simulation::{Request, outcome_of};
 
 /// The details by which each of a mock's clients is identified as a lock holder, by client ID.
@@ -55,18 +57,10 @@ pub(super) struct MockNode {
     clients: Descriptions,
     /// Counts the stops, starts and flushes of all the mock's nodes.
     changes: Arc<ChangeCount>,
-    state: Arc<Mutex<State>>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    keyspace: Keyspace,
-    is_down: bool,
-    flushes: u64,
-    restarts: u64,
-    /// The subscriptions and their channels, by ID. A `BTreeMap`, so that messages are delivered in the same order in every run.
-    listeners: BTreeMap<u64, (String, Listener)>,
-    next_listener: u64,
+    /// While the node is down, its subscribers are cut off.
+    state: Arc<Mutex<State<Listener>>>,
+    flushes: Arc<AtomicU64>,
+    restarts: Arc<AtomicU64>,
 }
 
 impl MockNode {
@@ -78,8 +72,7 @@ impl MockNode {
         clients: Descriptions,
         changes: Arc<ChangeCount>,
     ) -> MockNode {
-        let mut state = State::default();
-        store_record(&mut state.keyspace, &lock_script::record(number as u128 + 1, 1));
+        let state = State::new(&lock_script::record(number as u128 + 1, 1));
         MockNode {
             name: format!("mock:{number}").into(),
             time,
@@ -87,6 +80,8 @@ impl MockNode {
             clients,
             changes,
             state: Arc::new(Mutex::new(state)),
+            flushes: Arc::default(),
+            restarts: Arc::default(),
         }
     }
 
@@ -101,10 +96,11 @@ impl MockNode {
     /// Deletes all keys, and stores a new incarnation, as a client does when it finds a server flushed.
     pub(super) fn flush(&self) {
         let mut state = lock(&self.state);
-        state.flushes += 1;
-        let record = lock_script::record(u128::from(state.flushes) << 64, self.time.micros());
-        state.keyspace.restore(Snapshot::default());
-        store_record(&mut state.keyspace, &record);
+        let flushes = self.flushes.fetch_add(1, SeqCst) + 1;
+        state.flush(&lock_script::record(
+            u128::from(flushes) << 64,
+            self.time.micros(),
+        ));
         drop(state);
         self.changes.add();
     }
@@ -112,38 +108,28 @@ impl MockNode {
     /// Restarts the server with all its data, which ends its connections.
     pub(super) fn restart(&self) {
         self.set_down(true);
-        let run_id = {
-            let mut state = lock(&self.state);
-            state.restarts += 1;
-            format!("restart{}", state.restarts)
-        };
-        self.with_keyspace(|keyspace| {
-            let before = self.incarnation(keyspace);
-            if let Some(record) = before.and_then(|before| before.record_after_restart(&run_id, keyspace.now))
-            {
-                store_record(keyspace, &record);
+        let run_id = format!("restart{}", self.restarts.fetch_add(1, SeqCst) + 1);
+        self.with_state(|state| {
+            let (before, now) = (state.incarnation(self.heartbeat_period), state.keyspace.now);
+            if let Some(record) = before.and_then(|before| before.record_after_restart(&run_id, now)) {
+                state.store_record(&record);
             }
         });
         self.set_down(false);
     }
 
-    /// Parses the incarnation record, which changes on a flush. Unlike real clients, a mock's clients see a new incarnation
-    /// immediately.
-    fn incarnation(&self, keyspace: &Keyspace) -> Option<Incarnation> {
-        Incarnation::of(
-            keyspace.string(&lock_script::record_key())?,
-            self.heartbeat_period,
-        )
+    fn is_down(&self) -> bool {
+        lock(&self.state).is_cut_off()
     }
 
     pub(super) fn set_down(&self, is_down: bool) {
         let listeners = {
             let mut state = lock(&self.state);
-            state.is_down = is_down;
-            state.listeners.clone()
+            state.set_cut_off(is_down);
+            state.subscribers()
         };
         self.changes.add();
-        for (_, listener) in listeners.values() {
+        for listener in listeners {
             if is_down {
                 listener.unsubscribed();
             } else {
@@ -154,10 +140,15 @@ impl MockNode {
 
     /// Runs `work` on the keyspace, even while the node is down, and then delivers the messages that it published.
     pub(super) fn with_keyspace<T>(&self, work: impl FnOnce(&mut Keyspace) -> T) -> T {
+        self.with_state(|state| work(&mut state.keyspace))
+    }
+
+    fn with_state<T>(&self, work: impl FnOnce(&mut State<Listener>) -> T) -> T {
         let mut state = lock(&self.state);
         state.keyspace.now = self.time.micros();
-        let done = work(&mut state.keyspace);
+        let done = work(&mut state);
         let messages = state.take_messages();
+        state.keyspace.effects = Effects::default();
         // Unlock first, because a listener may call the node.
         drop(state);
         for (listener, message) in messages {
@@ -168,14 +159,12 @@ impl MockNode {
 
     /// Executes a request, unless the node is down.
     pub(super) fn execute(&self, request: Request, timeout: Duration) -> Result<Reply, Fault> {
-        if lock(&self.state).is_down {
+        if self.is_down() {
             return Err(down());
         }
-        self.with_keyspace(|keyspace| {
-            let incarnation = &self.incarnation(keyspace).ok_or(Fault::OtherMemory)?;
-            let latest = keyspace.now.saturating_add(micros(timeout));
-            let (mut replies, _) = server::serve(keyspace, incarnation, &Exchange { request, latest })?;
-            replies.remove(0)
+        self.with_state(|state| {
+            let latest = state.keyspace.now.saturating_add(micros(timeout));
+            state.execute(&Exchange { request, latest }, self.heartbeat_period)
         })
     }
 
@@ -185,33 +174,12 @@ impl MockNode {
         &self,
         work: impl FnOnce(&mut Keyspace) -> Result<T, Fault>,
     ) -> BoxFuture<'static, Result<T, Fault>> {
-        if lock(&self.state).is_down {
+        if self.is_down() {
             return ready(Err(down())).boxed();
         }
         let answer = self.with_keyspace(work);
         tokio::task::yield_now().map(|()| answer).boxed()
     }
-}
-
-impl State {
-    fn take_messages(&mut self) -> Vec<(Listener, Vec<u8>)> {
-        let mut messages = Vec::new();
-        for (channel, message) in std::mem::take(&mut self.keyspace.effects).published {
-            if self.is_down {
-                continue;
-            }
-            let listeners = self
-                .listeners
-                .values()
-                .filter(|(own, _)| *own.as_bytes() == *channel);
-            messages.extend(listeners.map(|(_, listener)| (listener.clone(), message.to_vec())));
-        }
-        messages
-    }
-}
-
-fn store_record(keyspace: &mut Keyspace, record: &str) {
-    keyspace.execute(&["SET", &lock_script::record_key(), record]);
 }
 
 fn down() -> Fault {
@@ -262,7 +230,7 @@ impl Voter for MockNode {
 
     fn baseline(&self) -> Baseline {
         Baseline {
-            epoch: lock(&self.state).flushes,
+            epoch: self.flushes.load(SeqCst),
             ..Baseline::default()
         }
     }
@@ -272,24 +240,19 @@ impl Voter for MockNode {
     }
 
     fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
-        let (channel, mut state) = (lock_script::channel(key), lock(&self.state));
-        *state.keyspace.subscribers.entry(channel.clone()).or_default() += 1;
-        state.next_listener += 1;
-        let (number, is_down) = (state.next_listener, state.is_down);
-        state.listeners.insert(number, (channel, listener.clone()));
-        drop(state);
-        if !is_down {
+        let subscription = Subscription::new(&self.state, key, listener.clone());
+        if !self.is_down() {
             listener.subscribed();
         }
-        Some(Box::new(Subscription(self.state.clone(), number)))
+        Some(Box::new(subscription))
     }
 
     fn health(&self, guard: Option<Duration>) -> NodeHealth {
         let state = lock(&self.state);
-        let incarnation = self.incarnation(&state.keyspace);
+        let incarnation = state.incarnation(self.heartbeat_period);
         NodeHealth {
             name: self.name.clone(),
-            state: if state.is_down {
+            state: if state.is_cut_off() {
                 NodeState::Down(down())
             } else {
                 NodeState::Up { warnings: Vec::new() }
@@ -342,22 +305,5 @@ impl Admin for MockNode {
 
     fn check_write(&self) -> BoxFuture<'static, Result<Duration, Fault>> {
         self.answer(|_| Ok(Duration::ZERO))
-    }
-}
-
-/// Ends a subscription when it is dropped.
-struct Subscription(Arc<Mutex<State>>, u64);
-
-impl Drop for Subscription {
-    fn drop(&mut self) {
-        let mut state = lock(&self.0);
-        let Some((channel, listener)) = state.listeners.remove(&self.1) else {
-            return;
-        };
-        match state.keyspace.subscribers.get_mut(&channel) {
-            Some(count @ 2..) => *count -= 1,
-            _ => drop(state.keyspace.subscribers.remove(&channel)),
-        }
-        drop((state, listener));
     }
 }

@@ -6,7 +6,7 @@ pub(crate) mod change;
 pub(crate) mod plain;
 pub(crate) mod table;
 
-pub(crate) use quorlock::mock::server::{Keyspace, Resp, Runner, Snapshot, Trouble, run, serve};
+pub(crate) use quorlock::mock::server::{Keyspace, Resp, Runner, Snapshot, Trouble, run};
 use quorlock::simulation::OwnerToken;
 
 /// Returns the owner in the value of a lock's key. For a shared lock or a semaphore, returns the owners whose entries have not
@@ -27,13 +27,4 @@ pub(crate) fn owners(value: &str, micros: i64) -> impl Iterator<Item = OwnerToke
 /// Returns an owner token from the seeded `fastrand`: a UUID of version 7, with the mark of a client that uses the queue.
 pub(crate) fn owner_token() -> u128 {
     fastrand::u128(..) & !(0xfff << 68 | 3 << 62) | 0x7a7 << 68 | 2 << 62
-}
-
-/// Returns the number of subscribers of each channel.
-pub(crate) fn subscribers(channels: impl Iterator<Item = String>) -> std::collections::BTreeMap<String, u32> {
-    let mut counts = std::collections::BTreeMap::new();
-    for channel in channels {
-        *counts.entry(channel).or_default() += 1;
-    }
-    counts
 }

@@ -1,15 +1,16 @@
 //! Simulated connections from clients to servers, with latency.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorlock::simulation::lock_script::{self, Exchange};
+use quorlock::mock::state::Subscription;
+use quorlock::simulation::lock_script::Exchange;
 use quorlock::simulation::{Action, Fault, Listener, Listening, Node, Request};
 use tokio::time::{Instant, sleep};
 
-use super::server::{Distance, Server, State, Subscriber, micros};
+use super::server::{Distance, Server, Subscriber, micros};
 use super::{Answer, Reachable};
 
 impl Reachable for Server {
@@ -68,36 +69,26 @@ impl Node for Line {
 
     fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
         let round_trip = self.one_way() + self.one_way();
-        let number = {
-            let mut state = self.server.state();
-            state.next_listener += 1;
-            state.next_listener
+        let (key, server) = (key.clone(), self.server.clone());
+        let subscriber = Subscriber {
+            listener: listener.clone(),
+            distance: self.distance.clone(),
         };
-        let (channel, state) = (lock_script::channel(key), self.server.state.clone());
-        let distance = self.distance.clone();
-        let leave = Leave(number, state.clone());
-        let gone = Arc::new(());
-        let there = Arc::downgrade(&gone);
+        let listening = Arc::new(OnceLock::new());
+        let subscription = Arc::downgrade(&listening);
         tokio::spawn(async move {
             sleep(round_trip / 2).await;
             // The listener may have been dropped meanwhile.
-            if there.upgrade().is_some() {
-                let mut state = state.lock().unwrap();
-                state.listeners.push(Subscriber {
-                    number,
-                    channel,
-                    listener: listener.clone(),
-                    distance,
-                });
-                state.count_subscribers();
+            if let Some(subscription) = subscription.upgrade() {
+                subscription.get_or_init(|| Subscription::new(&server.state, &key, subscriber));
             }
             sleep(round_trip / 2).await;
-            let mute = state.lock().unwrap().mute;
-            if !mute && there.upgrade().is_some() {
+            let is_mute = server.state().is_cut_off();
+            if !is_mute && subscription.strong_count() > 0 {
                 listener.subscribed();
             }
         });
-        Some(Box::new((leave, gone)))
+        Some(Box::new(listening))
     }
 
     fn clock(&self) -> Option<u64> {
@@ -118,11 +109,11 @@ impl Node for Line {
             *last = Some(arrival);
             arrival
         };
-        let state = self.server.state.clone();
+        let server = self.server.clone();
         // The server executes the request even if the caller gave up.
         let executed = tokio::spawn(async move {
             tokio::time::sleep_until(arrival).await;
-            let (answer, told) = state.lock().unwrap().execute(exchange);
+            let (answer, told) = server.execute(&exchange);
             let executed = Instant::now();
             let mut told_at_once = Vec::new();
             for (of, announcement) in told {
@@ -150,16 +141,6 @@ impl Node for Line {
 async fn told_after(way: Duration, of: Subscriber, announcement: Vec<u8>) {
     sleep(way).await;
     of.tell(&announcement);
-}
-
-struct Leave(u64, Arc<Mutex<State>>);
-
-impl Drop for Leave {
-    fn drop(&mut self) {
-        let mut state = self.1.lock().unwrap();
-        state.listeners.retain(|of| of.number != self.0);
-        state.count_subscribers();
-    }
 }
 
 /// A connection on which some requests are delayed or lost.

@@ -5,42 +5,36 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quorlock::FencingToken;
-use quorlock::simulation::lock_script::{self, Announcement, Exchange, Incarnation};
+use quorlock::mock::state::State;
+use quorlock::simulation::lock_script::{self, Announcement, Exchange};
 use quorlock::simulation::{Action, Listener, OwnerToken, Reply, Request};
 use tokio::time::Instant;
 
 use super::Answer;
-use crate::node_model::{self, Keyspace, Snapshot, table};
+use crate::node_model::{Keyspace, table};
 use crate::scripted::runs::ensure_seeded;
 
 /// The servers' time at the beginning of every test, in microseconds since 1970.
 const EPOCH: i64 = 1_795_000_000_000_000;
 
-/// A server that runs `lock.lua` on the paused clock.
+/// The mock's node on the paused clock, with counts of its requests.
 pub(crate) struct Server {
     pub(super) name: Arc<str>,
-    pub(super) state: Arc<Mutex<State>>,
+    pub(super) state: Arc<Mutex<State<Subscriber>>>,
     latency: Mutex<Box<dyn FnMut() -> Duration + Send>>,
+    counts: Mutex<Counts>,
 }
 
-pub(super) struct State {
-    keyspace: Keyspace,
-    incarnation: Incarnation,
+#[derive(Default)]
+struct Counts {
     raised: usize,
     repaired: usize,
     acquires: usize,
     executed: usize,
-    pub(super) listeners: Vec<Subscriber>,
-    pub(super) next_listener: u64,
-    pub(super) mute: bool,
-    /// A keyspace that contains only the incarnation record.
-    empty: Snapshot,
 }
 
 #[derive(Clone)]
 pub(super) struct Subscriber {
-    pub(super) number: u64,
-    pub(super) channel: String,
     pub(super) listener: Listener,
     pub(super) distance: Option<Distance>,
 }
@@ -57,9 +51,12 @@ pub(super) type Distance = Arc<dyn Fn() -> Duration + Send + Sync>;
 impl Server {
     pub(crate) fn new(number: usize, latency: impl FnMut() -> Duration + Send + 'static) -> Arc<Server> {
         ensure_seeded();
+        // The incarnation begins before 1970, so that it puts no lower bound on counters.
+        let record = lock_script::record(number as u128 + 1, -2_000_000);
         Arc::new(Server {
             name: format!("server{number}").into(),
-            state: Arc::new(Mutex::new(State::new(number))),
+            state: Arc::new(Mutex::new(State::new(&record))),
+            counts: Mutex::default(),
             latency: Mutex::new(Box::new(latency)),
         })
     }
@@ -68,8 +65,14 @@ impl Server {
         Vec::from_iter((0..count).map(|number| Server::new(number, move || one_way)))
     }
 
+    /// Returns the number of locks' keys: those with an owner token as the value.
     pub(crate) fn keys(&self) -> usize {
-        self.state().keys()
+        self.with_keyspace(|keyspace| {
+            keyspace
+                .strings()
+                .filter_map(|(_, value)| OwnerToken::from_value(value))
+                .count()
+        })
     }
 
     pub(crate) fn expired(&self) -> usize {
@@ -107,22 +110,22 @@ impl Server {
     }
 
     pub(crate) fn listeners(&self) -> usize {
-        self.state().listeners.len()
+        self.state().subscribers().len()
     }
 
     pub(crate) fn acquires(&self) -> usize {
-        self.state().acquires
+        self.counts.lock().unwrap().acquires
     }
 
     pub(crate) fn executed(&self) -> usize {
-        self.state().executed
+        self.counts.lock().unwrap().executed
     }
 
     /// Sends a forged announcement to the listeners.
     pub(crate) fn say(&self, key: &str, announcement: Announcement) {
         let listeners: Vec<Subscriber> = self
             .state()
-            .listeners(lock_script::channel(key).as_bytes())
+            .audience(lock_script::channel(key).as_bytes())
             .cloned()
             .collect();
         listeners
@@ -133,9 +136,8 @@ impl Server {
     /// Cuts the connections for announcements, or restores them.
     pub(crate) fn mute(&self, mute: bool) {
         let mut state = self.state();
-        state.mute = mute;
-        state.count_subscribers();
-        for Subscriber { listener, .. } in &state.listeners {
+        state.set_cut_off(mute);
+        for Subscriber { listener, .. } in state.subscribers() {
             if mute {
                 listener.unsubscribed()
             } else {
@@ -145,26 +147,24 @@ impl Server {
     }
 
     pub(crate) fn repaired(&self) -> usize {
-        self.state().repaired
+        self.counts.lock().unwrap().repaired
     }
 
     /// Deletes all keys except the incarnation record, so that clients do not notice a data loss.
     pub(crate) fn forget(&self) {
-        let state = &mut *self.state();
-        state.keyspace.restore(state.empty.clone());
+        let mut state = self.state();
+        let record = state
+            .keyspace
+            .string(&lock_script::record_key())
+            .unwrap()
+            .to_owned();
+        state.flush(record.lines().next().unwrap());
     }
 
     /// Deletes all keys, and starts a new incarnation, which clients see immediately.
     pub(crate) fn begin_anew(&self) {
-        let (record, state) = (
-            lock_script::record(fastrand::u128(..), micros()),
-            &mut *self.state(),
-        );
-        state.keyspace.restore(Snapshot::default());
-        state
-            .keyspace
-            .execute(&["SET", &lock_script::record_key(), &record]);
-        state.incarnation = Incarnation::of(&record, Duration::ZERO).unwrap();
+        self.state()
+            .flush(&lock_script::record(fastrand::u128(..), micros()));
     }
 
     pub(crate) fn with_keyspace<T>(&self, work: impl FnOnce(&mut Keyspace) -> T) -> T {
@@ -174,83 +174,33 @@ impl Server {
     }
 
     pub(crate) fn raised(&self) -> usize {
-        self.state().raised
+        self.counts.lock().unwrap().raised
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, State<Subscriber>> {
         self.state.lock().unwrap()
-    }
-}
-
-impl State {
-    /// Returns a server whose incarnation began long ago.
-    fn new(number: usize) -> State {
-        // The incarnation begins before 1970, so that it puts no lower bound on counters.
-        let record = lock_script::record(number as u128 + 1, -2_000_000);
-        let mut keyspace = Keyspace::default();
-        keyspace.execute(&["SET", &lock_script::record_key(), &record]);
-        State {
-            empty: keyspace.snapshot(),
-            keyspace,
-            incarnation: Incarnation::of(&record, Duration::ZERO).unwrap(),
-            raised: 0,
-            repaired: 0,
-            acquires: 0,
-            executed: 0,
-            listeners: Vec::new(),
-            next_listener: 0,
-            mute: false,
-        }
     }
 
     /// Runs the lock script. Returns the answer, and the announcements with their listeners.
-    pub(super) fn execute(&mut self, exchange: Exchange) -> (Answer, Vec<(Subscriber, Vec<u8>)>) {
+    pub(super) fn execute(&self, exchange: &Exchange) -> (Answer, Vec<(Subscriber, Vec<u8>)>) {
         let Request {
             ref key,
             owner,
             action,
             ..
         } = exchange.request;
-        self.keyspace.now = micros();
-        let had_it = self.keyspace.string(key) == Some(&owner.value());
-        let answer = match node_model::serve(&mut self.keyspace, &self.incarnation, &exchange) {
-            Ok((mut replies, _)) => replies.remove(0),
-            Err(fault) => Err(fault),
-        };
-        self.executed += 1;
-        self.acquires += usize::from(matches!(action, Action::Acquire { .. }));
+        let (mut state, mut counts) = (self.state(), self.counts.lock().unwrap());
+        state.keyspace.now = micros();
+        let had_it = state.keyspace.string(key) == Some(&owner.value());
+        let answer = state.execute(exchange, Duration::ZERO);
+        counts.executed += 1;
+        counts.acquires += usize::from(matches!(action, Action::Acquire { .. }));
         match (&answer, action) {
-            (Ok(Reply::Granted { .. }), Action::Heal { .. }) => self.repaired += usize::from(!had_it),
-            (Ok(Reply::Raised { .. }), _) => self.raised += 1,
+            (Ok(Reply::Granted { .. }), Action::Heal { .. }) => counts.repaired += usize::from(!had_it),
+            (Ok(Reply::Raised { .. }), _) => counts.raised += 1,
             _ => {}
         }
-        let published = std::mem::take(&mut self.keyspace.effects.published);
-        let told = published
-            .iter()
-            .flat_map(|(channel, message)| self.listeners(channel).map(|of| (of.clone(), message.to_vec())));
-        (answer, told.collect())
-    }
-
-    fn listeners(&self, channel: &[u8]) -> impl Iterator<Item = &Subscriber> {
-        self.listeners
-            .iter()
-            .filter(move |of| of.channel.as_bytes() == channel && !self.mute)
-    }
-
-    /// Call it after a change of `listeners` or `mute`.
-    pub(super) fn count_subscribers(&mut self) {
-        let heard = self.listeners.iter().filter(|_| !self.mute);
-        self.keyspace.subscribers = node_model::subscribers(heard.map(|of| of.channel.clone()));
-    }
-
-    /// Returns the number of locks' keys: those with an owner token as the value.
-    fn keys(&mut self) -> usize {
-        self.keyspace.now = micros();
-        let locks = self
-            .keyspace
-            .strings()
-            .filter_map(|(_, value)| OwnerToken::from_value(value));
-        locks.count()
+        (answer, state.take_messages())
     }
 }
 
