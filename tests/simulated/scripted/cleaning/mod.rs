@@ -4,19 +4,17 @@ mod draining;
 pub(crate) mod leftovers;
 pub(crate) mod own_leftovers;
 
-use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use quorlock::simulation::{Action, Fault, Node, Reply, Request};
+use quorlock::simulation::{Action, Fault, Reply};
 use quorlock::{AcquireError, Redlock, ReleaseOutcome};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::scripted::nodes::{
-    Answer, FaultyLine, Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes,
+    FaultyLine, Plan, ScriptedNode, Server, at_once, ms, redlock, scripted_nodes, yes,
 };
 
 fn with_fixed_ttl(ttl: Duration) -> quorlock::RedlockBuilder {
@@ -155,97 +153,52 @@ async fn shutdown_awaits_attempts_and_grants_no_lease() {
     assert!(matches!(attempt.await.unwrap(), Err(AcquireError::ShutDown)));
 }
 
-/// A node that records its deletions, and when an unanswered acquire is cancelled.
-struct RecordingNode {
-    name: Arc<str>,
-    entries: Arc<Mutex<Vec<&'static str>>>,
+/// Returns nodes of which the first answers no acquire.
+fn with_a_slow_node(count: usize) -> Vec<Arc<ScriptedNode>> {
+    scripted_nodes(count, |node, action| match action {
+        Action::Acquire { .. } if node == 0 => Plan::Never,
+        _ if node == 0 => at_once(Ok(Reply::Missing)),
+        other => at_once(Ok(yes(other))),
+    })
 }
 
-struct Entry(Arc<Mutex<Vec<&'static str>>>);
-
-impl Drop for Entry {
-    fn drop(&mut self) {
-        self.0.lock().unwrap().push("acquire given up");
-    }
-}
-
-impl fmt::Debug for RecordingNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.name)
-    }
-}
-
-impl Node for RecordingNode {
-    fn name(&self) -> &Arc<str> {
-        &self.name
-    }
-
-    fn call(&self, request: Request, _: Duration) -> BoxFuture<'static, Answer> {
-        match request.action {
-            Action::Acquire { .. } => {
-                let entry = Entry(self.entries.clone());
-                Box::pin(async move {
-                    let _entry = entry;
-                    std::future::pending().await
-                })
-            }
-            _ => {
-                self.entries.lock().unwrap().push("release sent");
-                Box::pin(std::future::ready(Ok(Reply::Missing)))
-            }
-        }
-    }
+fn assert_cancelled_before_the_deletion(node: &ScriptedNode) {
+    let calls = node.calls();
+    assert!(calls[0].is_acquire() && calls[1].is_release(), "{calls:?}");
+    assert_eq!(calls[1].open_calls, 0);
 }
 
 /// If the acquire were not cancelled first, a connection might resend it after the deletion.
 #[tokio::test(start_paused = true)]
 async fn acquire_is_cancelled_before_its_deletion() {
-    let entries = Arc::new(Mutex::new(Vec::new()));
-    let node = Arc::new(RecordingNode {
-        name: "diary".into(),
-        entries: entries.clone(),
-    });
-    let redlock = redlock(&[node], Redlock::builder());
+    let nodes = with_a_slow_node(1);
+    let redlock = redlock(&nodes, Redlock::builder());
     timeout(ms(1), redlock.lock("job").acquire()).await.unwrap_err();
     redlock.shutdown().await;
-    assert_eq!(entries.lock().unwrap()[..2], ["acquire given up", "release sent"]);
+    assert_cancelled_before_the_deletion(&nodes[0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_acquire_is_cancelled_before_the_release() {
-    let entries = Arc::new(Mutex::new(Vec::new()));
-    let mut nodes: Vec<Arc<dyn Node>> = vec![Arc::new(RecordingNode {
-        name: "slow".into(),
-        entries: entries.clone(),
-    })];
-    for node in scripted_nodes(2, |_, action| at_once(Ok(yes(action)))) {
-        nodes.push(node);
-    }
-    let redlock = Redlock::builder().custom_nodes(nodes).unwrap();
+    let nodes = with_a_slow_node(3);
+    let redlock = redlock(&nodes, Redlock::builder());
     let lease = redlock.lock("job").acquire().await.unwrap();
-    assert!(entries.lock().unwrap().is_empty());
+    assert_eq!((nodes[0].calls().len(), nodes[0].open_calls()), (1, 1));
     assert_eq!(lease.release().await, ReleaseOutcome::Released);
-    assert_eq!(entries.lock().unwrap()[..2], ["acquire given up", "release sent"]);
+    assert_cancelled_before_the_deletion(&nodes[0]);
 }
 
 /// The lease keeps the acquire going, so nothing else ends it.
 #[tokio::test(start_paused = true)]
 async fn slow_acquire_is_cancelled_at_its_timeout() {
-    let entries = Arc::new(Mutex::new(Vec::new()));
-    let mut nodes: Vec<Arc<dyn Node>> = vec![Arc::new(RecordingNode {
-        name: "slow".into(),
-        entries: entries.clone(),
-    })];
-    for node in scripted_nodes(2, |_, action| at_once(Ok(yes(action)))) {
-        nodes.push(node);
-    }
-    let redlock = Redlock::builder().custom_nodes(nodes).unwrap();
+    let nodes = with_a_slow_node(3);
+    let redlock = redlock(&nodes, Redlock::builder());
     let request = redlock.lock("job").node_budget(ms(100)).watchdog(false);
     let _lease = request.acquire().await.unwrap();
     sleep(ms(99)).await;
-    assert!(entries.lock().unwrap().is_empty());
+    assert_eq!(nodes[0].open_calls(), 1);
     sleep(ms(2)).await;
-    assert_eq!(*entries.lock().unwrap(), ["acquire given up"]);
+    assert_eq!(nodes[0].open_calls(), 0);
 }
 
 /// No task awaits the slow node: the answer itself must run the callback that passes the key to the cleanup.

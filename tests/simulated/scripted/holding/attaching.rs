@@ -2,36 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt, ready};
-use quorlock::simulation::{Action, Fault, Node, Request};
-use quorlock::{AttachError, DetachedLease, KeyState, Redlock};
+use quorlock::simulation::{Action, Fault};
+use quorlock::{AttachError, DetachedLease, Redlock};
 use tokio::time::sleep;
 
-use crate::scripted::nodes::{Answer, FaultyLine, Reachable, Server, ms, redlock, seeded};
-
-/// A node that serves locks, and fails each read.
-#[derive(Debug)]
-struct Unreadable(Arc<dyn Node>, Fault);
-
-impl Node for Unreadable {
-    fn name(&self) -> &Arc<str> {
-        self.0.name()
-    }
-
-    fn call(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Answer> {
-        self.0.call(request, timeout)
-    }
-
-    fn clock(&self) -> Option<u64> {
-        self.0.clock()
-    }
-
-    fn inspect(&self, _: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
-        ready(Err(self.1.clone())).boxed()
-    }
-}
+use crate::scripted::nodes::{FaultyLine, Server, ms, redlock, seeded};
 
 async fn detached(servers: &[Arc<Server>]) -> DetachedLease {
     let client = redlock(servers, seeded());
@@ -50,10 +26,11 @@ async fn a_failed_read_confirms_no_token() {
     ] {
         let servers = Server::several(3, ms(1));
         let detached = detached(&servers).await;
-        let nodes = servers
-            .iter()
-            .map(|server| Arc::new(Unreadable(server.clone().reach(), fault.clone())) as Arc<dyn Node>);
-        let client = seeded().custom_nodes(nodes.collect()).unwrap();
+        let lines = servers.iter().map(|server| {
+            let fault = fault.clone();
+            FaultyLine::reading(server, move || Some(Err(fault.clone())))
+        });
+        let client = redlock(&Vec::from_iter(lines), seeded());
         let error = client.attach(&detached).await.unwrap_err();
         assert!(matches!(error, AttachError::NoQuorum { .. }), "{error}");
         assert!(error.to_string().contains(&fault.to_string()), "{error}");

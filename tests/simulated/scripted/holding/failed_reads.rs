@@ -1,64 +1,17 @@
 //! What an operator's client makes of reads that fail for a while.
 
-use std::future::{pending, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use quorlock::mock::Mock;
-use quorlock::node::{ClientId, ClientInfo, KeyState, KeyValue, OwnerToken};
-use quorlock::simulation::{Fault, Listener, Listening, Node, Request};
+use quorlock::node::{KeyValue, OwnerToken};
 use quorlock::{AcquireError, Redlock};
 use tokio::time::{Instant, sleep};
 
-use crate::scripted::nodes::{Answer, Reachable, Server, ms, redlock, seeded};
+use crate::scripted::nodes::{FaultyLine, Server, ms, redlock, seeded};
 use crate::scripted::waiting::crowd::{new_client, servers};
 
 const TTL: Duration = ms(120_000);
-
-/// A connection whose reads stall if they are sent before `recovers`. Later reads show `state`.
-#[derive(Debug)]
-struct Stalling {
-    line: Arc<dyn Node>,
-    recovers: Instant,
-    state: KeyState,
-}
-
-impl Stalling {
-    fn read<T: Send + 'static>(&self, value: T) -> BoxFuture<'static, Result<T, Fault>> {
-        if Instant::now() < self.recovers {
-            return pending().boxed();
-        }
-        ready(Ok(value)).boxed()
-    }
-}
-
-impl Node for Stalling {
-    fn name(&self) -> &Arc<str> {
-        self.line.name()
-    }
-
-    fn listen(&self, key: &Arc<str>, listener: Listener) -> Option<Listening> {
-        self.line.listen(key, listener)
-    }
-
-    fn clock(&self) -> Option<u64> {
-        self.line.clock()
-    }
-
-    fn call(&self, request: Request, request_timeout: Duration) -> BoxFuture<'static, Answer> {
-        self.line.call(request, request_timeout)
-    }
-
-    fn inspect(&self, _: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
-        self.read(vec![self.state.clone()])
-    }
-
-    fn client_info(&self, _: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
-        self.read(Some(ClientInfo::default()))
-    }
-}
 
 /// Returns a client whose reads stall during its first half second.
 async fn stalled(servers: &[Arc<Server>], owner: OwnerToken) -> Redlock {
@@ -66,12 +19,12 @@ async fn stalled(servers: &[Arc<Server>], owner: OwnerToken) -> Redlock {
     let free = Mock::new().connect().await.unwrap().inspect("job").await.unwrap();
     let mut state = free.nodes[0].key.clone().unwrap();
     (state.value, state.remaining) = (KeyValue::Owner(owner), Some(TTL));
-    let nodes = servers.iter().map(|server| Stalling {
-        line: server.clone().reach(),
-        recovers: Instant::now() + ms(500),
-        state: state.clone(),
-    });
-    redlock(&Vec::from_iter(nodes.map(Arc::new)), seeded())
+    let recovers = Instant::now() + ms(500);
+    let read = move || (Instant::now() >= recovers).then(|| Ok(state.clone()));
+    let lines = servers
+        .iter()
+        .map(|server| FaultyLine::reading(server, read.clone()));
+    redlock(&Vec::from_iter(lines), seeded())
 }
 
 #[tokio::test(start_paused = true)]

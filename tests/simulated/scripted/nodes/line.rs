@@ -1,13 +1,16 @@
 //! Simulated connections from clients to servers, with latency.
 
 use std::fmt;
+use std::future::{pending, ready};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use quorlock::mock::state::Subscription;
 use quorlock::simulation::lock_script::Exchange;
-use quorlock::simulation::{Action, Fault, Listener, Listening, Node, Request};
+use quorlock::simulation::{
+    Action, ClientId, ClientInfo, Fault, KeyState, Listener, Listening, Node, Request,
+};
 use tokio::time::{Instant, sleep};
 
 use super::server::{Distance, Server, Subscriber, micros};
@@ -143,12 +146,17 @@ async fn told_after(way: Duration, of: Subscriber, announcement: Vec<u8>) {
     of.tell(&announcement);
 }
 
-/// A connection on which some requests are delayed or lost.
+/// A connection on which some requests are delayed or lost, or reads stall or fail.
 pub(crate) struct FaultyLine {
     line: Arc<Line>,
     /// `None` loses the request.
     delay: Box<dyn Fn(Action) -> Option<Duration> + Send + Sync>,
+    /// Without it, the node implements no reads.
+    read: Option<Box<Read>>,
 }
+
+/// Returns what a read that is sent now finds, or `None` if the read stalls.
+type Read = dyn Fn() -> Option<Result<KeyState, Fault>> + Send + Sync;
 
 impl FaultyLine {
     pub(crate) fn delaying(
@@ -158,6 +166,7 @@ impl FaultyLine {
         Arc::new(FaultyLine {
             line: Arc::new(Line::to(server)),
             delay: Box::new(move |action| Some(delay(action))),
+            read: None,
         })
     }
 
@@ -168,7 +177,24 @@ impl FaultyLine {
         Arc::new(FaultyLine {
             line: Arc::new(Line::to(server)),
             delay: Box::new(move |action| (!is_lost(action)).then_some(Duration::ZERO)),
+            read: None,
         })
+    }
+
+    pub(crate) fn reading(
+        server: &Arc<Server>,
+        read: impl Fn() -> Option<Result<KeyState, Fault>> + Send + Sync + 'static,
+    ) -> Arc<FaultyLine> {
+        Arc::new(FaultyLine {
+            line: Arc::new(Line::to(server)),
+            delay: Box::new(|_| Some(Duration::ZERO)),
+            read: Some(Box::new(read)),
+        })
+    }
+
+    fn read(&self) -> Option<BoxFuture<'static, Result<KeyState, Fault>>> {
+        let found = self.read.as_ref()?();
+        Some(found.map_or_else(|| pending().boxed(), |found| ready(found).boxed()))
     }
 }
 
@@ -191,10 +217,24 @@ impl Node for FaultyLine {
         self.line.clock()
     }
 
+    fn inspect(&self, keys: Arc<[Arc<str>]>) -> BoxFuture<'static, Result<Vec<KeyState>, Fault>> {
+        match self.read() {
+            Some(read) => read.map_ok(|state| vec![state]).boxed(),
+            None => self.line.inspect(keys),
+        }
+    }
+
+    fn client_info(&self, client: ClientId) -> BoxFuture<'static, Result<Option<ClientInfo>, Fault>> {
+        match self.read() {
+            Some(read) => read.map_ok(|_| Some(ClientInfo::default())).boxed(),
+            None => self.line.client_info(client),
+        }
+    }
+
     fn call(&self, request: Request, request_timeout: Duration) -> BoxFuture<'static, Answer> {
         let Some(delay) = (self.delay)(request.action) else {
             let reason = "lost".into();
-            return Box::pin(std::future::ready(Err(Fault::ConnectionLost { reason })));
+            return Box::pin(ready(Err(Fault::ConnectionLost { reason })));
         };
         if delay.is_zero() {
             return self.line.call(request, request_timeout);

@@ -46,6 +46,8 @@ pub(crate) struct Call {
     pub(crate) action: Action,
     /// How many batches the client had begun on this node.
     pub(crate) batch: u64,
+    /// How many futures of earlier calls the client had neither finished nor dropped.
+    pub(crate) open_calls: usize,
 }
 
 impl Call {
@@ -85,6 +87,8 @@ pub(crate) struct ScriptedNode {
     connection: AtomicU64,
     epoch: AtomicU64,
     batches: AtomicU64,
+    /// Each future of a call holds a clone.
+    open: Arc<()>,
 }
 
 impl ScriptedNode {
@@ -107,11 +111,16 @@ impl ScriptedNode {
             connection: AtomicU64::new(0),
             epoch: AtomicU64::new(0),
             batches: AtomicU64::new(0),
+            open: Arc::default(),
         }
     }
 
     pub(crate) fn calls(&self) -> Vec<Call> {
         self.calls.lock().unwrap().clone()
+    }
+
+    pub(crate) fn open_calls(&self) -> usize {
+        Arc::strong_count(&self.open) - 1
     }
 
     pub(crate) fn connect(&self, connection: u64) {
@@ -162,9 +171,12 @@ impl Node for ScriptedNode {
             owner: request.owner,
             action: request.action,
             batch: self.batches.load(SeqCst),
+            open_calls: self.open_calls(),
         });
         let plan = (self.script.lock().unwrap())(request.action);
+        let open = self.open.clone();
         Box::pin(async move {
+            let _open = open;
             match plan {
                 Plan::Answer(after, answer) => {
                     if !after.is_zero() {
