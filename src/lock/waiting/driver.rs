@@ -10,8 +10,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::contention::Contention;
+use super::id::QueueId;
 use super::inbox::Inbox;
-use super::queue::{LocalQueue, Message};
+use super::queue::{FirstCall, LocalQueue, Message};
 use crate::lock::failure::SharedFailure;
 use crate::lock::subscription::{Event, Subscription};
 use crate::node::{Announcement, QueuePlace};
@@ -64,14 +65,52 @@ impl Client {
     }
 }
 
+/// What a queue asks of the registry, which in turn depends on the queues.
+pub(super) trait Unregister: Send + Sync {
+    fn unregister(&self, id: &QueueId, number: usize);
+}
+
+/// Dropping it locks the registry, to remove the queue.
+pub(super) struct Registration {
+    pub(super) registry: Arc<dyn Unregister>,
+    pub(super) id: QueueId,
+    pub(super) number: usize,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.registry.unregister(&self.id, self.number);
+    }
+}
+
 /// A queue that tasks, subscriptions and the driver share.
 pub(super) struct SharedQueue {
     pub(super) client: Arc<Client>,
-    pub(super) key: Arc<str>,
-    state: Mutex<State>,
+    stage: Mutex<Stage>,
     timer_changed: Notify,
-    /// Takes the queue out of the registry when it is dropped.
-    _registration: Box<dyn Send + Sync>,
+    registration: Registration,
+}
+
+#[allow(
+    clippy::large_enum_variant,
+    reason = "a call that finds its lock free needs no box"
+)]
+enum Stage {
+    FirstCall(FirstCall),
+    Queue(Box<State>),
+}
+
+impl Stage {
+    /// Builds the queue, if that has not happened yet.
+    fn state(&mut self) -> &mut State {
+        match self {
+            Stage::Queue(state) => state,
+            Stage::FirstCall(first) => {
+                *self = Stage::Queue(State::after(first));
+                self.state()
+            }
+        }
+    }
 }
 
 pub(super) struct State {
@@ -94,29 +133,33 @@ pub(super) struct State {
     subscription: Option<Subscription>,
 }
 
+impl State {
+    fn after(first: &FirstCall) -> Box<State> {
+        Box::new(State {
+            queue: first.to_queue(),
+            failure: None,
+            failure_for_timed_out: None,
+            last_served: first.served_at(),
+            parked: None,
+            reservation: None,
+            timer: None,
+            subscription: None,
+        })
+    }
+}
+
 impl SharedQueue {
-    pub(super) fn new(
-        client: Arc<Client>,
-        key: Arc<str>,
-        queue: LocalQueue,
-        registration: Box<dyn Send + Sync>,
-    ) -> Self {
+    pub(super) fn new(client: Arc<Client>, first: FirstCall, registration: Registration) -> Self {
         SharedQueue {
             client,
-            key,
-            state: Mutex::new(State {
-                queue,
-                failure: None,
-                failure_for_timed_out: None,
-                last_served: None,
-                parked: None,
-                reservation: None,
-                timer: None,
-                subscription: None,
-            }),
+            stage: Mutex::new(Stage::FirstCall(first)),
             timer_changed: Notify::new(),
-            _registration: registration,
+            registration,
         }
+    }
+
+    pub(super) fn key(&self) -> &Arc<str> {
+        &self.registration.id.key
     }
 
     /// Records a waiter's places in the nodes' queues, for the client's inbox and its estimate of contention. Call this before the state
@@ -128,24 +171,38 @@ impl SharedQueue {
         let mut contention = lock(&self.client.contention);
         contention.record_collision(is_new);
         if places.iter().flatten().all(|place| place.ahead > 0) {
-            contention.waited_behind_others(&self.key);
+            contention.waited_behind_others(self.key());
         }
     }
 
     pub(super) fn expects_contention(&self) -> bool {
-        lock(&self.client.contention).expects_contention(&self.key)
+        lock(&self.client.contention).expects_contention(self.key())
     }
 
     pub(super) fn read<R>(&self, question: impl FnOnce(&State) -> R) -> R {
-        question(&lock(&self.state))
+        question(lock(&self.stage).state())
+    }
+
+    /// Passes an event to the first call's notes. If they decline it, or the queue has been built, passes it
+    /// to [`update`](Self::update).
+    pub(super) fn note_or_update<R>(
+        self: &Arc<Self>,
+        note: impl FnOnce(&mut FirstCall) -> Option<R>,
+        event: impl FnOnce(&mut State, Instant) -> R,
+    ) -> R {
+        let noted = match &mut *lock(&self.stage) {
+            Stage::FirstCall(first) => note(first),
+            Stage::Queue(_) => None,
+        };
+        noted.unwrap_or_else(|| self.update(event))
     }
 
     /// Passes an event to the state machine, and then carries out its output: sends messages, wakes tasks, and updates the timer and the
     /// subscription.
     pub(super) fn update<R>(self: &Arc<Self>, event: impl FnOnce(&mut State, Instant) -> R) -> R {
-        let mut state = lock(&self.state);
-        let now = Instant::now();
-        let result = event(&mut state, now);
+        let mut stage = lock(&self.stage);
+        let (state, now) = (stage.state(), Instant::now());
+        let result = event(state, now);
         let (wakers, messages) = state.queue.take_output(now);
         let overload = state.queue.take_overload();
         if state.queue.is_listening() != state.subscription.is_some() {
@@ -166,9 +223,9 @@ impl SharedQueue {
         let revoked_claim = state.parked.take_if(|_| !is_parked);
         let State {
             queue, reservation, ..
-        } = &mut *state;
+        } = state;
         let ended_reservation = reservation.take_if(|_| queue.is_unused() || queue.is_held_here(now));
-        drop(state);
+        drop(stage);
 
         // The messages may wake readers, whom the reservation would refuse.
         drop(ended_reservation);
@@ -204,7 +261,7 @@ impl SharedQueue {
         if !context.history().mark_overload_warned(now) {
             return;
         }
-        let resource = self.key[self.client.prefix_len..].to_owned();
+        let resource = self.key()[self.client.prefix_len..].to_owned();
         // The event may come from a destructor, or under a lease's mutex. A subscriber must run in neither place.
         context.runtime.spawn(async move {
             log::warn!(
@@ -247,7 +304,7 @@ impl SharedQueue {
             Message::ChangeQueue(change) => Operation::ChangeQueue(change),
             Message::Wait(notice) => Operation::Announce(Announcement::Wait(notice)),
         };
-        let request = Request::new(self.key.clone(), operation);
+        let request = Request::new(self.key().clone(), operation);
         let mut round = Round::start(&context.nodes(), &request, REQUEST_TIMEOUT, context);
         let (shared, unfinished) = (
             self.clone(),
@@ -273,7 +330,7 @@ impl SharedQueue {
     /// from its own callback.
     fn subscribe(self: &Arc<Self>) -> Subscription {
         let shared = Arc::downgrade(self);
-        Subscription::open(&self.client.context, self.key.clone(), move |event| {
+        Subscription::open(&self.client.context, self.key().clone(), move |event| {
             let Some(shared) = shared.upgrade() else {
                 return;
             };

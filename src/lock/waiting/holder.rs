@@ -8,7 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::driver::SharedQueue;
-use super::registry::{LocalQueues, QueueId};
+use super::id::QueueId;
+use super::queue::{FirstCall, Winner};
+use super::registry::LocalQueues;
 use crate::lock::hold::LocalWaiters;
 use crate::node::{Entry, OwnerToken, ReleaseNotice};
 use crate::protocol::group::Kind;
@@ -35,10 +37,17 @@ impl LocalQueues {
         }
         let shared = self.get_or_create(id);
         shared.client.init_round_trip();
-        let number = shared.update(|state, now| {
+        let winner = Winner {
+            owner,
+            entry,
+            location,
+            round_trip,
+        };
+        let note = |first: &mut FirstCall| first.granted(winner, Instant::now());
+        let number = shared.note_or_update(note, |state, now| {
             // The grant outdates the holder or the outage that a failure describes.
             state.failure = None;
-            state.queue.granted(owner, entry, location, round_trip, now)
+            state.queue.granted(winner, now)
         });
         Arc::new(LocalHolder {
             shared,
@@ -74,11 +83,15 @@ struct LocalHolder {
 impl LocalWaiters for LocalHolder {
     fn releasing(&self) -> ReleaseEffects {
         let shared = &self.shared;
-        shared.update(|state, now| {
-            let expects_contention =
-                lock(&shared.client.contention).count_release(&shared.key, state.queue.has_seen_others());
-            state.queue.releasing(self.number, expects_contention, now)
-        })
+        let count_release =
+            |has_seen_others| lock(&shared.client.contention).count_release(shared.key(), has_seen_others);
+        shared.note_or_update(
+            |first| first.releasing(|| count_release(false), Instant::now()),
+            |state, now| {
+                let expects_contention = count_release(state.queue.has_seen_others());
+                state.queue.releasing(self.number, expects_contention, now)
+            },
+        )
     }
 
     fn cancelled(&self, since: Instant) {
@@ -94,7 +107,7 @@ impl LocalWaiters for LocalHolder {
 
 impl DeletionListener for LocalHolder {
     fn deletion_sent(&self) {
-        self.shared.update(|state, now| {
+        self.shared.note_or_update(note_released, |state, now| {
             state.failure = None;
             state.queue.released(self.number, now);
         });
@@ -120,8 +133,15 @@ impl Drop for LocalHolder {
     /// A claim may end without `deletion_sent`, for example if the runtime shuts down.
     fn drop(&mut self) {
         self.shared
-            .update(|state, now| state.queue.released(self.number, now));
+            .note_or_update(note_released, |state, now| state.queue.released(self.number, now));
     }
+}
+
+fn note_released(first: &mut FirstCall) -> Option<()> {
+    if first.is_released() {
+        return Some(());
+    }
+    first.released(Instant::now())
 }
 
 /// A reader needs its queue only if its release starts a turn.

@@ -12,6 +12,7 @@
 //! | `holder.rs` | a holder's access to its local queue |
 //! | `parked.rs` | a parked attempt's access to its local queue |
 //! | `registry.rs` | finds the local queue for a lock or for a wake-up |
+//! | `id.rs` | which calls share a local queue |
 //! | `driver.rs` | a local queue's mutex and timer, and its requests |
 //! | `inbox.rs` | the channel in which the nodes wake this client |
 //! | `contention.rs` | how often this client's locks are contended |
@@ -21,6 +22,7 @@
 mod contention;
 mod driver;
 mod holder;
+mod id;
 mod inbox;
 mod parked;
 mod queue;
@@ -28,7 +30,8 @@ mod registry;
 mod retry;
 mod ticket;
 
+pub(crate) use id::QueueId;
 pub(crate) use queue::{AttemptPlan, NodeMessage, RefusedAttempt, TICK};
-pub(crate) use registry::{LocalQueues, QueueId};
+pub(crate) use registry::LocalQueues;
 pub(crate) use retry::{Retry, outage_limit};
 pub(crate) use ticket::{HoldersSeen, Ticket};

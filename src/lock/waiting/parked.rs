@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use super::driver::{SharedQueue, State};
+use super::id::QueueId;
 use super::queue::NodeMessage;
-use super::registry::{LocalQueues, QueueId};
+use super::registry::LocalQueues;
 use crate::node::{Entry, OwnerToken};
 use crate::request::claim::Claim;
 use crate::request::round::Round;

@@ -1,20 +1,16 @@
 //! The queues of one client. A queue lives as long as a waiter, a holder or its driver uses it.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
 use std::panic::Location;
-use std::sync::{Arc, LazyLock, Mutex, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, Weak};
 
 use slab::Slab;
 use tokio::time::Instant;
 
-use super::driver::{Client, SharedQueue};
+use super::driver::{Client, Registration, SharedQueue, Unregister};
+use super::id::{ById, QueueId};
 use super::inbox::Inbox;
-use super::queue::{Identity, LocalQueue};
+use super::queue::{FirstCall, Identity};
 use crate::lock::subscription::Event;
-use crate::options::LockSettings;
-use crate::protocol::group::Kind;
 use crate::request::cleanup::Cleanup;
 use crate::request::context::Context;
 use crate::sys::mutex::lock;
@@ -31,65 +27,9 @@ struct Registry {
 
 #[derive(Default)]
 struct Index {
-    by_id: HashMap<QueueId, Weak<SharedQueue>, BuildHasherDefault<Prehashed>>,
+    by_id: ById<Weak<SharedQueue>>,
     /// By the number of the queue's entry. Numbers are reused, so a late wake-up may cause another queue a needless attempt.
     by_number: Slab<Weak<SharedQueue>>,
-}
-
-/// Has a random seed, because the names of locks may come from untrusted input.
-static KEY_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-
-/// A key, and the settings that the nodes' answers to an attempt depend on. So one attempt answers for a whole queue, and waiters
-/// with different settings compete as different processes do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct QueueId {
-    /// Computed once, because each acquire looks its queue up several times.
-    hash: u64,
-    key: Arc<str>,
-    ttl: Duration,
-    request_timeout: Duration,
-    fencing: bool,
-    pub(super) kind: Kind,
-    overtakes: bool,
-}
-
-impl QueueId {
-    pub(crate) fn new(key: &Arc<str>, settings: &LockSettings) -> QueueId {
-        let times = (settings.ttl.as_nanos() + settings.request_timeout.as_nanos()) as u64;
-        QueueId {
-            hash: KEY_HASHER.hash_one((times, &**key)),
-            key: key.clone(),
-            ttl: settings.ttl,
-            request_timeout: settings.request_timeout,
-            fencing: settings.fencing,
-            kind: settings.kind,
-            overtakes: settings.overtakes,
-        }
-    }
-}
-
-impl Hash for QueueId {
-    fn hash<H: Hasher>(&self, hasher: &mut H) {
-        hasher.write_u64(self.hash);
-    }
-}
-
-/// Passes on the hash that a [`QueueId`] has stored.
-#[derive(Default)]
-struct Prehashed(u64);
-
-impl Hasher for Prehashed {
-    fn write(&mut self, _: &[u8]) {
-        debug_assert!(false, "a queue's ID is hashed as one u64");
-    }
-
-    fn write_u64(&mut self, hash: u64) {
-        self.0 = hash;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
 }
 
 impl LocalQueues {
@@ -149,11 +89,11 @@ impl LocalQueues {
         Arc::new_cyclic(|shared| {
             *known = shared.clone();
             let (number, client) = (by_number.insert(shared.clone()), self.0.client.clone());
-            let registration = Box::new(Registration {
+            let registration = Registration {
                 registry: self.0.clone(),
                 id: id.clone(),
                 number,
-            });
+            };
             let identity = Identity {
                 client: client.context.client,
                 number: number as u32,
@@ -161,8 +101,8 @@ impl LocalQueues {
                 ttl: id.ttl,
                 request_timeout: id.request_timeout,
             };
-            let queue = LocalQueue::new(identity, client.inbox.state());
-            SharedQueue::new(client, id.key.clone(), queue, registration)
+            let first_call = FirstCall::new(identity, client.inbox.state());
+            SharedQueue::new(client, first_call, registration)
         })
     }
 }
@@ -187,11 +127,14 @@ impl Registry {
                     .collect();
                 let inbox = &self.client.inbox;
                 for shared in all {
-                    shared.update(|state, now| {
-                        state
-                            .queue
-                            .inbox_changed(inbox.state(), inbox.has_all_nodes(), now);
-                    });
+                    shared.note_or_update(
+                        |first| first.inbox_changed(inbox.state(), inbox.has_all_nodes(), Instant::now()),
+                        |state, now| {
+                            state
+                                .queue
+                                .inbox_changed(inbox.state(), inbox.has_all_nodes(), now)
+                        },
+                    );
                 }
             }
             Event::Announced(..) => {}
@@ -199,19 +142,12 @@ impl Registry {
     }
 }
 
-/// Dropping it locks the registry, to remove the queue.
-struct Registration {
-    registry: Arc<Registry>,
-    id: QueueId,
-    number: usize,
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        let Index { by_id, by_number } = &mut *lock(&self.registry.index);
-        remove_and_shrink(by_number, self.number);
+impl Unregister for Registry {
+    fn unregister(&self, id: &QueueId, number: usize) {
+        let Index { by_id, by_number } = &mut *lock(&self.index);
+        remove_and_shrink(by_number, number);
         // Another thread may have made a new queue with this ID in the meantime.
-        if let Some((id, newer)) = by_id.remove_entry(&self.id)
+        if let Some((id, newer)) = by_id.remove_entry(id)
             && newer.strong_count() > 0
         {
             by_id.insert(id, newer);
@@ -221,6 +157,8 @@ impl Drop for Registration {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tokio_util::sync::CancellationToken;
 
     use super::*;

@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::driver::SharedQueue;
-use super::queue::{AttemptPlan, Position, RefusedAttempt};
-use super::registry::{LocalQueues, QueueId};
+use super::id::QueueId;
+use super::queue::{AttemptPlan, Caller, FirstCall, Position, RefusedAttempt};
+use super::registry::LocalQueues;
 use super::retry::Retry;
 use crate::lock::failure::{AttemptFailure, FailureKind, SharedFailure};
 use crate::node::Entry;
@@ -54,13 +55,24 @@ impl LocalQueues {
     /// Takes a place by the time at which the acquire began. Also returns the attempt that the task may make at once, if any.
     pub(crate) fn join(&self, id: &QueueId, retry: &Retry) -> (Ticket, Option<AttemptPlan>) {
         let shared = self.get_or_create(id);
-        let arrival = arrival(&shared, retry);
+        let now = Instant::now();
+        let caller = Caller::new(retry, arrival(&shared, retry, now));
         let expects_contention = shared.expects_contention();
-        let (position, plan) = shared.update(|state, now| {
-            let position = state.queue.join(retry, arrival, now);
-            let plan = state.queue.poll(position, Waker::noop(), expects_contention, now);
-            (position, plan)
-        });
+        let (position, plan) = shared.note_or_update(
+            |first| {
+                // The attempt may be parked then, which needs the queue.
+                if expects_contention {
+                    return None;
+                }
+                let (position, plan) = first.join(caller, now)?;
+                Some((position, Some(plan)))
+            },
+            |state, now| {
+                let position = state.queue.join(caller, now);
+                let plan = state.queue.poll(position, Waker::noop(), expects_contention, now);
+                (position, plan)
+            },
+        );
         let ticket = Ticket {
             shared,
             position,
@@ -73,14 +85,13 @@ impl LocalQueues {
     /// Returns an attempt that yields to other clients' older entries, for a task that takes no place.
     pub(crate) fn attempt_without_place(&self, id: &QueueId, retry: &Retry) -> AttemptPlan {
         let shared = self.get_or_create(id);
-        let arrival = arrival(&shared, retry);
+        let arrival = arrival(&shared, retry, Instant::now());
         shared.read(|state| state.queue.attempt_without_entry(arrival))
     }
 }
 
 /// Returns the arrival for the acquire's entry, in microseconds of the nodes' time.
-fn arrival(shared: &SharedQueue, retry: &Retry) -> u64 {
-    let now = Instant::now();
+fn arrival(shared: &SharedQueue, retry: &Retry, now: Instant) -> u64 {
     let time = shared.client.context.nodes().time_at(now).get();
     let began = time.saturating_sub((now - retry.deadline.started()).as_micros() as u64);
     Entry::arrival(began, retry.head_start)
@@ -247,7 +258,8 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let is_served = self.departure == Departure::Served;
-        self.shared.update(|state, now| {
+        let note = |first: &mut FirstCall| if is_served { first.served() } else { None };
+        self.shared.note_or_update(note, |state, now| {
             match self.departure {
                 Departure::Served => (state.failure, state.last_served) = (None, Some(now)),
                 Departure::Cancelled => state

@@ -16,17 +16,21 @@ use crate::request::claim::ReleaseEffects;
 /// After a hold of this length, other waiters may have gathered unnoticed.
 const LONG_HOLD: Duration = Duration::from_millis(100);
 
+/// An attempt that has won.
+#[derive(Clone, Copy)]
+pub(in crate::lock::waiting) struct Winner {
+    pub(in crate::lock::waiting) owner: OwnerToken,
+    /// The entry that the attempt has carried.
+    pub(in crate::lock::waiting) entry: Option<Entry>,
+    pub(in crate::lock::waiting) location: Option<&'static Location<'static>>,
+    pub(in crate::lock::waiting) round_trip: Duration,
+}
+
 impl LocalQueue {
-    /// Records the grant of an attempt that carried this `entry`. Returns the holder's number.
-    pub(in crate::lock::waiting) fn granted(
-        &mut self,
-        owner: OwnerToken,
-        entry: Option<Entry>,
-        location: Option<&'static Location<'static>>,
-        round_trip: Duration,
-        now: Instant,
-    ) -> u64 {
-        self.set_round_trip(round_trip);
+    /// Returns the holder's number.
+    pub(in crate::lock::waiting) fn granted(&mut self, winner: Winner, now: Instant) -> u64 {
+        let entry = winner.entry;
+        self.set_round_trip(winner.round_trip);
         self.sweeps.saw_handover();
         self.entry.granted(entry);
         if self.schedule.has_many_contenders() {
@@ -35,10 +39,10 @@ impl LocalQueue {
             self.outsiders.keep_listening(now);
         }
         self.grants.insert(Grant {
-            permit: self.permit_of(owner),
+            permit: self.permit_of(winner.owner),
             since: now,
             until: now + self.id.ttl,
-            location: location.filter(|_| self.id.kind == Kind::Exclusive),
+            location: winner.location.filter(|_| self.id.kind == Kind::Exclusive),
             entry,
             leaves_at: (entry.is_some() && self.has_seen_others()).then(|| now + self.turn()),
         })

@@ -10,6 +10,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `first_call.rs` | stands in for the queue while a single call finds the lock free |
 //! | `head.rs` | which task is the head, and when it is woken or skipped |
 //! | `holding.rs` | grants and releases |
 //! | `entry.rs`, `storing.rs` | the client's entry on the nodes, and the requests that change it |
@@ -24,6 +25,7 @@
 
 mod contenders;
 mod entry;
+mod first_call;
 mod grants;
 mod head;
 mod holding;
@@ -45,7 +47,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::retry::{Delays, Retry};
+use super::retry::Delays;
 use crate::node::{
     ClientId, Entry, InboxState, LONGEST_TURN, LockEvent, OwnerToken, QueueChange, ReleaseKind,
     SHORTEST_TURN, WaitNotice, WakeUp,
@@ -55,8 +57,10 @@ use crate::protocol::patience::Patience;
 use crate::protocol::validity::default_request_timeout;
 use contenders::Contenders;
 use entry::ClientEntry;
+pub(super) use first_call::FirstCall;
 use grants::Grants;
 use head::HeadState;
+pub(super) use holding::Winner;
 use outsiders::Outsiders;
 pub(crate) use parking::NodeMessage;
 use parking::{PARKED_BEYOND_TURN, Parking};
@@ -66,7 +70,7 @@ pub(crate) use refusal::RefusedAttempt;
 use schedule::Schedule;
 pub(crate) use schedule::TICK;
 use sweeps::Sweeps;
-pub(super) use waiters::Position;
+pub(super) use waiters::{Caller, Position};
 use waiters::{Role, Waiters};
 
 /// A queue remembers other waiters for this long after its last task has gone, because a task often asks again soon.
@@ -76,7 +80,7 @@ const LINGER: Duration = Duration::from_millis(50);
 const POLLING_TIME_WITHOUT_ENTRY: Duration = Duration::from_millis(200);
 
 /// How a task asks the nodes for the lock. The default bypasses the nodes' queues.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AttemptPlan {
     pub(crate) queue: Option<QueueChange>,
     /// The semaphore permit that is known to be free. An exclusive lock counts as permit 0.
@@ -90,6 +94,7 @@ pub(super) enum Message {
 }
 
 /// What never changes about a queue.
+#[derive(Clone, Copy)]
 pub(super) struct Identity {
     pub(super) client: ClientId,
     pub(super) number: u32,
@@ -157,10 +162,10 @@ impl LocalQueue {
 
     // Events of waiting tasks.
 
-    pub(super) fn join(&mut self, retry: &Retry, arrival: u64, now: Instant) -> Position {
+    pub(super) fn join(&mut self, caller: Caller, now: Instant) -> Position {
         let is_first = self.waiters.head().is_none();
-        let position = self.waiters.join(retry, arrival);
-        let overtakes = !retry.head_start.is_zero() && self.waiters.head() == Some(position);
+        let position = self.waiters.join(caller);
+        let overtakes = !caller.head_start.is_zero() && self.waiters.head() == Some(position);
         if is_first || overtakes {
             self.schedule.ask_by(now);
         }

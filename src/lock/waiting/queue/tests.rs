@@ -7,6 +7,7 @@ use std::task::Wake;
 use super::head::TIME_TO_BE_POLLED;
 use super::*;
 use crate::lock::deadline::Deadline;
+use crate::lock::waiting::Retry;
 use crate::node::ParkedGrant;
 use crate::options::Wait;
 
@@ -115,7 +116,7 @@ impl Driver {
         let deadline = Deadline::new(self.now, Wait::Forever, TTL, TTL);
         let retry = Retry::new(deadline, Default::default(), TTL, head_start);
         Task {
-            position: self.event(|queue, now| queue.join(&retry, arrival, now)),
+            position: self.event(|queue, now| queue.join(Caller::new(&retry, arrival), now)),
             flag: Arc::default(),
         }
     }

@@ -27,6 +27,37 @@ impl Position {
     }
 }
 
+/// What a queue needs to know of a call that joins it.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller {
+    since: Instant,
+    pub(super) head_start: Duration,
+    pub(super) arrival: u64,
+    within: Duration,
+    holds_other_locks: bool,
+}
+
+impl Caller {
+    pub(crate) fn new(retry: &Retry, arrival: u64) -> Caller {
+        Caller {
+            since: retry.deadline.started(),
+            head_start: retry.head_start,
+            arrival,
+            within: retry.deadline.within(),
+            holds_other_locks: retry.holds_other_locks,
+        }
+    }
+
+    pub(super) fn position(&self, number: u64) -> Position {
+        Position {
+            rank: self.since + MAX_HEAD_START.saturating_sub(self.head_start),
+            since: self.since,
+            number,
+            arrival: self.arrival,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     InLine,
@@ -74,19 +105,13 @@ impl Waiters {
         self.line.len() + self.passed_over.len()
     }
 
-    pub(super) fn join(&mut self, retry: &Retry, arrival: u64) -> Position {
-        let since = retry.deadline.started();
+    pub(super) fn join(&mut self, caller: Caller) -> Position {
         self.joined += 1;
-        let position = Position {
-            rank: since + MAX_HEAD_START.saturating_sub(retry.head_start),
-            since,
-            number: self.joined,
-            arrival,
-        };
+        let position = caller.position(self.joined);
         self.insert(WaitingTask {
             position,
-            within: retry.deadline.within(),
-            holds_other_locks: retry.holds_other_locks,
+            within: caller.within,
+            holds_other_locks: caller.holds_other_locks,
             role: Role::InLine,
             waker: None,
         });
@@ -98,7 +123,8 @@ impl Waiters {
         self.remove(position);
         self.passed_over.remove(position);
         self.keep_a_head();
-        // An uncontended lock's queue lives as long as the lease, and needs no room for waiters.
+        // The queue lives as long as the lease, and a lock with a single local caller needs no room for
+        // waiters.
         if self.joined == 1 {
             self.line.shrink_to_fit();
         }
@@ -283,7 +309,7 @@ mod tests {
             );
             let mut retry = Retry::new(deadline, Default::default(), second, Duration::ZERO);
             retry.holds_other_locks = holds_other_locks;
-            waiters.join(&retry, number);
+            waiters.join(Caller::new(&retry, number));
             patience.queue_moved(start + second);
             patience.cancelled(start, Duration::MAX, start + second);
         }
