@@ -10,7 +10,7 @@ pub(crate) struct Plan {
     pub(crate) rounds: usize,
     pub(crate) most_latency_rounds: usize,
     pub(crate) window: Duration,
-    /// The rounds on a Sentinel group and on a cluster.
+    /// The rounds on one node, on a Sentinel group and on a cluster.
     pub(crate) deployment_rounds: usize,
     pub(crate) stop_rounds: usize,
     pub(crate) stop_window: Duration,

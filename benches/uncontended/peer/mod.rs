@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `mod.rs` | the columns, and the rows of one process |
 //! | `processes.rs` | the rows of eight processes on one node set |
-//! | `deployments.rs` | the rows of a Sentinel group and of a cluster |
+//! | `deployments.rs` | the rows of one plain node, of a Sentinel group and of a cluster |
 //! | `table.rs` | collects the rounds, and reports their medians |
 //!
 //! * The *time of a pair* is the mean. *CPU time* includes the kernel's share, and all threads.
@@ -92,7 +92,7 @@ impl Clients {
 pub(crate) fn run(arguments: &Arguments, plan: &Plan, report: &mut Report) -> Outcome<()> {
     let method = format!(
         "5 masters and the clients on one machine with {} cores; quorlock {}, rslock {RSLOCK_VERSION}; every name is new; TTL {TTL:?}. \
-         They take turns in {} rounds of {:?} each, and in {} on a Sentinel group and a cluster.{}",
+         They take turns in {} rounds of {:?} each, and in {} on one node, a Sentinel group and a cluster.{}",
         thread::available_parallelism()?,
         env!("CARGO_PKG_VERSION"),
         plan.rounds,
