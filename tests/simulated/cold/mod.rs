@@ -30,6 +30,7 @@
 //! | `bare_majority.rs` | directed runs with a lease that has only three of five keys |
 //! | `breaks.rs` | an operator's deletions reach the nodes at different times |
 //! | `cancelled/` | directed runs with overloaded callers that are cancelled or give up |
+//! | `first_call.rs` | a second caller, a cancellation and a drain at each await of a call that finds its lock free |
 //! | `heartbeats.rs` | what heartbeats cost |
 //! | `evictions.rs` | one directed run, in which a plain acquire follows an eviction |
 //! | `queue/` | many waiters for one lock: their cost, their order, and idle time under faults |
@@ -54,6 +55,7 @@ mod cluster;
 mod distant;
 mod evictions;
 mod faults;
+mod first_call;
 mod frozen_reads;
 mod gate;
 mod heartbeats;
