@@ -5,6 +5,7 @@
 //! * `clock.rs`: the clock for lease deadlines, which keeps running while the machine is suspended.
 //! * `coop.rs`: lets other tasks run beside a loop of calls that never wait.
 //! * `deferred.rs`: starts tasks later, because most are cancelled before they have work.
+//! * `heap.rs`: boxes a large future without copying it.
 //! * `host.rs`: random IDs, the wall clock and the process ID, which a simulation can replace.
 //! * `join.rs`: awaits a list of futures.
 //! * `log.rs`, `metrics.rs`, `spans.rs`: the library's log lines, metrics and tracing spans.
@@ -23,6 +24,7 @@ pub(crate) mod changes;
 pub(crate) mod clock;
 pub(crate) mod coop;
 pub(crate) mod deferred;
+pub(crate) mod heap;
 pub(crate) mod host;
 pub(crate) mod join;
 pub(crate) mod log;

@@ -18,6 +18,7 @@ use crate::lock::acquire::reentry::ScopeLeases;
 use crate::lock::lease::Lease;
 use crate::options::ConfigError;
 use crate::request::admission::waiting::WaitingCall;
+use crate::sys::heap::pin_in_place;
 use crate::sys::metrics::OutcomeGuard;
 
 #[allow(clippy::large_enum_variant, reason = "a waiting call needs no box")]
@@ -89,7 +90,7 @@ impl LockRequest<One> {
     }
 
     fn finish(self, call: RunningCall) -> RunningCall {
-        Box::pin(async move {
+        pin_in_place(move || async move {
             let lease = self.redlock.acquires.of_one.run(call).await??;
             self.store_note(std::slice::from_ref(&lease)).await;
             Ok(lease)

@@ -36,7 +36,8 @@ impl AcquireCall {
     pub(super) async fn admit(&self, earlier: Option<Admission>, resources: u16) -> Result<Admission, Shed> {
         match earlier {
             Some(admission) => Ok(admission),
-            None => self.context.admission.admit(self.demand(resources)).await,
+            // Boxed, so that the future of a call that was admitted at once is small.
+            None => Box::pin(self.context.admission.admit(self.demand(resources))).await,
         }
     }
 

@@ -27,6 +27,7 @@ use crate::request::admission::Admission;
 use crate::request::claim::PendingClaim;
 use crate::request::round::{Round, may_retry, wait_for_flushed_node};
 use crate::sys::clock::Moment;
+use crate::sys::heap::pin_in_place;
 use crate::sys::log;
 use crate::sys::metrics::{self, Label};
 use crate::sys::spans::{self, Instrument, Span};
@@ -78,11 +79,17 @@ impl AcquireCall {
         };
         match self.run_and_log(new_owner(), queue).await {
             // Boxed, so that the future of a successful attempt is small.
-            Err(failure) if Box::pin(self.is_transient(&failure)).await => {
-                self.admit_retry(&failure, 1).await?;
-                self.run_and_log(new_owner(), queue).await
+            Err(failure) => {
+                Box::pin(async {
+                    if !self.is_transient(&failure).await {
+                        return Err(failure);
+                    }
+                    self.admit_retry(&failure, 1).await?;
+                    self.run_and_log(new_owner(), queue).await
+                })
+                .await
             }
-            outcome => outcome,
+            lease => lease,
         }
     }
 
@@ -140,7 +147,7 @@ impl AcquireCall {
         owner: OwnerToken,
         queue: Option<QueueChange>,
     ) -> BoxFuture<'_, Result<Lease, AttemptFailure>> {
-        Box::pin(async move {
+        pin_in_place(move || async move {
             let (settings, clock) = (&self.settings, &self.context.clock);
             // Send the acquire to all nodes (A2). Every early return drops `claim`, which deletes the keys (A6).
             let mut claim = PendingClaim::acquire(

@@ -2,7 +2,7 @@
 
 use std::task::Waker;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::BoxFuture;
 
 use super::AcquireCall;
 use super::answer::{log_acquired, report};
@@ -12,6 +12,7 @@ use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::lease::Lease;
 use crate::request::admission::waiting::WaitingCall;
 use crate::request::admission::{Admission, Shed};
+use crate::sys::heap::pin_in_place;
 use crate::sys::metrics::OutcomeGuard;
 use crate::sys::spans::{self, Instrument};
 use crate::sys::timer::sleep_until;
@@ -117,14 +118,16 @@ impl AcquireCall {
     }
 
     /// `pending` times a call that has waited for its admission.
-    fn call_and_log(mut self, admission: Option<Admission>, pending: Option<OutcomeGuard>) -> RunningCall {
+    fn call_and_log(self, admission: Option<Admission>, pending: Option<OutcomeGuard>) -> RunningCall {
         let span = spans::acquire(&self.resource, self.settings.label);
+        // Boxed apart from the future, because allocators are much slower beyond a kilobyte.
+        let mut this = Box::new(self);
         let entered = span.clone();
-        let call = async move {
-            let pending = pending.unwrap_or_else(|| OutcomeGuard::acquire(self.settings.label));
-            let outcome = self.call_for_work(admission).await;
+        let call = || async move {
+            let pending = pending.unwrap_or_else(|| OutcomeGuard::acquire(this.settings.label));
+            let outcome = this.call_for_work(admission).await;
             report(&span, pending, outcome, log_acquired)
         };
-        call.instrument(entered).boxed()
+        pin_in_place(|| call().instrument(entered))
     }
 }

@@ -25,6 +25,7 @@ use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 use crate::request::Request;
 use crate::request::claim::ReleaseResult;
 use crate::request::round::Round;
+use crate::sys::heap::pin_in_place;
 use crate::sys::metrics::{self, OutcomeGuard};
 use crate::sys::runtime::Stage;
 use crate::sys::spans::Instrument;
@@ -153,7 +154,7 @@ impl LeaseHandle {
     /// Releases the lock, regardless of how many `Lease` values own it.
     #[inline(never)]
     pub(crate) fn release(&self) -> BoxFuture<'_, ReleaseOutcome> {
-        Box::pin(async move {
+        pin_in_place(move || async move {
             let lease = &self.shared;
             let metric = OutcomeGuard::release(lease.label);
             let may_be_connecting = lease.leave_ended_runtime();

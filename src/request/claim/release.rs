@@ -62,8 +62,11 @@ impl Release {
         let round = &mut self.round;
         let (outcome, denial) = match hold_verdict(round).await {
             HoldVerdict::Confirmed => (ReleaseOutcome::Released, None),
-            HoldVerdict::Refused => (ReleaseOutcome::AlreadyGone, Some(final_denial(round).await)),
-            // Boxed, so that this rare case does not make every release's future larger.
+            // Boxed, so that these rare cases do not make every release's future larger.
+            HoldVerdict::Refused => (
+                ReleaseOutcome::AlreadyGone,
+                Some(Box::pin(final_denial(round)).await),
+            ),
             HoldVerdict::Unclear | HoldVerdict::Pending => (Box::pin(follow_redirection(round)).await, None),
         };
         self.finish();

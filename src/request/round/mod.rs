@@ -28,7 +28,7 @@ use crate::node::{Fault, ParkedGrant, QueuePlace};
 use crate::protocol::group::{self, AttemptResponse, RefusalReason, Share};
 use crate::protocol::quorum::{Tallies, Verdict, Vote, quorum};
 use crate::sys::clock::Moment;
-use crate::sys::timer::sleep_until;
+use crate::sys::timer::{Timer, sleep_until};
 use crate::sys::{log, metrics};
 
 pub(crate) use overdue::{has_returned_node, may_retry, wait_for_flushed_node, wait_for_returning_node};
@@ -348,7 +348,7 @@ impl Round {
     /// Waits until `is_settled` returns true, all nodes have answered, or the request times out. After a timeout, nodes
     /// without an answer count as failed.
     pub(crate) async fn settle(&mut self, is_settled: impl Fn(&Tallies) -> bool) {
-        let mut deadline = pin!(self.sleep_until(self.ends));
+        let mut deadline = pin!(Timer::at(self.ends));
         poll_fn(|cx| {
             // Take the answers before checking the timer, so that a timely answer counts even if this task is scheduled late. Answers
             // beyond those that decide the round help to distinguish an outage from a held lock, and can make a deletion unnecessary.
@@ -357,7 +357,7 @@ impl Round {
                 return Poll::Ready(());
             }
             // One timer enforces the timeout of all nodes (A3, T3).
-            ready!(deadline.as_mut().poll(cx));
+            ready!(deadline.as_mut().poll(&self.context.runtime, cx));
             self.time_out();
             Poll::Ready(())
         })
