@@ -6,6 +6,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use smallvec::{SmallVec, smallvec};
+
 use super::quorum::{Lists, quorum};
 
 /// The earliest time at which a lock's key can expire, for each node. Times count from just before the acquire was
@@ -14,7 +16,7 @@ use super::quorum::{Lists, quorum};
 pub(crate) struct Expiries {
     lists: Lists,
     /// Each node's longest-lasting confirmation. `None` if the node has never confirmed the key.
-    confirmed: Vec<Option<Confirmation>>,
+    confirmed: SmallVec<[Option<Confirmation>; 1]>,
 }
 
 /// A node's confirmation that it keeps a lock's key.
@@ -38,7 +40,7 @@ impl Expiries {
     pub(crate) fn new(lists: Lists) -> Self {
         Expiries {
             lists,
-            confirmed: vec![None; lists.nodes()],
+            confirmed: smallvec![None; lists.nodes()],
         }
     }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 
+use smallvec::{SmallVec, smallvec};
 use tokio::time::Instant;
 
 use super::context::Context;
@@ -50,7 +51,8 @@ pub(crate) struct Round {
     /// When the nodes that have not answered count as failed.
     pub(crate) ends: Instant,
     context: Context,
-    answers: Vec<Option<Answer>>,
+    /// Room for more nodes would make each future that has a round larger.
+    answers: SmallVec<[Option<Answer>; 1]>,
     tally: Tallies,
     /// Whether nodes that are joining the node set have yet to get the request (N9).
     is_deferred: bool,
@@ -103,7 +105,7 @@ impl Round {
             timeout,
             ends: started + timeout,
             context: context.clone(),
-            answers: vec![None; nodes.len()],
+            answers: smallvec![None; nodes.len()],
             tally: Tallies::new(nodes.lists()),
             is_deferred: false,
             sent_at: started,
