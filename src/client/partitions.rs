@@ -38,6 +38,7 @@ impl Partition {
     }
 
     /// Limits `options` to the guard window that these nodes store.
+    #[inline]
     pub(super) fn under_window(&self, options: LockOptions) -> LockOptions {
         options.under(self.context.set.connector.window())
     }

@@ -73,7 +73,11 @@ impl Deadline {
 
     /// Returns how long the call waits for the lock; `Duration::MAX` if it has no limit.
     pub(crate) fn within(&self) -> Duration {
-        self.limit().map_or(Duration::MAX, |limit| limit - self.started)
+        match self.wait {
+            Wait::Try => Duration::ZERO,
+            Wait::Within(limit) if self.limit().is_some() => limit,
+            Wait::Within(_) | Wait::Forever => Duration::MAX,
+        }
     }
 
     /// Returns when the wait for admission ends. A single attempt may wait for a request timeout (O4).

@@ -137,22 +137,19 @@ impl LockOptions {
     }
 
     /// Applies the guard window that the nodes store, if there is one. It limits every TTL, including a longer default TTL.
-    pub(crate) fn under(self, stored: Option<Window>) -> LockOptions {
-        LockOptions {
-            longest_ttl: stored.map_or(self.own_longest_ttl, |stored| stored.shortest),
-            is_window_stored: stored.is_some(),
-            ..self
-        }
+    #[inline]
+    pub(crate) fn under(mut self, stored: Option<Window>) -> LockOptions {
+        self.longest_ttl = stored.map_or(self.own_longest_ttl, |stored| stored.shortest);
+        self.is_window_stored = stored.is_some();
+        self
     }
 
     /// Returns these options for an acquire. With the restart guard on, the new lease must fit into the
     /// guard window, because other clients wait no longer than that for a restarted node (M2).
-    pub(crate) fn for_new_lease(self) -> LockOptions {
-        LockOptions {
-            is_new_lease: true,
-            may_shorten_ttl: self.may_shorten_ttl || self.restart_guard,
-            ..self
-        }
+    pub(crate) fn for_new_lease(mut self) -> LockOptions {
+        self.is_new_lease = true;
+        self.may_shorten_ttl |= self.restart_guard;
+        self
     }
 
     /// Returns the longest TTL that these options may use.
@@ -289,6 +286,9 @@ impl LockOptions {
             });
         }
         settings.check_min_hold(self.min_hold)?;
+        if self.grace_period.is_zero() {
+            return Ok(settings);
+        }
         // The grace period must not begin while renewals succeed. A renewal is sent after a third of the TTL, and a tenth of the validity
         // that is then left is kept for its round trip.
         let left_at_renewal = if self.watchdog {

@@ -3,8 +3,6 @@
 
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
 use super::error::ConfigError;
 use super::limits::{MAX_NAME_BYTES, MAX_NODES, MAX_PREFIX_BYTES, MAX_RESOURCE_BYTES};
 use super::suffixes::RESERVED;
@@ -19,10 +17,7 @@ pub(crate) fn key(prefix: &str, resource: &str) -> Result<Arc<str>, ConfigError>
             bytes: resource.len(),
         });
     }
-    // Joined on the stack, because an `Arc` cannot take over a string's memory. Two strings are valid UTF-8 together, so nothing is lost.
-    let mut bytes = SmallVec::<[u8; 128]>::from_slice(prefix.as_bytes());
-    bytes.extend_from_slice(resource.as_bytes());
-    let key: Arc<str> = String::from_utf8_lossy(&bytes).into();
+    let key: Arc<str> = [prefix, resource].concat().into();
     match RESERVED.into_iter().find(|suffix| key.ends_with(suffix)) {
         Some(suffix) => Err(ConfigError::ReservedName { key, suffix }),
         None => Ok(key),

@@ -109,8 +109,12 @@ impl Clock {
     }
 
     pub(crate) fn now(&self) -> Moment {
-        // Read the suspended time last, so that the result includes a suspension between the two readings.
-        let now = Instant::now();
+        self.now_at(Instant::now())
+    }
+
+    /// As [`now`](Self::now), for a caller that has just read `now`.
+    pub(crate) fn now_at(&self, now: Instant) -> Moment {
+        // The suspended time is read last, so that the result includes a suspension between the two readings.
         Moment(now + self.slept())
     }
 
@@ -123,11 +127,14 @@ impl Clock {
     /// Returns how long the machine has been suspended so far.
     pub(crate) fn slept(&self) -> Duration {
         let slept = (self.slept)();
-        let known = Duration::from_millis(self.last_slept.load(Relaxed));
+        let known_ms = self.last_slept.load(Relaxed);
+        if millis(slept) == known_ms {
+            return slept;
+        }
         self.last_slept.store(millis(slept), Relaxed);
         // Without a lease, no task polls for suspensions, so report this one here. Otherwise the next heartbeat would wait for its timer,
         // although the last heartbeat may have expired during the suspension.
-        if slept > known + SUSPENSION_CHECK_INTERVAL && !self.has_leases() {
+        if slept > Duration::from_millis(known_ms) + SUSPENSION_CHECK_INTERVAL && !self.has_leases() {
             self.jumped();
         }
         slept

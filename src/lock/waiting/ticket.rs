@@ -76,7 +76,7 @@ impl LocalQueues {
         let ticket = Ticket {
             shared,
             position,
-            within: retry.deadline.within(),
+            within: caller.within,
             departure: Departure::Cancelled,
         };
         (ticket, plan)

@@ -96,7 +96,8 @@ impl Round {
         timeout: Duration,
         context: &Context,
     ) -> Round {
-        let (t0, started) = (context.clock.now(), Instant::now());
+        let started = Instant::now();
+        let t0 = context.clock.now_at(started);
         Round {
             nodes: nodes.clone(),
             t0,

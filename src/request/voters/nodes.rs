@@ -121,9 +121,10 @@ impl Nodes {
         let recent = *lock(&self.0.recent_time);
         if let Some((read_at, time)) = recent
             && read_at < now
-            && now - read_at < TIME_REUSE
+            && let age = now - read_at
+            && age < TIME_REUSE
         {
-            return FencingToken::new(time.get() + micros(now - read_at)).unwrap_or(time);
+            return FencingToken::new(time.get() + micros(age)).unwrap_or(time);
         }
         let time = self.time();
         // The clocks were read before this instant, so the extrapolation is never ahead of them.

@@ -33,7 +33,7 @@ pub(crate) struct Caller {
     since: Instant,
     pub(super) head_start: Duration,
     pub(super) arrival: u64,
-    within: Duration,
+    pub(crate) within: Duration,
     holds_other_locks: bool,
 }
 
