@@ -34,21 +34,21 @@ use crate::sys::spans::{self, Instrument, Span};
 
 impl AcquireCall {
     /// Tries to acquire the lock, or any permit of the semaphore, without waiting for a holder.
-    pub(super) async fn attempt(&self, _: Admission, plan: AttemptPlan) -> Result<Lease, AttemptFailure> {
+    pub(super) async fn attempt(&self, _: Admission, plan: &AttemptPlan) -> Result<Lease, AttemptFailure> {
         match self.settings.kind.limit() {
             Some(limit) => Box::pin(self.search_permit(limit, plan)).await,
-            None => self.retry_if_transient(None, plan.queue).await,
+            None => self.retry_if_transient(None, plan).await,
         }
     }
 
     /// Permits are numbered, and a quorum must grant the same number. A node that refuses a number suggests its next free number (B9, B10).
     /// Follows the nodes' suggestions until a permit is granted, or the search has gone around all permit numbers once.
-    async fn search_permit(&self, limit: u16, plan: AttemptPlan) -> Result<Lease, AttemptFailure> {
+    async fn search_permit(&self, limit: u16, plan: &AttemptPlan) -> Result<Lease, AttemptFailure> {
         let mut wanted = plan.permit.filter(|permit| *permit < limit);
         let mut skipped = 0;
         loop {
             let search = self.queues.search(&self.queue_id, wanted);
-            let outcome = self.retry_if_transient(Some(search.permit), plan.queue).await;
+            let outcome = self.retry_if_transient(Some(search.permit), plan).await;
             let refusal_reason = outcome
                 .as_ref()
                 .err()
@@ -71,21 +71,21 @@ impl AcquireCall {
     async fn retry_if_transient(
         &self,
         permit: Option<u16>,
-        queue: Option<QueueChange>,
+        plan: &AttemptPlan,
     ) -> Result<Lease, AttemptFailure> {
-        let new_owner = || match permit {
+        let new_owner = move || match permit {
             Some(number) => self.context.owner().with_permit(number),
             None => self.context.owner(),
         };
-        match self.run_and_log(new_owner(), queue).await {
+        match self.run_and_log(new_owner(), plan.queue).await {
             // Boxed, so that the future of a successful attempt is small.
             Err(failure) => {
-                Box::pin(async {
+                Box::pin(async move {
                     if !self.is_transient(&failure).await {
                         return Err(failure);
                     }
                     self.admit_retry(&failure, 1).await?;
-                    self.run_and_log(new_owner(), queue).await
+                    self.run_and_log(new_owner(), plan.queue).await
                 })
                 .await
             }

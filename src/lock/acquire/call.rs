@@ -45,7 +45,7 @@ impl AcquireCall {
                 Next::GiveUp(failure) => return Err(self.give_up(waiter, *failure)),
             };
             let outcome = match self.admit(admission.take(), 1).await {
-                Ok(admission) => self.attempt(admission, plan).await,
+                Ok(admission) => self.attempt(admission, &plan).await,
                 Err(shed) => Err(self.not_admitted(shed)),
             };
             next = match outcome {

@@ -154,8 +154,8 @@ impl LeaseHandle {
     /// Releases the lock, regardless of how many `Lease` values own it.
     #[inline(never)]
     pub(crate) fn release(&self) -> BoxFuture<'_, ReleaseOutcome> {
+        let lease = &self.shared;
         pin_in_place(move || async move {
-            let lease = &self.shared;
             let metric = OutcomeGuard::release(lease.label);
             let may_be_connecting = lease.leave_ended_runtime();
             // If the lease was lost, its claim is dropped here, which deletes the remaining keys in the background.

@@ -59,8 +59,9 @@ impl Release {
 
     /// Waits until the replies decide the outcome, and leaves the rest to the cleanup (L1). Cancel safe.
     pub(crate) async fn outcome(&mut self) -> ReleaseResult {
+        let verdict = hold_verdict(&mut self.round).await;
         let round = &mut self.round;
-        let (outcome, denial) = match hold_verdict(round).await {
+        let (outcome, denial) = match verdict {
             HoldVerdict::Confirmed => (ReleaseOutcome::Released, None),
             // Boxed, so that these rare cases do not make every release's future larger.
             HoldVerdict::Refused => (

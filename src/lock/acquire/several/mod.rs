@@ -307,7 +307,7 @@ impl AcquireAll {
     async fn retry_if_transient(&mut self, parts: &[usize], admission: Admission) -> Result<(), PartFailure> {
         // A single resource may be a semaphore, for which `AcquireCall::attempt` has to search for a free permit.
         if let [part] = &self.parts[..] {
-            let outcome = part.attempt(admission, AttemptPlan::default()).await;
+            let outcome = part.attempt(admission, &AttemptPlan::default()).await;
             self.held.insert(0, outcome.map_err(|failure| (0, failure))?);
             return Ok(());
         }
