@@ -8,7 +8,8 @@ use std::sync::OnceLock;
 use crate::lock::holders::Clients;
 use crate::lock::inspect::Watches;
 use crate::lock::waiting::LocalQueues;
-use crate::options::LockOptions;
+use crate::options::{ConfigError, LockOptions, LockSettings};
+use crate::protocol::set::restart_guard::Window;
 use crate::redis::partition_of;
 use crate::request::cleanup::Cleanup;
 use crate::request::context::Context;
@@ -22,6 +23,8 @@ pub(super) struct Partition {
     pub(super) queues: LocalQueues,
     pub(super) watches: Watches,
     pub(super) clients: Clients,
+    /// The settings that the client's defaults have given under the guard window of the first acquire.
+    default_settings: OnceLock<(Option<Window>, LockSettings)>,
 }
 
 impl Partition {
@@ -32,6 +35,7 @@ impl Partition {
             queues: LocalQueues::new(prefix, &context, &cleanup),
             watches: Watches::default(),
             clients: Clients::new(&context),
+            default_settings: OnceLock::new(),
             cleanup,
             context,
         }
@@ -41,6 +45,20 @@ impl Partition {
     #[inline]
     pub(super) fn under_window(&self, options: LockOptions) -> LockOptions {
         options.under(self.context.set.connector.window())
+    }
+
+    /// Returns the settings of a new lease with the client's `defaults`. They are validated only once, unless
+    /// the guard window changes.
+    pub(super) fn default_settings(&self, defaults: &LockOptions) -> Result<LockSettings, ConfigError> {
+        let window = self.context.set.connector.window();
+        if let Some((known, settings)) = self.default_settings.get()
+            && *known == window
+        {
+            return Ok(*settings);
+        }
+        let settings = defaults.clone().under(window).for_new_lease().settings()?;
+        self.default_settings.get_or_init(|| (window, settings));
+        Ok(settings)
     }
 
     /// Waits until the background deletions of lock keys are done, and then withdraws this client's registration.

@@ -1,6 +1,5 @@
 //! The options of a lock request as the user sets them, and their validation into [`LockSettings`].
 
-use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,8 +82,6 @@ pub(crate) struct LockOptions {
     pub(crate) only_observes: bool,
     /// The label for metrics and log events.
     pub(crate) label: Label,
-    /// The place in the source where the request was made.
-    pub(crate) location: Option<&'static Location<'static>>,
 }
 
 impl Default for LockOptions {
@@ -118,7 +115,6 @@ impl Default for LockOptions {
             backoff: Backoff::default(),
             only_observes: false,
             label: None,
-            location: None,
         }
     }
 }
@@ -274,7 +270,7 @@ impl LockOptions {
             guard: self.guard(),
             guard_follows_ttl: self.guard_follows_ttl(),
             label: self.label,
-            location: self.location,
+            location: None,
         };
         if request_timeout >= ttl {
             settings.check_full_ttl("a long node_budget")?;

@@ -106,12 +106,17 @@ impl<R> LockRequest<R> {
 
     /// Validates the request's options against the guard window. Logs a warning, once for each label, if that shortens the TTL.
     pub(super) fn settings(&self, partition: &Partition) -> Result<LockSettings, ConfigError> {
-        let mut options = LockOptions::clone(&self.options);
-        options.location = Some(self.location);
-        if options.uses_history {
-            options.learned_ttl = self.redlock.context.history().ttl(options.label);
-        }
-        let settings = partition.under_window(options).for_new_lease().settings()?;
+        let has_defaults = Arc::ptr_eq(&self.options.0, &self.redlock.defaults);
+        let mut settings = if has_defaults && !self.options.uses_history {
+            partition.default_settings(&self.options)?
+        } else {
+            let mut options = LockOptions::clone(&self.options);
+            if options.uses_history {
+                options.learned_ttl = self.redlock.context.history().ttl(options.label);
+            }
+            partition.under_window(options).for_new_lease().settings()?
+        };
+        settings.location = Some(self.location);
         if let Some(requested) = settings.requested_ttl
             && self.redlock.context.history().mark_shortened(settings.label)
         {
