@@ -436,7 +436,8 @@ pub(crate) async fn release(arguments: Handle, report: &Report) -> Result<End, F
 fn no_such_lease(redlock: &Redlock) -> String {
     format!(
         "the key prefix {:?} has no such lease. If the lock was acquired with another --key-prefix, give that \
-         prefix. Otherwise the lease has expired or was released, and another client may hold the lock",
+         prefix. Otherwise the lease is lost: it has expired or was released, and another client may hold \
+         the lock",
         redlock.prefix_of_keys()
     )
 }
