@@ -421,6 +421,16 @@ fn nodes_answer_while_the_runtime_of_their_client_is_blocked() {
     assert!(!mock.is_held("job"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_lock_of_another_thread_expires_by_the_paused_clock() {
+    let mock = seeded_mock();
+    let redlock = mock.connect().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(3_600)).await;
+    let thread = std::thread::spawn(move || runtime().block_on(redlock.lock("job").try_acquire()));
+    let _lease = thread.join().unwrap().unwrap();
+    assert!(mock.is_held("job"));
+}
+
 #[test]
 fn nodes_answer_after_the_runtime_of_their_client_has_ended() {
     let (mock, ended) = (seeded_mock(), runtime());

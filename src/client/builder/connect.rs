@@ -134,7 +134,7 @@ impl RedlockBuilder {
             let client = self.client();
             let id = client.id;
             let (period, prefix) = (heartbeat_period(self.defaults.own_window()), self.prefix.clone());
-            let nodes = |_| (in_memory.nodes)(client, period, &prefix);
+            let nodes = |runtime: Runtime| (in_memory.nodes)(client, period, &prefix, &runtime);
             let clock = Clock::new(self.slept.clone()).with_wall_clock(in_memory.wall_clock);
             let redlock = self.with_nodes(nodes, id, clock)?;
             let outage = missing_quorum(&redlock.inner.context.set);

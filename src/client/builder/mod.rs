@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
+use tokio::runtime::Handle;
 
 use super::Redlock;
 use crate::error::ConnectError;
@@ -101,8 +102,8 @@ pub(crate) struct InMemory {
     pub(crate) wall_clock: clock::WallClock,
 }
 
-/// Creates a mock's nodes for one client, given the client's identity, heartbeat period and key prefix.
-type NodesForClient = dyn Fn(LocalClient, Duration, &str) -> NodeSet + Send + Sync;
+/// Creates a mock's nodes for one client, given the client's identity, heartbeat period, key prefix and runtime.
+type NodesForClient = dyn Fn(LocalClient, Duration, &str, &Handle) -> NodeSet + Send + Sync;
 
 /// # Connecting
 impl Redlock {

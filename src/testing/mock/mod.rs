@@ -42,6 +42,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tokio::runtime::Handle;
+
 use crate::client::Redlock;
 use crate::client::builder::{InMemory, RedlockBuilder};
 use crate::error::ConnectError;
@@ -133,9 +135,9 @@ impl Mock {
         let (mock, time) = (self.clone(), self.time);
         let mut builder = Redlock::builder().key_prefix(&*self.prefix);
         builder.in_memory = Some(InMemory {
-            nodes: Box::new(move |client, heartbeat_period, prefix| {
+            nodes: Box::new(move |client, heartbeat_period, prefix, runtime| {
                 mock.add_prefix(prefix);
-                let nodes = mock.nodes_for(client, heartbeat_period);
+                let nodes = mock.nodes_for(client, heartbeat_period, runtime);
                 let changes = mock.changes.clone();
                 NodeSet::new(
                     Nodes::initial(nodes.clone()),
@@ -157,9 +159,17 @@ impl Mock {
         }
     }
 
-    fn nodes_for(&self, client: LocalClient, heartbeat_period: Duration) -> Vec<Arc<dyn Voter>> {
+    fn nodes_for(
+        &self,
+        client: LocalClient,
+        heartbeat_period: Duration,
+        runtime: &Handle,
+    ) -> Vec<Arc<dyn Voter>> {
         lock(&self.clients).extend(client.info.map(|info| (client.id, info)));
-        let nodes = self.nodes.iter().map(|node| node.for_client(heartbeat_period));
+        let nodes = self
+            .nodes
+            .iter()
+            .map(|node| node.for_client(heartbeat_period, runtime));
         nodes.map(|node| Arc::new(node) as Arc<dyn Voter>).collect()
     }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::{BoxFuture, FutureExt};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::server::{self, Effects, Keyspace};
@@ -54,6 +55,8 @@ pub(super) struct MockNode {
     time: Time,
     /// The heartbeat period of a real client, which is added to the restart guard.
     heartbeat_period: Duration,
+    /// The client's runtime, whose clock a test may have paused. `None` in the test's own handle.
+    runtime: Option<Handle>,
     clients: Descriptions,
     /// Counts the stops, starts and flushes of all the mock's nodes.
     changes: Arc<ChangeCount>,
@@ -77,6 +80,7 @@ impl MockNode {
             name: format!("mock:{number}").into(),
             time,
             heartbeat_period: Duration::ZERO,
+            runtime: None,
             clients,
             changes,
             state: Arc::new(Mutex::new(state)),
@@ -85,10 +89,11 @@ impl MockNode {
         }
     }
 
-    /// Returns the same node, for a client with this `heartbeat_period`.
-    pub(super) fn for_client(&self, heartbeat_period: Duration) -> MockNode {
+    /// Returns the same node, for a client with this `heartbeat_period` and `runtime`.
+    pub(super) fn for_client(&self, heartbeat_period: Duration, runtime: &Handle) -> MockNode {
         MockNode {
             heartbeat_period,
+            runtime: Some(runtime.clone()),
             ..self.clone()
         }
     }
@@ -211,7 +216,10 @@ impl Voter for MockNode {
 
     /// Needs no task, so that a test gets its answers although the client's runtime is blocked or has ended.
     fn submit(&self, responder: Responder) {
+        // Keys expire by the client's clock, also if another thread sends the request.
+        let entered = self.runtime.as_ref().map(Handle::enter);
         let reply = self.execute(Request::of(responder.request().clone()), responder.timeout);
+        drop(entered);
         if reply.is_ok() {
             responder.make_caller_yield();
         }
