@@ -10,6 +10,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::task::yield_now;
 use tokio::time::Instant;
+use tokio_util::bytes::BytesMut;
 
 use super::key::{KeyMachine, NodeId, PerNode, TrackedKey, answer_after_resend};
 use super::operation::{Operation, Request};
@@ -48,12 +49,13 @@ type Callback = Box<dyn FnOnce() + Send>;
 /// A request's encoded bytes. A plain acquire has two parts: arguments for its `SET`, and arguments for the batch's `BITFIELD`.
 #[derive(Debug)]
 pub(crate) struct Encoded {
-    pub(crate) bytes: Vec<u8>,
+    pub(crate) bytes: BytesMut,
     pub(crate) first_part_len: usize,
 }
 
 impl Broadcast {
     /// Creates a broadcast for the nodes with the numbers `0..nodes`. Sends nothing.
+    #[inline(always)]
     pub(crate) fn new(request: Request, tracked: Option<Arc<TrackedKey>>, nodes: usize) -> Arc<Broadcast> {
         Arc::new(Broadcast {
             request,

@@ -26,6 +26,7 @@ pub(crate) struct Outstanding {
 
 impl Outstanding {
     /// Sends nothing. The request names the view, so that a node can reject an outdated client (N2).
+    #[inline(always)]
     pub(crate) fn new(nodes: &Nodes, mut request: Request, tracked: Option<Arc<TrackedKey>>) -> Outstanding {
         let view = nodes.view();
         request.view = SendersView {

@@ -224,6 +224,7 @@ impl AcquireCall {
     }
 
     /// Turns a claim that has passed all checks into a lease.
+    #[inline(always)]
     fn start_lease(
         &self,
         claim: PendingClaim,

@@ -93,6 +93,7 @@ impl AcquireCall {
 
     /// Admits a new call, sheds it, or gives it a place in the backlog. An acquire is many times larger than a waiting call, so it is
     /// dropped for that wait. The caller makes it anew for [`resume`](Self::resume).
+    #[inline(always)]
     pub(crate) fn arrive(self, task: &Waker) -> Result<Arrival, AcquireError> {
         let admission = self.context.admission.try_admit(1);
         // A task behind this client's holder or waiters sends nothing yet.
@@ -118,10 +119,11 @@ impl AcquireCall {
     }
 
     /// `pending` times a call that has waited for its admission.
+    #[inline(always)]
     fn call_and_log(self, admission: Option<Admission>, pending: Option<OutcomeGuard>) -> RunningCall {
         let span = spans::acquire(&self.resource, self.settings.label);
         // Boxed apart from the future, because allocators are much slower beyond a kilobyte.
-        let mut this = Box::new(self);
+        let mut this = Box::write(Box::new_uninit(), self);
         let entered = span.clone();
         let call = || async move {
             let pending = pending.unwrap_or_else(|| OutcomeGuard::acquire(this.settings.label));

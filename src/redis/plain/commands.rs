@@ -77,7 +77,7 @@ fn encoded<'a>(item: &Item<'a>, target: &Target) -> (&'a [u8], &'a [u8]) {
         let first_part_len = to.len();
         advance_cell(item, target, to);
         Encoded {
-            bytes: bytes.into(),
+            bytes,
             first_part_len,
         }
     });

@@ -359,7 +359,7 @@ fn encode_for_reuse(item: &Item<'_>, target: &Target) -> Encoded {
     resp::word_with(|to| pack(item, target, to), &mut bytes);
     Encoded {
         first_part_len: bytes.len(),
-        bytes: bytes.into(),
+        bytes,
     }
 }
 

@@ -158,6 +158,7 @@ impl Claim {
     }
 
     /// Sends the deletion to all nodes (L1).
+    #[inline(always)]
     pub(crate) fn send_release(&mut self, effects: ReleaseEffects) -> Release {
         Release::send(self.give_up(effects))
     }
@@ -237,6 +238,7 @@ pub(crate) struct PendingClaim {
 
 impl PendingClaim {
     /// Sends an acquire to all nodes. `owner` must not have been used for this key before (A1).
+    #[inline(always)]
     pub(crate) fn acquire(
         context: &Context,
         cleanup: &Cleanup,
@@ -327,6 +329,7 @@ impl PendingClaim {
     ///
     /// Acquires that are still queued for slow nodes are not cancelled: a lease with keys on a bare quorum would be lost if a single node
     /// failed.
+    #[inline(always)]
     pub(crate) fn win(self, token: Option<FencingToken>) -> Box<Claim> {
         let PendingClaim { round, mut claim } = self;
         let mut tracked = claim.requester.tracked.lock();

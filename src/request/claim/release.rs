@@ -44,6 +44,7 @@ pub(crate) struct Release {
 }
 
 impl Release {
+    #[inline(always)]
     pub(super) fn send(key: Box<GivenUpKey>) -> Release {
         let round = key
             .requester

@@ -132,6 +132,7 @@ pub(super) enum GivenUp<K> {
 
 impl<K, V: NodeView> LeaseState<K, V> {
     /// Returns the state of a lease that has just been granted. `slept` is the total time for which this machine has been suspended.
+    #[inline(always)]
     pub(super) fn new(
         keys: K,
         counters: HeldCounters,
