@@ -1,5 +1,5 @@
 # The tool, with TLS. The image has a shell, which probes and `--credentials-command` need.
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo install --locked --path . --features cli,tls --root /installed

@@ -41,7 +41,7 @@ jobs:
         run: |
           python3 -m venv "$RUNNER_TEMP/zig"
           export PATH="$RUNNER_TEMP/zig/bin:$PATH"
-          pip install cargo-zigbuild==0.24.1 ziglang==0.17.1
+          pip install cargo-zigbuild==0.25.1 ziglang==0.17.1
           target=$(rustc --print host-tuple)
           cargo zigbuild --locked --release --features cli,tls --bin quorlock --target "$target.$GLIBC"
           install -D "target/$target/release/quorlock" target/release/quorlock

@@ -15,7 +15,7 @@ concurrency:
 env:
   CARGO_INCREMENTAL: "0"
   # The next clippy may have new findings in the same source.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   linux:

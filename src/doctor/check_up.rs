@@ -169,11 +169,10 @@ impl RedlockBuilder {
                         NodeState::Up { .. } => None,
                         NodeState::Down(fault) => Some(fault),
                         // The examination only reads, and so may pass on a server whose writes are slow.
-                        NodeState::Connecting => Some(match &server {
+                        NodeState::Connecting => write.is_err().then(|| match &server {
                             Ok(_) => Fault::timed_out(Stage::Reply),
                             Err(fault) => fault.clone(),
-                        })
-                        .filter(|_| write.is_err()),
+                        }),
                     },
                     left_out,
                     was_used: redlock.were_nodes_used(),

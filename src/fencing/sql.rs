@@ -53,7 +53,7 @@ mod for_sqlx {
     where
         i64: Encode<'q, D>,
     {
-        fn encode_by_ref(&self, to: &mut D::ArgumentBuffer<'q>) -> Result<IsNull, BoxDynError> {
+        fn encode_by_ref(&self, to: &mut D::ArgumentBuffer) -> Result<IsNull, BoxDynError> {
             self.as_i64().encode(to)
         }
     }

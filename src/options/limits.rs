@@ -13,13 +13,13 @@ pub const MAX_PREFIX_BYTES: usize = 256;
 /// Shortest TTL. The TTL must also exceed the allowance for clock [`Drift`](crate::Drift).
 pub const MIN_TTL: Duration = Duration::from_millis(10);
 /// Longest TTL: 365 days.
-pub const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3_600);
+pub const MAX_TTL: Duration = Duration::from_hours(365 * 24);
 /// Longest connect timeout: an hour.
-pub const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(3_600);
+pub const MAX_CONNECT_TIMEOUT: Duration = Duration::from_hours(1);
 /// Longest [`counter_retention`](crate::LockRequest::counter_retention), except [`Duration::MAX`]: ten times [`MAX_TTL`].
-pub const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 24 * 3_600);
+pub const MAX_RETENTION: Duration = Duration::from_hours(3_650 * 24);
 /// A release that keeps the key for this long leaves its expiry unchanged.
-pub(crate) const BEYOND_ANY_TTL: Duration = Duration::from_secs(366 * 24 * 3_600);
+pub(crate) const BEYOND_ANY_TTL: Duration = Duration::from_hours(366 * 24);
 /// Longest [`name`](crate::RedlockBuilder::name) of a client.
 pub const MAX_NAME_BYTES: usize = 200;
 /// Longest [`note`](crate::LockRequest::note), in bytes of UTF-8.

@@ -15,7 +15,7 @@ use crate::protocol::ttl::{is_tight, ttl_for_hold, whole_seconds};
 use crate::protocol::validity::{Drift, default_request_timeout, validity};
 use crate::sys::metrics::Label;
 
-const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
+const DEFAULT_RETENTION: Duration = Duration::from_hours(24);
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// The default guard window: the longest TTL that clients may use. A node that may have lost locks grants none for at least this long
 /// (M2).

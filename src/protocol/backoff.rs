@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 const MIN_DELAY: Duration = Duration::from_millis(1);
-const MAX_DELAY: Duration = Duration::from_secs(3_600);
+const MAX_DELAY: Duration = Duration::from_hours(1);
 
 /// The delays between attempts on a lock that is held. Default: 10 ms to 500 ms.
 ///

@@ -3,10 +3,11 @@
 //! A key expires by its node's clock. If that clock jumps forward, the key expires early by the size of the jump, so
 //! detected jumps are subtracted from the expiry that the node confirmed.
 
+use std::iter::repeat_n;
 use std::ops::Range;
 use std::time::Duration;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::quorum::{Lists, quorum};
 
@@ -16,7 +17,7 @@ use super::quorum::{Lists, quorum};
 pub(crate) struct Expiries {
     lists: Lists,
     /// Each node's longest-lasting confirmation. `None` if the node has never confirmed the key.
-    confirmed: SmallVec<[Option<Confirmation>; 1]>,
+    confirmed: SmallVec<Option<Confirmation>, 1>,
 }
 
 /// A node's confirmation that it keeps a lock's key.
@@ -40,7 +41,7 @@ impl Expiries {
     pub(crate) fn new(lists: Lists) -> Self {
         Expiries {
             lists,
-            confirmed: smallvec![None; lists.nodes()],
+            confirmed: repeat_n(None, lists.nodes()).collect(),
         }
     }
 

@@ -5,7 +5,9 @@
 //! issued only once a quorum of nodes is *certified* for it. A node is certified if it granted the token, or if it granted less and reached
 //! at least the token while it held the attempt's key. Any later quorum contains a certified node, and therefore yields a larger token.
 
-use smallvec::{SmallVec, smallvec};
+use std::iter::repeat_n;
+
+use smallvec::SmallVec;
 
 use super::quorum::Lists;
 use super::token::FencingToken;
@@ -40,7 +42,7 @@ pub(crate) enum CertifyStep {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Certification {
     lists: Lists,
-    seen: SmallVec<[Seen; 5]>,
+    seen: SmallVec<Seen, 5>,
     /// The candidate token. `None` until a quorum has granted the lock.
     token: Option<FencingToken>,
 }
@@ -49,7 +51,7 @@ impl Certification {
     pub(crate) fn new(lists: Lists) -> Self {
         Certification {
             lists,
-            seen: smallvec![Seen::Nothing; lists.nodes()],
+            seen: repeat_n(Seen::Nothing, lists.nodes()).collect(),
             token: None,
         }
     }

@@ -64,7 +64,7 @@ pub(crate) const MIN_PROOF_DELAY: Duration = Duration::from_millis(10);
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a wait without a limit tolerates an outage of a Sentinel group or a cluster. With Sentinel's defaults, a crash is noticed
 /// after 30 s, and a failed election is repeated after 6 minutes. A cluster's defaults need a minute and a half for the same.
-pub(crate) const FAIL_OVER_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+pub(crate) const FAIL_OVER_TIMEOUT: Duration = Duration::from_mins(10);
 /// The longest that `connect` waits for a master at a standalone address that leads to a replica, if the
 /// other nodes are no quorum (R1). A proxy or DNS follows a failover by then, and a wrong address must be
 /// reported in the end.

@@ -36,7 +36,7 @@ struct ReceivedAnswers {
     answers: PerNode<(usize, Answer)>,
     /// The number of answers that wakes the caller. A refusal or a fault wakes it sooner.
     needed: usize,
-    wakers: SmallVec<[Waker; 1]>,
+    wakers: SmallVec<Waker, 1>,
     callback: Option<Callback>,
     /// What nodes want done when the caller stops waiting for them, with the nodes' numbers.
     cancellers: Vec<(usize, Callback)>,

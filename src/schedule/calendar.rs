@@ -132,7 +132,7 @@ fn find_zone(name: &str) -> Option<TimeZone> {
 fn zone_name(value: &str) -> &str {
     match value.rsplit_once("zoneinfo/") {
         Some((_, name)) => name,
-        None => value.strip_prefix(':').unwrap_or(value),
+        None => value.trim_prefix(':'),
     }
 }
 

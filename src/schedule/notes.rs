@@ -11,7 +11,7 @@ use super::period::DoneMark;
 
 /// An upper bound on the offset between two time zones. If two start times differ by more, the note refers to another
 /// period whose number is equal modulo `SLOTS`.
-const MAX_ZONE_DIFFERENCE: Duration = Duration::from_secs(2 * 24 * 3_600);
+const MAX_ZONE_DIFFERENCE: Duration = Duration::from_hours(2 * 24);
 
 /// A note and its key.
 pub(crate) struct Note {
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
     use crate::schedule::calendar::{Calendar, CalendarUnit};
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     fn day(zone: &str, moment: SystemTime) -> Occurrence {
         let calendar = Calendar::new(CalendarUnit::Day, zone).unwrap();

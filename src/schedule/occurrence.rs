@@ -343,7 +343,7 @@ impl fmt::Display for Occurrence {
 mod tests {
     use super::*;
 
-    const DAY: Duration = Duration::from_secs(24 * 3_600);
+    const DAY: Duration = Duration::from_hours(24);
 
     fn at(moment: &str) -> SystemTime {
         humantime::parse_rfc3339(moment).unwrap()

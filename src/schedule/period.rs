@@ -11,7 +11,7 @@ pub(crate) const LATEST_MILLIS: u64 = 253_402_300_799_999;
 /// The minimum length of a period.
 pub(crate) const MIN_PERIOD: Duration = Duration::from_secs(1);
 /// The maximum length of a period.
-pub(crate) const MAX_PERIOD: Duration = Duration::from_secs(365 * 24 * 3_600);
+pub(crate) const MAX_PERIOD: Duration = Duration::from_hours(365 * 24);
 
 /// A span of time that every client counts alike: periods of one length follow each other from 1970-01-01T00:00:00Z on.
 ///
@@ -117,7 +117,7 @@ impl DoneMark {
     pub(crate) fn ttl(&self, now: SystemTime) -> Duration {
         let length = Duration::from_millis(self.length_ms);
         let left = since_1970(self.end_ms).duration_since(now).unwrap_or_default();
-        left.min(2 * length) + length.max(Duration::from_secs(3_600))
+        left.min(2 * length) + length.max(Duration::from_hours(1))
     }
 }
 
@@ -134,7 +134,7 @@ fn since_1970(ms: u64) -> SystemTime {
 mod tests {
     use super::*;
 
-    const DAY: Duration = Duration::from_secs(24 * 3_600);
+    const DAY: Duration = Duration::from_hours(24);
 
     fn at(moment: &str) -> SystemTime {
         humantime::parse_rfc3339(moment).unwrap()

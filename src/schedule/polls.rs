@@ -11,7 +11,7 @@ use super::notes::distance;
 use super::occurrence::Occurrence;
 
 /// The longest time between two calls that counts as polling. For a short period, the limit is half the period.
-const MAX_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const MAX_INTERVAL: Duration = Duration::from_mins(5);
 /// The number of lock names is unbounded. Jobs beyond this number are not remembered, and get the warning.
 const MAX_JOBS: usize = 10_000;
 
@@ -77,7 +77,7 @@ mod tests {
     /// Records a call of a daily job, at a day and time in January.
     fn call(polls: &mut Polls, resource: &str, time: &str) -> bool {
         let started = humantime::parse_rfc3339(&format!("2027-01-{time}:00Z")).unwrap();
-        let day = Period::containing(started, Duration::from_secs(24 * 3_600)).unwrap();
+        let day = Period::containing(started, Duration::from_hours(24)).unwrap();
         polls.record(&resource.into(), &day.into(), started)
     }
 

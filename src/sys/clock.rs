@@ -235,11 +235,11 @@ impl Drop for LeaseCount {
 
 /// Returns the function that measures how long this machine has been suspended.
 pub(crate) fn machine() -> Slept {
-    #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
-    return super::suspension::slept();
-    // On Windows, `Instant` reads the performance counter, which keeps running during a suspension.
-    #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
-    Arc::new(|| Duration::ZERO)
+    cfg_select! {
+        any(target_os = "linux", target_os = "android", target_vendor = "apple") => super::suspension::slept(),
+        // On Windows, `Instant` reads the performance counter, which keeps running during a suspension.
+        _ => Arc::new(|| Duration::ZERO),
+    }
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub fn bare(text: &str) -> &str {
 
 /// Returns the trimmed text between a pair of `quote`s. `None` unless the whole text is a single quoted string.
 fn unquote(text: &str, quote: char) -> Option<&str> {
-    let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;
+    let inner = text.strip_circumfix(quote, quote)?;
     if inner.contains(quote) {
         return None;
     }

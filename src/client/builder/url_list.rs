@@ -21,7 +21,7 @@ pub fn split_urls(list: &str) -> Result<Vec<String>, ConfigError> {
 /// The list may be in quotes or brackets, and each URL in quotes.
 fn split(list: &str) -> Vec<String> {
     let list = bare(list);
-    let within_brackets = list.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let within_brackets = list.strip_circumfix('[', ']');
     let list = within_brackets.unwrap_or(list);
     let mut urls: Vec<String> = Vec::new();
     for word in list.split_whitespace() {
@@ -57,8 +57,8 @@ fn check_split(urls: &[String]) -> Result<(), &'static str> {
         );
     }
     if urls
-        .windows(2)
-        .any(|pair| pair[0].contains("sentinelPassword=") && !pair[1].contains("://"))
+        .array_windows()
+        .any(|[url, next]| url.contains("sentinelPassword=") && !next.contains("://"))
     {
         return Err(
             "a node's URL has no scheme: write %20 for a blank in sentinelPassword, and redis:// in front of every node",

@@ -255,7 +255,7 @@ impl LockRequest<One> {
     /// ```no_run
     /// # async fn rebuild() -> std::io::Result<u32> { Ok(0) }
     /// # async fn example(redlock: quorlock::Redlock) -> Result<(), Box<dyn std::error::Error>> {
-    /// const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 3_600);
+    /// const DAY: std::time::Duration = std::time::Duration::from_hours(24);
     /// let report = redlock.lock("nightly").forever();
     /// match report.run_once_per(DAY, |_lease| async { Ok::<_, Box<dyn std::error::Error>>(rebuild().await?) }).await? {
     ///     Some(pages) => println!("{pages} pages"),

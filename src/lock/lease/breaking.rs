@@ -1,6 +1,7 @@
 //! The holder's side of `quorlock break`: subscribes to the lock's announcements, to learn that an operator asks the holder to stop or
 //! has deleted its keys (H5).
 
+use std::iter::repeat_n;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -129,7 +130,7 @@ impl DeletionWatch {
             owner: lease.owner,
             tracked: tracked.unwrap_or_default(),
             deletion: Notify::new(),
-            members: Mutex::new(PerNode::from_elem(Member::default(), nodes.members().len())),
+            members: Mutex::new(repeat_n(Member::default(), nodes.members().len()).collect()),
         });
         DeletionWatch {
             view_version: nodes.version(),

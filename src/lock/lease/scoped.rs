@@ -1,6 +1,5 @@
 //! Runs a caller's work under one or more leases, and cancels the work shortly before any of them expires.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
@@ -37,8 +36,7 @@ pub(crate) type HasFailed<T> = fn(&T) -> bool;
 pub trait UnitOutput {}
 
 impl UnitOutput for () {}
-impl UnitOutput for Infallible {}
-impl UnitOutput for never::Never {}
+impl UnitOutput for ! {}
 
 /// The other calls reject such work, too.
 ///
@@ -56,19 +54,6 @@ impl UnitOutput for never::Never {}
 /// ```
 #[cfg(doctest)]
 struct FallibleWork;
-
-mod never {
-    pub trait Returns {
-        type Output;
-    }
-
-    impl<T> Returns for fn() -> T {
-        type Output = T;
-    }
-
-    /// The type `!`, which stable Rust can name only as a function's result.
-    pub(super) type Never = <fn() -> ! as Returns>::Output;
-}
 
 /// Runs work as [`run_under`] does, and then awaits `release`. Also fails if [`LossCheck`] finds a loss.
 pub(crate) async fn run_and_release<W: Future>(

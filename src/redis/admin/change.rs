@@ -183,21 +183,23 @@ impl NodeHandle {
         let now = parse_number(seconds).and_then(|seconds| period::moment(seconds.checked_mul(1_000)?));
         let now = now.ok_or_else(malformed_reply)?;
         let parsed = marks
-            .chunks_exact(3)
+            .as_chunks()
+            .0
+            .iter()
             .filter_map(|entries| self.parse_exported_mark(entries, now));
         Ok(parsed.collect())
     }
 
     /// Parses the name, value and `PTTL` of a completion mark. `None` if the mark is malformed, expired, or dated implausibly far
     /// ahead.
-    fn parse_exported_mark(&self, entries: &[Value], now: SystemTime) -> Option<StoredMark> {
-        let mark = parse_mark(entries[1].as_str()?).filter(|mark| mark.is_plausible(now))?;
-        let key = entries[0].as_str().filter(|key| key.ends_with(DONE_SUFFIX))?;
+    fn parse_exported_mark(&self, [key, value, ttl]: &[Value; 3], now: SystemTime) -> Option<StoredMark> {
+        let mark = parse_mark(value.as_str()?).filter(|mark| mark.is_plausible(now))?;
+        let key = key.as_str().filter(|key| key.ends_with(DONE_SUFFIX))?;
         let name = key.strip_prefix(&*self.endpoint.prefix)?;
         Some(StoredMark {
             key: format!("{}{name}", self.endpoint.common_prefix).into(),
             mark,
-            ttl: match entries[2].as_i64()? {
+            ttl: match ttl.as_i64()? {
                 NO_EXPIRY => mark.ttl(now),
                 left @ 1.. => Duration::from_millis(left.unsigned_abs()),
                 _ => return None,

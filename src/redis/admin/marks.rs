@@ -34,7 +34,9 @@ pub(crate) fn list_arguments(prefix: &str, from: u64) -> [String; 2] {
 pub(crate) fn page(key: &str, answer: Value) -> Result<MarkPage, Fault> {
     let (found, next) = parse_page(&answer).ok_or_else(malformed_reply)?;
     let marks = found
-        .chunks_exact(3)
+        .as_chunks()
+        .0
+        .iter()
         .filter_map(|entries| parse_state(key, entries));
     Ok(MarkPage {
         marks: marks.collect(),
@@ -44,7 +46,7 @@ pub(crate) fn page(key: &str, answer: Value) -> Result<MarkPage, Fault> {
 
 /// Parses the name, value and `PTTL` of a completion mark. `None` for a key that has the same format but records no run, such as
 /// the key in which a host stores its time zone (L8).
-fn parse_state(lock_key: &str, entries: &[Value]) -> Option<MarkState> {
+fn parse_state(lock_key: &str, entries: &[Value; 3]) -> Option<MarkState> {
     let infix = entries[0].as_str()?.strip_prefix(lock_key)?;
     let name = mark_name::from_infix(infix.strip_suffix(DONE_SUFFIX)?)?;
     let mark = parse_mark(entries[1].as_str()?)?;

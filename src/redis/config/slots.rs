@@ -4,6 +4,7 @@
 //! to that slot. To spread the load, a cluster can have several *partitions*, each with three slots of its own; a
 //! lock's name is hashed to one of them (G7).
 
+use std::fmt::NumBuffer;
 use std::sync::Arc;
 
 use fred::util::redis_keyslot;
@@ -77,10 +78,10 @@ impl Slot {
         // Try the tags 0, 1, 2, ... until each slot has one.
         let mut text = tag_prefix(partitions);
         let prefix_length = text.len();
-        let mut digits = itoa::Buffer::new();
+        let mut digits = NumBuffer::new();
         let found = (0_u32..).filter_map(|tag| {
             text.truncate(prefix_length);
-            text.push_str(digits.format(tag));
+            text.push_str(tag.format_into(&mut digits));
             let number = redis_keyslot(text.as_bytes());
             Some((untagged[usize::from(number)].take()?, tag))
         });

@@ -1,6 +1,5 @@
 //! Renews the credentials of an open connection before they expire. The connection stays in use if a renewal fails.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
@@ -21,9 +20,9 @@ pub(crate) async fn renew_credentials<F: Future<Output = Result<(), Fault>>>(
     valid_for: Option<Duration>,
     timeout: Duration,
     authenticate: impl Fn(Login) -> F,
-) -> Infallible {
+) -> ! {
     let Some(mut valid_for) = valid_for else {
-        return pending().await;
+        pending::<!>().await
     };
     let mut delay = renewed_after(valid_for);
     loop {

@@ -260,22 +260,24 @@ fn parse_reply(reply: Value, target: &Target, info: &Info) -> Result<Registered,
             evictions: info.number("evicted_keys"),
         },
         others: others
-            .chunks_exact(4)
+            .as_chunks()
+            .0
+            .iter()
             .map(|fields| parse_other_view(fields, &target.prefix))
             .collect::<Result<_, Fault>>()?,
     })
 }
 
-fn parse_other_view(fields: &[Value], prefix: &str) -> Result<OtherView, Fault> {
-    let stored = text(&fields[0])?;
+fn parse_other_view([view, remaining, fresh, user]: &[Value; 4], prefix: &str) -> Result<OtherView, Fault> {
+    let stored = text(view)?;
     Ok(OtherView {
         view: stored
             .parse()
             .map_err(|()| unknown_format(&format!("{prefix}{VIEWS_SUFFIX}")))?,
         text: stored.to_owned(),
-        remaining: millis(&fields[1])?,
-        fresh: millis(&fields[2])?,
-        user: text(&fields[3])?.to_owned(),
+        remaining: millis(remaining)?,
+        fresh: millis(fresh)?,
+        user: text(user)?.to_owned(),
     })
 }
 

@@ -5,6 +5,8 @@
 //! writes met their deadline. An exclusive acquire that needs the script, for example to yield to older waiters, runs the same `SET` in
 //! `src/redis/scripts/modules/acquire.lua`.
 
+use std::fmt::NumBuffer;
+
 use tokio_util::bytes::BytesMut;
 
 use super::evictions::{INFO_STATS, needs_info};
@@ -102,6 +104,6 @@ fn advance_cell(item: &Item<'_>, target: &Target, to: &mut BytesMut) {
     for step in [1 - time, time] {
         to.extend_from_slice(INCRBY_CELL);
         resp::number_word(offset, to);
-        resp::word(itoa::Buffer::new().format(step).as_bytes(), to);
+        resp::word(step.format_into(&mut NumBuffer::new()).as_bytes(), to);
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct Cell(u16);
 impl Cell {
     /// Returns the cell of the lock with this key. `prefix` is the node's key prefix, with the hash tag on a cluster.
     pub(crate) fn of(prefix: &str, key: &str) -> Cell {
-        let name = key.strip_prefix(prefix).unwrap_or(key);
+        let name = key.trim_prefix(prefix);
         // FNV-1a. It is unrelated to the CRC that chooses a cluster's partition, so each partition uses all cells.
         let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
         for byte in name.bytes() {

@@ -283,7 +283,7 @@ pub(crate) fn from_message(message: &str) -> Fault {
 /// Only the first word counts as the code. Later in the message, the same word could be part of a lock's name.
 pub(crate) fn named(message: &str) -> Option<Fault> {
     let error = strip_script_prefix(message);
-    let text = error.strip_prefix("ERR ").unwrap_or(error);
+    let text = error.trim_prefix("ERR ");
     if FORBIDDEN_IN_SCRIPT.iter().any(|prefix| text.starts_with(prefix)) {
         return Some(of_denial(text));
     }

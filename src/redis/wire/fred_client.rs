@@ -32,11 +32,10 @@ impl Drop for Opening {
 
 /// Returns whether fred can open connections. It cannot use a simulation's streams.
 pub(crate) fn has_sockets() -> bool {
-    #[cfg(feature = "simulation")]
-    if super::socket::DIAL.with_borrow(Option::is_some) {
-        return false;
+    cfg_select! {
+        feature = "simulation" => super::socket::DIAL.with_borrow(Option::is_none),
+        _ => true,
     }
-    true
 }
 
 /// Connects to `peer` (`None`: to the configured address), logs in, and switches to RESP3 (T17). The client

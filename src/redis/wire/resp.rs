@@ -3,6 +3,8 @@
 //! A command is an array of bulk strings, called *words* here. The decoder is strict, and limits the size, the number
 //! of entries and the nesting of a reply, so that a faulty server cannot exhaust the client's memory or stack.
 
+use std::fmt::NumBuffer;
+
 use smallvec::SmallVec;
 use tokio_util::bytes::BytesMut;
 
@@ -29,7 +31,7 @@ pub enum Value {
     /// A number.
     Integer(i64),
     /// A status or a string. An owner token needs no allocation.
-    Text(SmallVec<[u8; 36]>),
+    Text(SmallVec<u8, 36>),
     /// An error's text.
     Error(String),
     /// A list.
@@ -56,10 +58,9 @@ impl Value {
     /// Returns the value of the field `name`, in a list of alternating names and values.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         let Value::List(fields) = self else { return None };
-        fields
-            .chunks_exact(2)
-            .find(|pair| pair[0].as_str() == Some(name))?[1]
-            .as_str()
+        let (pairs, _) = fields.as_chunks();
+        let [_, value] = pairs.iter().find(|[key, _]| key.as_str() == Some(name))?;
+        value.as_str()
     }
 
     /// Returns the number. `None` for anything else.
@@ -157,7 +158,7 @@ fn word_head(length: usize, to: &mut BytesMut) {
 
 /// Appends a decimal number as one word.
 pub(crate) fn number_word(number: u64, to: &mut BytesMut) {
-    word(itoa::Buffer::new().format(number).as_bytes(), to);
+    word(number.format_into(&mut NumBuffer::new()).as_bytes(), to);
 }
 
 /// Appends one word whose bytes `write` appends directly to the buffer. This avoids a temporary allocation.
@@ -169,8 +170,10 @@ pub(crate) fn word_with(write: impl FnOnce(&mut BytesMut), to: &mut BytesMut) {
     to.extend_from_slice(PLACEHOLDER);
     write(to);
     let end = to.len();
-    let mut digits = itoa::Buffer::new();
-    let length = digits.format(end - start - PLACEHOLDER.len()).as_bytes();
+    let mut digits = NumBuffer::new();
+    let length = (end - start - PLACEHOLDER.len())
+        .format_into(&mut digits)
+        .as_bytes();
     let word_start = start + 1 + length.len() + 2;
     if word_start != start + PLACEHOLDER.len() {
         let moved_end = word_start + (end - start - PLACEHOLDER.len());
@@ -185,7 +188,7 @@ pub(crate) fn word_with(write: impl FnOnce(&mut BytesMut), to: &mut BytesMut) {
 
 /// Appends the decimal digits of `number`, without RESP framing.
 pub(crate) fn digits(number: u64, to: &mut BytesMut) {
-    to.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    to.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
 }
 
 /// Decodes the first reply in `bytes`. Returns it with its length; `None` if it is not complete. Fails as soon as the bytes
@@ -238,7 +241,7 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Invalid("a reply of too many entries"));
         }
         match self.bytes.get(self.position).ok_or(DecodeError::Incomplete)? {
-            b'+' => Ok(Value::Text(SmallVec::from_slice(self.line()?))),
+            b'+' => Ok(Value::Text(SmallVec::from(self.line()?))),
             b'-' => Ok(Value::Error(String::from_utf8_lossy(self.line()?).into_owned())),
             b':' => Ok(Value::Integer(self.number()?)),
             b'$' => match self.length(MAX_STRING_BYTES)? {
@@ -289,7 +292,7 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Invalid("a string of another length than announced"));
         }
         self.position += length + 2;
-        Ok(Value::Text(SmallVec::from_slice(&text[..length])))
+        Ok(Value::Text(SmallVec::from(&text[..length])))
     }
 
     /// Consumes a line that has a number.

@@ -18,7 +18,7 @@ use crate::sys::metrics::GaugeGuard;
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tokens that make `shutdown` and `drain` wait until they are dropped.
-pub(crate) type Unfinished = SmallVec<[TaskTrackerToken; 2]>;
+pub(crate) type Unfinished = SmallVec<TaskTrackerToken, 2>;
 
 /// One key to delete on one node. Until this value is dropped, the key counts as a leftover in its `KeyMachine` and in the metrics.
 pub(in crate::request) struct Leftover {

@@ -81,9 +81,8 @@ impl CleanupWorker {
         let mut is_open = true;
         while is_open || !(in_flight.is_empty() && self.deferred.is_empty() && self.queued.is_empty()) {
             let now = Instant::now();
-            while self.deferred.front().is_some_and(|(due, _)| *due <= now) {
-                self.queued
-                    .extend(self.deferred.pop_front().map(|(_, leftover)| leftover));
+            while let Some((_, leftover)) = self.deferred.pop_front_if(|(due, _)| *due <= now) {
+                self.queued.push_back(leftover);
             }
             while in_flight.len() < self.max_in_flight(now) {
                 let Some(leftover) = self.queued.pop_front() else {

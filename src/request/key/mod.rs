@@ -24,7 +24,7 @@ pub use machine::KeyMachine;
 pub(crate) use machine::{NextStep, answer_after_resend};
 
 /// One value for each node, without an allocation for the usual five.
-pub(crate) type PerNode<T> = SmallVec<[T; 5]>;
+pub(crate) type PerNode<T> = SmallVec<T, 5>;
 
 /// Writes a deletion on a connection that is no longer read (A12).
 pub(crate) type AbandonedConnection = dyn Fn(&Request) + Send + Sync;
@@ -97,7 +97,7 @@ pub(crate) struct TrackedKey {
 pub(crate) struct TrackedState {
     machines: PerNode<(NodeId, KeyMachine)>,
     abandoned: Vec<(NodeId, Weak<AbandonedConnection>)>,
-    dependents: SmallVec<[Weak<dyn Dependent>; 1]>,
+    dependents: SmallVec<Weak<dyn Dependent>, 1>,
     /// When the keys will have expired, on every node that executed the requests within their timeouts.
     pub(crate) expired_at: Instant,
     /// The end of the minimum hold, once the keys are given up (L4).

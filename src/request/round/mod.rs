@@ -8,13 +8,14 @@
 mod overdue;
 
 use std::future::poll_fn;
+use std::iter::repeat_n;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::context::Context;
@@ -52,7 +53,7 @@ pub(crate) struct Round {
     pub(crate) ends: Instant,
     context: Context,
     /// Room for more nodes would make each future that has a round larger.
-    answers: SmallVec<[Option<Answer>; 1]>,
+    answers: SmallVec<Option<Answer>, 1>,
     tally: Tallies,
     /// Whether nodes that are joining the node set have yet to get the request (N9).
     is_deferred: bool,
@@ -106,7 +107,7 @@ impl Round {
             timeout,
             ends: started + timeout,
             context: context.clone(),
-            answers: smallvec![None; nodes.len()],
+            answers: repeat_n(None, nodes.len()).collect(),
             tally: Tallies::new(nodes.lists()),
             is_deferred: false,
             sent_at: started,

@@ -315,7 +315,7 @@ impl Keyspace {
     fn bitfield(&mut self, key: &[u8], operations: &[impl AsRef<[u8]>]) -> Result<Resp, Error> {
         const LARGEST: i64 = (1 << 53) - 1;
         let words: Vec<&[u8]> = operations.iter().map(AsRef::as_ref).collect();
-        let mut rest = words.strip_prefix(&[&b"OVERFLOW"[..], b"SAT"]).unwrap_or(&words);
+        let mut rest = words.trim_prefix(&[&b"OVERFLOW"[..], b"SAT"]);
         let mut table = self.text(key)?.unwrap_or_default().to_vec();
         let mut has_written = false;
         let mut replies = Vec::new();
@@ -401,7 +401,7 @@ impl Keyspace {
 
 /// Parses an integer as strictly as Redis: no plus sign, no leading zeros, and no "-0".
 fn integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    let digits = text.trim_prefix(b"-");
     match digits {
         [b'0'] if digits.len() < text.len() => None,
         [b'0', _, ..] | [b'+', ..] => None,

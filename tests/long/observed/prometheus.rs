@@ -115,7 +115,7 @@ impl Prometheus {
             let points = series["values"].as_array().unwrap().iter();
             let points = points.filter_map(|point| {
                 let value: f64 = point[1].as_str()?.parse().ok()?;
-                Some((point[0].as_f64()? - now, value)).filter(|_| value.is_finite())
+                value.is_finite().then_some((point[0].as_f64()? - now, value))
             });
             (labels.join(" "), points.collect())
         });

@@ -145,8 +145,8 @@ impl<const N: usize> Attempt<N> {
             return Vec::new();
         };
         let mut work = Vec::new();
-        for node in 0..N {
-            let counters = self.answers[node].iter().map(|counter| counter as u8);
+        for (node, answers) in self.answers.iter().enumerate() {
+            let counters = answers.iter().map(|counter| counter as u8);
             let news = counters.filter(|counter| trying.cares_for(node, *counter));
             work.extend(news.map(|counter| Work::Hear { node, counter }));
             if trying.waits_for(node) {

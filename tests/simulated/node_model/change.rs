@@ -100,9 +100,7 @@ fn used_cells(keyspace: &mut Keyspace) -> Vec<u64> {
     let Resp::Bulk(table) = keyspace.execute(&["GET", &cell_of("").0]) else {
         return Vec::new();
     };
-    let cells = table
-        .chunks_exact(8)
-        .map(|cell| u64::from_be_bytes(cell.try_into().unwrap()));
+    let cells = table.as_chunks().0.iter().map(|cell| u64::from_be_bytes(*cell));
     cells.filter(|cell| *cell > 0).collect()
 }
 

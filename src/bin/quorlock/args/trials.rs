@@ -64,7 +64,7 @@ pub(crate) struct Bench {
 fn parse_measurement_duration(text: &str) -> Result<Duration, String> {
     parse_duration_in(
         text,
-        Duration::from_millis(1)..=Duration::from_secs(86_400),
+        Duration::from_millis(1)..=Duration::from_hours(24),
         "1ms to 1day",
     )
 }

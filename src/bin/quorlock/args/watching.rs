@@ -65,7 +65,7 @@ pub(super) fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
 fn parse_refresh_interval(text: &str) -> Result<Duration, String> {
     parse_duration_in(
         text,
-        Duration::from_millis(200)..=Duration::from_secs(3_600),
+        Duration::from_millis(200)..=Duration::from_hours(1),
         "200ms to 1h",
     )
 }

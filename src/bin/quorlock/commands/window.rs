@@ -25,7 +25,7 @@ use crate::output::{out, scanning};
 
 /// A restarted node grants no locks for about the length of the guard window. A window longer than this is probably a typo, so it
 /// needs `--force`.
-const MAX_WINDOW_WITHOUT_FORCE: Duration = Duration::from_secs(24 * 3_600);
+const MAX_WINDOW_WITHOUT_FORCE: Duration = Duration::from_hours(24);
 /// The JSON has all clients.
 const MAX_CLIENTS_SHOWN: usize = 20;
 

@@ -1,6 +1,5 @@
 //! A small HTTP/1 server, for the metrics of `quorlock exporter` and the health checks of `quorlock lead`.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -87,7 +86,7 @@ pub(crate) async fn serve(listener: TcpListener, routes: impl Routes) {
     }
 }
 
-async fn handle_request(request: Request<Incoming>, routes: impl Routes) -> Result<Answer, Infallible> {
+async fn handle_request(request: Request<Incoming>, routes: impl Routes) -> Result<Answer, !> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         let mut response = response(
             StatusCode::METHOD_NOT_ALLOWED,

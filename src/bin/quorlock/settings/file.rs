@@ -219,7 +219,7 @@ fn absolute_path_in(variable: &str) -> Option<PathBuf> {
 /// Returns the option for a key in the file. The key may also be spelled like the command-line option or like the
 /// environment variable. The first match is enough, because an option accepts the same values in every subcommand.
 fn find_option<'a>(cli: &'a Command, name: &str) -> Option<&'a Arg> {
-    let name = name.strip_prefix(VARIABLE_PREFIX).unwrap_or(name);
+    let name = name.trim_prefix(VARIABLE_PREFIX);
     let name = name.to_lowercase().replace('_', "-");
     all_options(cli)
         .find(|option| file_key(option).is_some_and(|key| key == name || option.get_long() == Some(&name)))

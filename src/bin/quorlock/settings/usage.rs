@@ -95,7 +95,7 @@ fn render(mut error: clap::Error, subject: &str) -> String {
         error.insert(context, ContextValue::String(PLACEHOLDER.into()));
     }
     let text = error.render().to_string();
-    let text = text.strip_prefix("error: ").unwrap_or(&text);
+    let text = text.trim_prefix("error: ");
     text.replace(&format!(" '{PLACEHOLDER}'"), subject)
 }
 

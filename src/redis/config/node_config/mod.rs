@@ -228,7 +228,7 @@ impl NodeConfig {
     /// settings that are out of bounds.
     pub(crate) fn check(self) -> Result<Self, ConfigError> {
         // The lower bound is 1 ms, because `WAIT` treats a timeout of 0 as infinite.
-        let limits = Duration::from_millis(1)..=Duration::from_secs(3_600);
+        let limits = Duration::from_millis(1)..=Duration::from_hours(1);
         if let Some(Acknowledgement { replicas, within, .. }) = self.acknowledgement
             && (replicas == 0 || !limits.contains(&within))
         {

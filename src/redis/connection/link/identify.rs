@@ -345,7 +345,9 @@ fn named_settings(reply: Result<Value, Fault>) -> Vec<(String, String)> {
         return Vec::new();
     };
     settings
-        .chunks_exact(2)
-        .filter_map(|pair| Some((pair[0].as_str()?.to_owned(), pair[1].as_str()?.to_owned())))
+        .as_chunks()
+        .0
+        .iter()
+        .filter_map(|[name, value]| Some((name.as_str()?.to_owned(), value.as_str()?.to_owned())))
         .collect()
 }

@@ -148,9 +148,8 @@ impl ServerTime {
         }
         log::warn!(target: LOG_TARGET, node = &*self.node, ?by, "clock was put forward: keys on this node expire earlier than planned");
         // Saturating: a lease subtracts the growth of this sum from its validity, so the sum must never wrap around.
-        let _ = self.jumped_forward.fetch_update(Relaxed, Relaxed, |sum| {
-            Some(sum.saturating_add(jump.unsigned_abs()))
-        });
+        self.jumped_forward
+            .update(Relaxed, Relaxed, |sum| sum.saturating_add(jump.unsigned_abs()));
         self.local.clock.jumped();
     }
 

@@ -1,7 +1,6 @@
 //! A [`Transport`] on quorlock's own connection, whose decoder limits the size and the nesting of a reply.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::{poll_fn, ready};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
@@ -59,7 +58,7 @@ impl Own {
         connection: Connection,
         unsent: &mut mpsc::UnboundedReceiver<Command>,
         pings: &mut VecDeque<oneshot::Sender<()>>,
-    ) -> Result<Infallible, Fault> {
+    ) -> Result<!, Fault> {
         let (mut reader, mut writer) = connection.into_parts();
         loop {
             let reply = poll_fn(|cx| {

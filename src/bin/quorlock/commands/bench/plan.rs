@@ -14,7 +14,7 @@ use crate::exit::Failure;
 /// The maximum TTL of the benchmark's locks, so that they expire soon if the process is killed.
 const MAX_LOCK_TTL: Duration = Duration::from_secs(10);
 /// The library's default retention of counter keys. The benchmark sets none, because that would select the slower way of counting.
-const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
+const DEFAULT_RETENTION: Duration = Duration::from_hours(24);
 /// A request timeout that is long enough even for a distant node.
 const MIN_ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -21,7 +21,7 @@ use crate::process::signals::Signals;
 /// The maximum length of the key of `--once-for`.
 const MAX_KEY_BYTES: usize = 200;
 /// The default of `--remember`.
-const DEFAULT_REMEMBER: Duration = Duration::from_secs(7 * 24 * 3_600);
+const DEFAULT_REMEMBER: Duration = Duration::from_hours(7 * 24);
 /// The length of "1month" in a parsed duration: 30.44 days.
 const SECONDS_PER_MONTH: u64 = 2_630_016;
 /// The length of "1year" in a parsed duration: 365.25 days.
