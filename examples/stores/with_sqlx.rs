@@ -1,8 +1,8 @@
 //! Transactions of sqlx in which only the newest holder of each lock reads and writes.
 //!
 //! Copy this module with `fence.sql`, and the table `fences` of `schema.sql`. It needs quorlock's feature
-//! `sqlx`, `tokio` and `anyhow`. It is written for sqlx 0.8.6, which hides `Transaction::begin` from its
-//! documentation.
+//! `sqlx`, `anyhow`, and sqlx 0.9.1 or later. With sqlx 0.8.4 to 0.9.0, a dropped `begin` returns the connection to the pool
+//! inside a transaction, and other callers' writes are never committed.
 
 use quorlock::FencingToken;
 use sqlx::{PgPool, PgTransaction};
@@ -19,12 +19,7 @@ pub(crate) async fn begin_all(
     // Always in one order: a stale holder and a newer one could otherwise each wait for the other's row.
     let mut tokens = tokens.to_vec();
     tokens.sort_unstable();
-    // This wait is outside the task, so that a dropped caller leaves the pool's queue.
-    let connection = pool.acquire().await?;
-    // If `begin` of sqlx 0.8.4 to 0.9.0 is dropped, the connection returns to the pool inside a transaction,
-    // and other callers' writes are never committed. A task outlives a dropped caller. From sqlx 0.9.1, the
-    // task is not needed.
-    let mut transaction = tokio::spawn(PgTransaction::begin(connection, None)).await??;
+    let mut transaction = pool.begin().await?;
     for (resource, token) in tokens {
         let fence = sqlx::query(include_str!("fence.sql")).bind(resource).bind(token);
         if fence.fetch_optional(&mut *transaction).await?.is_none() {

@@ -606,8 +606,6 @@ async fn a_deposit_on_postgresql_that_is_dropped_at_any_await_leaves_no_open_tra
         let (_mock, redlock) = connect().await;
         let (shared, before) = (pool(&database).await, balance(&observer).await);
         let outcome = polled(deposit(&redlock, &shared, 7, 1), polls).await;
-        // The pool serves its callers in order, so a task of the deposit gets the connection first.
-        tokio::task::yield_now().await;
         let other_request = sqlx::query("UPDATE accounts SET balance = balance + 100");
         other_request.execute(&shared).await.unwrap();
         let added = balance(&observer).await - before;

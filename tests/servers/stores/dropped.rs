@@ -32,8 +32,6 @@ async fn begin_all_of_sqlx_leaves_no_open_transaction() {
             let (pool, before) = (pool(&database).await, committed_cents(&observer).await);
             let outcome = polled(with_sqlx::begin_all(&pool, &tokens), polls).await;
             let is_admitted = outcome.map(|outcome| outcome.unwrap().is_some());
-            // The pool serves its callers in order, so a task of the call gets the connection first.
-            tokio::task::yield_now().await;
             sqlx::query(OTHER_REQUEST).execute(&pool).await.unwrap();
             assert_eq!(
                 committed_cents(&observer).await,
