@@ -3,7 +3,6 @@
 //! A key expires by its node's clock. If that clock jumps forward, the key expires early by the size of the jump, so
 //! detected jumps are subtracted from the expiry that the node confirmed.
 
-use std::iter::repeat_n;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -39,10 +38,9 @@ impl Confirmation {
 
 impl Expiries {
     pub(crate) fn new(lists: Lists) -> Self {
-        Expiries {
-            lists,
-            confirmed: repeat_n(None, lists.nodes()).collect(),
-        }
+        let mut confirmed = SmallVec::new();
+        confirmed.resize_with(lists.nodes(), || None);
+        Expiries { lists, confirmed }
     }
 
     /// Records that a node keeps the key until `until`. `advanced` is the sum of the forward jumps that had been

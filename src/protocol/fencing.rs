@@ -5,8 +5,6 @@
 //! issued only once a quorum of nodes is *certified* for it. A node is certified if it granted the token, or if it granted less and reached
 //! at least the token while it held the attempt's key. Any later quorum contains a certified node, and therefore yields a larger token.
 
-use std::iter::repeat_n;
-
 use smallvec::SmallVec;
 
 use super::quorum::Lists;
@@ -49,9 +47,11 @@ pub(crate) struct Certification {
 
 impl Certification {
     pub(crate) fn new(lists: Lists) -> Self {
+        let mut seen = SmallVec::new();
+        seen.resize_with(lists.nodes(), || Seen::Nothing);
         Certification {
             lists,
-            seen: repeat_n(Seen::Nothing, lists.nodes()).collect(),
+            seen,
             token: None,
         }
     }

@@ -57,11 +57,13 @@ impl Broadcast {
     /// Creates a broadcast for the nodes with the numbers `0..nodes`. Sends nothing.
     #[inline(always)]
     pub(crate) fn new(request: Request, tracked: Option<Arc<TrackedKey>>, nodes: usize) -> Arc<Broadcast> {
+        let mut is_abandoned = PerNode::new();
+        is_abandoned.resize_with(nodes, AtomicBool::default);
         Arc::new(Broadcast {
             request,
             encoded: OnceLock::new(),
             tracked,
-            is_abandoned: (0..nodes).map(|_| AtomicBool::new(false)).collect(),
+            is_abandoned,
             received: Mutex::default(),
         })
     }

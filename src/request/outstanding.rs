@@ -117,12 +117,7 @@ impl Outstanding {
 
     /// Moves the chosen nodes to a new value.
     pub(crate) fn split_off(&mut self, is_chosen: impl Fn(usize) -> bool) -> Outstanding {
-        let (numbers, rest) = self
-            .numbers
-            .iter()
-            .copied()
-            .partition(|number| is_chosen(*number));
-        self.numbers = rest;
+        let numbers = self.numbers.extract_if(.., |number| is_chosen(*number)).collect();
         Outstanding {
             broadcast: self.broadcast.clone(),
             numbers,

@@ -8,7 +8,6 @@
 mod overdue;
 
 use std::future::poll_fn;
-use std::iter::repeat_n;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -99,15 +98,19 @@ impl Round {
     ) -> Round {
         let started = Instant::now();
         let t0 = context.clock.now_at(started);
+        // Filled in place, because smallvec's `collect` is not inlined, and copies the whole inline buffer.
+        let (mut baselines, mut answers) = (PerNode::new(), SmallVec::new());
+        nodes.iter().for_each(|node| baselines.push(node.baseline()));
+        answers.resize_with(nodes.len(), || None);
         Round {
             nodes: nodes.clone(),
             t0,
             started,
-            baselines: nodes.iter().map(|node| node.baseline()).collect(),
+            baselines,
             timeout,
             ends: started + timeout,
             context: context.clone(),
-            answers: repeat_n(None, nodes.len()).collect(),
+            answers,
             tally: Tallies::new(nodes.lists()),
             is_deferred: false,
             sent_at: started,
