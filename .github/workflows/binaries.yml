@@ -11,6 +11,7 @@ permissions:
 env:
   # The oldest glibc that Rust supports. musl would need none, but resolves names differently.
   GLIBC: "2.17"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   repository:
@@ -33,6 +34,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal
       - if: runner.os == 'macOS'
         run: make binary
       # The runner's own linker would make the binary need the runner's glibc.
