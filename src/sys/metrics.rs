@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+// With both features, 0.24 gets no figures, and cargo would warn of an unused dependency.
+#[cfg(all(feature = "metrics", feature = "metrics-0_25"))]
+use ::metrics as _;
 #[cfg(feature = "metrics-0_25")]
 use metrics_0_25 as metrics;
 use tokio::time::Instant;
