@@ -210,7 +210,7 @@ pub enum LossReason {
     /// The runtime has ended before it could start the work of
     /// [`spawn_blocking`](crate::LeaseHandle::spawn_blocking). The kind is `gone`.
     RuntimeEnded,
-    /// The client's runtime was stalled for as long as [`max_stall`](crate::RedlockBuilder::max_stall) allows. The kind is
+    /// The work or the client's runtime was stalled for as long as [`max_stall`](crate::RedlockBuilder::max_stall) allows. The kind is
     /// `not_renewed`.
     Stalled,
 }
@@ -272,7 +272,7 @@ impl fmt::Display for LossReason {
             LossReason::Released => f.write_str(
                 "this client has released it, or has dropped a lease with the same handle (detach keeps a lock held)",
             ),
-            LossReason::Stalled => f.write_str("the client's runtime was stalled for the longest time allowed (max_stall)"),
+            LossReason::Stalled => f.write_str("the work or the client's runtime was stalled for the longest time allowed (max_stall)"),
             LossReason::MaxHold => f.write_str("it was held for the longest time allowed (max_hold)"),
         }
     }

@@ -2,6 +2,7 @@
 //! The thread starts on demand and exits when idle.
 
 use std::collections::BTreeMap;
+use std::panic::catch_unwind;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
@@ -96,7 +97,8 @@ fn run_timer_thread() {
         if let Some(first) = state.due.first_entry().filter(|first| first.key().0 <= now) {
             let waker = first.remove();
             drop(state);
-            waker.wake();
+            // This may wake the program's tasks, and a panic of their executor must not end all timers.
+            let _ = catch_unwind(|| waker.wake());
             state = lock(&TIMERS.state);
             continue;
         }
@@ -116,6 +118,8 @@ fn run_timer_thread() {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
+    use std::sync::{Arc, mpsc};
+    use std::task::Wake;
 
     use super::*;
 
@@ -142,5 +146,27 @@ mod tests {
             drop(late);
         });
         assert!(started.elapsed() < Duration::from_secs(300));
+    }
+
+    #[test]
+    fn a_waker_that_panics_does_not_cost_later_timers() {
+        struct Panics;
+        impl Wake for Panics {
+            fn wake(self: Arc<Self>) {
+                panic!("the executor has ended");
+            }
+        }
+        struct Sends(mpsc::Sender<()>);
+        impl Wake for Sends {
+            fn wake(self: Arc<Self>) {
+                self.0.send(()).unwrap();
+            }
+        }
+        let (sender, woken) = mpsc::channel();
+        let now = Instant::now();
+        let (mut first, mut second) = (Alarm::at(now), Alarm::at(now));
+        first.register(&Arc::new(Panics).into());
+        second.register(&Arc::new(Sends(sender)).into());
+        woken.recv_timeout(Duration::from_secs(30)).unwrap();
     }
 }

@@ -2,7 +2,7 @@
 //! user's `tracing` subscriber or metrics recorder. In two cases, a background thread makes them:
 //!
 //! * The caller must not wait. A subscriber can block for ever, for example on a locked stdout, and the timer
-//!   thread and the second client keep leases alive for a program that is blocked already (L10).
+//!   thread and the second client keep leases alive for a program that is blocked already (L17).
 //! * The caller may be a destructor on a thread that exits. A subscriber or a recorder panics once its thread-local
 //!   values are destroyed. A destructor cannot detect that state, but it then has no current runtime.
 //!
@@ -17,7 +17,7 @@ use std::{mem, panic};
 
 use tokio::runtime::Handle;
 use tracing::subscriber::NoSubscriber;
-use tracing::{Dispatch, dispatcher};
+use tracing::{Dispatch, callsite, dispatcher};
 
 use super::mutex::lock;
 
@@ -46,6 +46,24 @@ pub(crate) fn may_wait() -> bool {
 /// Runs `work`, and leaves all its reports to the background thread.
 pub(crate) fn without_waiting<T>(work: impl FnOnce() -> T) -> T {
     with_flag(&MUST_NOT_WAIT, work)
+}
+
+/// Returns the main function of a new thread that runs `work`. If this thread must not wait, neither does the new one. That
+/// thread then has no subscriber, because other crates, such as rustls, would call it directly.
+pub(crate) fn for_new_thread(work: impl FnOnce() + Send) -> impl FnOnce() + Send {
+    let may_wait = may_wait();
+    move || {
+        if may_wait {
+            return work();
+        }
+        // Setting any subscriber would end the fallback to the crate `log`, for the whole process.
+        if dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
+            return without_waiting(work);
+        }
+        dispatcher::with_default(&Dispatch::none(), || without_waiting(work));
+        // `tracing` turns a line off for all threads, if the first thread that reaches it has no subscriber.
+        callsite::rebuild_interest_cache();
+    }
 }
 
 /// Runs a call that is no destructor. Its reports are made on this thread, so that an exit of the process cannot lose them.

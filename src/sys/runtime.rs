@@ -58,6 +58,22 @@ pub(crate) struct GlobalQueue {
     pub(crate) takes_overflow: bool,
 }
 
+/// A reading of those counters of tokio that show whether a runtime runs tasks.
+#[derive(Default)]
+pub(crate) struct Activity {
+    /// A worker adds to this time only when it parks, or after 61 polls by default.
+    busy: Duration,
+    /// Falls as soon as a task ends, unless others are spawned.
+    alive_tasks: usize,
+}
+
+impl Activity {
+    /// `false` proves nothing, because the counters can lag.
+    pub(crate) fn has_run_tasks_since(&self, earlier: &Activity) -> bool {
+        self.busy > earlier.busy || self.alive_tasks < earlier.alive_tasks
+    }
+}
+
 /// Dropping it cancels a call of [`Runtime::wake_after`].
 pub(crate) type Timer = Box<dyn Send>;
 
@@ -127,11 +143,7 @@ impl Runtime {
             }
         };
         let thread = thread::Builder::new().name("quorlock".into());
-        let thread = if reports::may_wait() {
-            thread.spawn(run)
-        } else {
-            thread.spawn(|| reports::without_waiting(run))
-        };
+        let thread = thread.spawn(reports::for_new_thread(run));
         let own_thread = OwnThread::new(stop, thread.ok());
         let handle = handle.recv().map_err(|_| RuntimeError::NoThread)?;
         Ok(Runtime::new(handle, Some(own_thread)))
@@ -292,6 +304,22 @@ impl Runtime {
     pub(crate) fn hurry_supervised(&self) {
         if let Some(supervisor) = &self.0.supervisor {
             supervisor.hurry();
+        }
+    }
+
+    pub(crate) fn activity(&self) -> Activity {
+        // A simulated stall holds only this handle's tasks back, and tokio would count the others.
+        #[cfg(feature = "simulation")]
+        if self.0.stalls.is_some() {
+            return Activity::default();
+        }
+        let metrics = self.0.handle.metrics();
+        let workers = 0..metrics.num_workers();
+        Activity {
+            busy: workers
+                .map(|worker| metrics.worker_total_busy_duration(worker))
+                .sum(),
+            alive_tasks: metrics.num_alive_tasks(),
         }
     }
 

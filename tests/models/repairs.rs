@@ -55,7 +55,7 @@ struct Node {
     has_repair_in_flight: bool,
     /// Whether the first client's `SET` may still arrive.
     has_set_in_flight: bool,
-    /// Whether the first client may yet undo that `SET`, which L10 forbids.
+    /// Whether the first client may yet undo that `SET`, which L13 forbids.
     may_be_undone: bool,
     is_unchecked: bool,
     /// The first tick in which the node grants again after it has lost data (M2).

@@ -33,7 +33,7 @@ fn log_targets_are_the_released_ones() {
     assert_eq!(used, released.map(str::to_owned).collect());
 }
 
-/// The macros of `tracing` would let a blocked subscriber stop the timer thread or a second client (L10).
+/// The macros of `tracing` would let a blocked subscriber stop the timer thread or a second client (L17).
 #[test]
 fn the_library_logs_through_its_own_macros() {
     for (module, code) in modules("src") {

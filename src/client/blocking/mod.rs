@@ -60,7 +60,7 @@ impl RedlockBuilder {
     /// # Errors
     /// As `connect`. [`ConnectError::NoThread`] if the thread cannot be spawned; [`ConfigError::InAsyncCode`] within a task.
     pub fn connect_blocking(self) -> Result<Redlock, ConnectError> {
-        Driver::new(wait(self.own_thread(true).connect())?).map(Redlock)
+        Driver::new(wait(self.for_blocking_client().connect())?).map(Redlock)
     }
 
     /// Returns a client at once, as [`connect_lazy`](Self::connect_lazy) does, for a program without async that must
@@ -70,7 +70,7 @@ impl RedlockBuilder {
     /// [`ConnectError::Config`] for an invalid setting or URL; [`ConnectError::NoThread`] if the thread cannot be
     /// spawned.
     pub fn connect_lazy_blocking(self) -> Result<Redlock, ConnectError> {
-        Driver::new(self.own_thread(true).connect_lazy()).map(Redlock)
+        Driver::new(self.for_blocking_client().connect_lazy()).map(Redlock)
     }
 }
 

@@ -202,7 +202,7 @@ impl RedlockBuilder {
             partitions,
             match successor {
                 Some(connect) => monitored_leases(&runtime, connect, self.max_stall),
-                None => Arc::new(Leases::new(None)),
+                None => Arc::new(Leases::new(None, self.max_stall)),
             },
         );
         let quorum = async move {
@@ -395,7 +395,7 @@ impl RedlockBuilder {
             limits,
         );
         let partitions = Partitions::single(&self.prefix, context.clone());
-        let leases = Arc::new(Leases::new(None));
+        let leases = Arc::new(Leases::new(None, None));
         Ok(Redlock::from_parts(
             self.prefix,
             defaults,

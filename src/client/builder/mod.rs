@@ -367,22 +367,36 @@ impl RedlockBuilder {
         self
     }
 
-    /// Limits how long a stalled runtime keeps its leases and leaderships, so that a standby can take over from a
-    /// deadlocked program. By default there is no limit, because work that is merely slow must stay exclusive.
+    /// Limits how long a stalled program keeps its leases and leaderships, so that a standby can take over after a
+    /// deadlock. By default there is no limit, because work that is merely slow must stay exclusive.
     ///
-    /// A runtime is stalled while it runs none of its tasks, because all its workers are blocked, or because it has
-    /// ended. Only one continuous stall counts. At the limit, every lease with a [watchdog](crate::docs::glossary) is
+    /// Two kinds of stalls count, each only while it is continuous:
+    ///
+    /// * The runtime runs none of its tasks, because all its workers are blocked, or because it has ended. That affects
+    ///   all leases of the client, unless the client has its [`own_thread`](Self::own_thread).
+    /// * The work of `run`, `lead` or a similar call does not yield, as in a deadlock or in `block_in_place`. That affects
+    ///   the leases of this call, even if other threads could renew them.
+    ///
+    /// At the limit, each of those leases that has a [watchdog](crate::docs::glossary) is
     /// [lost](crate::LossReason::Stalled): its cancellation token fires, and its renewals stop. Its keys stay, so the
     /// next holder gets the lock within a TTL. **Work that is still running then has a rival**, so choose a limit
-    /// well above the longest time for which your program blocks.
+    /// well above the longest time for which your program blocks. Run longer work with the lease's
+    /// [`spawn_blocking`](crate::LeaseHandle::spawn_blocking), which is no stall.
     ///
     /// With `Duration::ZERO`, no thread ever renews the leases of a stalled runtime. They then last until their
     /// deadlines, and the client opens no further connections.
     ///
-    /// The limit has no effect on a client with its [`own_thread`](Self::own_thread), which no program stalls, or on a mock.
+    /// The limit has no effect on a blocking client, whose work never yields, or on a mock.
     pub fn max_stall(mut self, limit: Duration) -> Self {
         self.max_stall = Some(limit);
         self
+    }
+
+    /// A blocking client does all its work within one poll, so `max_stall` would end any long work.
+    #[cfg(feature = "blocking")]
+    pub(super) fn for_blocking_client(mut self) -> Self {
+        self.max_stall = None;
+        self.own_thread(true)
     }
 
     /// Sets whether clients of the crate [fred] carry the connections for locks and for the notifications that wake

@@ -18,7 +18,7 @@ impl<R> LockRequest<R> {
     /// on the longer TTL is rejected: [`watchdog(false)`](Self::watchdog), a [`min_hold`](Self::min_hold) beyond the
     /// window, and [`detach`](crate::Lease::detach).
     ///
-    /// Renewals stop while the runtime is blocked: see [blocking work](crate::docs::library#blocking-work).
+    /// The renewals go on while the runtime is blocked: see [blocking work](crate::docs::library#blocking-work).
     #[doc(alias("expiry", "lease_time"))]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.options.ttl = Some(ttl);

@@ -1,4 +1,4 @@
-//! Keeps a lease from its caller while its renewal is overdue, as after a stall of the runtime (A5).
+//! Keeps a lease from its caller while less than a third of its validity is left, as after a stall of the runtime (A5).
 //!
 //! The caller's work may block the runtime before the watchdog has run, and the rescue needs time to connect (L10).
 

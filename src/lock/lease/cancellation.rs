@@ -11,6 +11,7 @@ use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOw
 use super::LeaseHandle;
 use super::scoped::{grace_period_begins, time_until_told_to_stop};
 use super::shared::SharedLease;
+use crate::error::LossReason;
 use crate::sys::mutex::lock;
 use crate::sys::runtime::{Runtime, Timer};
 
@@ -66,7 +67,7 @@ fn cancel_at_end(lease: &Arc<SharedLease>, token: CancellationToken, runtime: &R
     });
 }
 
-/// Cancels a lease's token from the timer thread, because the work may block the task that would do so (L10).
+/// Cancels a lease's token from the timer thread, because the work may block the task that would do so (L15).
 struct DeadlineAlarm {
     lease: Weak<SharedLease>,
     timer: Mutex<Option<Timer>>,
@@ -112,10 +113,16 @@ impl Wake for Ring {
 
 impl SharedLease {
     /// Tells the work to stop, without the help of any task.
-    pub(super) fn cancel_token(&self) {
+    fn cancel_token(&self) {
         if let Some(token) = self.cancellation.get() {
             token.cancel();
         }
+    }
+
+    /// Ends the lease at the builder's `max_stall` (L16).
+    pub(super) fn lose_to_stall(&self) {
+        self.lose(LossReason::Stalled);
+        self.cancel_token();
     }
 }
 

@@ -42,7 +42,7 @@ impl Lease {
     }
 }
 
-/// Lets the lease's current client publish the term, if the lease has one (L10).
+/// Lets the lease's current client publish the term, if the lease has one (L14).
 pub(super) fn resume_term(lease: &Arc<SharedLease>) {
     if let Some(term) = lease.token.filter(|_| lease.has_term.load(SeqCst)) {
         let task = publish_term(lease.clone(), term);

@@ -13,6 +13,7 @@
 //! | `release.rs` | releasing, dropping and detaching |
 //! | `breaking.rs` | notices that an operator asks the holder to stop, or deletes its keys |
 //! | `scoped.rs` | runs work under leases, and cancels it before they expire |
+//! | `long_poll.rs` | ends the leases of such work if it does not yield for `max_stall` |
 //! | `blocking_work.rs` | runs work on a thread that owns the lease, too |
 //! | `cancellation.rs` | the token that tells work to stop |
 //! | `once/` | marks scheduled work as done |
@@ -29,6 +30,7 @@ mod breaking;
 mod cancellation;
 mod detached;
 pub(crate) mod leadership;
+mod long_poll;
 pub(crate) mod multi;
 mod nested;
 pub(crate) mod note;

@@ -33,7 +33,7 @@ pub(super) fn start(lease: Arc<SharedLease>, text: Arc<str>) -> impl Future<Outp
     async move { wait_for_quorum(&lease, &settled).await }
 }
 
-/// Lets the second client keep the note of a lease that it has rescued (L10).
+/// Lets the second client keep the note of a lease that it has rescued (L14).
 pub(super) fn resume(lease: &Arc<SharedLease>) {
     if let Some(text) = lease.note.get() {
         let settled = CancellationToken::new();

@@ -35,6 +35,8 @@ pub(crate) struct OwnedLeases<L> {
     unreleased: Mutex<Vec<(Arc<str>, Instant)>>,
     /// `None` for a client with its own thread, a mock and custom nodes.
     pub(super) rescue: Option<Arc<dyn Rescue<L>>>,
+    /// How long a stall may last. `None` also for the builder's limit of zero, which ends no lease early.
+    pub(super) max_stall: Option<Duration>,
 }
 
 /// Lists one `Lease` value until its deletions are under way. A lost lease stays listed, because its work may still run.
@@ -45,13 +47,14 @@ pub(crate) struct Ownership<L> {
 }
 
 impl<L> OwnedLeases<L> {
-    pub(crate) fn new(rescue: Option<Arc<dyn Rescue<L>>>) -> Self {
+    pub(crate) fn new(rescue: Option<Arc<dyn Rescue<L>>>, max_stall: Option<Duration>) -> Self {
         OwnedLeases {
             resources: Mutex::default(),
             emptied: ChangeCount::default(),
             stop: CancellationToken::new(),
             unreleased: Mutex::default(),
             rescue,
+            max_stall: max_stall.filter(|limit| !limit.is_zero()),
         }
     }
 

@@ -30,10 +30,13 @@ impl LeaseHandle {
 }
 
 impl SharedLease {
-    /// Returns whether the lease is held, and time has made it short. With a large allowance for drift, even a
-    /// new lease looks overdue.
+    /// Returns whether the lease is held, but has so little time left that a rescue might come too late (A5).
+    ///
+    /// A renewal that is confirmed within the last third leaves two thirds, so stalls cannot keep a call renewing.
     pub(crate) fn has_missed_renewal(&self) -> bool {
-        self.now() >= self.started + self.ttl() / 3 && self.is_renewal_overdue() && self.is_held()
+        let state = self.lock_current();
+        let remaining = state.remaining(self.now());
+        !remaining.is_zero() && remaining < state.settings().validity / 3 && !state.is_capped()
     }
 
     /// Makes up for a missed renewal, and retries until one is confirmed or the lease has ended. Cancel safe.

@@ -32,7 +32,7 @@ use crate::sys::spans::Instrument;
 use crate::sys::timer::timeout;
 use crate::sys::{log, millis, reports, spans};
 
-/// How long a drop blocks for the second client's release, once the first client's runtime has ended (L10).
+/// How long a drop blocks for the second client's release, once the first client's runtime has ended (L18).
 const MAX_DROP_WAIT: Duration = Duration::from_secs(1);
 
 impl Lease {

@@ -69,7 +69,7 @@ pub(super) async fn lengthen(lease: &Arc<SharedLease>, wanted: &LockSettings) ->
     renew(lease).await.map(drop)
 }
 
-/// Asks again if a second client has rescued the lease meanwhile, because the first client's replies then count no more (L10).
+/// Asks again if a second client has rescued the lease meanwhile, because the first client's replies then count no more (L13).
 async fn extend_with_current_client(
     lease: &Arc<SharedLease>,
     request_timeout: Option<Duration>,
@@ -224,7 +224,7 @@ fn may_repair_to_quorum(lease: &SharedLease, round: &Round) -> bool {
     has_quorum && is_view_settled && is_intact
 }
 
-/// Returns whether the node lacks the key, or has one that only the rescue has made unchecked (L10).
+/// Returns whether the node lacks the key, or has one that only the rescue has made unchecked (L13).
 fn counts_as_missing(lease: &SharedLease, round: &Round, node: usize) -> bool {
     let is_only_unread = |keys: &Keys| {
         let mut tracked = keys.requester().tracked().lock();

@@ -1,14 +1,17 @@
 //! Runs a caller's work under one or more leases, and cancels the work shortly before any of them expires.
 
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, select_all};
+use futures_util::future::{BoxFuture, FutureExt, SelectAll, select_all};
 
 use super::LeaseHandle;
+use super::long_poll::PollTimer;
 use super::shared::SharedLease;
-use crate::error::{Lost, Progress, ReleaseOutcome};
+use crate::error::{ExtendError, Lost, Progress, ReleaseOutcome};
 use crate::sys::timer::timeout;
 
 /// Work is cancelled at least this long before the deadline, because timers fire up to a millisecond or two late.
@@ -106,10 +109,17 @@ pub(crate) async fn run_under<W: Future>(
         return Err(end_work(lease, lease.shared.loss(), Progress::NotBegun));
     }
     let mut unfinished = UnfinishedWork(leases);
-    let outcome = tokio::select! {
-        biased;
-        (lost, index, _) = select_all(leases.iter().map(|lease| work_must_end(&lease.shared))) => Err((lost, index)),
-        output = work() => Ok(output),
+    let outcome = {
+        let mut watch = Watch::new(leases);
+        let mut work = pin!(work());
+        poll_fn(move |cx| {
+            if let Some(loss) = watch.loss(cx) {
+                return Poll::Ready(Err(loss));
+            }
+            let _timed = watch.poll_timer.as_deref().map(PollTimer::begin_poll);
+            work.as_mut().poll(cx).map(Ok)
+        })
+        .await
     };
     unfinished.disarm();
     let output = outcome.map_err(|(lost, index)| end_work(&leases[index], lost, Progress::Dropped))?;
@@ -117,6 +127,37 @@ pub(crate) async fn run_under<W: Future>(
     match end_stopped_work(leases) {
         Some(lost) if !has_failed(&output) => Err(lost),
         _ => Ok(output),
+    }
+}
+
+/// Watches the leases of running work. It is not generic, so that it is compiled only once.
+struct Watch<'a> {
+    leases: &'a [LeaseHandle],
+    first_end: SelectAll<BoxFuture<'a, Lost>>,
+    poll_timer: Option<Arc<PollTimer>>,
+}
+
+impl<'a> Watch<'a> {
+    fn new(leases: &'a [LeaseHandle]) -> Self {
+        Watch {
+            leases,
+            first_end: select_all(leases.iter().map(|lease| work_must_end(&lease.shared))),
+            poll_timer: PollTimer::start(leases),
+        }
+    }
+
+    /// Returns the loss that ends the work, and the index of its lease. Otherwise the task is woken at that loss.
+    fn loss(&mut self, cx: &mut Context<'_>) -> Option<(Lost, usize)> {
+        if let Poll::Ready((lost, index, _)) = self.first_end.poll_unpin(cx) {
+            return Some((lost, index));
+        }
+        // After a stall or a pause, the work can be woken before the runtime has fired its timers (E10).
+        let mut ended = (0..).zip(self.leases).filter(|(_, lease)| !lease.is_held());
+        ended.find_map(|(index, lease)| match lease.shared.ended_error() {
+            ExtendError::Lost(lost) => Some((lost, index)),
+            // A leader that has resigned goes on working.
+            _ => None,
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Keeps the result of each node's last successful poll, from which the next poll starts (G1).
 //!
-//! A client shares these results with the second client that rescues its leases (L10). The servers in the
+//! A client shares these results with the second client that rescues its leases (L14). The servers in the
 //! URL may be down by then, and the first client's runtime cannot be asked for the others. No result decides
 //! whether a vote counts: it only says whom to ask, and how many answers a majority needs at least.
 //!

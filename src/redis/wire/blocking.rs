@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::sys::mutex::lock;
+use crate::sys::reports;
 
 /// How long a pipe that has been read before may take to give new content. A named pipe blocks without a writer.
 const PIPE_WAIT: Duration = Duration::from_millis(100);
@@ -48,7 +49,7 @@ pub(crate) fn on_a_thread<T: Send + 'static>(
     let (sender, receiver) = oneshot::channel();
     let thread = thread::Builder::new().name("quorlock-blocking".into());
     // Sending fails if the caller has dropped the future, which is harmless.
-    let started = thread.spawn(move || drop(sender.send(work())));
+    let started = thread.spawn(reports::for_new_thread(move || drop(sender.send(work()))));
     async move {
         started.map_err(|error| error.to_string())?;
         receiver

@@ -175,7 +175,7 @@ impl Requester {
         self.tracked.lock().may_last_until(Instant::now() + self.ttl);
     }
 
-    /// Returns a requester for the same keys through another client, which learns what this client knows of them (L10).
+    /// Returns a requester for the same keys through another client, which learns what this client knows of them (L13).
     pub(super) fn successor(
         &self,
         context: &Context,

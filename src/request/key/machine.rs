@@ -16,7 +16,7 @@
 //! | A11: an unchecked key has no vote | `checks_lost`, `review` |
 //! | A12: a plain `SET` has no deadline | `set_abandoned`, `poll_deletion_behind_set` |
 //! | E4: a node that had the key denies having it | `key_seen`, `key_missed` |
-//! | L10: a second client rescues the lease | `hand_over`, `is_only_unread`, `begin_undo` |
+//! | L13: a second client rescues the lease | `hand_over`, `is_only_unread`, `begin_undo` |
 
 use std::time::Duration;
 

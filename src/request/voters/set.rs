@@ -99,7 +99,7 @@ impl NodeSet {
         }
     }
 
-    /// Switches to the view that another client with the same configuration has followed, if it is newer than the current one (L10).
+    /// Switches to the view that another client with the same configuration has followed, if it is newer than the current one (L14).
     pub(crate) fn inherit(&self, view: &Arc<AgreedView>) {
         let current = lock(&self.current);
         if view.version() > current.version() {

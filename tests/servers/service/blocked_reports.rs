@@ -1,4 +1,4 @@
-//! A log subscriber and a metrics recorder that wait for the blocked program, as for its lock of stdout (L10).
+//! A log subscriber and a metrics recorder that wait for the blocked program, as for its lock of stdout (L17).
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -64,11 +64,37 @@ impl Recorder for Blocking {
     }
 }
 
+/// Passes the lines of fred and rustls on to the subscriber, as `tracing-subscriber` does by default.
+struct ToTracing;
+
+impl log::Log for ToTracing {
+    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+        true
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        tracing::debug!("{}", record.args());
+    }
+
+    fn flush(&self) {}
+}
+
 #[test]
 fn a_blocked_subscriber_and_recorder_stop_neither_the_rescue_nor_the_timers() {
+    block_the_reports(false);
+}
+
+#[test]
+fn the_lines_of_another_crate_do_not_make_the_second_client_wait_for_the_subscriber() {
+    block_the_reports(true);
+}
+
+fn block_the_reports(is_through_fred: bool) {
     if crate::own_process::has_passed_alone() {
         return;
     }
+    log::set_logger(&ToTracing).unwrap();
+    log::set_max_level(log::LevelFilter::Debug);
     let subscriber = tracing_subscriber::fmt()
         .with_ansi(false)
         .with_writer(|| Blocking);
@@ -82,7 +108,7 @@ fn a_blocked_subscriber_and_recorder_stop_neither_the_rescue_nor_the_timers() {
     runtime.unwrap().block_on(async {
         let testbed = Testbed::start(3).await.unwrap();
         let builder = unguarded(testbed.urls()).ttl(TTL).node_budget(TTL / 3);
-        let redlock = builder.connect().await.unwrap();
+        let redlock = builder.through_fred(is_through_fred).connect().await.unwrap();
         let lease = redlock.lock("job").await.unwrap();
         let capped = redlock.lock("capped").max_hold(TTL * 9 / 10).await.unwrap();
         let token = capped.cancellation_token();

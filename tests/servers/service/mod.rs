@@ -7,6 +7,7 @@ mod credentials;
 mod early_writes;
 mod known_peers;
 mod logs;
+mod max_stall;
 mod minority;
 mod restarts;
 mod shutdown;

@@ -1,13 +1,15 @@
-//! One holder's runtime stalls at the worst times: right after its acquire, before its call has returned, and
-//! across its limits (A5, L10). Times are in milliseconds.
+//! One holder's runtime stalls at the worst times: right after its acquire, before its call has returned, again and
+//! again, and across its limits (A5, E10, L10). Times are in milliseconds.
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
+use std::task::ready;
 
 use fastrand::Rng;
 use futures_util::poll;
-use quorlock::{LeaseHandle, LossReason, Redlock, RedlockBuilder};
+use quorlock::{LeaseHandle, LossReason, Occurrence, Redlock, RedlockBuilder, RunError};
 use tokio::time::sleep;
 
 use super::gate::{Gate, Uninstall};
@@ -23,7 +25,7 @@ const ROUND_TRIP: u64 = 100;
 
 const RESCUES: Simulation = Simulation {
     scenario: run,
-    seeds: (20, 100),
+    seeds: (32, 160),
     events: &[
         "outlasted a node with replies unread",
         "late lock",
@@ -37,6 +39,10 @@ const RESCUES: Simulation = Simulation {
         "lost at max_stall",
         "lost without a second client",
         "told to stop at max_hold",
+        "granted beside a blocking task",
+        "answered beside a task that blocks for long",
+        "work dropped after a pause",
+        "leader dropped after a pause",
     ],
     rare_events: &[],
 };
@@ -53,6 +59,8 @@ struct Holder {
     nodes: Vec<usize>,
     /// When the world lets node 0 fail.
     failure: Rc<Cell<Option<u64>>>,
+    /// For how long the world is to pause the whole process.
+    pause: Rc<Cell<Option<u64>>>,
 }
 
 fn run(seed: u64, ledger: SharedLedger) {
@@ -67,6 +75,8 @@ fn run(seed: u64, ledger: SharedLedger) {
     let latencies = nodes.iter().map(latency).collect();
     let (failure, is_done) = (Rc::new(Cell::new(None)), Rc::new(Cell::new(false)));
     let (own_failure, own_is_done, own_rng) = (failure.clone(), is_done.clone(), rng.fork());
+    let pause = Rc::new(Cell::new(None));
+    let own_pause = pause.clone();
     let process = world.start(&nodes.clone(), async move |host, builder| {
         let mut holder = Holder {
             host,
@@ -74,6 +84,7 @@ fn run(seed: u64, ledger: SharedLedger) {
             rng: own_rng,
             nodes,
             failure: own_failure,
+            pause: own_pause,
         };
         if let Err(violation) = holder.play(seed, builder.ttl(ms(TTL))).await {
             holder.host.ledger.borrow_mut().violations.push(violation);
@@ -81,10 +92,18 @@ fn run(seed: u64, ledger: SharedLedger) {
         own_is_done.set(true);
     });
     process.routes.latencies = latencies;
+    let holder = process.host.number;
     let end = world.now + 20 * TTL;
     while !is_done.get() {
         assert!(world.now < end, "the holder hangs");
         world.pass(25);
+        if let Some(length) = pause.take() {
+            let index = world.find(holder).unwrap();
+            world.processes[index].is_frozen = true;
+            world.pass(length);
+            let now = world.now;
+            world.processes[index].thaw(now, rng.bool());
+        }
         if failure.get().is_some_and(|at| at <= world.now) {
             failure.set(None);
             if rng.bool() {
@@ -104,7 +123,7 @@ fn ensure(is_true: bool, violation: &str) -> Result<(), String> {
 
 impl Holder {
     async fn play(&mut self, seed: u64, builder: RedlockBuilder) -> Result<(), String> {
-        let event = match seed % 20 {
+        let event = match seed % 32 {
             0..4 => self.lose_a_node_with_replies_unread(builder).await?,
             4 => self.stop_polling_a_late_call(builder).await?,
             5 => self.nest_in_an_old_lease(builder).await?,
@@ -112,7 +131,12 @@ impl Holder {
             16 => self.cancel_a_late_call(builder).await?,
             17 => self.reach_max_stall(builder).await?,
             18 => self.stall_without_second_client(builder).await?,
-            _ => self.reach_max_hold(builder).await?,
+            19 => self.reach_max_hold(builder).await?,
+            kind @ 20..28 => {
+                self.call_beside_a_blocking_task(kind % 4, kind >= 24, builder)
+                    .await?
+            }
+            kind => self.pause_beyond_the_deadline(kind % 4, builder).await?,
         };
         self.host.note(event, "");
         Ok(())
@@ -228,7 +252,7 @@ impl Holder {
         let mut call = Box::pin(client.lock("job").min_hold(ms(TTL)).try_acquire());
         assert!(poll!(call.as_mut()).is_pending());
         sleep(ms(ROUND_TRIP)).await;
-        self.stall(TTL / 2).await;
+        self.stall(TTL * 7 / 10).await;
         ensure(
             poll!(call.as_mut()).is_pending(),
             "the call has awaited no renewal",
@@ -242,7 +266,7 @@ impl Holder {
         let client = self.connect(builder).await;
         let mut single = Box::pin(client.lock("job").try_acquire());
         let mut multi = Box::pin(client.lock_all(["other"]).try_acquire());
-        for stall in [TTL / 2, 0] {
+        for stall in [TTL * 7 / 10, 0] {
             assert!(poll!(single.as_mut()).is_pending() && poll!(multi.as_mut()).is_pending());
             sleep(ms(ROUND_TRIP)).await;
             self.stall(stall).await;
@@ -313,5 +337,114 @@ impl Holder {
         sleep(ms(4)).await;
         ensure(token.is_cancelled(), "the token has not fired")?;
         Ok("told to stop at max_hold")
+    }
+
+    /// Another task works in blocking steps, and lets the others run for a millisecond between two steps.
+    async fn call_beside_a_blocking_task(
+        &mut self,
+        kind: u64,
+        are_steps_long: bool,
+        builder: RedlockBuilder,
+    ) -> Result<&'static str, String> {
+        let client = self.connect(builder).await;
+        let percent = self.rng.u64(if are_steps_long { 50..95 } else { 41..49 });
+        let step = TTL * percent / 100;
+        let detached = client.lock("detached").await.unwrap().try_detach();
+        let detached = detached.unwrap().unwrap();
+        let mut call = pin!(async {
+            match kind {
+                0 => client.lock("job").within(ms(TTL / 3)).await.map(drop),
+                1 => client.lock_all(["job", "other"]).try_acquire().await.map(drop),
+                2 => client.scope().lock("job").try_acquire().await.map(drop),
+                // A campaign would go on after long steps, and a detached lease does not outlast the steps of its attach.
+                _ if !are_steps_long => client.election("job").campaign().await.map(drop),
+                _ => {
+                    return client
+                        .attach(&detached)
+                        .await
+                        .map(drop)
+                        .map_err(|it| it.to_string());
+                }
+            }
+            .map_err(|error| error.to_string())
+        });
+        let call = poll_fn(|cx| {
+            ready!(self.gate.poll(cx));
+            call.as_mut().poll(cx)
+        });
+        let blocking_task = async {
+            for _ in 0..8 {
+                sleep(ms(1)).await;
+                self.stall(step).await;
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = call => answer,
+            () = blocking_task => return Err(format!("no answer after eight steps of {step}")),
+        };
+        if are_steps_long {
+            return Ok("answered beside a task that blocks for long");
+        }
+        answer.map_err(|error| format!("beside steps of {step}: {error}"))?;
+        Ok("granted beside a blocking task")
+    }
+
+    /// After the pause, the work is ready to go on, and the runtime has not fired its timers yet.
+    async fn pause_beyond_the_deadline(
+        &mut self,
+        kind: u64,
+        builder: RedlockBuilder,
+    ) -> Result<&'static str, String> {
+        let client = self.connect(builder).await;
+        let (before, length) = (self.rng.u64(..TTL), self.rng.u64(TTL..2 * TTL));
+        let (has_paused, is_polled_late) = (Cell::new(false), Cell::new(false));
+        let work = async |lease: LeaseHandle| {
+            if has_paused.replace(true) {
+                return;
+            }
+            let mut steps = pin!(async {
+                sleep(ms(before)).await;
+                self.pause.set(Some(length));
+                lease.cancellation_token().cancelled().await;
+            });
+            poll_fn(|cx| {
+                is_polled_late.set(is_polled_late.get() || !lease.is_held());
+                steps.as_mut().poll(cx)
+            })
+            .await;
+        };
+        let outcome = match kind {
+            0 => client.lock("job").run(work).await,
+            1 => {
+                let request = client.lock_all(["job", "other"]);
+                request.run(|leases| work(leases.leases()[1].clone())).await
+            }
+            2 => {
+                let work = async |lease| {
+                    work(lease).await;
+                    Ok(())
+                };
+                let once = client
+                    .lock("job")
+                    .run_once(Occurrence::named("night", ms(100 * TTL)).unwrap(), work);
+                once.await.map(drop)
+            }
+            _ => {
+                let mut terms = 0;
+                let leading = client.election("job").lead(|leadership| {
+                    terms += 1;
+                    work(leadership.handle())
+                });
+                leading.await.unwrap();
+                ensure(!is_polled_late.get(), "the leader was polled after its deadline")?;
+                ensure(terms == 2, "the leader has left the election")?;
+                return Ok("leader dropped after a pause");
+            }
+        };
+        ensure(!is_polled_late.get(), "the work was polled after its deadline")?;
+        let is_dropped = matches!(outcome, Err(RunError::Lost(lost)) if !lost.has_work_finished());
+        ensure(is_dropped, "the call has not reported dropped work")?;
+        Ok("work dropped after a pause")
     }
 }

@@ -1,4 +1,4 @@
-//! The keys of one lease: the claim of the client that renews them, and after a rescue also the first client's claim (L10).
+//! The keys of one lease: the claim of the client that renews them, and after a rescue also the first client's claim (L13).
 
 use std::mem;
 use std::ops::{Deref, DerefMut};

@@ -4,7 +4,6 @@
 //! not run by the next check, the runtime is stalled. Only then does a check read the leases, so its usual cost does not
 //! depend on their number.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Wake, Waker};
@@ -14,7 +13,6 @@ use tokio::time::Instant;
 
 use super::clients::{Connect, SecondClient};
 use super::moving::move_to;
-use crate::error::LossReason;
 use crate::lock::lease::LOG_TARGET;
 use crate::lock::lease::owned::Rescue;
 use crate::lock::lease::shared::{Leases, SharedLease};
@@ -23,7 +21,7 @@ use crate::node::{Fault, NodeState};
 use crate::request::NodeHealth;
 use crate::request::context::Context;
 use crate::sys::mutex::lock;
-use crate::sys::runtime::{self, EndOfTasks, Runtime, Stage, Timer};
+use crate::sys::runtime::{self, Activity, EndOfTasks, Runtime, Stage, Timer};
 use crate::sys::{log, millis, reports};
 
 /// Finding a stall and connecting take three checks, and so a tenth of the shortest TTL.
@@ -53,8 +51,9 @@ struct Monitor {
 struct State {
     next_check: Option<Timer>,
     checks: u64,
-    /// When the runtime was given the latest probe.
-    probed_at: Option<Instant>,
+    /// When the runtime was given the latest probe, or was later seen to run other tasks.
+    stall_began: Option<Instant>,
+    activity: Activity,
     /// The leases that were rescued own the second client.
     second: Option<Weak<dyn SecondClient>>,
     /// Keeps the second client while leases wait for it.
@@ -68,8 +67,7 @@ struct Check(Weak<Monitor>);
 impl Wake for Check {
     fn wake(self: Arc<Self>) {
         if let Some(monitor) = self.0.upgrade() {
-            // A check wakes the program's tasks, and a panic of their executor must not end the timer thread.
-            let _ = catch_unwind(AssertUnwindSafe(|| monitor.check()));
+            monitor.check();
         }
     }
 }
@@ -123,7 +121,7 @@ pub(crate) fn monitored_leases(
             is_probe_pending: Arc::default(),
             state: Mutex::default(),
         });
-        Leases::new(Some(monitor))
+        Leases::new(Some(monitor), max_stall)
     })
 }
 
@@ -155,7 +153,7 @@ impl Monitor {
         let mut stalled_too_long = Vec::new();
         if is_stalled || is_review_due || state.awaited.is_some() {
             let leases = self.review_interval(&mut state, &leases);
-            if self.has_reached_max_stall(&state) {
+            if self.has_reached_max_stall(&mut state) {
                 state.awaited = None;
                 stalled_too_long = leases;
             } else {
@@ -163,7 +161,7 @@ impl Monitor {
             }
         }
         if state.next_check.is_some() && !self.is_probe_pending.swap(true, SeqCst) {
-            state.probed_at = Some(Instant::now());
+            state.stall_began = Some(Instant::now());
             let is_pending = self.is_probe_pending.clone();
             let probe = async move { is_pending.store(false, SeqCst) };
             // Not in the watchdogs' pool: waking that from this thread would put it behind a flood of tasks (T7). Another task spawns
@@ -172,15 +170,20 @@ impl Monitor {
         }
         drop(state);
         for lease in stalled_too_long {
-            lease.lose(LossReason::Stalled);
-            lease.cancel_token();
+            lease.lose_to_stall();
         }
     }
 
-    fn has_reached_max_stall(&self, state: &State) -> bool {
-        let stalled_since = state.probed_at.filter(|_| self.is_probe_pending.load(SeqCst));
-        let is_over = |(since, limit): (Instant, Duration)| since.elapsed() >= limit;
-        stalled_since.zip(self.max_stall).is_some_and(is_over) && !self.runtime.has_own_time()
+    fn has_reached_max_stall(&self, state: &mut State) -> bool {
+        let Some(limit) = self.max_stall.filter(|_| self.is_probe_pending.load(SeqCst)) else {
+            return false;
+        };
+        // The probe may only be waiting behind many other tasks.
+        let earlier = std::mem::replace(&mut state.activity, self.runtime.activity());
+        if state.activity.has_run_tasks_since(&earlier) {
+            state.stall_began = Some(Instant::now());
+        }
+        state.stall_began.is_some_and(|began| began.elapsed() >= limit) && !self.runtime.has_own_time()
     }
 
     /// Returns the leases that a stall may affect, and fits the interval to them.

@@ -74,6 +74,22 @@ async fn successor_leads_one_round_trip_after_resignation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_work_of_a_leader_that_has_resigned_goes_on() {
+    let election = new_client(&servers(3)).election("cron").ttl(ms(3_000));
+    let mut terms = 0;
+    let led = election.lead(|leadership| {
+        terms += 1;
+        async move {
+            let _ = leadership.resign().await;
+            sleep(ms(10_000)).await;
+            "finished"
+        }
+    });
+    assert_eq!(led.await.unwrap(), "finished");
+    assert_eq!(terms, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn term_ignores_client_defaults_and_scope() {
     let defaults = Redlock::builder()
         .watchdog(false)
