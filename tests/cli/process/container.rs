@@ -15,8 +15,8 @@ fn start_as_pid_1(urls: &[String], line: &str) -> Running {
     Running::start(command)
 }
 
-/// Sends TERM to the child of `unshare`, and checks its exit code.
-async fn ends_on_term(container: Running, line: &str, expected: i32) {
+/// Sends TERM to the child of `unshare`, and checks its exit code. Returns its standard error.
+async fn ends_on_term(container: Running, line: &str, expected: i32) -> String {
     let parent = format!("PPid:\t{}\n", container.child.id().unwrap());
     let child = std::fs::read_dir("/proc").unwrap().flatten().find(|process| {
         std::fs::read_to_string(process.path().join("status")).is_ok_and(|status| status.contains(&parent))
@@ -25,6 +25,7 @@ async fn ends_on_term(container: Running, line: &str, expected: i32) {
     kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
     let (code, said) = container.end().await;
     assert_eq!(code, Some(expected), "{line}: {said}");
+    said
 }
 
 #[tokio::test]
@@ -64,6 +65,17 @@ async fn term_ends_each_command_that_waits_for_a_node_needs_namespaces() {
         let _connection = timeout(PATIENCE, silent.accept()).await.expect(&line).unwrap();
         ends_on_term(container, &line, code).await;
     }
+}
+
+#[tokio::test]
+async fn term_stops_a_leaders_service_behind_its_script_needs_namespaces() {
+    let testbed = one_node().await;
+    let mut container = start_as_pid_1(&testbed.urls(), "lead job -- sh");
+    let service = r#"trap "echo stopped >&2; exit" TERM; echo ready; while :; do sleep 0.02; done"#;
+    container.send_line(&format!("sh -c '{service}'; exit")).await;
+    container.line().await;
+    let stderr = ends_on_term(container, "lead", 143).await;
+    assert!(stderr.lines().any(|line| line == "stopped"), "{stderr}");
 }
 
 #[tokio::test]

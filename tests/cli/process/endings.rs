@@ -1,5 +1,7 @@
 //! The table of running.md: what becomes of a leftover process and of the lock, for each way in which a command ends.
 
+use std::time::{Duration, Instant};
+
 use common::{tell, unique};
 use futures_util::future::join_all;
 use quorlock::testbed::Testbed;
@@ -290,8 +292,11 @@ async fn a_leader_names_the_processes_that_it_ends() {
     let testbed = one_node().await;
     for (code, leftover, expected) in [(0, DAEMON, 70), (1, WORKER, 1)] {
         let mut job = Job::start_with(&testbed, "lead", "-q -- sh", &[leftover]).await;
+        let before_exit = Instant::now();
         job.cause(Ending::Code(code)).await;
         let (exit_code, stderr) = job.tool.end().await;
+        // A helper that ends by itself in this time is no service in the background.
+        assert!(code != 0 || before_exit.elapsed() >= Duration::from_secs(2));
         assert_eq!(
             (exit_code, stderr.lines().count()),
             (Some(expected), 1),
@@ -299,7 +304,7 @@ async fn a_leader_names_the_processes_that_it_ends() {
         );
         assert!(stderr.contains(&job.pids[0].to_string()), "{stderr}");
         assert_eq!(
-            stderr.contains("must stay in the foreground"),
+            stderr.contains("must stay in the foreground, so quorlock exits with 70"),
             code == 0,
             "{stderr}"
         );

@@ -12,6 +12,8 @@ mod reports;
 pub(crate) mod signals;
 #[cfg(target_os = "linux")]
 mod start_scripts;
+#[cfg(target_os = "linux")]
+mod stops;
 mod streams;
 pub(crate) mod suspending;
 mod systemd;

@@ -18,38 +18,49 @@ const SERVER: &str = r#"exec 3<&0; for signal in TERM INT QUIT HUP; do trap "ech
     (trap - INT QUIT; exec sh -c 'echo $$; exec cat') <&3 & worker=$!
     while kill -0 $worker; do sleep 0.02; done; wait $worker; echo "worker: $?""#;
 /// Starts the server under a name that is not a shell's.
-const SERVE: &str = r#"bash -c 'exec -a server bash -c "$SERVER"'"#;
+pub(super) const SERVE: &str = r#"bash -c 'exec -a server bash -c "$SERVER"'"#;
 /// The last command keeps a shell from replacing itself with the server.
-const START: &str = r#"cd / && sh -c "exec $SERVE"; exit"#;
+pub(super) const START: &str = r#"cd / && sh -c "exec $SERVE"; exit"#;
 const START_IN_TWO_SHELLS: &str = r#"cd / && bash -c "$START"; exit"#;
 
-struct Leader {
-    tool: Running,
-    key: String,
+pub(super) struct Leader {
+    pub(super) tool: Running,
+    pub(super) key: String,
     worker: u32,
 }
 
 impl Leader {
     /// Returns once the worker runs. The default of `--kill-after` is 1.5 s, and a renewal comes every 2 s.
     async fn start(testbed: &Testbed, options: &[&str], script: &str) -> Leader {
+        Leader::with_server(testbed, options, script, SERVER).await
+    }
+
+    pub(super) async fn with_server(
+        testbed: &Testbed,
+        options: &[&str],
+        script: &str,
+        server: &str,
+    ) -> Leader {
         let name = unique("web");
         let script = format!("ulimit -c 0; exec 2>/dev/null; {script}");
         let mut lead = with(&testbed.urls(), &["lead", "--json", "-v", "--ttl=6s", &name]);
         lead.args(options).args(["--", "sh", "-c", &script]);
-        lead.envs([("SERVER", SERVER), ("SERVE", SERVE), ("START", START)]);
+        lead.envs([("SERVER", server), ("SERVE", SERVE), ("START", START)]);
+        // Outside of the foreground of a terminal in which the tests may run.
+        lead.process_group(0);
         let mut tool = Running::start(lead);
         let worker = tool.line().await.parse().unwrap();
         let key = format!("quorlock:{name}");
         Leader { tool, key, worker }
     }
 
-    async fn assert_server_gets(&mut self, signal: Signal, name: &str) {
+    pub(super) async fn assert_server_gets(&mut self, signal: Signal, name: &str) {
         self.tool.signal(signal);
         assert_eq!(self.tool.line().await, name);
     }
 
     /// Lets the worker end, and checks that no signal has reached it. Returns the tool's exit code.
-    async fn finish_work(mut self) -> Option<i32> {
+    pub(super) async fn finish_work(mut self) -> Option<i32> {
         self.tool.close_input();
         assert_eq!(self.tool.rest().await, "worker: 0\n");
         self.tool.end().await.0
@@ -63,6 +74,10 @@ async fn an_orderly_stop_takes_as_long_as_the_service_needs() {
         (&[][..], START),
         (&[], START_IN_TWO_SHELLS),
         (&[], r#"setsid sh -c "exec $SERVE"; exit"#),
+        (
+            &[],
+            r#"trap 'exit 143' TERM; exec 3<&0; sh -c "exec $SERVE" <&3 & wait"#,
+        ),
         (&["--signal=command"], START),
     ];
     let stop = async |(options, script)| {

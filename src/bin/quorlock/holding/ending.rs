@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::process::group::Reach;
 use crate::process::job::Ended;
-use crate::process::signals::STOP;
+use crate::process::signals::{ORDERLY_STOP, STOP};
 
 /// The exit code with which `timeout` reports that the time is up.
 pub(super) const TIMED_OUT: i32 = 124;
@@ -20,10 +20,9 @@ const ALL_TIMED_OUT_CODES: [i32; 3] = [TIMED_OUT, 137, 143];
 /// How long `lead` lets its command's other processes exit by themselves. A `tee` that logs the command's
 /// output exits just after the command, and SIGTERM would lose the last lines, which explain a crash.
 const EXIT_DELAY: Duration = Duration::from_millis(200);
-
-/// The signals that ask a service for an orderly stop. ABRT is not among them: a watchdog sends it to a
-/// service that hangs.
-const ORDERLY_STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
+/// The same after a command has succeeded by itself. A process that is still there then makes `lead` fail, so a
+/// helper that only flushes its log needs more time.
+const SUCCESS_DELAY: Duration = Duration::from_secs(2);
 
 /// The subcommand that runs the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +56,8 @@ pub(super) struct Facts<'a> {
     pub(super) kill_after: Duration,
     /// Whether the user has chosen `kill_after`.
     pub(super) is_kill_after_given: bool,
+    /// Whether the user has given `--signal`.
+    pub(super) is_recipient_given: bool,
     pub(super) command: CommandState,
     /// Whether the command itself is `timeout`, by its file name.
     pub(super) is_command_timeout: bool,
@@ -117,7 +118,9 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
     // The leftover processes may be handling the signal that has ended the command, so SIGTERM comes later.
     let grace = facts.kill_after;
     let is_leader = facts.subcommand == Subcommand::Lead;
+    let has_succeeded_by_itself = ended == Ended::Code(0) && !is_told_to_stop;
     let (reach, terminate_after) = match ended {
+        _ if is_leader && has_succeeded_by_itself => (Reach::All, SUCCESS_DELAY),
         // Whatever outlasts a service would run beside the next leader.
         _ if is_leader => (Reach::All, EXIT_DELAY),
         _ if facts.signals.contains(&Signal::TERM) => (Reach::All, Duration::ZERO),
@@ -135,14 +138,19 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
     if facts.lease == LeaseState::Expiring {
         return Decision::StopAll;
     }
-    // A start script dies of the signal at once, and its service has yet to begin an orderly stop.
-    let spares_workers = is_leader && has_died_of_orderly_stop(ended, facts.signals);
+    // A wrapper may end at once, and in any way, while its service has yet to finish an orderly stop.
+    let is_orderly_stop = if facts.is_recipient_given {
+        has_died_of_orderly_stop(ended, facts.signals)
+    } else {
+        is_told_to_stop
+    };
+    let spares_workers = is_leader && is_orderly_stop && !facts.signals.contains(&Signal::ABORT);
     let is_killed = is_leader && (!spares_workers || facts.is_kill_after_given);
     Decision::AwaitLeftovers(LeftoverPlan {
         reach,
         spares_workers,
         // The service has put itself into the background. The exit code 0 would hide that no host serves.
-        fails_if_terminated: ended == Ended::Code(0) && !is_told_to_stop,
+        fails_if_terminated: has_succeeded_by_itself,
         notice_after: if is_killed { terminate_after } else { grace },
         terminate_after,
         kill_after: is_killed.then_some(terminate_after + grace),
@@ -154,7 +162,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Decision {
 /// Returns whether the command has died of a forwarded signal that asks for an orderly stop.
 fn has_died_of_orderly_stop(ended: Ended, forwarded: &[Signal]) -> bool {
     let is_cause = |signal: &Signal| ended == Ended::Signal(signal.as_raw()) && forwarded.contains(signal);
-    ORDERLY_STOP.iter().any(is_cause) && !forwarded.contains(&Signal::ABORT)
+    ORDERLY_STOP.iter().any(is_cause)
 }
 
 #[cfg(test)]
@@ -166,6 +174,7 @@ mod tests {
             subcommand: Subcommand::Run,
             kill_after: Duration::from_secs(5),
             is_kill_after_given: false,
+            is_recipient_given: false,
             command: CommandState::Ended(ended),
             is_command_timeout: false,
             signals,
@@ -208,30 +217,42 @@ mod tests {
     }
 
     #[test]
-    fn only_a_death_of_a_forwarded_stop_spares_a_leaders_processes() {
-        for (ended, signals, is_spared) in [
-            (Ended::Signal(15), &[Signal::TERM][..], true),
-            (Ended::Signal(2), &[Signal::HUP, Signal::INT], true),
-            (Ended::Signal(3), &[Signal::QUIT], true),
-            (Ended::Signal(15), &[], false),
-            (Ended::Signal(9), &[Signal::TERM], false),
-            (Ended::Code(143), &[Signal::TERM], false),
-            (Ended::Signal(1), &[Signal::HUP], false),
-            (Ended::Signal(6), &[Signal::ABORT], false),
-            (Ended::Signal(15), &[Signal::TERM, Signal::ABORT], false),
+    fn only_an_orderly_stop_spares_a_leaders_processes() {
+        // Whether they are spared by default, and with `--signal`.
+        for (ended, signals, has_seen_ctrl_c, expected) in [
+            (Ended::Signal(15), &[Signal::TERM][..], false, [true, true]),
+            (Ended::Signal(2), &[Signal::HUP, Signal::INT], false, [true, true]),
+            (Ended::Signal(3), &[Signal::QUIT], false, [true, true]),
+            (Ended::Signal(15), &[], false, [false, false]),
+            (Ended::Signal(9), &[Signal::TERM], false, [true, false]),
+            (Ended::Code(143), &[Signal::TERM], false, [true, false]),
+            (Ended::Code(0), &[Signal::TERM], false, [true, false]),
+            (Ended::Signal(2), &[], true, [true, false]),
+            (Ended::Signal(1), &[Signal::HUP], false, [false, false]),
+            (Ended::Signal(6), &[Signal::ABORT], false, [false, false]),
+            (
+                Ended::Signal(15),
+                &[Signal::TERM, Signal::ABORT],
+                false,
+                [false, false],
+            ),
         ] {
-            for is_kill_after_given in [false, true] {
-                let facts = Facts {
-                    is_kill_after_given,
-                    ..after(ended, signals)
-                };
-                let plan = plan_of_leader(facts);
-                assert_eq!(plan.spares_workers, is_spared, "{facts:?}");
-                assert_eq!(
-                    plan.kill_after.is_some(),
-                    is_kill_after_given || !is_spared,
-                    "{facts:?}"
-                );
+            for (is_recipient_given, is_spared) in [false, true].into_iter().zip(expected) {
+                for is_kill_after_given in [false, true] {
+                    let facts = Facts {
+                        is_kill_after_given,
+                        is_recipient_given,
+                        has_seen_ctrl_c,
+                        ..after(ended, signals)
+                    };
+                    let plan = plan_of_leader(facts);
+                    assert_eq!(plan.spares_workers, is_spared, "{facts:?}");
+                    assert_eq!(
+                        plan.kill_after.is_some(),
+                        is_kill_after_given || !is_spared,
+                        "{facts:?}"
+                    );
+                }
             }
         }
     }
@@ -249,7 +270,10 @@ mod tests {
                 has_seen_ctrl_c,
                 ..after(Ended::Code(code), signals)
             };
-            assert_eq!(plan_of_leader(facts).fails_if_terminated, fails, "{facts:?}");
+            let plan = plan_of_leader(facts);
+            assert_eq!(plan.fails_if_terminated, fails, "{facts:?}");
+            let delay = Duration::from_millis(if fails { 2000 } else { 200 });
+            assert_eq!(plan.terminate_after, delay, "{facts:?}");
         }
     }
 

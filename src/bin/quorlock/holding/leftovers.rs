@@ -3,6 +3,7 @@
 use tokio::time::Instant;
 
 use super::ending::{LeftoverPlan, Subcommand, TIMED_OUT};
+use crate::exit::IN_BACKGROUND;
 use crate::output::event::{Event, EventLevel};
 use crate::output::report::Report;
 use crate::process::group::Reach;
@@ -46,6 +47,7 @@ impl LeftoverWait {
         notify: impl FnOnce(&[i32]),
     ) -> Option<Instant> {
         select_recipients(plan, job);
+        job.forward_due_stops();
         let waited = self.began.elapsed();
         if plan.notice_after <= waited && !self.is_notice_printed {
             self.is_notice_printed = true;
@@ -113,13 +115,19 @@ pub(super) fn print_notice(
             "the command has ended, but {resource} stays locked until its other processes have stopped{pids}; \
              --kill-after limits that time"
         ),
+        Subcommand::Lead if plan.spares_workers => format!(
+            "the command has ended, but {resource} stays locked until its other processes have stopped{pids}; \
+             they get KILL after --kill-after"
+        ),
         Subcommand::Lead => format!(
             "the command has ended, so its other processes get TERM, and KILL after --kill-after, before another host \
              leads {resource}{pids}{}",
-            if ended == Some(Ended::Code(0)) {
-                "; the service must stay in the foreground, and a wrapper script must `exec` it, or needs --signal group"
+            if plan.fails_if_terminated {
+                format!("; the service must stay in the foreground, so quorlock exits with {IN_BACKGROUND}")
+            } else if ended == Some(Ended::Code(0)) {
+                "; a wrapper script must `exec` the service, or needs --signal group".to_owned()
             } else {
-                ""
+                String::new()
             }
         ),
     };

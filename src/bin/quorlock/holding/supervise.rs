@@ -76,11 +76,12 @@ pub(crate) async fn start(
     orphans::adopt();
     let command = systemd::with_sockets(&job.command);
     let recipient = job.signal.unwrap_or(Recipient::Service);
-    let job = Job::start(&command, &environment, recipient, reaper).await?;
+    let mut job = Job::start(&command, &environment, recipient, reaper).await?;
     systemd.enter(Phase::Running { pid: job.pid() });
     // Send the times for SIGTERM and SIGKILL to the reaper immediately. Until it has them, it would not stop the command if this
     // process were suspended.
     schedule_reaper(&job, times, Instant::from_std(lease.deadline()));
+    job.watch_stops();
     Ok(job)
 }
 
@@ -140,6 +141,7 @@ impl Supervision<'_> {
         let mut next_step = None;
         loop {
             let next_check = deadline.next_check();
+            let timers = [next_step, job.next_stop_due()].into_iter().flatten();
             let mut wakeup = tokio::select! {
                 biased;
                 lost = lease.expiring(times.lead()) => Wakeup::Expiring(lost),
@@ -151,7 +153,7 @@ impl Supervision<'_> {
                     change => Wakeup::Job(change),
                 },
                 signal = signals.next() => Wakeup::Signal(signal),
-                () = sleep_until(next_check.min(next_step.unwrap_or(next_check))) => Wakeup::Timer,
+                () = sleep_until(timers.fold(next_check, Instant::min)) => Wakeup::Timer,
             };
             match wakeup {
                 Wakeup::Job(Change::Resumed) => job.resume(),
@@ -160,9 +162,12 @@ impl Supervision<'_> {
                     if let Decision::AwaitLeftovers(plan) = self.decide(command, &wakeup, job, signals) {
                         select_recipients(plan, job);
                     }
-                    job.forward(signal);
+                    job.receive(signal);
                 }
-                Wakeup::Timer => deadline.follow_renewal(job, lease, self.report),
+                Wakeup::Timer => {
+                    deadline.follow_renewal(job, lease, self.report);
+                    job.note_stray_signals();
+                }
                 _ => {}
             }
             deadline.note_lateness(next_check);
@@ -192,7 +197,7 @@ impl Supervision<'_> {
             }
 
             match self.decide(command, &wakeup, job, signals) {
-                Decision::KeepRunning => {}
+                Decision::KeepRunning => job.forward_due_stops(),
                 Decision::Release(ended) => {
                     let end = job.finish(ended);
                     name_survivors(job, ended, lease.resource(), self.report);
@@ -224,6 +229,7 @@ impl Supervision<'_> {
             subcommand: self.subcommand,
             kill_after: self.times.kill_after,
             is_kill_after_given: self.supervised.kill_after.is_some(),
+            is_recipient_given: self.supervised.signal.is_some(),
             command,
             is_command_timeout: program.is_some_and(|path| path.ends_with("timeout")),
             signals: signals.received(),

@@ -248,6 +248,12 @@ impl ProcessTree {
         found
     }
 
+    /// Returns the command's running processes that `/proc` shows.
+    pub(super) fn list(&mut self) -> Vec<Process> {
+        self.scan(&|| true, &|_| {});
+        self.members().filter(|member| !member.is_zombie).collect()
+    }
+
     /// Returns the processes within reach that the last scan has found, including zombies.
     fn members(&self) -> impl Iterator<Item = Process> {
         self.known.values().copied().filter(|member| match self.reach {

@@ -14,10 +14,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ctrl_c::CtrlCDetector;
 use super::group::ProcessTree;
+use super::held_stops::{HeldStops, Stop};
 use super::orphans::{self, Awaited};
-use super::procfs::ProcessId;
+use super::procfs::{Process, ProcessId, SignalSets};
 use super::reaper::Reaper;
-use super::signals::Signals;
+use super::signals::{ORDERLY_STOP, Signals};
 use super::terminal::Terminal;
 use super::{command, suspension};
 use crate::args::Recipient;
@@ -50,8 +51,10 @@ pub(crate) struct Job {
     is_killing: bool,
     /// See [`Job::spare_workers`].
     spares_workers: bool,
-    /// The command's [successors](ProcessTree::successors) that have been sent SIGTERM.
-    terminated_successors: BTreeSet<ProcessId>,
+    held_stops: HeldStops,
+    /// The processes that have had a stop signal. They get no SIGTERM as [successors](ProcessTree::successors),
+    /// because many services drop their work at a second signal.
+    informed: BTreeSet<ProcessId>,
     has_group_had_term: bool,
     has_forwarded_interrupt: bool,
     /// SIGCHLD: a child process has exited or stopped.
@@ -117,7 +120,8 @@ impl Job {
             is_terminating: false,
             is_killing: false,
             spares_workers: false,
-            terminated_successors: BTreeSet::new(),
+            held_stops: HeldStops::default(),
+            informed: BTreeSet::new(),
             has_group_had_term: false,
             has_forwarded_interrupt: false,
             recipient,
@@ -145,22 +149,63 @@ impl Job {
         &self.reaper
     }
 
-    /// Forwards a signal that this process received to the command or its process group, as `--signal`
-    /// selects.
+    /// Prepares to find out who else gets the stop signals of a service.
+    pub(crate) fn watch_stops(&mut self) {
+        if self.recipient == Recipient::Service {
+            self.held_stops.start_witnesses(&self.reaper);
+        }
+    }
+
+    /// Forwards a signal that this process received, but holds a service's stop back for
+    /// [`Job::forward_due_stops`].
+    pub(crate) fn receive(&mut self, signal: Signal) {
+        if self.is_stop_of_service(signal) {
+            self.held_stops.hold(signal);
+        } else {
+            self.forward(signal);
+        }
+    }
+
+    pub(crate) fn next_stop_due(&self) -> Option<Instant> {
+        self.held_stops.next_due()
+    }
+
+    pub(crate) fn forward_due_stops(&mut self) {
+        while let Some(stop) = self.held_stops.take_due(&self.reaper) {
+            self.forward_with(stop.signal, Some(stop));
+        }
+    }
+
+    /// See [`HeldStops::note_stray_signals`]. Call this regularly.
+    pub(crate) fn note_stray_signals(&mut self) {
+        self.held_stops.note_stray_signals(&self.reaper);
+    }
+
+    fn is_stop_of_service(&self, signal: Signal) -> bool {
+        self.recipient == Recipient::Service && ORDERLY_STOP.contains(&signal)
+    }
+
+    /// Forwards a signal at once to the command or its process group, as `--signal` selects.
     pub(crate) fn forward(&mut self, signal: Signal) {
+        let stop = Stop::new(signal);
+        self.forward_with(signal, self.is_stop_of_service(signal).then_some(stop));
+    }
+
+    fn forward_with(&mut self, signal: Signal, stop: Option<Stop>) {
         self.has_forwarded_interrupt |= signal == Signal::INT;
-        let is_permitted = match self.recipient {
+        let is_permitted = match (self.recipient, stop) {
             // Drop SIGTSTP once the command has exited: nothing would resume the processes that it left
             // behind.
             _ if self.is_reaped() && signal == Signal::TSTP => true,
-            _ if self.is_reaped() && self.spares_workers => self.forward_to_successors(signal),
-            _ if self.is_reaped() => {
+            _ if self.is_reaped() && !self.spares_workers => {
                 self.processes.signal_orphans(signal);
                 self.signal(signal)
             }
+            (_, Some(stop)) => self.forward_stop(stop),
+            _ if self.is_reaped() => self.forward_to_successors(signal),
             // SIGTSTP (Ctrl-Z) goes to the whole group in any case.
-            Recipient::Command | Recipient::Service if signal != Signal::TSTP => {
-                self.forward_to(self.group, signal)
+            (Recipient::Command | Recipient::Service, _) if signal != Signal::TSTP => {
+                kill_process(self.group, signal) != Err(Errno::PERM)
             }
             _ => self.signal(signal),
         };
@@ -169,22 +214,24 @@ impl Job {
         }
     }
 
-    /// Forwards `signal` to the command, or to a process in its place. Returns `false` if a recipient belongs
-    /// to another user.
-    fn forward_to(&self, pid: Pid, signal: Signal) -> bool {
-        // A shell expects that the terminal has sent these signals to its children too, and goes on waiting.
-        let passes_shells =
-            self.recipient == Recipient::Service && matches!(signal, Signal::INT | Signal::QUIT);
-        // List the children first, because they get another parent if the shell dies.
-        let children = if passes_shells {
-            self.processes.behind_shells(pid.as_raw_pid())
-        } else {
-            Vec::new()
-        };
-        // Signal the shell first, or it would go on with its script when a child ends.
-        let mut results = vec![kill_process(pid, signal)];
-        results.extend(children.iter().filter_map(|child| child.signal(signal)));
-        !results.contains(&Err(Errno::PERM))
+    /// Passes `stop` on as `stop.rs` decides. Returns `false` if a recipient belongs to another user.
+    fn forward_stop(&mut self, stop: Stop) -> bool {
+        let processes = self.processes.list();
+        let has_foreground = self.terminal.as_ref().is_some_and(Terminal::has_foreground);
+        let delivery = stop.delivery(&processes, self.group, self.is_reaped(), has_foreground);
+        // A process may have outlived an earlier stop, and must then learn of this one when the command ends.
+        if !self.is_reaped() {
+            self.informed.clear();
+        }
+        let informed = processes
+            .iter()
+            .filter(|process| delivery.informed.contains(&process.pid));
+        self.informed.extend(informed.map(Process::id));
+        let mut is_permitted = !delivery.is_for_group || self.signal(stop.signal);
+        for pid in delivery.recipients.into_iter().filter_map(Pid::from_raw) {
+            is_permitted &= kill_process(pid, stop.signal) != Err(Errno::PERM);
+        }
+        is_permitted
     }
 
     fn forward_to_successors(&mut self, signal: Signal) -> bool {
@@ -195,9 +242,9 @@ impl Job {
         let mut is_permitted = true;
         for successor in successors {
             if signal == Signal::TERM {
-                self.terminated_successors.insert(successor.id());
+                self.informed.insert(successor.id());
             }
-            is_permitted &= Pid::from_raw(successor.pid).is_none_or(|pid| self.forward_to(pid, signal));
+            is_permitted &= successor.signal(signal) != Some(Err(Errno::PERM));
         }
         is_permitted
     }
@@ -220,8 +267,9 @@ impl Job {
         self.has_seen_ctrl_c
     }
 
-    /// Sets whether the reaped command's children take its place. They then get SIGTERM and the forwarded
-    /// signals, and their workers get none while their parent runs. `--signal group` spares no process.
+    /// Sets whether the reaped command's children take its place. They then get the forwarded signals, and
+    /// SIGTERM unless they have had a stop. Their workers get no SIGTERM while their parent runs.
+    /// `--signal group` spares no process.
     pub(crate) fn spare_workers(&mut self, spares_workers: bool) {
         self.spares_workers = spares_workers && self.recipient != Recipient::Group;
     }
@@ -253,13 +301,17 @@ impl Job {
     }
 
     fn terminate_new_successors(&mut self) {
+        // A stop that is held back may turn out to have reached them.
+        if self.next_stop_due().is_some() {
+            return;
+        }
         let successors = self.processes.successors();
         // Without `/proc`, a service cannot be told from its workers.
         if successors.is_empty() {
             self.terminate_group();
         }
         for successor in successors {
-            if self.terminated_successors.insert(successor.id()) {
+            if self.informed.insert(successor.id()) {
                 successor.signal(Signal::TERM);
                 if !self.reaper.is_killing() {
                     successor.signal(Signal::CONT);
@@ -275,7 +327,7 @@ impl Job {
         }
         for successor in self.processes.successors() {
             for child in self.processes.behind_shells(successor.pid) {
-                if self.terminated_successors.insert(child.id()) {
+                if self.informed.insert(child.id()) {
                     child.signal(Signal::TERM);
                 }
             }
@@ -425,8 +477,10 @@ impl Job {
 
     /// Reaps the command after it has exited, and records whether it got Ctrl-C from the terminal.
     pub(crate) fn reap(&mut self) {
-        self.has_seen_ctrl_c |=
-            self.ctrl_c_detector.take().is_some_and(CtrlCDetector::end) && !self.has_forwarded_interrupt;
+        if self.ctrl_c_detector.take().is_some_and(CtrlCDetector::end) && !self.has_forwarded_interrupt {
+            self.has_seen_ctrl_c = true;
+            self.note_ctrl_c();
+        }
         self.reaped_status = self.reaped_status.or(self.ended());
         // Reap only once, because another child may reuse the pid afterwards.
         if let Some(_awaited) = self.awaited.take() {
@@ -434,6 +488,21 @@ impl Job {
                 WaitId::Pid(self.group),
                 WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
             );
+        }
+    }
+
+    /// Notes that the terminal has sent SIGINT to a service's process group. If another stop has been passed on,
+    /// that one may be the later, and the service may have outlived the Ctrl-C.
+    fn note_ctrl_c(&mut self) {
+        if self.recipient != Recipient::Service || !self.informed.is_empty() {
+            return;
+        }
+        for process in self.processes.list() {
+            if process.group == self.group.as_raw_pid()
+                && !SignalSets::of(process.pid).is_ignored(Signal::INT)
+            {
+                self.informed.insert(process.id());
+            }
         }
     }
 

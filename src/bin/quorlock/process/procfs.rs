@@ -1,8 +1,10 @@
 //! Reads processes from Linux's `/proc`.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, kill_process};
@@ -11,6 +13,9 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 const SHELLS: &[&str] = &[
     "sh", "ash", "bash", "csh", "dash", "fish", "ksh", "ksh93", "mksh", "rbash", "tcsh", "yash", "zsh",
 ];
+
+/// The unit of times in `/proc`. It does not depend on the kernel's own tick.
+const CLOCK_TICK_MILLIS: u64 = 10;
 
 /// A pid and a start time.
 pub(super) type ProcessId = (i32, u64);
@@ -111,6 +116,41 @@ fn starts_shell(command_line: &str) -> bool {
     program.is_some_and(|name| SHELLS.contains(&name.trim_start_matches('-')))
 }
 
+/// What a process does with each signal, as `/proc/<pid>/status` describes it. All sets are empty if that file
+/// cannot be read.
+pub(super) struct SignalSets(String);
+
+impl SignalSets {
+    /// `process` is a pid, or `self`.
+    pub(super) fn of(process: impl Display) -> SignalSets {
+        let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
+        SignalSets(String::from_utf8_lossy(&status).into_owned())
+    }
+
+    pub(super) fn is_pending(&self, signal: Signal) -> bool {
+        self.contains("ShdPnd:", signal)
+    }
+
+    pub(super) fn is_ignored(&self, signal: Signal) -> bool {
+        self.contains("SigIgn:", signal)
+    }
+
+    pub(super) fn is_caught(&self, signal: Signal) -> bool {
+        self.contains("SigCgt:", signal)
+    }
+
+    fn contains(&self, set: &str, signal: Signal) -> bool {
+        let mask = self.0.lines().find_map(|line| line.strip_prefix(set));
+        mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+            .is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+    }
+}
+
+/// Returns the list of a process's cgroups, which is empty on a kernel without them. `process` is a pid, or `self`.
+pub(super) fn cgroups(process: impl Display) -> Vec<u8> {
+    fs::read(format!("/proc/{process}/cgroup")).unwrap_or_default()
+}
+
 /// Returns whether `id` names a thread other than the first thread of its process.
 fn is_secondary_thread(id: i32) -> bool {
     let status = fs::read(format!("/proc/{id}/status")).unwrap_or_default();
@@ -153,6 +193,11 @@ impl Process {
 
     pub(super) fn id(&self) -> ProcessId {
         (self.pid, self.start_time)
+    }
+
+    /// Returns when the process started, counted from the boot.
+    pub(super) fn started_at(&self) -> Duration {
+        Duration::from_millis(self.start_time.saturating_mul(CLOCK_TICK_MILLIS))
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Option<Result<(), Errno>> {

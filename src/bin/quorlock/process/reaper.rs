@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `group PGID PARENT_PID` | the process group to watch |
 //! | `times TERM KILL` | when to send SIGTERM and SIGKILL, in microseconds of [`clock`]; `-` for no SIGTERM |
+//! | `idle` | start an [`IdleProcess`] |
 //! | `done` | exit without sending signals |
 //!
 //! If the parent exits for any reason, including `kill -9`, the kernel closes the pipe. The reaper then sends
@@ -40,6 +41,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
 use super::group::ProcessTree;
+use super::idle::IdleProcess;
 use crate::exit::{self, Failure};
 
 /// How often the reaper checks whether the command's processes have exited, once the main `quorlock` process has died.
@@ -149,6 +151,11 @@ impl Reaper {
         ));
     }
 
+    /// Lets the reaper start an [`IdleProcess`], which lasts as long as the reaper.
+    pub(super) fn start_idle_child(&self) {
+        let _ = self.send("idle\n"); // the other instructions warn of a reaper that has exited
+    }
+
     /// Sets when the reaper sends SIGTERM and SIGKILL to the command, replacing any earlier times. `term` is `None` if SIGTERM
     /// has already been sent.
     pub(crate) fn schedule(&self, term: Option<Instant>, kill: Instant) {
@@ -230,7 +237,7 @@ fn to_shared_clock(instant: Instant) -> Duration {
 
 /// Reads the system clock on which lease deadlines are measured. This clock keeps counting while the machine
 /// is suspended.
-fn clock() -> Duration {
+pub(super) fn clock() -> Duration {
     #[cfg(target_os = "linux")]
     let id = ClockId::Boottime;
     #[cfg(not(target_os = "linux"))]
@@ -256,6 +263,7 @@ struct Watchdog {
     /// Whether the parent has exited.
     is_orphaned: bool,
     is_dismissed: bool,
+    idle_child: Option<IdleProcess>,
 }
 
 /// What the reaper reads from its stdin.
@@ -384,6 +392,7 @@ impl Watchdog {
         let mut fields = line.split_whitespace();
         match fields.next() {
             Some("done") => self.is_dismissed = true,
+            Some("idle") if self.idle_child.is_none() => self.idle_child = IdleProcess::start(),
             Some("group") => {
                 let group = parse_pid(fields.next());
                 let parent = parse_pid(fields.next());

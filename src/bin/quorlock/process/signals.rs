@@ -10,6 +10,7 @@ use nix::sys::signal::{SigSet, SigmaskHow};
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
+use super::procfs::SignalSets;
 use super::suspension::{self, Suspension};
 use crate::exit::Failure;
 
@@ -70,6 +71,10 @@ pub(crate) const END: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Sig
 
 /// The signals after which a service must stop. Many services treat SIGHUP as a request to reload their configuration.
 pub(crate) const STOP: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::QUIT, Signal::ABORT];
+
+/// The signals that ask a service for an orderly stop. ABRT is not among them: a watchdog sends it to a
+/// service that hangs.
+pub(crate) const ORDERLY_STOP: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 
 impl Signals {
     /// Listens for `signals`, except those that this process inherited as ignored (under `nohup`, or after
@@ -197,10 +202,5 @@ fn listen_failure(error: io::Error) -> Failure {
 
 /// Returns whether this process ignores `signal`. Always `false` on systems without `/proc`.
 pub(crate) fn is_ignored(signal: Signal) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigIgn:"))
-        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+    SignalSets::of("self").is_ignored(signal)
 }
