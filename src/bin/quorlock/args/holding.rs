@@ -67,7 +67,7 @@ pub(crate) struct Run {
 #[derive(Debug, Args)]
 pub(crate) struct Supervised {
     /// Time between TERM and KILL when the lease is lost, and for the processes that lead's command leaves.
-    /// If that command has died of a forwarded TERM, INT or QUIT, they get KILL only if this option is given
+    /// After lead was stopped by TERM, INT, QUIT or Ctrl-C, they get KILL only if this option is given
     /// [default: 5s, at most a quarter of the TTL or of run's --max-hold]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) kill_after: Option<Duration>,
@@ -84,9 +84,9 @@ pub(crate) struct Supervised {
 }
 
 /// The help of `lead --signal`. Its default is [`Recipient::Service`], which has no name on the command line.
-const SIGNAL_OF_LEAD: &str = "Which processes get the signals that are sent to quorlock. By default the command, \
-    and for INT and QUIT also the children of a shell. runuser, and a script that traps TERM without passing it \
-    on, need \"group\"";
+const SIGNAL_OF_LEAD: &str = "Which processes get the signals that are sent to quorlock. By default, a stop \
+    reaches the service as it would without quorlock. runuser, and a script that traps TERM without passing it \
+    on, need \"group\" if only quorlock gets the stop";
 
 /// Run a service on one of several hosts at a time
 ///
@@ -97,10 +97,12 @@ const SIGNAL_OF_LEAD: &str = "Which processes get the signals that are sent to q
 /// anew in its next term. If the command ends by itself or after a signal, quorlock ends its remaining processes, resigns,
 /// and exits with the command's code. So the service must stay in the foreground.
 ///
-/// Signals go to the command, and not to its workers. If the command is a shell, INT and QUIT also go to its
-/// children. If the command dies of a forwarded TERM, INT or QUIT, as a start script does, its children get
-/// TERM, and quorlock leads until they have stopped. A standby ignores HUP, USR1 and USR2, but HUP ends one
-/// that was started in a terminal.
+/// The service stops as it would without quorlock. TERM, INT and QUIT go to the command, unless it has got them too, as
+/// from systemd. Ctrl-C and a signal to quorlock's process group also reach a service behind a script. If the command
+/// ends after a stop, its children get TERM unless they have had the stop, and quorlock leads until they have ended.
+///
+/// Other signals go to the command alone. A standby ignores HUP, USR1 and USR2, but HUP ends one that was started in a
+/// terminal.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::LEAD, mut_arg("signal", |signal| signal.default_value(None).help(SIGNAL_OF_LEAD)))]
 pub(crate) struct Lead {
@@ -220,7 +222,7 @@ pub(crate) enum Recipient {
     Group,
     /// The command alone. A lost lease still ends all processes
     Command,
-    /// The command. INT and QUIT also go to the children of a shell, and on through further shells.
+    /// The command. `process/stop.rs` decides who else gets TERM, INT and QUIT.
     #[value(skip)]
     Service,
 }

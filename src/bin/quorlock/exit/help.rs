@@ -28,7 +28,7 @@ pub(crate) const LEAD: &str = "\
 Exit codes:
   the command's own, or 128+n if signal n ended it; otherwise
     2  usage error: options, URLs, durations; nothing was done
-   70  the command exited with 0 by itself, but left processes in the background, which were ended
+   70  the command exited with 0 by itself, but left processes that ran on for 2s, and were ended
    71  the system refused a process, a pipe, a signal handler or the address of --listen
    75  it was started by a command that runs under a lock of the same name
    78  at the start, a node may not vote, or other clients use another list of nodes
