@@ -1,6 +1,7 @@
 """The service in the trial's units.
 
 It needs START_SECONDS to start and STOP_SECONDS to stop, prints what it does, hangs after USR1, and crashes after USR2.
+It aborts at a second stop signal.
 """
 
 import os
@@ -20,11 +21,11 @@ def notify(message: str) -> None:
 
 
 def end(number: int, _frame: object) -> None:
+    signal.signal(number, signal.SIG_DFL)
     say(signal.Signals(number).name)
     # A lock that is released too early lets the next service start in this time.
     time.sleep(float(os.environ.get("STOP_SECONDS", "0.5")))
     say("ended")
-    signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
 
 

@@ -185,6 +185,22 @@ def script() -> None:
     expect_events(*STARTED, *TERMINATED, *STARTED)
 
 
+def kill_modes() -> None:
+    """The service gets one TERM, whether systemd sends it to every process or only to the tool."""
+    service = f'"{sys.executable}" "{HERE}/service.py"'
+    for mode in "control-group", "mixed":
+        for command in service, f"sh -c 'cd / && {service}; exit'":
+            LOG.write_text("")
+            lead = f'ExecStart="{TOOL}" lead --ttl 15s scheduler -- {command}'
+            start("first", "scheduler", "ExecStart=", lead, f"KillMode={mode}", "Environment=STOP_SECONDS=1")
+            expect_events(*STARTED)
+            start("second", "scheduler")
+            systemctl("stop", "first")
+            expect_state("first", "inactive")
+            expect_events(*STARTED, *TERMINATED, *STARTED)
+            systemctl("stop", "second")
+
+
 def reload() -> None:
     start("first", "scheduler")
     expect_events(*STARTED)
@@ -225,7 +241,7 @@ def passes(name: str, scenario: Callable[[], None]) -> bool:
 
 
 def main() -> int:
-    functions = slow_start, hang, crash, skip, wait, take_over, stop, script, reload, child, strict
+    functions = slow_start, hang, crash, skip, wait, take_over, stop, script, kill_modes, reload, child, strict
     scenarios = {each.__name__.replace("_", "-"): each for each in functions}
     names = sys.argv[2:] or list(scenarios)
     if not set(names) <= set(scenarios):
