@@ -18,8 +18,7 @@ use crate::lock::acquire::reentry::ScopeLeases;
 /// minimum hold takes a round trip; other nested requests do not change the deadline. The label, `max_hold` and `grace_period` are
 /// those of the first lease.
 ///
-/// If two tasks of a scope request a free lock at the same moment, both get it. With `try_acquire`, however, one of
-/// them may find the lock held. So may a `try_acquire` while another thread releases the scope's last lease on that lock.
+/// If two tasks of a scope request a free lock at the same moment, both get it, also with `try_acquire`.
 ///
 /// ```no_run
 /// # use quorlock::{Redlock, RunError, Scope};

@@ -178,6 +178,7 @@ impl<R> LockRequest<R> {
                 self.options.head_start,
             ),
             caller: Span::current(),
+            in_scope: None,
         })
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
+use super::scope_keys::Listed;
 use super::{AcquireCall, LOG_TARGET, certify, split_vote};
 use crate::lock::failure::{AttemptFailure, FailureKind};
 use crate::lock::hold::Hold;
@@ -149,6 +150,17 @@ impl AcquireCall {
     ) -> BoxFuture<'_, Result<Lease, AttemptFailure>> {
         pin_in_place(move || async move {
             let (settings, clock) = (&self.settings, &self.context.clock);
+            // Declared before `claim`, so that the scope's other tasks hear of a failure after the deletion (S3).
+            let may_park = || {
+                matches!(
+                    queue,
+                    Some(QueueChange::Wait {
+                        parks_for: Some(_),
+                        ..
+                    })
+                )
+            };
+            let listed = self.in_scope.as_ref().map(|scope| scope.list(owner, may_park()));
             // Send the acquire to all nodes (A2). Every early return drops `claim`, which deletes the keys (A6).
             let mut claim = PendingClaim::acquire(
                 &self.context,
@@ -168,7 +180,13 @@ impl AcquireCall {
                 claim = Box::pin(self.await_release(claim, limit)).await?;
             }
             if self.await_quorum(&mut claim).await != Verdict::Won {
-                return Err(Box::pin(self.accept_refusal(&mut claim)).await);
+                let failure = Box::pin(self.accept_refusal(&mut claim)).await;
+                if let Some(listed) = &listed
+                    && failure.is_held()
+                {
+                    listed.refused();
+                }
+                return Err(failure);
             }
             let (token, votes) = if settings.fencing {
                 certify::certify(&mut claim, settings).await
@@ -206,7 +224,7 @@ impl AcquireCall {
                 Box::pin(claim.release()).await;
                 return Err(failure);
             }
-            Ok(self.start_lease(claim, token, votes, expiries))
+            Ok(self.start_lease(claim, token, votes, expiries, listed))
         })
     }
 
@@ -231,6 +249,7 @@ impl AcquireCall {
         token: Option<FencingToken>,
         votes: Votes,
         expiries: Expiries,
+        listed: Option<Listed>,
     ) -> Lease {
         let settings = &self.settings;
         let started = claim.round.t0;
@@ -249,7 +268,10 @@ impl AcquireCall {
         );
         let mut hold = Hold {
             claim: claim.win(token),
-            waiters: Some(waiters),
+            waiters: Some(match listed {
+                Some(listed) => listed.won(waiters),
+                None => waiters,
+            }),
         };
         hold.set_span(spans::hold(
             &self.caller,

@@ -17,6 +17,7 @@
 //! | `answer.rs` | chooses the caller's error, and logs the outcome |
 //! | `several/` | acquires a multi-lock: several resources, all or nothing |
 //! | `reentry.rs` | acquires through a scope, which makes locks re-entrant |
+//! | `scope_keys.rs` | lets a task wait for the keys of its own scope that have refused it |
 //! | `attach.rs` | resumes or releases a lease that another process has detached |
 
 mod admission;
@@ -30,6 +31,7 @@ mod parked;
 mod queued;
 pub(crate) mod reentry;
 mod refusal;
+mod scope_keys;
 pub(crate) mod several;
 mod split_vote;
 mod undecided;
@@ -50,6 +52,7 @@ use crate::request::cleanup::Cleanup;
 use crate::request::context::Context;
 use crate::sys::metrics;
 use crate::sys::spans::Span;
+use scope_keys::Contender;
 
 const LOG_TARGET: &str = "quorlock::acquire";
 /// How long a refused waiter waits for the replies of the slower nodes, unless the others have taken longer.
@@ -72,6 +75,8 @@ pub(crate) struct AcquireCall {
     pub(crate) retry: Retry,
     /// The caller's `tracing` span, which becomes the parent of the lease's span.
     pub(crate) caller: Span,
+    /// Set by a scope, whose other tasks must know this call's attempts (S3).
+    pub(crate) in_scope: Option<Arc<Contender>>,
 }
 
 impl AcquireCall {

@@ -3,17 +3,16 @@
 //! A resource that the scope already holds gets a nested lease. The others are acquired from the nodes. Other tasks may use the scope
 //! at the same time, so a pass over the resources is repeated if they change what the scope holds.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::AcquireCall;
+use super::scope_keys::{Contender, Repeat, ScopeKeys};
 use super::several::{AcquireAll, finalise, too_late};
 use crate::error::AcquireError;
-use crate::lock::deadline::extra_time;
 use crate::lock::failure::AttemptFailure;
 use crate::lock::lease::Lease;
 use crate::lock::lease::shared::SharedLease;
@@ -33,28 +32,21 @@ struct Registry {
     leases: Mutex<HashMap<Arc<str>, Weak<SharedLease>>>,
     /// Increases when leases are added.
     changes: ChangeCount,
-    cross_partition_attempts: Mutex<Vec<CrossPartitionAttempt>>,
+    keys: Mutex<HashMap<Arc<str>, Weak<ScopeKeys>>>,
 }
 
-/// An attempt of the scope that takes several partitions one after another (C7). Until it ends, its resources look held to the scope's
-/// other tasks.
-#[derive(Clone, Debug)]
-struct CrossPartitionAttempt {
-    resources: Arc<[Arc<str>]>,
-    /// Cancelled when the attempt is refused, or its call has ended.
-    ended: CancellationToken,
-    /// When other calls stop waiting for the attempt, whose future may no longer be polled. This allows the
-    /// extra time (D2) for the round trips to all partitions.
-    due: Instant,
-}
-
-/// What the call that makes a [`CrossPartitionAttempt`] keeps from one pass to the next.
-struct AttemptGuard {
-    /// Cancels the attempt's `ended`.
-    _listed: DropGuard,
-    /// The requested leases that the scope holds. Other tasks could otherwise release them during each pass, for ever.
+/// What a call keeps from one pass to the next.
+#[derive(Default)]
+struct Progress {
+    /// The requested leases that the scope holds, while the call takes partitions one after another (C7).
+    /// Other tasks could otherwise release them during each pass, for ever.
     nested: Vec<Lease>,
+    /// Set once the scope's own keys have refused the call.
+    repeat: Option<Repeat>,
 }
+
+/// The provisional lease of each missing resource, and its contender.
+type Gathered = (Vec<Lease>, Vec<Arc<Contender>>);
 
 /// The outcome of one pass over the requested resources.
 enum Pass {
@@ -68,9 +60,9 @@ enum Pass {
 impl ScopeLeases {
     /// Returns a lease for each resource, sorted by name. `parts` has one acquire for each resource, as for [`AcquireAll::new`].
     pub(crate) async fn acquire(self, mut parts: Vec<AcquireCall>) -> Result<Vec<Lease>, AcquireError> {
-        let mut attempt_guard = None;
+        let mut progress = Progress::default();
         loop {
-            match self.pass(&parts, &mut attempt_guard).await? {
+            match self.pass(&parts, &mut progress).await? {
                 Pass::Done(leases) => return Ok(leases),
                 Pass::ScopeChanged => {}
                 Pass::Failed(number, failure) => {
@@ -81,11 +73,7 @@ impl ScopeLeases {
         }
     }
 
-    async fn pass(
-        &self,
-        parts: &[AcquireCall],
-        attempt_guard: &mut Option<AttemptGuard>,
-    ) -> Result<Pass, AcquireError> {
+    async fn pass(&self, parts: &[AcquireCall], progress: &mut Progress) -> Result<Pass, AcquireError> {
         let settings = &parts[0].settings;
         let mut held = Vec::new();
         let mut missing = Vec::new();
@@ -95,8 +83,8 @@ impl ScopeLeases {
                 None => missing.push(number),
             }
         }
-        let wanted: Vec<_> = missing.iter().map(|number| parts[*number].clone()).collect();
-        let Some(mut leases) = self.gather(parts, &wanted, attempt_guard).await? else {
+        let wanted = Vec::from_iter(missing.iter().map(|number| parts[*number].clone()));
+        let Some((mut leases, contenders)) = self.gather(parts, &wanted, progress).await? else {
             return Ok(Pass::ScopeChanged);
         };
         let t0 = parts[0].context.clock.now();
@@ -131,6 +119,9 @@ impl ScopeLeases {
             return Ok(Pass::Failed(missing[late], failure));
         }
         finalise(&leases, settings);
+        for (contender, lease) in contenders.iter().zip(&leases) {
+            contender.register(lease.owner());
+        }
         if !self.register(&leases) {
             return Ok(Pass::ScopeChanged);
         }
@@ -142,78 +133,95 @@ impl ScopeLeases {
         Ok(Pass::Done(leases))
     }
 
-    /// Acquires the missing resources as provisional leases. Returns `None` if another task of the scope acquires one of them
-    /// first (S3).
+    /// Acquires the missing resources as provisional leases. Returns `None` if another task of the scope
+    /// acquires one of them first, or has had keys in the way (S3).
     async fn gather(
         &self,
         parts: &[AcquireCall],
         missing: &[AcquireCall],
-        attempt_guard: &mut Option<AttemptGuard>,
-    ) -> Result<Option<Vec<Lease>>, AcquireError> {
+        progress: &mut Progress,
+    ) -> Result<Option<Gathered>, AcquireError> {
         if missing.is_empty() {
-            return Ok(Some(Vec::new()));
+            return Ok(Some(Gathered::default()));
         }
-        let acquiring = async {
-            let acquire = AcquireAll::new(missing.to_vec());
-            if let Some(round_trips) = acquire.round_trips_in_order() {
-                let guard = attempt_guard
-                    .get_or_insert_with(|| self.list_cross_partition_attempt(parts, round_trips));
-                guard.nested = self.nest_in_held(parts);
-            }
-            let error = match acquire.gather().await {
-                Ok(leases) => return Ok(Some(leases)),
-                Err(error) => error,
-            };
-            // A refused call is not listed, so no two calls wait for each other.
-            *attempt_guard = None;
-            if error.is_held() {
-                self.await_cross_partition_attempts(missing).await;
-                if self.holds_any(missing) {
-                    return Ok(None);
-                }
-            }
-            Err(error)
-        };
         tokio::select! {
             biased;
             () = self.until_any_held(missing) => Ok(None),
-            outcome = acquiring => outcome,
+            outcome = self.ask_nodes(parts, missing, progress) => outcome,
         }
     }
 
-    /// Lets the scope's other tasks wait for this call, until the returned value is dropped.
-    fn list_cross_partition_attempt(&self, parts: &[AcquireCall], round_trips: Duration) -> AttemptGuard {
-        let ended = CancellationToken::new();
-        let mut attempts = lock(&self.0.cross_partition_attempts);
-        attempts.retain(|attempt| !attempt.ended.is_cancelled());
-        attempts.push(CrossPartitionAttempt {
-            resources: parts.iter().map(|part| part.resource.clone()).collect(),
-            ended: ended.clone(),
-            due: Instant::now() + extra_time(round_trips),
-        });
-        AttemptGuard {
-            _listed: ended.drop_guard(),
-            nested: Vec::new(),
+    async fn ask_nodes(
+        &self,
+        parts: &[AcquireCall],
+        missing: &[AcquireCall],
+        progress: &mut Progress,
+    ) -> Result<Option<Gathered>, AcquireError> {
+        let runtime = &parts[0].context.runtime;
+        let keys = Vec::from_iter(missing.iter().map(|part| self.keys_on(&part.resource)));
+        if progress.repeat.is_none() {
+            for keys in &keys {
+                keys.await_repeats(runtime).await;
+            }
         }
+        let round_trips = round_trips(missing);
+        let contenders = Vec::from_iter(
+            keys.into_iter()
+                .map(|keys| Arc::new(Contender::new(keys, round_trips))),
+        );
+        let in_scope = |(part, contender): (&AcquireCall, &Arc<Contender>)| AcquireCall {
+            in_scope: Some(contender.clone()),
+            ..part.clone()
+        };
+        let acquire = AcquireAll::new(missing.iter().zip(&contenders).map(in_scope).collect());
+        if acquire.takes_partitions_in_order() {
+            progress.nested = self.nest_in_held(parts);
+        }
+        let error = match acquire.gather().await {
+            Ok(leases) => return Ok(Some((leases, contenders))),
+            Err(error) => error,
+        };
+        // A refused call has given up its keys, so no two calls wait for each other.
+        progress.nested.clear();
+        let AcquireError::Held { resource, votes, .. } = &error else {
+            return Err(error);
+        };
+        let Some(refused) = missing.iter().position(|part| part.resource == *resource) else {
+            return Err(error);
+        };
+        let (contender, limit) = (
+            &contenders[refused],
+            progress.repeat.as_ref().map(|repeat| repeat.limit),
+        );
+        let was_own = contender.await_deletion(votes, runtime, limit).await;
+        if self.holds_any(missing) {
+            return Ok(None);
+        }
+        if !was_own || limit.is_some_and(|limit| Instant::now() >= limit) {
+            return Err(error);
+        }
+        if progress.repeat.is_none() {
+            progress.repeat = Some(contender.queue_to_repeat(runtime).await);
+        }
+        Ok(None)
+    }
+
+    fn keys_on(&self, resource: &Arc<str>) -> Arc<ScopeKeys> {
+        let mut known = lock(&self.0.keys);
+        if let Some(keys) = known.get(resource).and_then(Weak::upgrade) {
+            return keys;
+        }
+        if known.len() == known.capacity() {
+            known.retain(|_, keys| keys.strong_count() > 0);
+        }
+        let keys = Arc::default();
+        known.insert(resource.clone(), Arc::downgrade(&keys));
+        keys
     }
 
     fn nest_in_held(&self, parts: &[AcquireCall]) -> Vec<Lease> {
         let held = parts.iter().filter_map(|part| self.held(part).ok()?);
         held.filter_map(Lease::nested).collect()
-    }
-
-    /// Waits for the scope's attempts that are taking one of these resources. Such an attempt may have been the holder.
-    async fn await_cross_partition_attempts(&self, parts: &[AcquireCall]) {
-        let mut attempts = lock(&self.0.cross_partition_attempts).clone();
-        attempts.retain(|attempt| {
-            parts
-                .iter()
-                .any(|part| attempt.resources.contains(&part.resource))
-        });
-        for attempt in attempts {
-            let overdue = sleep_until(&parts[0].context.runtime, attempt.due);
-            attempt.ended.run_until_cancelled(overdue).await;
-        }
     }
 
     fn holds_any(&self, parts: &[AcquireCall]) -> bool {
@@ -280,4 +288,13 @@ impl ScopeLeases {
             _ => Ok(Some(shared)),
         }
     }
+}
+
+/// Returns how long it takes to ask the partitions of these resources, one after another.
+fn round_trips(parts: &[AcquireCall]) -> Duration {
+    let partitions = BTreeMap::from_iter(parts.iter().map(|part| (part.partition, part)));
+    partitions
+        .values()
+        .map(|part| part.round_trip(Duration::ZERO))
+        .sum()
 }

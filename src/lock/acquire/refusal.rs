@@ -84,7 +84,15 @@ impl AcquireCall {
         }
         self.look_up_holder(round, &votes);
 
-        let kind = evidence.failure_kind();
+        let mut kind = evidence.failure_kind();
+        // A scope repeats such an attempt itself, ahead of its other tasks, whose next keys would block it again (S3).
+        if kind == FailureKind::BlockedByOwnKeys
+            && let (Some(scope), Some(holder)) = (&self.in_scope, votes.holder())
+            && self.retry.deadline.has_reached_limit()
+            && scope.has_seen_deletion(|owner, _| owner == holder)
+        {
+            kind = FailureKind::Held;
+        }
         if kind.is_held() {
             votes.set_refusal_reason(reason);
         }

@@ -2,3 +2,4 @@
 
 mod multi_locks;
 mod races;
+mod scopes;

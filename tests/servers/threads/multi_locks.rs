@@ -26,7 +26,7 @@ impl<S: Subscriber, F: Fn() + 'static> Layer<S> for OnEvent<F> {
 }
 
 /// Runs `action` when this thread first logs.
-fn on_first_event(action: impl FnOnce() + Send + 'static) -> DefaultGuard {
+pub(super) fn on_first_event(action: impl FnOnce() + Send + 'static) -> DefaultGuard {
     let action = Mutex::new(Some(action));
     set_default(tracing_subscriber::registry().with(OnEvent(move || {
         let action = action.lock().unwrap().take();

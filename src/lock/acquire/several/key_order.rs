@@ -35,6 +35,11 @@ impl AcquireAll {
 
     /// Waits in the queue of one resource and acquires it. Releases all other leases if one is lost meanwhile.
     pub(super) async fn wait_for(&mut self, number: usize) -> Result<(), AcquireError> {
+        for (part, lease) in &self.held {
+            if let Some(scope) = &self.parts[*part].in_scope {
+                scope.keep_while_waiting(lease.owner());
+            }
+        }
         let part = &mut self.parts[number];
         part.retry = self.retry.clone();
         part.retry.reset_backoff();

@@ -142,17 +142,8 @@ impl AcquireAll {
     }
 
     /// Returns whether the next attempt decides the call's answer, and needs several partitions (C7).
-    fn takes_partitions_in_order(&self) -> bool {
+    pub(super) fn takes_partitions_in_order(&self) -> bool {
         self.retry.deadline.has_reached_limit() && self.missing_by_partition().len() > 1
-    }
-
-    /// Returns the sum of the partitions' round trips, if the next attempt takes the partitions one after another.
-    pub(super) fn round_trips_in_order(&self) -> Option<Duration> {
-        if !self.takes_partitions_in_order() {
-            return None;
-        }
-        let round_trip = |parts: &Vec<usize>| self.parts[parts[0]].round_trip(Duration::ZERO);
-        Some(self.missing_by_partition().iter().map(round_trip).sum())
     }
 
     fn nodes<'a>(&self, parts: impl IntoIterator<Item = &'a usize>) -> Vec<Nodes> {

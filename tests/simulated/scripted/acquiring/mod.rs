@@ -6,5 +6,6 @@ pub(crate) mod certifying;
 pub(crate) mod incarnations;
 pub(crate) mod scopes;
 pub(crate) mod several;
+pub(crate) mod siblings;
 pub(crate) mod splits;
 pub(crate) mod ttls;
