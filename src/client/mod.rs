@@ -65,7 +65,8 @@ pub use request::{LockRequest, One, Several};
 /// [`own_thread`](crate::RedlockBuilder::own_thread) depends on no runtime.
 ///
 /// If your program calls `fork`, do so before it creates its first client, even a client that it drops again. Otherwise the child's
-/// timers can hang.
+/// timers can hang, and its end can interrupt the parent's connections. A child that drops its copy of a [`Lease`](crate::Lease) or
+/// of the client releases none of its parent's locks.
 ///
 /// Inside a task of tokio, another executor's `block_on` hangs on a call once the task's cooperative budget
 /// is spent, as it does on tokio's own calls. Move such code into `spawn_blocking` or `block_in_place`.
@@ -128,6 +129,15 @@ impl Redlock {
     #[cfg(feature = "blocking")]
     fn runtime(&self) -> &crate::sys::runtime::Runtime {
         &self.inner.context.runtime
+    }
+}
+
+impl Drop for Redlock {
+    fn drop(&mut self) {
+        // Stopping the client takes mutexes, which one of the parent's threads may have held at a fork (L12).
+        if self.inner.context.runtime.has_lost_threads() {
+            std::mem::forget(self.inner.clone());
+        }
     }
 }
 

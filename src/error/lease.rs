@@ -293,7 +293,8 @@ pub enum ReleaseOutcome {
     /// passed.
     Uncertain(Votes),
     /// Another lease of the same [`Scope`](crate::Scope), or a thread of
-    /// [`spawn_blocking`](crate::LeaseHandle::spawn_blocking), still has the lock. Nothing was sent.
+    /// [`spawn_blocking`](crate::LeaseHandle::spawn_blocking), still has the lock. Or a forked child has tried to
+    /// release its parent's blocking lease. Nothing was sent.
     StillHeld,
 }
 

@@ -5,6 +5,7 @@
 //! * `clock.rs`: the clock for lease deadlines, which keeps running while the machine is suspended.
 //! * `coop.rs`: lets other tasks run beside a loop of calls that never wait.
 //! * `deferred.rs`: starts tasks later, because most are cancelled before they have work.
+//! * `fork.rs`: tells a forked child from its parent.
 //! * `heap.rs`: boxes a large future without copying it.
 //! * `host.rs`: random IDs, the wall clock and the process ID, which a simulation can replace.
 //! * `join.rs`: awaits a list of futures.
@@ -24,6 +25,7 @@ pub(crate) mod changes;
 pub(crate) mod clock;
 pub(crate) mod coop;
 pub(crate) mod deferred;
+pub(crate) mod fork;
 pub(crate) mod heap;
 pub(crate) mod host;
 pub(crate) mod join;

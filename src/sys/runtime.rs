@@ -20,6 +20,7 @@ use tokio::time::Sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::alarm::Alarm;
+use super::fork::Origin;
 #[cfg(feature = "simulation")]
 use super::host::{self, Stalls};
 #[cfg(feature = "blocking")]
@@ -88,6 +89,7 @@ struct Shared {
     /// `None` unless the runtime has several workers.
     supervisor: Option<Arc<Supervisor>>,
     own_thread: Option<OwnThread>,
+    origin: Origin,
     /// Holds this handle's tasks back while a simulation stalls them.
     #[cfg(feature = "simulation")]
     stalls: Option<Stalls>,
@@ -158,6 +160,7 @@ impl Runtime {
             #[cfg(feature = "simulation")]
             stalls: host::stalls().filter(|_| own_thread.is_none()),
             own_thread,
+            origin: Origin::default(),
         }))
     }
 
@@ -197,6 +200,12 @@ impl Runtime {
             work.await;
             drop(stop);
         });
+    }
+
+    /// Returns whether this is a forked child, and the runtime's threads have stayed in the parent (L12). A
+    /// runtime without threads of its own can go on in the child.
+    pub(crate) fn has_lost_threads(&self) -> bool {
+        (self.0.own_thread.is_some() || self.0.supervisor.is_some()) && self.0.origin.is_inherited()
     }
 
     /// Blocks until the client's own thread has ended.

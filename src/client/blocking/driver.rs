@@ -38,6 +38,11 @@ impl Driver {
         Ok(Arc::new(Driver { redlock: connected? }))
     }
 
+    /// Returns whether this is a forked child, which lacks the background thread (L12).
+    pub(super) fn has_lost_thread(&self) -> bool {
+        self.redlock.runtime().has_lost_threads()
+    }
+
     /// Finishes a release for a destructor. Within a task, drops `release`, which then continues in the background.
     ///
     /// The release runs on the client's thread, because the caller's may be exiting. A `tracing` subscriber panics there once its
@@ -63,6 +68,9 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
+        if self.has_lost_thread() {
+            return;
+        }
         let (redlock, runtime) = (self.redlock.clone(), self.redlock.runtime());
         runtime.stop_after(async move { redlock.shutdown_within(SHUTDOWN_TIMEOUT).await });
         if check_not_async().is_ok() {

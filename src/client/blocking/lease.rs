@@ -45,6 +45,7 @@ impl<L: AsyncLease> ReleaseGuard<L> {
 
     fn release(&mut self) -> Result<ReleaseOutcome, ConfigError> {
         match self.lease.take() {
+            Some(_) if self.driver.has_lost_thread() => Ok(ReleaseOutcome::StillHeld),
             Some(lease) => wait(lease.release()),
             None => Ok(ReleaseOutcome::AlreadyGone),
         }
@@ -54,7 +55,9 @@ impl<L: AsyncLease> ReleaseGuard<L> {
 impl<L: AsyncLease> Drop for ReleaseGuard<L> {
     fn drop(&mut self) {
         // The release logs its own outcome.
-        if let Some(lease) = self.lease.take() {
+        if let Some(lease) = self.lease.take()
+            && !self.driver.has_lost_thread()
+        {
             self.driver.finish(lease.release());
         }
     }

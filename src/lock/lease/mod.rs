@@ -78,14 +78,15 @@ const LOG_TARGET: &str = "quorlock::lease";
 /// Dropping a lease releases it in the background; [`release`](Self::release) waits, and returns the
 /// outcome. Either way, a later acquire through the same `Redlock` is ordered after the deletion on each node that answers.
 /// The nested leases of a [`Scope`](crate::Scope), and the threads of [`spawn_blocking`](LeaseHandle::spawn_blocking),
-/// own the lock together, and the last of them releases it.
+/// own the lock together, and the last of them releases it. A forked child that drops its copy releases nothing.
 /// Everything that needs no ownership is on [`LeaseHandle`], to which a lease dereferences.
 #[must_use = "dropping a lease releases the lock"]
 pub struct Lease {
     handle: LeaseHandle,
     /// Whether this lease is still counted as an owner of the lock.
     is_owner: bool,
-    _ownership: Ownership<SharedLease>,
+    /// `None` only at the end of a forked child's drop.
+    ownership: Option<Ownership<SharedLease>>,
 }
 
 /// What became of a lock when one of its owners left.
@@ -122,11 +123,11 @@ impl Lease {
 
     fn owner_of(shared: Arc<SharedLease>) -> Lease {
         Lease {
-            _ownership: shared.leases.insert(
+            ownership: Some(shared.leases.insert(
                 shared.resource.clone(),
                 Arc::downgrade(&shared),
                 shared.runtime(),
-            ),
+            )),
             handle: LeaseHandle { shared },
             is_owner: true,
         }
@@ -453,6 +454,11 @@ impl LeaseHandle {
         let call = async move { lengthen(&self.shared, &self.settings_with(ttl)?).await };
         cooperative(call).boxed().await?;
         Ok(self.remaining())
+    }
+
+    /// Returns whether this is a forked child, and an ancestor has acquired the lock (L12).
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.shared.origin.is_inherited()
     }
 
     fn settings_with(&self, ttl: Duration) -> Result<LockSettings, ConfigError> {

@@ -85,7 +85,9 @@ impl Deref for MultiLease {
 impl Drop for MultiLease {
     fn drop(&mut self) {
         // Once the runtime has ended, each lease waits for its own release, which a batch would hold back (L10).
-        if !self.leases.is_empty() && !self.handle.first_client().runtime().has_ended() {
+        // A forked child sends nothing, and must not wait for the batch of a thread that it lacks (L12).
+        let is_own = |lease: &Lease| !lease.is_inherited();
+        if self.leases.iter().any(is_own) && !self.handle.first_client().runtime().has_ended() {
             self.handle
                 .first_client()
                 .batch_mutex()

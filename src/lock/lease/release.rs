@@ -5,6 +5,7 @@
 //! 2. `SharedLease::give_up` ends the lease, which stops the watchdog, and returns the claim on the keys.
 //! 3. The claim is released, dropped or detached, as `src/lock/hold.rs` shows.
 
+use std::mem;
 use std::pin::pin;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
@@ -38,7 +39,7 @@ const MAX_DROP_WAIT: Duration = Duration::from_secs(1);
 impl Lease {
     /// Gives up this value's ownership.
     pub(super) fn leave(&mut self) -> Left {
-        if !std::mem::take(&mut self.is_owner) {
+        if !mem::take(&mut self.is_owner) {
             return Left::Earlier;
         }
         let lease = self.shared();
@@ -67,11 +68,25 @@ impl Lease {
         let lease = self.shared();
         lease.detach().then(|| DetachedLease::of(lease))
     }
+
+    /// Leaks a forked child's copy of its parent's lease. Ending it would take mutexes, which one of the
+    /// parent's threads may have held at the fork (L12).
+    #[cold]
+    fn abandon_copy(&mut self) {
+        self.shared().dropped_copies.fetch_add(1, SeqCst);
+        mem::forget((self.handle(), self.ownership.take()));
+    }
 }
 
 impl SharedLease {
+    /// Returns whether a forked child has dropped all owners that are left.
+    pub(super) fn is_abandoned(&self) -> bool {
+        let dropped = self.dropped_copies.load(SeqCst);
+        dropped > 0 && dropped == self.owners()
+    }
+
     /// Ends the lease without deleting its keys. Returns whether it was held.
-    fn detach(&self) -> bool {
+    pub(super) fn detach(&self) -> bool {
         self.is_detached.store(true, SeqCst);
         match self.give_up() {
             GivenUp::Held(keys) => {
@@ -100,6 +115,9 @@ impl Drop for Lease {
     /// Releases in the background. Does not panic, also outside of a runtime. Blocks only if the client's runtime has ended, for a
     /// second at most. A lease that is dropped with that runtime's tasks keeps its lock until the TTL is over.
     fn drop(&mut self) {
+        if self.is_owner && self.is_inherited() {
+            return self.abandon_copy();
+        }
         if self.leave() != Left::AsLastOwner {
             return;
         }

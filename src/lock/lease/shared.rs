@@ -7,7 +7,7 @@
 //! under the same mutex, so no request that sets or extends a key can follow the deletion (E2). The clock is read under the mutex, too, so
 //! once any task has seen the deadline pass, no renewal can move the deadline.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, SystemTime};
 
@@ -36,6 +36,7 @@ use crate::request::{Nodes, Request};
 use crate::sys::changes::ChangeCount;
 use crate::sys::clock::Moment;
 use crate::sys::deferred::Deferral;
+use crate::sys::fork::Origin;
 use crate::sys::metrics::{self, GaugeGuard, Label};
 use crate::sys::mutex::lock;
 use crate::sys::reports;
@@ -87,6 +88,7 @@ pub(crate) struct SharedLease {
     pub(super) acquired_at: SystemTime,
     pub(super) clients: Clients,
     pub(super) leases: Arc<Leases>,
+    pub(super) origin: Origin,
     state: Mutex<State>,
     /// Increases when the deadline moves or the lease ends. Read it before the state, so that no change is missed.
     pub(super) changes: ChangeCount,
@@ -103,6 +105,8 @@ pub(crate) struct SharedLease {
     pub(super) is_stop_awaited: AtomicBool,
     /// Whether the owner has detached the lease: given it up, but left its keys on the nodes.
     pub(super) is_detached: AtomicBool,
+    /// How many owners a forked child has dropped. The state still counts them (L12).
+    pub(super) dropped_copies: AtomicUsize,
     /// The holder's note, which a task stores on the nodes for inspections to show (H7).
     pub(super) note: OnceLock<Arc<str>>,
     /// Whether a task stores the lease's token on the nodes, as a leader's term.
@@ -192,11 +196,13 @@ impl SharedLease {
             has_token_stopped_work: AtomicBool::new(false),
             is_stop_awaited: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
+            dropped_copies: AtomicUsize::new(0),
             note: OnceLock::new(),
             has_term: AtomicBool::new(false),
             is_end_of_runtime_logged: AtomicBool::new(false),
             clients: Clients::new(context),
             leases: grant.leases,
+            origin: Origin::default(),
         });
         tracked.add_dependent(Arc::<SharedLease>::downgrade(&lease));
         // A node's clock may have jumped during the acquire.

@@ -131,6 +131,8 @@ impl Watchdog {
                 _ = self.lease.clock_jumps().after(jumps) => {}
                 ends_lease = deletion_announced(self.deletions.as_ref()) => self.plan_check(ends_lease),
                 () = sleep_until(self.lease.instant(due)) => match step {
+                    // A forked child may go on running its parent's tasks (L12).
+                    _ if self.lease.is_abandoned() => _ = self.lease.detach(),
                     Step::Subscribe if self.lease.is_held() => self.deletions = Some(DeletionWatch::subscribe(&self.lease)),
                     Step::Renew if self.lease.is_held() => self.renew().await,
                     // Any timer may fire after the deadline, if the process was frozen.

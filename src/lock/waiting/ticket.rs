@@ -17,6 +17,7 @@ use crate::lock::failure::{AttemptFailure, FailureKind, SharedFailure};
 use crate::node::Entry;
 use crate::node::votes::Votes;
 use crate::request::reservation::Reservation;
+use crate::sys::fork::Origin;
 use crate::sys::mutex::lock;
 use crate::sys::timer::{sleep_until, timeout};
 
@@ -32,6 +33,7 @@ pub(crate) struct Ticket {
     position: Position,
     within: Duration,
     departure: Departure,
+    origin: Origin,
 }
 
 /// Why a task leaves its queue.
@@ -78,6 +80,7 @@ impl LocalQueues {
             position,
             within: caller.within,
             departure: Departure::Cancelled,
+            origin: Origin::default(),
         };
         (ticket, plan)
     }
@@ -257,6 +260,10 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
+        // The place in the nodes' queue is the parent's, and so is the connection (L12).
+        if self.departure == Departure::Cancelled && self.origin.is_inherited() {
+            return;
+        }
         let is_served = self.departure == Departure::Served;
         let note = |first: &mut FirstCall| if is_served { first.served() } else { None };
         self.shared.note_or_update(note, |state, now| {

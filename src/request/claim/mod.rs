@@ -22,6 +22,7 @@ use crate::options::LockSettings;
 use crate::protocol::group::RefusalReason;
 use crate::protocol::quorum::quorum;
 use crate::protocol::token::FencingToken;
+use crate::sys::fork::Origin;
 use crate::sys::spans::Span;
 pub(crate) use release::ReleaseResult;
 use release::{GivenUpKey, Release};
@@ -74,6 +75,7 @@ pub(crate) struct Claim {
     span: Span,
     /// Cleared when a release or another process takes over the duty to delete the keys.
     is_responsible: bool,
+    origin: Origin,
 }
 
 impl Claim {
@@ -86,6 +88,7 @@ impl Claim {
             keep_until: None,
             span: Span::none(),
             is_responsible: true,
+            origin: Origin::default(),
         })
     }
 
@@ -117,9 +120,10 @@ impl Claim {
         &self.requester
     }
 
-    /// Returns whether the key is yet to be released or detached.
+    /// Returns whether a drop must delete the key: it is neither released nor detached, nor is it that of a
+    /// forked child's parent (L12).
     pub(crate) fn is_responsible(&self) -> bool {
-        self.is_responsible
+        self.is_responsible && !self.origin.is_inherited()
     }
 
     pub(crate) fn has_min_hold_left(&self) -> bool {
@@ -223,7 +227,7 @@ impl Claim {
 impl Drop for Claim {
     /// This releases the partial grants of an attempt that has failed, was cancelled or has panicked (A6).
     fn drop(&mut self) {
-        if self.is_responsible {
+        if self.is_responsible() {
             self.release_in_background(self.own_effects());
         }
     }

@@ -5,6 +5,8 @@ mod blocked_reports;
 mod calls;
 mod credentials;
 mod early_writes;
+#[cfg(unix)]
+mod forks;
 mod known_peers;
 mod logs;
 mod max_stall;
