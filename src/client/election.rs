@@ -224,7 +224,8 @@ impl Election {
             return Ok(None);
         };
         let was_stopped = leadership.was_stopped_through_token();
-        if leadership.is_held() {
+        // A forked child that returns from the work only drops its copy (L12).
+        if leadership.is_held() && !leadership.is_inherited() {
             let _ = leadership.resign().await;
         }
         if was_stopped {

@@ -328,6 +328,8 @@ impl LockRequest<One> {
             return Ok(None);
         };
         let error = match run_under(&[lease.handle()], || work(lease.handle()), Result::is_err).await {
+            // A forked child that returns from the work leaves the mark and the release to its parent (L12).
+            outcome if lease.is_inherited() => return outcome.map_err(RunError::Lost)?.map(Some),
             Ok(Ok(output)) => {
                 mark_and_release(lease, &occurrence).await?;
                 return Ok(Some(output));

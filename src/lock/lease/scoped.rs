@@ -67,7 +67,10 @@ pub(crate) async fn run_and_release<W: Future>(
 ) -> Result<W::Output, Lost> {
     let outcome = run_under(leases, work, has_failed).await;
     let check = LossCheck::before_release(leases);
-    let _ = release.await;
+    // A forked child that returns from the work only drops its copies (L12).
+    if !leases.iter().all(LeaseHandle::is_inherited) {
+        let _ = release.await;
+    }
     check.after_release(outcome?, has_failed)
 }
 
