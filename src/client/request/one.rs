@@ -43,7 +43,8 @@ impl LockRequest<One> {
     ///
     /// A future that is kept but not polled, as after `select!` on `&mut future`, is skipped until it is polled again. But an
     /// attempt that it has already sent may still be granted. That grant blocks the lock until the future is polled or dropped, for a
-    /// TTL at most.
+    /// TTL at most. With a [`note`](Self::note), however, the lease is already being renewed while the note is stored. A future
+    /// that is last polled at that step keeps the lock until it is dropped.
     pub fn acquire(self) -> impl Future<Output = Result<Lease, AcquireError>> + Send {
         cooperative_if(Result::is_err, Acquiring::New(self))
     }

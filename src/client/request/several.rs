@@ -28,7 +28,8 @@ impl LockRequest<Several> {
     ///
     /// # Cancel safety
     /// Cancel safe at any point: the locks acquired so far are released in the background. A future that is kept but
-    /// not polled keeps those locks for a TTL.
+    /// not polled keeps those locks for a TTL. If it is last polled while its [`note`](Self::note) is stored, it keeps them until
+    /// it is dropped.
     pub async fn acquire(self) -> Result<MultiLease, AcquireError> {
         self.acquire_boxed(Result::is_err).await
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorlock::{AcquireError, Redlock, ReleaseOutcome};
 use tokio::time::{Instant, sleep};
 
+use crate::mock::seeded_mock;
 use crate::scripted::nodes::{Server, ms, redlock};
 use crate::scripted::runs::size;
 use common::polled::{polled, polled_often};
@@ -184,5 +185,26 @@ async fn dropped_shutdown_lets_cleanup_continue() {
         polled(client.shutdown(), polls).await;
         sleep(ms(200)).await;
         assert_clean(&servers, polls);
+    }
+}
+
+/// The rustdoc of `acquire` warns of the note, whose round trip follows the start of the watchdog (A5).
+#[tokio::test(start_paused = true)]
+async fn an_acquire_that_is_no_longer_polled_outlasts_its_ttl_only_while_it_stores_a_note() {
+    for (note, is_kept) in [("", false), ("job 7", true)] {
+        let mock = seeded_mock();
+        let (client, mut was_kept) = (mock.connect().await.unwrap(), false);
+        for polls in 1.. {
+            let mut call = Box::pin(client.lock("job").ttl(ms(1_000)).note(note).acquire());
+            if polled(&mut call, polls).await.is_some() {
+                break;
+            }
+            sleep(ms(5_000)).await;
+            was_kept |= mock.is_held("job");
+            drop(call);
+            sleep(ms(100)).await;
+            assert!(!mock.is_held("job"));
+        }
+        assert_eq!(was_kept, is_kept, "{note:?}");
     }
 }
