@@ -30,6 +30,9 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// * **Lateness.** The node rejects an acquire that it would execute later than `timeout` from now.
     /// * A node that is known to be unreachable fails at once, with [`Fault::Disconnected`] or a more specific fault.
     ///
+    /// **A panic in the future does not fail your test.** It counts as [`Fault::ConnectionLost`], and the other nodes may
+    /// still grant the lock. So record the requests, and check them at the end of the test.
+    ///
     /// Called within a tokio runtime. A renewal calls it while the lease is locked, so it must return promptly, and must not use the
     /// lease or its handles. The returned future has no such limits.
     fn call(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Result<Reply, Fault>>;

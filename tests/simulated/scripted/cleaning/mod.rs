@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorlock::simulation::{Action, Fault, Reply};
+use futures_util::future::BoxFuture;
+use quorlock::simulation::{Action, Fault, Node, Reply, Request};
 use quorlock::{AcquireError, Redlock, ReleaseOutcome};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -238,6 +239,31 @@ async fn panicking_node_leaves_no_keys_on_the_others() {
             "{calls:?}"
         );
     }
+}
+
+/// A task polls the future, so its panic does not reach the caller, as the rustdoc of `Node::call` says.
+#[tokio::test(start_paused = true)]
+async fn a_panic_in_a_nodes_future_counts_as_a_lost_connection() {
+    #[derive(Debug)]
+    struct Panicking(Arc<str>);
+
+    impl Node for Panicking {
+        fn name(&self) -> &Arc<str> {
+            &self.0
+        }
+
+        fn call(&self, _: Request, _: Duration) -> BoxFuture<'static, Result<Reply, Fault>> {
+            Box::pin(async { panic!("a user's node panics") })
+        }
+    }
+
+    let redlock = redlock(&[Arc::new(Panicking("node".into()))], Redlock::builder());
+    let error = redlock.lock("job").try_acquire().await.unwrap_err();
+    let answer = &error.votes().unwrap().iter().next().unwrap().answer;
+    assert!(
+        matches!(answer, Some(Err(Fault::ConnectionLost { .. }))),
+        "{error}"
+    );
 }
 
 /// Each node has one leftover key, and is down until that key has expired. Afterwards, dropped leases must again be deleted at once.
