@@ -1,8 +1,8 @@
 //! Transactions of sqlx in which only the newest holder of each lock reads and writes.
 //!
 //! Copy this module with `fence.sql`, and the table `fences` of `schema.sql`. It needs quorlock's feature
-//! `sqlx`, `anyhow`, and sqlx 0.9.1 or a later 0.9. With sqlx 0.8.4 to 0.9.0, a dropped `begin` returns the connection to the pool
-//! inside a transaction, and other callers' writes are never committed.
+//! `sqlx`, `anyhow`, and sqlx 0.9.1 or a later 0.9. It is for PostgreSQL only. With an older sqlx, or on MySQL, a dropped `begin`
+//! can lose other callers' writes: see "sqlx and dropped transactions" in `docs/reference/stores.md`.
 
 use quorlock::FencingToken;
 use sqlx::{PgPool, PgTransaction};
