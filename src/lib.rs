@@ -89,12 +89,15 @@ pub mod cli {
     pub use crate::client::cli::*;
     pub use crate::doctor::check_up::{CheckUp, CheckedNode, check_up};
     pub use crate::doctor::{Deployment, rejection_advice};
-    pub use crate::lock::inspect::InspectionExt;
+    pub use crate::lock::inspect::{InspectionExt, jobs::ScheduledJob};
+    pub use crate::lock::lease::once::recorder::RunRecorder;
+    pub use crate::node::job_record::{JobRecord, RunEnd};
     pub use crate::node::{advice::GuardAdvice, scan::ScanProgress, votes::causes};
     pub use crate::protocol::quorum::quorum;
     pub use crate::protocol::ttl::{ROUND_TRIPS_IN_A_TTL, ttl_for_round_trip};
     pub use crate::protocol::validity::default_request_timeout;
     pub use crate::redis::connection::probe::finding::{Finding, Severity};
+    pub use crate::schedule::recurrence::Recurrence;
 }
 
 /// Passwords, TLS and addresses of the nodes.

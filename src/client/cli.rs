@@ -13,11 +13,12 @@ use super::init::InitError;
 use super::ready::{awaits_node, fault_of, is_connecting_or_unregistered};
 use super::{LockRequest, NodeStatus, Redlock};
 use crate::error::{PeriodError, ReleaseOutcome};
-use crate::lock::inspect::Inspector;
+use crate::lock::inspect::jobs::ScheduledJob;
+use crate::lock::inspect::{Inspector, Locks};
 use crate::lock::lease::{DetachedLease, LeaseHandle};
 use crate::node::votes::Votes;
 use crate::node::{Fault, GuardAdvice, KeyValue, NodeState};
-use crate::options::{self, ConfigError};
+use crate::options::{self, ConfigError, JOB_SUFFIX};
 use crate::protocol::node::fault::reason::Cause;
 use crate::protocol::quorum::quorum;
 use crate::redis::{CredentialsProvider, NodeConfig};
@@ -66,6 +67,17 @@ pub trait RedlockExt {
         resource: &str,
         occurrences: &[Occurrence],
     ) -> Result<Vec<Option<bool>>, ConfigError>;
+
+    /// Reads what the nodes know of the scheduled job under this lock. `None` if they have neither a record
+    /// nor a time zone note. Changes nothing, and needs no `+scan`.
+    async fn job(&self, resource: &str) -> Result<Option<ScheduledJob>, ConfigError>;
+
+    /// Starts a listing that finds only the records of the jobs whose names match a glob pattern.
+    /// [`next_jobs`] returns those jobs.
+    fn job_records(&self, pattern: &str) -> Locks;
+
+    /// Deletes a job's record on all nodes, and leaves its marks. Answers as [`Redlock::break_mark`] does.
+    async fn forget_job(&self, resource: &str) -> Result<Votes, ConfigError>;
 
     /// As [`Redlock::release_detached`], but also returns the name that was tried last.
     async fn release_and_name(
@@ -139,6 +151,22 @@ impl RedlockExt for Redlock {
         let key = options::key(&self.inner.prefix, resource)?;
         let inspector = self.inner.inspector_of(resource).await;
         Ok(inspector.are_done(&key, occurrences).boxed().await)
+    }
+
+    async fn job(&self, resource: &str) -> Result<Option<ScheduledJob>, ConfigError> {
+        let key = options::key(&self.inner.prefix, resource)?;
+        let inspector = self.inner.inspector_of(resource).await;
+        Ok(inspector.job(key).boxed().await)
+    }
+
+    fn job_records(&self, pattern: &str) -> Locks {
+        self.locks(&[pattern, JOB_SUFFIX].concat())
+    }
+
+    async fn forget_job(&self, resource: &str) -> Result<Votes, ConfigError> {
+        let key = options::key(&self.inner.prefix, resource)?;
+        let inspector = self.inner.inspector_of(resource).await;
+        Ok(inspector.forget_job(key).boxed().await)
     }
 
     async fn release_and_name(
@@ -222,6 +250,12 @@ pub async fn finish_with_retries(
     should_stop: impl FnMut() -> bool,
 ) -> Result<(), PeriodError> {
     lease.finish_with_retries(occurrence, should_stop).await
+}
+
+/// Returns the next few of the jobs whose records `listing` has come across; `None` after the last one. Call it
+/// after the listing's last lock. Cancel safe.
+pub async fn next_jobs(listing: &mut Locks) -> Option<Vec<ScheduledJob>> {
+    listing.next_jobs().boxed().await
 }
 
 /// Returns the handle to try second, if the text of `handle` ended in a line end.

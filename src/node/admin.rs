@@ -9,6 +9,8 @@ use futures_util::future::{BoxFuture, FutureExt};
 use super::agreement::{Agreement, Export, StoredMark, Swap};
 use super::client::ClientId;
 use super::inspection::{KeyPage, MarkPage, Note, StoredQueue};
+#[cfg(feature = "cli")]
+use super::job_record::{JobRecord, StoredJob};
 use crate::protocol::node::fault::Fault;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
@@ -75,6 +77,27 @@ pub trait Admin: Send + Sync {
     #[cfg(feature = "cli")]
     #[doc(hidden)]
     fn lacks_persistence(&self) -> BoxFuture<'static, Result<bool, Fault>> {
+        unsupported()
+    }
+
+    /// Reports a run to the record of the job whose lock has this key. Sends the report before it returns.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    fn store_job(&self, _key: &Arc<str>, _record: &JobRecord) -> BoxFuture<'static, Result<(), Fault>> {
+        unsupported()
+    }
+
+    /// Reads the record of each job whose lock has one of these keys.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    fn jobs(&self, _keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredJob>, Fault>> {
+        unsupported()
+    }
+
+    /// Deletes the record of the job whose lock has this key. Returns whether that record existed.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    fn delete_job(&self, _key: &Arc<str>) -> BoxFuture<'static, Result<bool, Fault>> {
         unsupported()
     }
 

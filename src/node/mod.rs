@@ -8,6 +8,7 @@
 // | `scan.rs` | the cursor and the progress of a scan |
 // | `inspection.rs`, `client.rs`, `agreement.rs` | what inspections and changes of the node set read |
 // | `announcement.rs`, `queue.rs` | pub/sub messages about releases; the entries and wake-ups of a lock's waiters |
+// | `job_record.rs` | the last run of a scheduled job, for the tool |
 // | `owner.rs` | the value of a lock's key |
 #![cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 
@@ -17,6 +18,8 @@ pub(crate) mod agreement;
 pub(crate) mod announcement;
 mod client;
 pub(crate) mod inspection;
+#[cfg(feature = "cli")]
+pub(crate) mod job_record;
 pub(crate) mod owner;
 mod queue;
 mod reply;

@@ -42,8 +42,8 @@ pub enum CalendarUnit {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Calendar {
-    unit: CalendarUnit,
-    zone: TimeZone,
+    pub(super) unit: CalendarUnit,
+    pub(super) zone: TimeZone,
 }
 
 impl Calendar {
@@ -123,7 +123,7 @@ impl Calendar {
 
 /// Looks a zone up in the system's database, and then in the built-in one. jiff itself uses the built-in one only if the
 /// system has no zone at all, but some images have just UTC.
-fn find_zone(name: &str) -> Option<TimeZone> {
+pub(super) fn find_zone(name: &str) -> Option<TimeZone> {
     let found = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name));
     found.ok().filter(|found| !found.is_unknown())
 }

@@ -10,6 +10,7 @@
 //! * `notes.rs`: values that hosts store to detect each other's wrong time zones and clocks.
 //! * `polls.rs`: distinguishes a caller that polls from a timer that fires early.
 //! * `mark_name.rs`: the names under which operators list and delete marks.
+//! * `recurrence.rs`: how often a job of the tool is due, as its record stores that.
 
 #[cfg(feature = "calendar")]
 pub(crate) mod calendar;
@@ -18,3 +19,5 @@ pub(crate) mod notes;
 pub(crate) mod occurrence;
 pub(crate) mod period;
 pub(crate) mod polls;
+#[cfg(feature = "cli")]
+pub(crate) mod recurrence;

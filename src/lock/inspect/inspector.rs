@@ -350,7 +350,10 @@ impl Inspector {
         Ok(page)
     }
 
-    async fn with_timeout<T>(&self, call: BoxFuture<'static, Result<T, Fault>>) -> Result<T, Fault> {
+    pub(super) async fn with_timeout<T>(
+        &self,
+        call: BoxFuture<'static, Result<T, Fault>>,
+    ) -> Result<T, Fault> {
         let answer = timeout(&self.context.runtime, self.context.read_timeout, call).await;
         answer.unwrap_or(Err(Fault::Timeout {
             after: self.context.read_timeout,

@@ -4,6 +4,8 @@
 //! All nodes are scanned at once, but their keys are read node after node, and a lock is returned in the turn of the first node that
 //! has its key. Only a bounded number of keys waits in memory.
 
+#[cfg(feature = "cli")]
+use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -11,6 +13,8 @@ use futures_util::future::BoxFuture;
 
 use super::inspection::{Inspection, LockStatus};
 use super::inspector::Inspector;
+#[cfg(feature = "cli")]
+use super::jobs::ScheduledJob;
 use super::node_scan::NodeScan;
 use crate::lock::reads;
 use crate::node::{Fault, KeyState, KeyValue};
@@ -31,6 +35,9 @@ pub(super) struct Listing {
     faults: Vec<Option<Fault>>,
     /// Locks that have been read, but not returned yet.
     ready: VecDeque<Inspection>,
+    /// The lock keys of the jobs whose records the scans have come across, and that have not been returned yet.
+    #[cfg(feature = "cli")]
+    jobs: BTreeSet<Arc<str>>,
 }
 
 impl Listing {
@@ -50,6 +57,8 @@ impl Listing {
             includes_counters: counters,
             faults,
             ready: VecDeque::new(),
+            #[cfg(feature = "cli")]
+            jobs: BTreeSet::new(),
         }
     }
 
@@ -64,6 +73,10 @@ impl Listing {
                     let lock = self.inspector.with_clients(lock).await;
                     self.ready.pop_front();
                     return Some(lock);
+                }
+                #[cfg(feature = "cli")]
+                for scan in &mut self.scans {
+                    self.jobs.extend(scan.jobs.drain(..));
                 }
                 let scan = self.scans.front()?;
                 let fault = &mut self.faults[scan.node];
@@ -81,6 +94,15 @@ impl Listing {
                 }
             }
         })
+    }
+
+    /// Returns the next few of the jobs that have been found so far; `None` after the last one.
+    #[cfg(feature = "cli")]
+    pub(super) async fn next_jobs(&mut self) -> Option<Vec<ScheduledJob>> {
+        // A node that hangs would cost another timeout. A node that only refuses to scan can still be read.
+        let hangs = |node: &usize| matches!(self.faults[*node], Some(Fault::Timeout { .. }));
+        let members = Vec::from_iter((0..self.faults.len()).filter(|node| !hangs(node)));
+        self.inspector.take_jobs(&mut self.jobs, &members).await
     }
 
     pub(super) fn faults(&self) -> impl Iterator<Item = (&Arc<str>, &Fault)> {

@@ -7,6 +7,8 @@ use futures_util::stream::{self, Stream};
 
 use super::inspection::Inspection;
 use super::inspector::Inspector;
+#[cfg(feature = "cli")]
+use super::jobs::ScheduledJob;
 use super::listing::Listing;
 use crate::node::Fault;
 use crate::sys::coop::cooperative_if;
@@ -58,6 +60,17 @@ impl Locks {
         };
         // A lock that waits for a yield would be lost if the call is dropped.
         cooperative_if(Option::is_none, call).boxed().await
+    }
+
+    /// Returns the next few of the jobs whose records the scans have come across so far. Cancel safe.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn next_jobs(&mut self) -> Option<Vec<ScheduledJob>> {
+        for partition in &mut self.partitions {
+            if let Some(jobs) = partition.next_jobs().await {
+                return Some(jobs);
+            }
+        }
+        None
     }
 
     /// Returns the nodes whose scan failed, each with its fault. Locks that exist only on these nodes may be missing.

@@ -1,4 +1,4 @@
-//! Reads, lists and deletes a lock's completion marks (L7).
+//! Lists and deletes a lock's completion marks (L7).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,9 +8,6 @@ use crate::lock::reads;
 use crate::node::scan::Cursor;
 use crate::node::votes::Votes;
 use crate::node::{Fault, MarkState};
-use crate::protocol::quorum::quorum;
-use crate::schedule::occurrence::{Occurrence, Progress};
-use crate::schedule::period;
 use crate::sys::join::join_all;
 
 /// The [completion marks](crate::docs::glossary) of one lock on one node. Returned by [`Redlock::marks`](crate::Redlock::marks).
@@ -24,31 +21,6 @@ pub struct NodeMarks {
 }
 
 impl Inspector {
-    /// Returns for each occurrence whether it is done. An entry is `None` if no node has its completion mark, but fewer than a
-    /// quorum of nodes could be read.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
-    pub(crate) async fn are_done(&self, key: &str, occurrences: &[Occurrence]) -> Vec<Option<bool>> {
-        // An occurrence's completion mark has the same key as the period mark of a lock named `{key}{infix}`. So inspecting that
-        // lock reads it (L6).
-        let keys: Arc<[Arc<str>]> = occurrences
-            .iter()
-            .map(|occurrence| format!("{key}{}", occurrence.key.infix).into())
-            .collect();
-        let members = self.nodes.members().len();
-        let answers = join_all((0..members).map(|node| self.read(node, keys.clone()))).await;
-        let mut verdicts = Vec::new();
-        for (index, occurrence) in occurrences.iter().enumerate() {
-            let done = period::moment(occurrence.mark(Progress::Done).end_ms);
-            let states: Vec<_> = answers.iter().flatten().map(|states| &states[index]).collect();
-            // A completion mark on a single node is enough to make clients skip the work, so it counts as done here too.
-            let is_done = done.is_some() && states.iter().any(|state| state.done_until == done);
-            let readable = states.iter().filter(|state| state.unknown_format.is_empty());
-            let is_known = is_done || readable.count() >= quorum(members);
-            verdicts.push(is_known.then_some(is_done));
-        }
-        verdicts
-    }
-
     pub(crate) async fn marks(&self, key: &Arc<str>) -> Vec<NodeMarks> {
         reads::await_admission(&self.context).await;
         let listings = (0..self.nodes.len()).map(|node| async move {

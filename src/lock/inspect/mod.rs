@@ -9,11 +9,14 @@
 //! * `observer.rs`: [`Observer`] reads and watches the leader of an election.
 //! * `watcher.rs`: waits until a lock's holders are gone. `watch.rs` reads the lock for all watchers of a client.
 //! * `breaking.rs`: asks a holder to stop before its lock is broken.
-//! * `marks.rs`: reads, lists and deletes completion marks.
+//! * `marks.rs`: lists and deletes completion marks.
+//! * `jobs.rs`: reads the state of scheduled jobs, for the tool.
 
 pub(crate) mod breaking;
 mod inspection;
 mod inspector;
+#[cfg(feature = "cli")]
+pub(crate) mod jobs;
 mod listing;
 mod locks;
 mod marks;

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use super::inspector::Inspector;
 use crate::node::Fault;
 use crate::node::scan::Cursor;
+#[cfg(feature = "cli")]
+use crate::options::JOB_SUFFIX;
 use crate::options::{COUNTER_SUFFIX, is_reserved};
 
 /// A scan pauses while this many keys wait for the listing.
@@ -18,6 +20,9 @@ pub(super) struct NodeScan {
     pub(super) is_for_counters: bool,
     /// The lock keys that have been found, but not read yet.
     pub(super) keys: VecDeque<Arc<str>>,
+    /// The lock keys of the jobs whose records have been found, until the listing takes them.
+    #[cfg(feature = "cli")]
+    pub(super) jobs: Vec<Arc<str>>,
     /// Why the scan has ended early.
     pub(super) fault: Option<Fault>,
     pattern: String,
@@ -33,6 +38,8 @@ impl NodeScan {
             node,
             is_for_counters: false,
             keys: VecDeque::new(),
+            #[cfg(feature = "cli")]
+            jobs: Vec::new(),
             fault: None,
             pattern: pattern.to_owned(),
             cursor: Cursor::start(),
@@ -74,6 +81,12 @@ impl NodeScan {
                 .is_some_and(|name| !name.is_empty())
         });
         self.keys.extend(locks);
+        #[cfg(feature = "cli")]
+        {
+            let jobs = page.keys.iter().filter_map(|key| key.strip_suffix(JOB_SUFFIX));
+            let jobs = jobs.filter(|lock| lock.len() > inspector.prefix.len());
+            self.jobs.extend(jobs.map(Arc::from));
+        }
         Ok(())
     }
 

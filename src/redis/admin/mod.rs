@@ -10,6 +10,7 @@
 //! | `counters.rs` | decodes a table of fencing counters, and resets a corrupt counter |
 //! | `declaring.rs` | declares a script's optional keys if the user may |
 //! | `marks.rs` | lists and deletes the completion marks of scheduled jobs |
+//! | `jobs.rs` | stores, reads and deletes the records of scheduled jobs |
 //! | `registrations.rs` | reads which node lists the running clients use |
 //! | `change.rs` | reads and writes a node's state during a change of the node set |
 //! | `persistence.rs` | tells whether a server loses all data in a restart |
@@ -21,6 +22,8 @@ pub(crate) mod counters;
 mod declaring;
 pub(crate) mod handle;
 pub(crate) mod inspection;
+#[cfg(feature = "cli")]
+pub(crate) mod jobs;
 pub(crate) mod marks;
 pub(crate) mod notes;
 #[cfg(feature = "cli")]

@@ -22,6 +22,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::node::inspection::{Note, StoredQueue};
+#[cfg(feature = "cli")]
+use crate::node::job_record::{JobRecord, StoredJob};
 use crate::node::{
     Admin, Agreement, ClientId, ClientInfo, Export, Fault, KeyPage, KeyState, Listener, Listening, MarkPage,
     StoredMark, Swap,
@@ -30,6 +32,8 @@ use crate::options::literal;
 use crate::protocol::set::incarnation::IncarnationId;
 use crate::protocol::set::restart_guard::Window;
 use crate::redis::admin::handle::NodeHandle;
+#[cfg(feature = "cli")]
+use crate::redis::admin::jobs;
 use crate::redis::admin::notes;
 use crate::redis::admin::{bulk, counters, inspection, marks, queues, write_probe};
 use crate::redis::connection::link::endpoint::Endpoint;
@@ -277,6 +281,26 @@ impl Admin for RedisNode {
     fn lacks_persistence(&self) -> BoxFuture<'static, Result<bool, Fault>> {
         let pipeline = self.handle.pipeline.clone();
         async move { crate::redis::admin::persistence::is_off(&pipeline).await }.boxed()
+    }
+
+    #[cfg(feature = "cli")]
+    fn store_job(&self, key: &Arc<str>, record: &JobRecord) -> BoxFuture<'static, Result<(), Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        jobs::store(pipeline, jobs::key(&endpoint.key(key)), record)
+    }
+
+    #[cfg(feature = "cli")]
+    fn jobs(&self, keys: &[Arc<str>]) -> BoxFuture<'static, Result<Vec<StoredJob>, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        let keys: Vec<_> = keys.iter().map(|key| jobs::key(&endpoint.key(key))).collect();
+        async move { jobs::read(&pipeline, &keys).await }.boxed()
+    }
+
+    #[cfg(feature = "cli")]
+    fn delete_job(&self, key: &Arc<str>) -> BoxFuture<'static, Result<bool, Fault>> {
+        let NodeHandle { endpoint, pipeline } = self.handle.clone();
+        let key = jobs::key(&endpoint.key(key));
+        async move { jobs::delete(&pipeline, &key).await }.boxed()
     }
 
     fn store_window(&self, window: Window) -> BoxFuture<'static, Result<(), Fault>> {

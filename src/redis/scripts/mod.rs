@@ -88,6 +88,12 @@ pub(crate) static LIST_MARKS: Script =
 /// Deletes a completion mark, so that the job may run again (L7).
 pub(crate) static DELETE_MARK: Script =
     Script::new(|| with_modules!("delete_mark.lua", "marks", "backup", "stored").into());
+/// Merges the report of a run into its job's record.
+#[cfg(feature = "cli")]
+pub(crate) static STORE_JOB: Script = Script::new(|| include_str!("store_job.lua").into());
+/// Reads the records of jobs.
+#[cfg(feature = "cli")]
+pub(crate) static READ_JOBS: Script = Script::new(|| include_str!("read_jobs.lua").into());
 /// One node's side of a change of the node set (N).
 pub(crate) static CHANGE: Script =
     Script::new(|| with_modules!("change.lua", "marks", "backup", "stored").into());

@@ -8,10 +8,13 @@
 //! | `retries.rs` | repeats the read and the write of a mark during a short outage (L5) |
 //! | `doubts.rs` | detects hosts with a wrong clock or time zone (L8, L9) |
 //! | `refused.rs` | reads a mark for a call that was refused the lock (L5) |
+//! | `recorder.rs` | reports a run of the tool to its job's record |
 
 mod doubts;
 mod marks;
 mod occurrence;
 mod period;
+#[cfg(feature = "cli")]
+pub(crate) mod recorder;
 pub(crate) mod refused;
 mod retries;

@@ -1,0 +1,316 @@
+//! Reads what the nodes know of scheduled jobs: their records, their completion marks, and their locks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::inspector::Inspector;
+use crate::node::job_record::{JobRecord, RunEnd, StoredJob};
+use crate::node::votes::Votes;
+use crate::node::{Fault, KeyState, KeyValue};
+use crate::protocol::quorum::quorum;
+use crate::schedule::occurrence::{Occurrence, Progress};
+use crate::schedule::period::DoneMark;
+use crate::schedule::recurrence::Recurrence;
+use crate::sys::host::wall_time;
+use crate::sys::join::join_all;
+
+/// How many jobs one request reads. A server needs about a millisecond for their marks.
+const MAX_JOBS_PER_REQUEST: usize = 48;
+
+/// What the nodes know of one scheduled job.
+#[derive(Clone, Debug)]
+pub struct ScheduledJob {
+    /// The name of the job's lock.
+    pub resource: Arc<str>,
+    /// The newest record that any node has. The library and older releases keep none.
+    pub record: Option<JobRecord>,
+    /// Whether a node has a record of an unknown format.
+    pub has_unreadable_record: bool,
+    /// The job's periods: those of the record, or else those of a time zone note.
+    pub recurrence: Option<Recurrence>,
+    /// The period that contains this moment.
+    pub period: Option<Occurrence>,
+    /// The attempts that a mark counts for `period`. Only runs with a limit count their attempts.
+    pub attempts: u8,
+    /// `period` if a mark says that it is done, or else the period before if a mark says so. That earlier
+    /// mark is not read if the recorded run has succeeded in its period, or later.
+    pub marked_done: Option<Occurrence>,
+    /// Whether the recorded run has not ended, and still has a key of the lock.
+    pub is_running: bool,
+    /// Whether fewer than a quorum of nodes could be read, so that a run or a mark may be missing.
+    pub is_uncertain: bool,
+}
+
+impl Inspector {
+    /// Reads the first few of the jobs whose locks have the keys in `found`, from these `members`, and removes
+    /// their keys. `None` if no key is left. A dropped call changes nothing.
+    pub(super) async fn take_jobs(
+        &self,
+        found: &mut BTreeSet<Arc<str>>,
+        members: &[usize],
+    ) -> Option<Vec<ScheduledJob>> {
+        found.first()?;
+        let keys = Vec::from_iter(found.iter().take(MAX_JOBS_PER_REQUEST).cloned());
+        let reader = JobReader {
+            inspector: self,
+            members,
+        };
+        let mut jobs = reader.read_records(&keys).await;
+        // A record may have expired or been deleted since the scan.
+        jobs.retain(|job| job.record.is_some() || job.has_unreadable_record || job.is_uncertain);
+        reader.complete(&mut jobs).await;
+        for key in &keys {
+            found.remove(key);
+        }
+        Some(jobs)
+    }
+
+    /// Reads one job. Without a record, a time zone note tells the job's periods.
+    pub(crate) async fn job(&self, key: Arc<str>) -> Option<ScheduledJob> {
+        let members = Vec::from_iter(0..self.nodes.members().len());
+        let reader = JobReader {
+            inspector: self,
+            members: &members,
+        };
+        let keys = [key];
+        let (mut jobs, noted) = tokio::join!(reader.read_records(&keys), reader.read_zone_notes(&keys[0]));
+        for job in jobs.iter_mut().filter(|job| job.recurrence.is_none()) {
+            job.recurrence.clone_from(&noted);
+        }
+        reader.complete(&mut jobs).await;
+        jobs.pop()
+            .filter(|job| job.recurrence.is_some() || job.has_unreadable_record)
+    }
+
+    /// Returns for each occurrence whether it is done. An entry is `None` if no node has its completion mark,
+    /// but fewer than a quorum of nodes could be read.
+    pub(crate) async fn are_done(&self, key: &str, occurrences: &[Occurrence]) -> Vec<Option<bool>> {
+        let members = Vec::from_iter(0..self.nodes.members().len());
+        let reader = JobReader {
+            inspector: self,
+            members: &members,
+        };
+        let keys = occurrences.iter().map(|occurrence| mark_key(key, occurrence));
+        let states = reader.read_states(keys.collect()).await;
+        let verdicts = occurrences.iter().zip(&states).map(|(occurrence, states)| {
+            let is_done = progress(occurrence, states) == Progress::Done;
+            (is_done || reader.is_quorum_readable(states)).then_some(is_done)
+        });
+        verdicts.collect()
+    }
+
+    /// Deletes a job's record on all nodes.
+    pub(crate) async fn forget_job(&self, key: Arc<str>) -> Votes {
+        self.delete_on_all(|node| node.admin().delete_job(&key)).await
+    }
+}
+
+/// Reads jobs from some of an inspector's nodes.
+struct JobReader<'a> {
+    inspector: &'a Inspector,
+    members: &'a [usize],
+}
+
+/// The places of one job's keys in a read of many keys.
+struct Places {
+    lock: Option<usize>,
+    current: Option<usize>,
+    previous: Option<(Occurrence, usize)>,
+}
+
+impl JobReader<'_> {
+    /// Returns a job for each lock key, with only the facts of its record.
+    async fn read_records(&self, keys: &[Arc<str>]) -> Vec<ScheduledJob> {
+        let inspector = self.inspector;
+        let reads = self.members.iter().map(|&node| {
+            let read = move || inspector.with_timeout(inspector.nodes[node].admin().jobs(keys));
+            inspector.read_node(node, read)
+        });
+        let copies = by_key(keys.len(), join_all(reads).await);
+        let jobs = keys.iter().zip(copies).map(|(key, copies)| {
+            let is_uncertain = copies.len() < self.quorum();
+            let has_unreadable_record = copies.iter().any(|copy| matches!(copy, StoredJob::Unreadable));
+            let records = copies.into_iter().filter_map(|copy| match copy {
+                StoredJob::Record(record) => Some(*record),
+                _ => None,
+            });
+            let record = records.reduce(JobRecord::merge);
+            ScheduledJob {
+                resource: key.strip_prefix(&*inspector.prefix).unwrap_or(key).into(),
+                recurrence: record.as_ref().map(|record| record.recurrence.clone()),
+                record,
+                has_unreadable_record,
+                period: None,
+                attempts: 0,
+                marked_done: None,
+                is_running: false,
+                is_uncertain,
+            }
+        });
+        jobs.collect()
+    }
+
+    /// Returns the shortest calendar periods for which the lock has a time zone note (L8).
+    async fn read_zone_notes(&self, key: &str) -> Option<Recurrence> {
+        let (calendars, keys): (Vec<Recurrence>, Vec<Arc<str>>) = Recurrence::calendars()
+            .filter_map(|calendar| {
+                let note = calendar.containing(wall_time())?.zone_note()?;
+                Some((calendar, Arc::from(format!("{key}{}", note.key.infix))))
+            })
+            .unzip();
+        let states = self.read_states(keys).await;
+        calendars.iter().zip(&states).find_map(|(calendar, states)| {
+            calendar.in_noted_zone(marks(states).max_by_key(|note| note.end_ms)?)
+        })
+    }
+
+    /// Adds what the marks and the locks tell.
+    async fn complete(&self, jobs: &mut [ScheduledJob]) {
+        self.read_marks_and_locks(jobs).await;
+        // A run may have ended between the two reads. It has then reported its end before its release.
+        let is_abandoned = |job: &&mut ScheduledJob| !job.is_running && has_open_run(job);
+        let abandoned = Vec::from_iter(jobs.iter_mut().filter(is_abandoned));
+        if abandoned.is_empty() {
+            return;
+        }
+        let keys = Vec::from_iter(abandoned.iter().map(|job| self.key_of(job)));
+        let mut again = self.read_records(&keys).await;
+        self.read_marks_and_locks(&mut again).await;
+        for (job, again) in abandoned.into_iter().zip(again) {
+            if again.record.is_some() && !again.is_uncertain {
+                *job = again;
+            }
+        }
+    }
+
+    async fn read_marks_and_locks(&self, jobs: &mut [ScheduledJob]) {
+        let now = wall_time();
+        let mut keys = Vec::new();
+        let mut places = Vec::new();
+        for job in jobs.iter_mut() {
+            job.period = job
+                .recurrence
+                .as_ref()
+                .and_then(|periods| periods.containing(now));
+            places.push(add_keys(job, self.key_of(job), &mut keys));
+        }
+        let states = self.read_states(keys).await;
+        for (job, places) in jobs.iter_mut().zip(places) {
+            let (Some(period), Some(current)) = (&job.period, places.current) else {
+                continue;
+            };
+            let lock = places.lock.map_or(&[][..], |place| &states[place][..]);
+            let is_done = |period: &Occurrence, place: usize| match period.period {
+                Some(fixed) => marks(lock).any(|mark| {
+                    let length_ms = fixed.mark().length_ms;
+                    mark.end_ms.is_multiple_of(length_ms)
+                        && fixed.is_done_by(DoneMark { length_ms, ..mark }, now)
+                }),
+                None => progress(period, &states[place]) == Progress::Done,
+            };
+            let mut periods = [(period.clone(), current)].into_iter().chain(places.previous);
+            job.marked_done = periods.find_map(|(period, place)| is_done(&period, place).then_some(period));
+            if let Progress::Attempts(attempts) = progress(period, &states[current]) {
+                job.attempts = attempts;
+            }
+            job.is_running = job.record.as_ref().is_some_and(|record| {
+                record.end.is_none()
+                    && lock
+                        .iter()
+                        .any(|state| state.value == KeyValue::Owner(record.owner))
+            });
+            let mut read = places.lock.into_iter().chain([current]);
+            job.is_uncertain |= read.any(|place| !self.is_quorum_readable(&states[place]));
+        }
+    }
+
+    /// Returns for each key its states on the nodes that have answered.
+    async fn read_states(&self, keys: Vec<Arc<str>>) -> Vec<Vec<KeyState>> {
+        if keys.is_empty() {
+            return Vec::new();
+        }
+        let keys: Arc<[Arc<str>]> = keys.into();
+        let reads = self
+            .members
+            .iter()
+            .map(|&node| self.inspector.read(node, keys.clone()));
+        by_key(keys.len(), join_all(reads).await)
+    }
+
+    fn is_quorum_readable(&self, states: &[KeyState]) -> bool {
+        let readable = states.iter().filter(|state| state.unknown_format.is_empty());
+        readable.count() >= self.quorum()
+    }
+
+    fn quorum(&self) -> usize {
+        quorum(self.inspector.nodes.members().len())
+    }
+
+    fn key_of(&self, job: &ScheduledJob) -> Arc<str> {
+        [&*self.inspector.prefix, &*job.resource].concat().into()
+    }
+}
+
+/// Appends the keys that the job's state depends on, and returns their places. Most jobs need only one key.
+fn add_keys(job: &ScheduledJob, lock: Arc<str>, keys: &mut Vec<Arc<str>>) -> Places {
+    let mut add = |key: Arc<str>| {
+        keys.push(key);
+        keys.len() - 1
+    };
+    let has_succeeded_since = |period: &Occurrence| {
+        job.record.as_ref().is_some_and(|record| {
+            matches!(record.end, Some((_, RunEnd::Succeeded))) && record.period.start() >= period.start()
+        })
+    };
+    let previous = previous_period(job).filter(|previous| !has_succeeded_since(previous));
+    // The lock's state includes its one mark for periods of a fixed length.
+    let needs_lock = has_open_run(job) || matches!(job.recurrence, Some(Recurrence::Fixed(_)));
+    Places {
+        lock: needs_lock.then(|| add(lock.clone())),
+        current: job.period.as_ref().map(|period| add(mark_key(&lock, period))),
+        previous: previous.map(|period| {
+            let place = add(mark_key(&lock, &period));
+            (period, place)
+        }),
+    }
+}
+
+fn previous_period(job: &ScheduledJob) -> Option<Occurrence> {
+    let before = job.period.as_ref()?.start()? - Duration::from_secs(1);
+    job.recurrence.as_ref()?.containing(before)
+}
+
+fn has_open_run(job: &ScheduledJob) -> bool {
+    job.record.as_ref().is_some_and(|record| record.end.is_none())
+}
+
+/// Returns the key of a lock whose mark for fixed periods has the same key as the occurrence's mark. So
+/// inspecting that lock reads the occurrence's mark (L6).
+fn mark_key(lock: &str, occurrence: &Occurrence) -> Arc<str> {
+    format!("{lock}{}", occurrence.key.infix).into()
+}
+
+/// Returns the marks in these states. An inspection does not tell their lengths.
+fn marks(states: &[KeyState]) -> impl Iterator<Item = DoneMark> {
+    let millis = |end: SystemTime| u64::try_from(end.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok();
+    let ends = states.iter().filter_map(move |state| millis(state.done_until?));
+    ends.map(|end_ms| DoneMark { end_ms, length_ms: 0 })
+}
+
+/// Returns the furthest progress on any node, because a mark on a single node makes clients skip the work.
+fn progress(occurrence: &Occurrence, states: &[KeyState]) -> Progress {
+    let all = marks(states).map(|mark| occurrence.progress(Some(mark)));
+    all.max().unwrap_or(Progress::Attempts(0))
+}
+
+/// Turns each node's values for all keys into each key's values on all nodes that have answered.
+fn by_key<T>(keys: usize, answers: Vec<Result<Vec<T>, Fault>>) -> Vec<Vec<T>> {
+    let mut by_key = Vec::from_iter((0..keys).map(|_| Vec::new()));
+    for answer in answers.into_iter().flatten() {
+        for (values, value) in by_key.iter_mut().zip(answer) {
+            values.push(value);
+        }
+    }
+    by_key
+}
