@@ -46,11 +46,9 @@ async fn show_reports_larger_of_cell_and_key() {
 
     let cell = (1 << 53) - 3;
     set_cells(&testbed, "job", cell).await;
-    assert!(
-        ends(&urls, "show job", 0)
-            .await
-            .contains(&format!("free, shared counter {cell}"))
-    );
+    let shown = ends(&urls, "show job", 0).await;
+    assert!(shown.starts_with("job: free\n"), "{shown}");
+    assert_eq!(shown.matches(&format!(": free, counter {cell}\n")).count(), 3);
     for (key, counter, is_shared) in [(7, cell, true), (cell, cell, false), (cell + 1, cell + 1, false)] {
         on_all(&testbed, &["SET", "quorlock:job#fence", &key.to_string()]).await;
         let shown = json(&urls, &["show", "job"]).await;

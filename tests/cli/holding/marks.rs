@@ -230,14 +230,16 @@ async fn show_lists_done_periods_without_scan() {
             expected
         );
         assert_eq!(shown["periods"][index]["occurrence"], period.trim());
+        let shown = printed(&["show", "job"]).await;
         assert!(
-            printed(&["show", "job"])
-                .await
-                .contains(&format!(", done for {period}"))
+            shown.starts_with(&format!("job: done for {}: ", period.trim())),
+            "{shown}"
         );
     }
     evict(testbed.nodes()).await;
-    assert_eq!(printed(&["show", "job"]).await.matches(", done for ").count(), 4);
+    let shown = printed(&["show", "job"]).await;
+    let done = shown.matches(": done for ").chain(shown.matches("; done for "));
+    assert_eq!(done.count(), 4, "{shown}");
 }
 
 #[tokio::test]

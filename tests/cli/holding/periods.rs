@@ -56,7 +56,7 @@ async fn a_period_is_done_when_the_command_has_succeeded() {
     }
     let shown = text(&finish(with(&urls, &["show", "nightly"])).await.stdout);
     assert!(
-        shown.starts_with("nightly: free, shared counter ") && shown.contains(", done until 20"),
+        shown.starts_with("nightly: done until 20") && shown.contains("\n  lock: free\n"),
         "{shown}"
     );
     // Other periods, and runs without one, are not concerned.
@@ -195,7 +195,7 @@ async fn a_minimum_hold_outlasts_a_short_command() {
         .await;
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         let shown = text(&finish(with(&urls, &["show", "other"])).await.stdout);
-        assert!(shown.starts_with("other: free"), "{shown}");
+        assert!(shown.contains("\n  lock: free\n"), "{shown}");
     }
     let refused = run(&urls, &["--min-hold=31s"], "echo ran").await;
     assert_eq!(result(&refused), (2, String::new()));

@@ -3,6 +3,7 @@
 pub(crate) mod exporter;
 mod foreign_keys;
 pub(crate) mod holders;
+mod jobs;
 mod partitions;
 mod resharding;
 pub(crate) mod status;

@@ -4,7 +4,7 @@
 //!
 //! * `holding.rs`: `run`, `lead`, `hold`, `acquire`, `extend` and `release`.
 //! * `once.rs`: the options of `run` for scheduled jobs.
-//! * `operating.rs`: `status`, `doctor`, `locks`, `show` and `break`.
+//! * `operating.rs`: `status`, `doctor`, `locks`, `show`, `jobs` and `break`.
 //! * `members.rs`: `members`, `window` and `init`.
 //! * `watching.rs`: `exporter`, `top`, `leader` and `wait`.
 //! * `trials.rs`: `bench` and `testbed`.
@@ -33,7 +33,7 @@ use clap::{ArgAction, Args, Parser, Subcommand};
 pub(crate) use holding::{Acquire, Extend, Handle, Hold, Lead, Recipient, Release, Run, Supervised};
 pub(crate) use members::{Init, Members, MembersAction, Window};
 pub(crate) use once::{Once, Per};
-pub(crate) use operating::{Break, Doctor, Locks, Show, Status};
+pub(crate) use operating::{Break, Doctor, Jobs, Locks, Show, Status};
 pub(crate) use shared::{Contender, Existing, Inspected, Locking, Nodes};
 pub(crate) use shell::{Completions, Man};
 pub(crate) use times::{LockTimes, Wait};
@@ -81,6 +81,7 @@ pub(crate) enum Command {
     Doctor(Doctor),
     Locks(Locks),
     Show(Show),
+    Jobs(Jobs),
     Break(Break),
     Members(Members),
     Window(Window),
@@ -137,6 +138,7 @@ impl Command {
             Command::Leader(Leader { inspected, .. })
             | Command::Wait(WaitForRelease { inspected, .. })
             | Command::Locks(Locks { inspected, .. })
+            | Command::Jobs(Jobs { inspected, .. })
             | Command::Show(Show { inspected, .. }) => Some(&inspected.existing.nodes),
             Command::Lead(Lead { existing, .. })
             | Command::Status(Status { existing, .. })

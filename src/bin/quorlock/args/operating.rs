@@ -1,4 +1,4 @@
-//! Arguments of the subcommands that inspect nodes and locks (`status`, `doctor`, `locks`, `show`), and of `break`.
+//! Arguments of the subcommands that inspect nodes and locks (`status`, `doctor`, `locks`, `show`, `jobs`), and of `break`.
 
 use std::time::Duration;
 
@@ -71,8 +71,8 @@ pub(crate) struct Locks {
 
 /// Show who holds a lock, and what each node has of it
 ///
-/// Also says whether a job of `run --once-per` is done for the current period, in this host's time zone or that of TZ. Takes no
-/// lock, and changes no lock's key.
+/// For a job of `run --once-per`, first says whether the current period is done, and what became of the last run, in the job's own
+/// time zone. Takes no lock, and changes no lock's key.
 #[derive(Debug, Args)]
 #[command(after_help = exit::help::SHOW)]
 pub(crate) struct Show {
@@ -83,6 +83,23 @@ pub(crate) struct Show {
     pub(crate) marks: bool,
     #[command(flatten)]
     pub(crate) inspected: Inspected,
+}
+
+/// List the jobs of `run --once-per`, and what became of their last runs
+///
+/// Failed jobs come first, and then those without a success in two periods. `quorlock show NAME` says more about one job. Takes no
+/// lock. Needs the permission +scan.
+#[derive(Debug, Args)]
+#[command(after_help = exit::help::JOBS)]
+pub(crate) struct Jobs {
+    /// Which names to list, as for KEYS: * for any text, ? for any character
+    #[arg(default_value = "*")]
+    pub(crate) pattern: String,
+    #[command(flatten)]
+    pub(crate) inspected: Inspected,
+    /// Delete the record of a retired job from all nodes, which also ends its alert. Its marks stay, so a period that is done stays done
+    #[arg(long, value_name = "NAME", conflicts_with = "pattern")]
+    pub(crate) forget: Option<String>,
 }
 
 /// Take a lock away from its holder

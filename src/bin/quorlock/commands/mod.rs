@@ -13,6 +13,7 @@ mod doctor;
 mod exporter;
 mod hold;
 mod init;
+mod jobs;
 mod lead;
 mod leader;
 mod locks;
@@ -61,6 +62,7 @@ pub(crate) async fn execute(
         Command::Members(members) => members::members(members, report).map_ok(End::Code).boxed_local(),
         Command::Show(show) => show::show(show, report).map_ok(End::Code).boxed_local(),
         Command::Locks(locks) => locks::locks(locks, report).map_ok(End::Code).boxed_local(),
+        Command::Jobs(jobs) => jobs::jobs(jobs, report).map_ok(End::Code).boxed_local(),
         Command::Break(arguments) => break_lock::break_lock(arguments, report)
             .map_ok(End::Code)
             .boxed_local(),

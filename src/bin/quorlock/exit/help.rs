@@ -135,6 +135,16 @@ Exit codes:
    71  the result could not be printed
    78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
 
+pub(crate) const JOBS: &str = "\
+Exit codes:
+    0  a quorum of nodes was listed, even if jobs have failed; or the record was deleted
+    1  with --forget, no node has such a record
+    2  usage error: options, URLs, the job's name
+   69  too few nodes are reachable, could be listed (the user needs +scan), or kept their data;
+       with --forget, a node did not answer
+   71  the result could not be printed
+   78  a node may not vote (too many replicas, a wrong kind of URL, one server under two names)";
+
 pub(crate) const BREAK: &str = "\
 Exit codes:
     0  the lock was broken, or there was nothing to break, or the answer was no

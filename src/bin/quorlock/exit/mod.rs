@@ -18,6 +18,8 @@ pub(crate) const FINDINGS: u8 = 1;
 pub(crate) const NO_LEADER: u8 = 1;
 /// `quorlock break --mark` found no such mark.
 pub(crate) const NO_MARK: u8 = 1;
+/// `quorlock jobs --forget` found no such record.
+pub(crate) const NO_RECORD: u8 = 1;
 /// The command line, an environment variable or the configuration file is invalid.
 pub(crate) const USAGE: u8 = 2;
 /// Too few nodes are available. `EX_UNAVAILABLE` in `sysexits.h`.

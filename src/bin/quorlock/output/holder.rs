@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use quorlock::cli::{FaultExt, InspectionExt};
 use quorlock::{
-    Holder, Inspection, KeyState, KeyValue, LockStatus, NodeInspection, Occurrence, Share, Sharer, Waiter,
-    WaiterKind,
+    Holder, Inspection, KeyState, KeyValue, LockStatus, NodeInspection, Share, Sharer, Waiter, WaiterKind,
 };
 use serde_json::{Value, json};
 
@@ -59,12 +58,24 @@ pub(crate) fn document(holder: &Holder) -> Value {
 
 /// Describes a lock in one line: who holds it, when it expires, and how many nodes have its key.
 pub(crate) fn line(lock: &Inspection) -> String {
-    line_with_periods(lock, &[])
+    let mut line = state_words(lock);
+    if let Some(counter) = lock.counter() {
+        let _ = write!(line, ", {} {counter}", counter_label(lock));
+    }
+    line += &remarks(lock, lock.done_until().is_some());
+    if let Some(until) = lock.done_until() {
+        let _ = write!(line, ", done until {}", utc(until));
+    }
+    line + &note_and_waiters(lock)
 }
 
-/// As [`line()`], and also lists `done`: the calendar periods for which the scheduled job under this lock has
-/// completed.
-pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
+/// As [`line()`], but without the counter and the mark, which `show` prints in other lines. `is_job` says that
+/// the name is known as that of a scheduled job.
+pub(crate) fn brief_line(lock: &Inspection, is_job: bool) -> String {
+    state_words(lock) + &remarks(lock, is_job) + &note_and_waiters(lock)
+}
+
+fn state_words(lock: &Inspection) -> String {
     let mut line = match (lock.status, &lock.holder) {
         (LockStatus::Held, _) if lock.holding_sharers().next().is_some() => {
             format!("held by {}", sharers(lock))
@@ -83,22 +94,22 @@ pub(crate) fn line_with_periods(lock: &Inspection, done: &[&Occurrence]) -> Stri
         let keys = relevant_keys(lock).len();
         let _ = write!(line, ", {end}, on {keys} of {} nodes", lock.nodes.len());
     }
-    if let Some(counter) = lock.counter() {
-        let _ = write!(line, ", {} {counter}", counter_label(lock));
-    }
-    let has_marks = lock.done_until().is_some() || !done.is_empty();
+    line
+}
+
+/// Points out unreadable data, or a name that may be misspelt.
+fn remarks(lock: &Inspection, is_job: bool) -> String {
     if let Some(fault) = lock.unknown_format() {
-        let _ = write!(line, "; {fault}");
-    } else if lock.status == LockStatus::Free && lock.counter().is_none() && !has_marks {
-        line.push_str(" (no node has a lock or a fencing token for this name)");
+        format!("; {fault}")
+    } else if lock.status == LockStatus::Free && lock.counter().is_none() && !is_job {
+        " (no node has a lock or a fencing token for this name)".to_owned()
+    } else {
+        String::new()
     }
-    if let Some(until) = lock.done_until() {
-        let _ = write!(line, ", done until {}", utc(until));
-    }
-    for period in done {
-        let _ = write!(line, ", done for {period}");
-    }
-    line += &note_words(lock.note.as_deref());
+}
+
+fn note_and_waiters(lock: &Inspection) -> String {
+    let mut line = note_words(lock.note.as_deref());
     if let Some(waiters) = waiters_summary(lock) {
         let _ = write!(line, "; {waiters}");
     }

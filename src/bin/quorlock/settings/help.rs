@@ -25,6 +25,7 @@ const SHORT_HELP: &[(&str, &str)] = &[
     ("holders", "Count the locks of each holder"),
     ("leaked", "List only what needs attention"),
     ("marks", "Also list the marks of scheduled jobs"),
+    ("forget", "Delete the record of a retired job"),
     ("watch", "Print a line for each change"),
     ("owner", "The owner, as `quorlock show` prints it"),
     ("now", "Delete the keys without asking the holder"),

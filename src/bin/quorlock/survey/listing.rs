@@ -1,4 +1,4 @@
-//! Lists all locks, counts them, and keeps the first ones for display.
+//! Lists all locks, counts them, and keeps the first ones for display. The same scan finds the scheduled jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,12 +7,15 @@ use std::time::Duration;
 use quorlock::{Inspection, LockStatus, Redlock, Share};
 use tokio::time::Instant;
 
+use super::jobs::{self, Job};
 use super::lock_text::leak_name;
 use crate::connect::nodes;
 use crate::output::holder;
 
 /// The maximum number of locks whose details a snapshot keeps for display. Further locks are only counted.
 pub(crate) const MAX_SHOWN_LOCKS: usize = 200;
+/// The maximum number of jobs that a snapshot keeps. Each job costs Prometheus four time series.
+pub(crate) const MAX_SHOWN_JOBS: usize = 1_000;
 
 /// A listing of all locks, whose result can be read before its end.
 pub(super) struct Listing<'a> {
@@ -22,10 +25,12 @@ pub(super) struct Listing<'a> {
     found: Locks,
     /// When each of the shown locks was read.
     seen_at: Vec<Instant>,
+    /// The jobs that have been read so far. `None` if no jobs are wanted.
+    jobs: Option<Vec<Job>>,
 }
 
 impl Listing<'_> {
-    pub(super) fn start(redlock: &Redlock) -> Listing<'_> {
+    pub(super) fn start(redlock: &Redlock, includes_jobs: bool) -> Listing<'_> {
         Listing {
             redlock,
             list: redlock.locks("*"),
@@ -35,16 +40,25 @@ impl Listing<'_> {
                 ..Locks::default()
             },
             seen_at: Vec::new(),
+            jobs: includes_jobs.then(Vec::new),
         }
     }
 
-    /// Reads the remaining locks. If a call is dropped, the next one continues.
+    /// Reads the remaining locks, and then the jobs. If a call is dropped, the next one continues.
     pub(super) async fn finish(&mut self) {
         while let Some(lock) = self.list.next().await {
             self.found.add(lock);
             self.seen_at.resize(self.found.shown.len(), Instant::now());
         }
         self.found.is_cut = false;
+        if let Some(jobs) = &mut self.jobs {
+            jobs::read_found(&mut self.list, jobs).await;
+            self.found.jobs = Some(Arc::new(Jobs {
+                count: jobs.len(),
+                is_uncertain: jobs.iter().any(|job| job.0.is_uncertain),
+                shown: jobs.iter().take(MAX_SHOWN_JOBS).cloned().collect(),
+            }));
+        }
     }
 
     /// Returns what has been found so far.
@@ -106,6 +120,17 @@ pub(crate) struct Locks {
     pub(crate) shown: Vec<Inspection>,
     /// Whether more locks have keys than fit into `shown`.
     pub(crate) has_more: bool,
+    /// The scheduled jobs. `None` unless they were wanted, and all of them have been read.
+    pub(crate) jobs: Option<Arc<Jobs>>,
+}
+
+/// The scheduled jobs that one listing has found.
+pub(crate) struct Jobs {
+    pub(crate) count: usize,
+    /// Whether too few nodes could be read for one of the jobs.
+    pub(crate) is_uncertain: bool,
+    /// The first [`MAX_SHOWN_JOBS`] jobs. Failed and overdue ones come first.
+    pub(crate) shown: Vec<Job>,
 }
 
 impl Locks {

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use quorlock::cli::causes;
 use quorlock::node::Fault;
-use quorlock::{Inspection, Leak, Occurrence, Redlock};
+use quorlock::{Inspection, Leak, Redlock};
 
 use crate::exit::{self, Failure};
 use crate::output::event::{Event, EventLevel};
@@ -25,17 +25,16 @@ fn titled(lock: &Inspection, line: &str) -> String {
 /// Returns the lock's summary line, followed by a line for each reader, permit holder or waiting writer, for the oldest
 /// waiters, and for each node.
 pub(crate) fn text(lock: &Inspection) -> String {
-    text_with_periods(lock, &[])
+    text_below(lock, &holder::line(lock), &[])
 }
 
-/// As [`text`], and also lists `done`: the calendar periods for which the scheduled job under this lock has
-/// completed.
-pub(crate) fn text_with_periods(lock: &Inspection, done: &[&Occurrence]) -> String {
-    let mut text = titled(lock, &holder::line_with_periods(lock, done));
-    for line in lock
-        .sharers
+/// As [`text`], with another `summary`, and with `further_lines` just below it.
+pub(crate) fn text_below(lock: &Inspection, summary: &str, further_lines: &[String]) -> String {
+    let mut text = titled(lock, summary);
+    for line in further_lines
         .iter()
-        .map(holder::sharer_line)
+        .cloned()
+        .chain(lock.sharers.iter().map(holder::sharer_line))
         .chain(holder::waiter_lines(lock))
     {
         let _ = writeln!(text, "  {}", escape_control_characters(&line));

@@ -8,11 +8,15 @@
 //! | `lock_text.rs` | an inspected lock as text |
 //! | `marks.rs` | the completion marks of a lock's scheduled jobs |
 //! | `periods.rs` | whether a lock's job is done for the current day, week, month and year |
+//! | `jobs.rs` | what has become of a scheduled job, by its record and its marks |
+//! | `job_text.rs` | a scheduled job as text |
 //! | `election.rs` | follows and describes a leader election |
 //! | `breaking.rs` | forcibly releases another client's lock, for `break` and `top` |
 
 pub(crate) mod breaking;
 pub(crate) mod election;
+pub(crate) mod job_text;
+pub(crate) mod jobs;
 pub(crate) mod listing;
 pub(crate) mod lock_text;
 pub(crate) mod marks;

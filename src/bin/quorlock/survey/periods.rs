@@ -58,10 +58,10 @@ fn periods_containing(moment: SystemTime) -> Result<Vec<Occurrence>, OccurrenceE
         .collect()
 }
 
-/// Returns the periods in which the job has completed.
-pub(crate) fn done(periods: &[CurrentPeriod]) -> Vec<&Occurrence> {
+/// Returns the periods in which the job has completed, each with the name of its unit.
+pub(crate) fn done(periods: &[CurrentPeriod]) -> impl Iterator<Item = (&str, &Occurrence)> {
     let done = periods.iter().filter(|period| period.is_done == Some(true));
-    done.map(|period| &period.occurrence).collect()
+    done.map(|period| (period.unit, &period.occurrence))
 }
 
 /// Returns a JSON array with an object for each period.

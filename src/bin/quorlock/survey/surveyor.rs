@@ -42,6 +42,11 @@ impl Survey {
         self.locks.has_read_quorum
     }
 
+    /// Returns whether too few nodes could be read, so that jobs or their last runs may be missing.
+    pub(crate) fn are_jobs_uncertain(&self) -> bool {
+        !self.has_seen_all_locks() || self.locks.jobs.as_ref().is_none_or(|jobs| jobs.is_uncertain)
+    }
+
     /// Returns the time since the listing of these locks began.
     pub(crate) fn age_of_locks(&self) -> Duration {
         self.at.elapsed() + self.locks.took
@@ -103,6 +108,8 @@ pub(crate) struct Surveyor {
     times: LockTimes,
     /// How long a cached result is reused.
     max_age: Duration,
+    /// Whether a listing also reads the scheduled jobs.
+    includes_jobs: bool,
     nodes: Cached<Vec<Line>>,
     locks: watch::Sender<Latest>,
     findings: Mutex<Option<Arc<Findings>>>,
@@ -143,6 +150,24 @@ impl Surveyor {
         times: &LockTimes,
         max_age: Duration,
     ) -> Result<Arc<Surveyor>, Failure> {
+        Surveyor::connect(existing, times, max_age, false).await
+    }
+
+    /// As [`start`](Self::start), for snapshots that also have the scheduled jobs.
+    pub(crate) async fn start_with_jobs(
+        existing: &Existing,
+        times: &LockTimes,
+        max_age: Duration,
+    ) -> Result<Arc<Surveyor>, Failure> {
+        Surveyor::connect(existing, times, max_age, true).await
+    }
+
+    async fn connect(
+        existing: &Existing,
+        times: &LockTimes,
+        max_age: Duration,
+        includes_jobs: bool,
+    ) -> Result<Arc<Surveyor>, Failure> {
         let builder = builder(existing, times)?.observe();
         // A missing quorum is not an error here, because the nodes may become reachable later.
         let (redlock, _) = nodes::connect_despite_errors(builder, late_nodes::REPORT_GRACE).await?;
@@ -151,6 +176,7 @@ impl Surveyor {
             existing: existing.clone(),
             times: times.clone(),
             max_age,
+            includes_jobs,
             nodes: Cached::default(),
             locks: watch::Sender::new(Latest::new(Locks::default(), Phase::NotStarted)),
             findings: Mutex::default(),
@@ -180,7 +206,7 @@ impl Surveyor {
 
     /// Returns a snapshot with a new listing, however long that takes.
     pub(crate) async fn whole_survey(self: &Arc<Self>) -> Survey {
-        let mut listing = Listing::start(&self.redlock);
+        let mut listing = Listing::start(&self.redlock, self.includes_jobs);
         let (nodes, ()) = tokio::join!(self.nodes(), listing.finish());
         Survey {
             at: Instant::now(),
@@ -232,7 +258,7 @@ impl Surveyor {
 
     async fn list_locks(self: Arc<Self>) {
         let progress = ScanProgress::default();
-        let mut listing = Listing::start(&self.redlock);
+        let mut listing = Listing::start(&self.redlock, self.includes_jobs);
         if timeout(LISTING_WAIT, progress.track(listing.finish()))
             .await
             .is_err()

@@ -4,6 +4,7 @@ mod aged;
 mod busy;
 mod counters;
 mod holding;
+mod jobs;
 mod kinds;
 mod waiting;
 

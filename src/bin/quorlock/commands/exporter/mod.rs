@@ -1,5 +1,5 @@
-//! `quorlock exporter`: an HTTP server with Prometheus metrics, a health check and a status page for the nodes and
-//! their locks.
+//! `quorlock exporter`: an HTTP server with Prometheus metrics, a health check and a status page for the nodes, their
+//! locks and the scheduled jobs.
 //!
 //! Requests are answered from a survey, a briefly cached snapshot of all nodes and locks.
 //!
@@ -30,7 +30,7 @@ pub(crate) async fn exporter(arguments: Exporter, report: &Report) -> Result<End
     let mut signals = Signals::listen(&signals::END)?;
     let (listener, address) = http::listen(arguments.listen).await?;
     let surveyor = match signals
-        .or(Surveyor::start(
+        .or(Surveyor::start_with_jobs(
             &arguments.existing,
             &arguments.times,
             SURVEY_CACHE_TTL,

@@ -1,5 +1,5 @@
-//! The exporter's HTML status page, with the nodes, the findings of `quorlock doctor`, and the locks. The page uses no
-//! JavaScript and no external resources, and fits on a phone.
+//! The exporter's HTML status page, with the nodes, the findings of `quorlock doctor`, the locks and the jobs. The page
+//! uses no JavaScript and no external resources, and fits on a phone.
 
 use std::fmt::Write as _;
 use std::time::SystemTime;
@@ -10,7 +10,9 @@ use quorlock::cli::Finding;
 use crate::output::format::{counted, tenths, utc};
 use crate::output::holder;
 use crate::output::report::escape_control_characters;
-use crate::survey::listing::MAX_SHOWN_LOCKS;
+use crate::survey::job_text;
+use crate::survey::jobs::Job;
+use crate::survey::listing::{MAX_SHOWN_JOBS, MAX_SHOWN_LOCKS};
 use crate::survey::node_states::{Line, Verdict};
 use crate::survey::surveyor::{Findings, Survey};
 
@@ -68,8 +70,40 @@ pub(super) fn html(survey: &Survey) -> String {
             "<p><small>The first {MAX_SHOWN_LOCKS}: <code>quorlock locks</code> lists all.</small></p>"
         );
     }
+    write_jobs(&mut page, survey);
     page.push_str("</body></html>\n");
     page
+}
+
+/// Writes the scheduled jobs, unless there are none.
+fn write_jobs(page: &mut String, survey: &Survey) {
+    let Some(jobs) = survey.locks.jobs.as_ref().filter(|jobs| jobs.count > 0) else {
+        return;
+    };
+    let heading = counted(jobs.count, "scheduled job");
+    write_list(page, &heading, jobs.shown.iter().map(job_item));
+    if survey.are_jobs_uncertain() {
+        page.push_str("<p><small>Too few nodes could be read, so jobs and their last runs may be missing.</small></p>\n");
+    }
+    if jobs.count > jobs.shown.len() {
+        let _ = writeln!(
+            page,
+            "<p><small>The first {MAX_SHOWN_JOBS}: <code>quorlock jobs</code> lists all.</small></p>"
+        );
+    }
+}
+
+fn job_item(job: &Job) -> String {
+    let mut line = escape_html(&job_text::line(job));
+    if job.has_failed() || job.is_overdue() {
+        line = format!("<span class=\"{}\">{line}</span>", css_class(false));
+    }
+    let schedule = job.0.recurrence.as_ref().map(job_text::schedule);
+    format!(
+        "<b>{}</b>: {line} <small>{}</small>",
+        escape_html(&job.0.resource),
+        escape_html(&schedule.unwrap_or_default())
+    )
 }
 
 /// Writes a heading and a list, or "none" if there are no items. `heading` and `items` must already be valid HTML.

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::iter;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorlock::cli::CheckedNode;
 
+use crate::survey::jobs::Job;
 use crate::survey::node_states::{Line, Verdict};
 use crate::survey::surveyor::{Findings, Survey};
 
@@ -49,6 +50,7 @@ pub(super) fn text(survey: &Survey) -> String {
         write_doctor_metrics(&mut text, findings);
     }
     write_lock_metrics(&mut text, survey);
+    write_job_metrics(&mut text, survey);
     text.0
 }
 
@@ -156,6 +158,49 @@ fn write_lock_metrics(text: &mut MetricsText, survey: &Survey) {
         "Locks with keys that do not belong there, by kind.",
         leaks,
     );
+}
+
+fn write_job_metrics(text: &mut MetricsText, survey: &Survey) {
+    text.gauge(
+        "job_list_is_uncertain",
+        "1 if too few nodes have been read, so that jobs or their last runs may be missing.",
+        unlabelled(flag(survey.are_jobs_uncertain())),
+    );
+    let Some(jobs) = &survey.locks.jobs else { return };
+    text.gauge(
+        "job_list_is_cut",
+        "1 if there are more jobs than the exporter serves.",
+        unlabelled(flag(jobs.count > jobs.shown.len())),
+    );
+    // Prometheus has its own meaning for the label `job`.
+    let per_job = |value: fn(&Job) -> Option<f64>| {
+        let jobs = jobs.shown.iter();
+        jobs.filter_map(move |job| Some((vec![("resource", &*job.0.resource)], value(job)?)))
+    };
+    text.gauge(
+        "job_last_success_timestamp_seconds",
+        "When the job last succeeded, since 1970.",
+        per_job(|job| timestamp(job.last_success()?)),
+    );
+    text.gauge(
+        "job_first_start_timestamp_seconds",
+        "When the job's first recorded run began, since 1970.",
+        per_job(|job| timestamp(job.0.record.as_ref()?.first_start)),
+    );
+    text.gauge(
+        "job_last_exit_code",
+        "The exit code of the job's last run, if that run has reported its end.",
+        per_job(|job| job.last_exit_code().map(f64::from)),
+    );
+    text.gauge(
+        "job_period_seconds",
+        "The length of the job's period.",
+        per_job(|job| Some(job.0.recurrence.as_ref()?.length().as_secs_f64())),
+    );
+}
+
+fn timestamp(moment: SystemTime) -> Option<f64> {
+    Some(moment.duration_since(UNIX_EPOCH).ok()?.as_secs_f64().floor())
 }
 
 /// Returns one sample for each node, labelled with the node's name. Skips nodes for which `value` returns `None`.

@@ -146,8 +146,8 @@ async fn with_nodes(
         has_run = outcome.is_ok();
         outcome
     };
-    let outcome = match scheduled {
-        None => command(signals).await,
+    let (outcome, recorder) = match scheduled {
+        None => (command(signals).await, None),
         Some(scheduled) => {
             let skip_code = arguments.lock.conflict_exit_code;
             scheduled
@@ -170,6 +170,9 @@ async fn with_nodes(
     let handle = lease.handle();
     let mut releaser = Releaser::new(&redlock, report);
     let taken_over = releaser.release(&handle, lease.release(), is_lost, signals).await;
+    if let Some(recorder) = recorder {
+        recorder.repeat_if_unconfirmed();
+    }
     releaser.clean_up().await;
     // A takeover by another client matters only if the command ran, because only then could their work overlap.
     if has_run {

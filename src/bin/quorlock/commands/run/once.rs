@@ -2,12 +2,14 @@
 //!
 //! While holding the lock, this module checks the nodes for the occurrence's completion mark. If there is no mark, it runs the
 //! command, and writes the mark when the command exits with 0. A run that finds the lock held reads the mark without the lock.
+//! With `--once-per`, the start and the end of the command also go into the job's record, which only operators read.
 
 use std::time::{Duration, SystemTime};
 
-use quorlock::cli::{self, typed};
+use quorlock::cli::{self, Recurrence, RunEnd, RunRecorder, typed};
 use quorlock::{Calendar, Doubt, Lease, LockRequest, Occurrence, Period, PeriodError, Standing};
 use rustix::process::Signal;
+use rustix::system::uname;
 
 use crate::args::{Once, Per};
 use crate::exit::end::End;
@@ -45,6 +47,14 @@ fn check_key(key: &str) -> Result<(), Failure> {
 pub(crate) struct ScheduledRun {
     pub(crate) occurrence: Occurrence,
     started: SystemTime,
+    /// `None` with `--once-for`, whose runs are not recorded, because their locks can have countless names.
+    recurrence: Option<Recurrence>,
+}
+
+/// What the holder of a scheduled job's lock does.
+enum Decision {
+    Run { attempts_left: Option<u8> },
+    Skip(End),
 }
 
 impl ScheduledRun {
@@ -54,6 +64,7 @@ impl ScheduledRun {
     /// The period is determined by this host's clock, because the host's scheduler uses the same clock to start the job.
     pub(crate) fn now(once: &Once, report: &Report) -> Result<Option<ScheduledRun>, Failure> {
         let started = SystemTime::now();
+        let mut recurrence = None;
         let occurrence = match (once.once_per, &once.once_for) {
             (Some(_), Some(_)) => return Err(Failure::usage("use either --once-per or --once-for")),
             (None, None) if once.attempts.is_some() => {
@@ -75,13 +86,17 @@ impl ScheduledRun {
                 check_key(key)?;
                 Occurrence::named(key, once.remember.unwrap_or(DEFAULT_REMEMBER))
             }
-            (Some(Per::Length(length)), None) => Ok(fixed_period(started, length, report)?.into()),
+            (Some(Per::Length(length)), None) => {
+                recurrence = Some(Recurrence::Fixed(length));
+                Ok(fixed_period(started, length, report)?.into())
+            }
             (Some(Per::Calendar(unit)), None) => {
                 let calendar = match &once.tz {
                     Some(zone) => Calendar::new(unit, typed::bare(zone))
                         .map_err(|error| Failure::usage(format!("--tz: {error}")))?,
                     None => Calendar::local(unit).map_err(|error| Failure::usage(format!("TZ: {error}")))?,
                 };
+                recurrence = Some(Recurrence::Calendar(calendar.clone()));
                 calendar.containing(started)
             }
         };
@@ -89,11 +104,17 @@ impl ScheduledRun {
         if let Some(max_attempts) = once.attempts {
             occurrence = occurrence.attempts(max_attempts);
         }
-        Ok(Some(ScheduledRun { occurrence, started }))
+        Ok(Some(ScheduledRun {
+            occurrence,
+            started,
+            recurrence,
+        }))
     }
 
     /// Runs `command` unless the job has already succeeded for this occurrence. If the command exits with 0, writes the
     /// completion mark. `skip_code` is the exit code for a skipped command (`--conflict-exit-code`).
+    ///
+    /// Also returns the recorder of a run that was recorded.
     pub(crate) async fn run(
         &self,
         lease: &Lease,
@@ -102,12 +123,54 @@ impl ScheduledRun {
         signals: &mut Signals,
         report: &Report,
         command: impl AsyncFnOnce(&mut Signals) -> Result<Outcome, Failure>,
-    ) -> Result<Outcome, Failure> {
+    ) -> (Result<Outcome, Failure>, Option<RunRecorder>) {
+        let attempts_left = match self.decide(lease, times, skip_code, signals, report).await {
+            Ok(Decision::Run { attempts_left }) => attempts_left,
+            Ok(Decision::Skip(end)) => return (Ok(Outcome::Ended(end)), None),
+            Err(failure) => return (Err(failure), None),
+        };
+        let mut recorder = self.recurrence.clone().map(|recurrence| {
+            let host = uname().nodename().to_string_lossy().into_owned();
+            RunRecorder::start(lease, host, recurrence, self.occurrence.clone(), self.started)
+        });
+        let mut outcome = command(signals).await;
+        let has_succeeded = matches!(outcome, Ok(Outcome::Ended(End::Code(exit::OK))));
+        // A command that received a termination signal may exit with 0 without finishing its work, so it is not marked
+        // as done.
+        let end = if !has_succeeded || signals.has_termination_signal() {
+            report.event(&Event::NotDone {
+                resource: lease.resource(),
+                occurrence: &self.occurrence,
+                attempts_left,
+                is_unnoticed: has_succeeded || matches!(outcome, Ok(Outcome::Ended(End::Caught(exit::OK)))),
+            });
+            unsuccessful_end(&outcome)
+        } else {
+            if let Some(signal) = self.write_mark(lease, signals, report).await {
+                outcome = Ok(Outcome::Ended(End::by(signal)));
+            }
+            RunEnd::Succeeded
+        };
+        if let Some(recorder) = &mut recorder {
+            recorder.end(end);
+        }
+        (outcome, recorder)
+    }
+
+    /// Decides whether this process runs the command. Fails if the nodes do not tell, or if no attempt is left.
+    async fn decide(
+        &self,
+        lease: &Lease,
+        times: Times,
+        skip_code: Option<u8>,
+        signals: &mut Signals,
+        report: &Report,
+    ) -> Result<Decision, Failure> {
         let resource = lease.resource();
         let occurrence = &self.occurrence;
         let standing = match signals.or(self.begin(lease, report)).await {
             Ok(standing) => standing,
-            Err(signal) => return Ok(Outcome::Ended(End::by(signal))),
+            Err(signal) => return Ok(Decision::Skip(End::by(signal))),
         };
         still_held(lease, times).await?;
         let standing = standing.map_err(|error| {
@@ -119,36 +182,19 @@ impl ScheduledRun {
                 format!("it is not known whether {resource} is done, so the command was not run: {error}");
             Failure::new(exit::NO_QUORUM, what)
         })?;
-        let attempts_left = match standing {
-            Standing::Open { attempts_left } => attempts_left,
+        match standing {
+            Standing::Open { attempts_left } => Ok(Decision::Run { attempts_left }),
             Standing::Done => {
                 report.event(&Event::Done { resource, occurrence });
-                return Ok(Outcome::Ended(End::Code(skip_code.unwrap_or(exit::OK))));
+                Ok(Decision::Skip(End::Code(skip_code.unwrap_or(exit::OK))))
             }
             Standing::NoAttemptLeft => {
                 let what = format!(
                     "the command was not run: {resource} has had all its attempts for {occurrence}, and none is known to have \
                      succeeded. To try again, raise --attempts"
                 );
-                return Err(Failure::new(skip_code.unwrap_or(exit::HELD), what));
+                Err(Failure::new(skip_code.unwrap_or(exit::HELD), what))
             }
-        };
-        let outcome = command(signals).await;
-        let has_succeeded = matches!(outcome, Ok(Outcome::Ended(End::Code(exit::OK))));
-        // A command that received a termination signal may exit with 0 without finishing its work, so it is not marked
-        // as done.
-        if !has_succeeded || signals.has_termination_signal() {
-            report.event(&Event::NotDone {
-                resource,
-                occurrence,
-                attempts_left,
-                is_unnoticed: has_succeeded || matches!(outcome, Ok(Outcome::Ended(End::Caught(exit::OK)))),
-            });
-            return outcome;
-        }
-        match self.write_mark(lease, signals, report).await {
-            Some(signal) => Ok(Outcome::Ended(End::by(signal))),
-            None => outcome,
         }
     }
 
@@ -202,6 +248,17 @@ impl ScheduledRun {
             why: &error,
         });
         signals.interrupt()
+    }
+}
+
+/// Returns how the job's record describes a run that does not count as done.
+fn unsuccessful_end(outcome: &Result<Outcome, Failure>) -> RunEnd {
+    match outcome {
+        Ok(Outcome::Lost { .. }) | Err(Failure { code: exit::LOST, .. }) => RunEnd::Lost,
+        Ok(Outcome::Ended(End::Code(code) | End::Caught(code))) | Err(Failure { code, .. }) => {
+            RunEnd::Exited(*code)
+        }
+        Ok(Outcome::Ended(End::Interrupt { signal, .. })) => RunEnd::Exited(exit::by_signal(signal.as_raw())),
     }
 }
 
